@@ -11,8 +11,8 @@ use pgha_core::lineage::Lineage;
 use pgha_core::report::{MemberState, Restored};
 use pgha_core::{Lsn, Reason, TimelineId};
 use pgha_data::{
-    ControlData, end_wal_at, is_mount_point, put_former_back, put_restored_in_place, restored_dir,
-    write_atomically,
+    ControlData, is_mount_point, restored_dir, roll_back_restore, swap_in_restored,
+    truncate_wal_at, write_atomically,
 };
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
@@ -201,9 +201,9 @@ pub async fn place(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, S
     let segment_bytes = control
         .map_err(|error| error.to_string())?
         .wal_segment_bytes;
-    let ended = end_wal_at(&restored, note.timeline, note.end, segment_bytes);
+    let ended = truncate_wal_at(&restored, note.timeline, note.end, segment_bytes);
     ended.map_err(|error| error.to_string())?;
-    let former = put_restored_in_place(&data_dir).map_err(|error| error.to_string())?;
+    let former = swap_in_restored(&data_dir).map_err(|error| error.to_string())?;
     tracing::warn!(until = note.until, former = %former.display(), "the restored data is in place, the former data is kept");
     let text = format!(
         "{name} has the data as of {}, and keeps what it had in {}",
@@ -224,7 +224,7 @@ pub async fn give_up(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String,
     let is_placed = note.former.is_some();
     if let Some(former) = &note.former {
         must_be_stopped(node)?;
-        put_former_back(&server.layout.data_dir, former).map_err(|error| error.to_string())?;
+        roll_back_restore(&server.layout.data_dir, former).map_err(|error| error.to_string())?;
     }
     forget(backups);
     recovery(server, backups).remove().await?;

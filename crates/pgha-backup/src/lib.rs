@@ -45,7 +45,7 @@ use pgha_node::context::Node;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_pgbackrest::archive::Archiving;
 use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_runtime::environment::own_program;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -305,7 +305,7 @@ fn conf(config: &Config, own: &BackupConfig) -> Conf {
         data_dir: config.postgres.data_dir.clone(),
         port: config.postgres.listen.port(),
         socket_dir: config.postgres.socket_dir.clone(),
-        user: OWN_ROLE.to_owned(),
+        user: SIDECAR_ROLE.to_owned(),
     };
     Conf {
         directory: own.directory.clone(),

@@ -162,7 +162,10 @@ async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<Found, St
         found.is_whole &= is_whole || later.is_some() || !found.is_passed;
         found.is_passed |= later.is_some();
         let before = &times[..later.unwrap_or(times.len())];
-        found.last = before.iter().rfind(|record| record.ends).copied();
+        found.last = before
+            .iter()
+            .rfind(|record| record.ends_transaction)
+            .copied();
         if found.last.is_some() {
             break;
         }
@@ -183,12 +186,12 @@ struct Files<'a> {
 impl Wal for Files<'_> {
     async fn look(&mut self, number: u64) -> Result<Option<Told>, String> {
         // The last record of a file may end in the next one.
-        self.open.keep(number..=number + 1);
+        self.open.retain(number..=number + 1);
         let Some(file) = self.fetch(number).await? else {
             return Ok(None);
         };
         self.open.add(number, file);
-        let (times, is_whole) = self.open.times(number);
+        let (times, is_whole) = self.open.timed_records(number);
         Ok(Some(Told { times, is_whole }))
     }
 }
@@ -295,7 +298,7 @@ mod tests {
         TimedRecord {
             at: Lsn(time.unsigned_abs()),
             micros: time.abs(),
-            ends: time > 0,
+            ends_transaction: time > 0,
         }
     }
 

@@ -57,7 +57,7 @@ pub fn main(args: &ReceiveArgs) -> ExitCode {
 
 /// Receives WAL until SIGTERM or SIGINT.
 async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
-    let program = Installation::find(None)?.program("pg_receivewal");
+    let program = Installation::find(None)?.binary("pg_receivewal");
     ensure!(
         program.exists(),
         "{} is missing: install PostgreSQL's client programs",
@@ -147,7 +147,7 @@ fn conninfo(args: &ReceiveArgs) -> anyhow::Result<String> {
         .with("user", &args.user)?
         // If the slot is synchronous, commits wait for a standby with this name.
         .with("application_name", &args.slot)?
-        .with_dead_peer_limits()?;
+        .with_short_timeouts()?;
     Ok(conninfo.to_string())
 }
 

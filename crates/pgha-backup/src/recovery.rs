@@ -14,7 +14,7 @@ use pgha_core::Lsn;
 use pgha_data::Installation;
 use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::Pgbackrest;
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_postgres::{Session, SessionOptions};
 use tokio::process::{Child, Command};
 
@@ -134,7 +134,7 @@ pub(crate) struct End {
 impl Running {
     /// Reads every table and index.
     pub(crate) async fn read_all(&self) -> Result<(), String> {
-        let check = self.of.installation.program("pg_amcheck");
+        let check = self.of.installation.binary("pg_amcheck");
         let lacks = ["amcheck.control", "\"amcheck\" is not available"];
         if check.exists() {
             let checked = self.client(&check, &["--all", "--install-missing"]).await;
@@ -143,7 +143,7 @@ impl Running {
                 checked => return checked,
             }
         }
-        let dump = self.of.installation.program("pg_dumpall");
+        let dump = self.of.installation.binary("pg_dumpall");
         // PostgreSQL 13 would fail to fsync `/dev/null`.
         self.client(&dump, &["--file=/dev/null", "--no-sync"]).await
     }
@@ -205,7 +205,10 @@ impl Recovery {
             return self.superuser.clone();
         };
         let found = session.superuser(&self.superuser, ANSWER_MAX).await;
-        found.ok().flatten().unwrap_or_else(|| OWN_ROLE.to_owned())
+        found
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| SIDECAR_ROLE.to_owned())
     }
 
     pub(crate) fn session_options(&self) -> SessionOptions {
@@ -214,7 +217,7 @@ impl Recovery {
             port: PORT,
             superuser: self.superuser.clone(),
             major: self.installation.version.major,
-            postgres: self.installation.program("postgres"),
+            postgres: self.installation.binary("postgres"),
             ..SessionOptions::default()
         }
     }

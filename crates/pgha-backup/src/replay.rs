@@ -9,7 +9,7 @@ use pgha_core::Lsn;
 use pgha_data::control::ClusterState;
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::timeline::{block_timelines, correct_history, history_path, parse_history};
-use pgha_data::{ControlData, FileError, forget_locks, tablespaces};
+use pgha_data::{ControlData, FileError, remove_lock_records, tablespaces};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use tokio::process::{Child, Command};
@@ -36,7 +36,7 @@ impl Terms {
     /// Raises the limits to those in the control file. Returns true if any increased.
     fn raise(&mut self, recovery: &Recovery) -> bool {
         let control = ControlData::read(&recovery.installation, &recovery.data_dir);
-        let found = control.map(|control| control.floor.limits());
+        let found = control.map(|control| control.standby_minimums.limits());
         let mut has_more = false;
         for (name, least) in found.into_iter().flatten() {
             let limit = self.limits.entry(name).or_default();
@@ -125,12 +125,12 @@ impl Recovery {
             // By restart_after_crash and data_sync_retry the next sidecar recognises this server as
             // pgha's, and stops it.
             postmaster.set_all([("data_sync_retry", "off"), ("fsync", "on")]);
-            if tablespaces::are_inside(&self.data_dir) {
-                postmaster.set(tablespaces::INSIDE, "on");
+            if tablespaces::has_in_place(&self.data_dir) {
+                postmaster.set(tablespaces::ALLOW_IN_PLACE, "on");
             }
         }
         postmaster.set_all(stop.settings());
-        let mut command = Command::new(self.installation.program("postgres"));
+        let mut command = Command::new(self.installation.binary("postgres"));
         command
             .env("LC_ALL", "C")
             .current_dir("/")
@@ -176,7 +176,7 @@ impl Recovery {
     fn unlock(&self, end: Lsn) -> Result<(), String> {
         let control = ControlData::read(&self.installation, &self.data_dir);
         let control = control.map_err(|error| error.to_string())?;
-        let unlocked = forget_locks(&self.data_dir, control.redo, end);
+        let unlocked = remove_lock_records(&self.data_dir, control.redo, end);
         unlocked.map_err(|error| error.to_string())
     }
 

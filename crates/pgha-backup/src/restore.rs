@@ -11,7 +11,7 @@ use clap::Args;
 use pgha_config::{Config, ConfigArgs, Surroundings, refuse_root};
 use pgha_core::TimelineId;
 use pgha_data::Installation;
-use pgha_data::existing::forget_cluster;
+use pgha_data::existing::detach_from_cluster;
 use pgha_node::postgres::find_programs;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
 
@@ -119,7 +119,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         reaches.map_or(Ok(()), |lsn| recovery.must_have_reached(lsn))
     };
     running.await.map_err(anyhow::Error::msg)?;
-    forget_cluster(&recovery.data_dir)?;
+    detach_from_cluster(&recovery.data_dir)?;
     println!(
         "{} has the data now. Start the sidecar of this host first, then those of the others with empty directories: they \
          copy it.",
@@ -153,7 +153,7 @@ async fn choose_version(
     }
     match stanza.major.filter(|major| *major != found.version.major) {
         Some(major) => found
-            .of_major(major)
+            .find_major(major)
             .with_context(|| format!("the backup is of PostgreSQL {major}: install that version")),
         None => Ok(found),
     }

@@ -82,7 +82,7 @@ pub(crate) fn parse(
     }
     let directory = data_dir.join("pgbackrest");
     let parameters = archiving(&directory, cluster, wal_max);
-    let parameters = UserParameters::of_member(&parameters);
+    let parameters = UserParameters::from_member_config(&parameters);
     Ok(Some(BackupConfig {
         repository,
         options,

@@ -10,7 +10,7 @@ use pgha_data::config::{
     ClientAuth, HbaAddress, HbaAddressError, HbaError, UserParameters, check_shared_hba,
     check_shared_ident, lint_hba,
 };
-use pgha_data::existing::{access_lines, by_password};
+use pgha_data::existing::{access_lines, ident_to_password};
 use pgha_input::{check_visible, pair};
 
 use crate::error::ConfigError;
@@ -73,7 +73,10 @@ pub(crate) fn parse(
         superuser_password: secret::password(resolver)?,
         replication_user,
         hba: own_rules(resolver, OWN)?,
-        server_hba: server_hba.iter().map(|line| by_password(line)).collect(),
+        server_hba: server_hba
+            .iter()
+            .map(|line| ident_to_password(line))
+            .collect(),
         parameters: parse_parameters(resolver)?,
         client_auth: resolver.required("postgres.client_auth", str::parse)?,
         local_trust: resolver.required("postgres.local_trust", parse_bool)?,
@@ -158,15 +161,15 @@ pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters
         .iter()
         .all(|key| !resolver.is_given(key));
     let parameters = match is_alone {
-        true => UserParameters::of_file(&given),
-        false => UserParameters::of_member(&given),
+        true => UserParameters::from_file(&given),
+        false => UserParameters::from_member_config(&given),
     };
     let parameters = parameters.map_err(|error| {
         let item = format!("{}={}", error.name, error.value);
         resolver.refusal_of(PARAMETERS, item, error.why.to_string())
     })?;
     let pair = |(name, value)| format!("{name}={value}");
-    let shown: Vec<String> = parameters.shown().into_iter().map(pair).collect();
+    let shown: Vec<String> = parameters.redacted().into_iter().map(pair).collect();
     resolver.note(PARAMETERS, shown.join(";"));
     Ok(parameters)
 }
@@ -250,7 +253,11 @@ pub(crate) fn check(
     // 0.2.0 accepted `ident`, so an existing member only warns of it.
     let own = match is_new {
         true => config.hba.clone(),
-        false => config.hba.iter().map(|line| by_password(line)).collect(),
+        false => config
+            .hba
+            .iter()
+            .map(|line| ident_to_password(line))
+            .collect(),
     };
     for (key, lines, members) in [(OWN, &own, members), (OF_SERVER, &config.server_hba, None)] {
         let refused = |error: HbaError| ConfigError::refused(key, error.to_string());

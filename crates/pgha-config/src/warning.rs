@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use pgha_data::existing::by_password;
+use pgha_data::existing::ident_to_password;
 
 use crate::address::HostPort;
 use crate::error::{ConfigError, Source};
@@ -101,7 +101,7 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
         .postgres
         .hba
         .iter()
-        .filter(|line| by_password(line) != **line);
+        .filter(|line| ident_to_password(line) != **line);
     warnings.extend(ident.cloned().map(Warning::Ident));
     match config.peers.len() {
         0 if config.join.is_empty() && config.discover.is_none() => {
@@ -114,7 +114,7 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
         warnings.push(Warning::Direct);
     }
     warnings.extend(config.refused_initial.clone().map(Warning::RefusedInitial));
-    if config.postgres.parameters.archives_nothing() {
+    if config.postgres.parameters.has_unused_archiver() {
         warnings.push(Warning::ArchivesNothing);
     }
     warnings.extend(loopbacks(config));

@@ -13,21 +13,22 @@ use crate::{ControlData, Installation, InstallationError, Version, WalFiles};
 use crate::{end_of_wal, segment_name};
 
 /// More than `initdb` takes on a slow disk.
-const INITDB_MAX: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(20);
+const INITDB_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A timestamp parsed from the wrong bytes is further than this from the current time.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Fails unless pgha knows the version, or understands its files. Blocks for a second in the latter
 /// case.
-pub fn try_out(installation: &Installation) -> Result<(), InstallationError> {
+pub fn check_formats(installation: &Installation) -> Result<(), InstallationError> {
     let version = installation.version;
     if version.is_known() {
         return Ok(());
     }
-    let tried = tempfile::tempdir().map_err(Box::from);
-    let tried = tried.and_then(|scratch| read(installation, &scratch.path().join("data")));
-    tried.map_err(|why| InstallationError::Changed {
+    let result = tempfile::tempdir().map_err(Box::from);
+    let result =
+        result.and_then(|scratch| init_and_parse(installation, &scratch.path().join("data")));
+    result.map_err(|why| InstallationError::IncompatibleFormat {
         dir: installation.bin_dir.clone(),
         version,
         why: why.to_string(),
@@ -39,24 +40,24 @@ pub fn try_out(installation: &Installation) -> Result<(), InstallationError> {
     Ok(())
 }
 
-fn read(installation: &Installation, data: &Path) -> Result<(), Box<dyn Error>> {
-    let mut initdb = Command::new(installation.program("initdb"));
+fn init_and_parse(installation: &Installation, data: &Path) -> Result<(), Box<dyn Error>> {
+    let mut initdb = Command::new(installation.binary("initdb"));
     initdb.args(["--no-sync", "--no-locale", "--username=postgres"]);
     let initdb = initdb.args(["--set=huge_pages=off", "--pgdata"]).arg(data);
     let initdb = initdb.stdin(Stdio::null()).stdout(Stdio::null());
     let mut initdb = initdb.stderr(Stdio::piped()).spawn()?;
-    let end = Instant::now() + INITDB_MAX;
+    let end = Instant::now() + INITDB_TIMEOUT;
     while initdb.try_wait()?.is_none() {
         if Instant::now() > end {
             initdb.kill().and_then(|()| initdb.wait())?;
-            return Err(format!("its initdb has not ended within {INITDB_MAX:?}").into());
+            return Err(format!("its initdb has not ended within {INITDB_TIMEOUT:?}").into());
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    let made = initdb.wait_with_output()?;
-    if !made.status.success() {
-        let said = String::from_utf8_lossy(&made.stderr);
-        return Err(format!("its initdb fails: {}", said.trim()).into());
+    let output = initdb.wait_with_output()?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("its initdb fails: {}", stderr.trim()).into());
     }
     let control = ControlData::read(installation, data)?;
     let (at, bytes) = (control.checkpoint, control.wal_segment_bytes);
@@ -64,14 +65,14 @@ fn read(installation: &Installation, data: &Path) -> Result<(), Box<dyn Error>> 
     let name = segment_name(control.timeline, at, bytes);
     let mut wal = WalFiles::new(bytes);
     wal.add(at.0 / bytes, File::open(data.join("pg_wal").join(name))?);
-    let (records, _) = wal.times(at.0 / bytes);
+    let (records, _) = wal.timed_records(at.0 / bytes);
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros();
     let is_recent = |micros: i64| now.abs_diff(micros.unsigned_abs().into()) < AGE_MAX.as_micros();
     let is_understood = control.state == ClusterState::ShutDown
         && end > at
         && records.last().is_some_and(|last| last.at == at)
         && records.iter().all(|record| is_recent(record.micros))
-        && records.iter().any(|record| record.ends);
+        && records.iter().any(|record| record.ends_transaction);
     match is_understood {
         true => Ok(()),
         false => Err("its WAL has another format".into()),

@@ -37,7 +37,7 @@ pub enum ClusterState {
 /// Settings that a standby may not have lower than its primary (manual, 27.4.3 "Administrator's
 /// Overview"): otherwise recovery pauses, or PostgreSQL refuses to start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StandbyFloor {
+pub struct StandbyMinimums {
     /// `max_connections`
     pub max_connections: u32,
     /// `max_worker_processes`
@@ -50,7 +50,7 @@ pub struct StandbyFloor {
     pub max_locks_per_transaction: u32,
 }
 
-impl StandbyFloor {
+impl StandbyMinimums {
     /// Each parameter with its lowest allowed value.
     pub const fn limits(self) -> [(&'static str, u32); 5] {
         [
@@ -91,7 +91,8 @@ pub struct ControlData {
     /// Bytes of one WAL segment file.
     pub wal_segment_bytes: u64,
     /// The lowest limits that a standby may have.
-    pub floor: StandbyFloor,
+    #[serde(rename = "floor")]
+    pub standby_minimums: StandbyMinimums,
 }
 
 /// The control file could not be read or understood.
@@ -112,12 +113,12 @@ pub enum ControlError {
     },
     /// `pg_controldata` could not read the control file.
     #[error("pg_controldata cannot read the control file: {0}")]
-    Unread(String),
+    Unreadable(String),
     /// The checksum of the control file does not match, so its values mean nothing.
     #[error(
         "the control file of this data directory is damaged: {0}; it needs a clone or a restore"
     )]
-    Damaged(String),
+    Corrupt(String),
     /// A line is missing.
     #[error("pg_controldata printed no line `{0}`: is it of another PostgreSQL version?")]
     Missing(&'static str),
@@ -137,7 +138,7 @@ pub enum ControlError {
 impl ControlData {
     /// Runs `pg_controldata` on a data directory. Blocks for some milliseconds.
     pub fn read(installation: &Installation, data_dir: &Path) -> Result<Self, ControlError> {
-        let program = installation.program("pg_controldata");
+        let program = installation.binary("pg_controldata");
         let failed = |reason: String| ControlError::Run {
             program: program.clone(),
             data_dir: data_dir.to_owned(),
@@ -149,17 +150,17 @@ impl ControlData {
             .env("LC_ALL", "C")
             .output()
             .map_err(|error| failed(error.to_string()))?;
-        let words = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        let stderr = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
         match output.status.code() {
-            Some(0) => Self::printed(&String::from_utf8_lossy(&output.stdout), &words()),
-            Some(_) => Err(ControlError::Unread(words())),
-            None => Err(failed(format!("{}; {}", output.status, words()))),
+            Some(0) => Self::from_output(&String::from_utf8_lossy(&output.stdout), &stderr()),
+            Some(_) => Err(ControlError::Unreadable(stderr())),
+            None => Err(failed(format!("{}; {}", output.status, stderr()))),
         }
     }
 
     /// Returns true if the control file exists and has its full length. If `pg_controldata` still
     /// cannot read it, the file is not at fault.
-    pub fn is_whole(data_dir: &Path) -> Result<bool, FileError> {
+    pub fn is_complete(data_dir: &Path) -> Result<bool, FileError> {
         let control_file = data_dir.join("global/pg_control");
         match fs::metadata(&control_file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -169,9 +170,9 @@ impl ControlData {
 
     /// Parses the output and checks it for warnings. Older versions print these to stdout, newer
     /// ones to stderr; all exit with success.
-    fn printed(values: &str, errors: &str) -> Result<Self, ControlError> {
+    fn from_output(values: &str, errors: &str) -> Result<Self, ControlError> {
         match errors.lines().find(|line| line.contains("warning: ")) {
-            Some(warning) => Err(ControlError::Damaged(warning.to_owned())),
+            Some(warning) => Err(ControlError::Corrupt(warning.to_owned())),
             None => Self::parse(values),
         }
     }
@@ -179,7 +180,7 @@ impl ControlData {
     /// Parses what `pg_controldata` prints under `LC_ALL=C`, versions 13 to 19.
     pub fn parse(text: &str) -> Result<Self, ControlError> {
         if let Some(warning) = text.lines().find(|line| line.starts_with("WARNING")) {
-            return Err(ControlError::Damaged(warning.to_owned()));
+            return Err(ControlError::Corrupt(warning.to_owned()));
         }
         let lines = Lines(text);
         Ok(Self {
@@ -190,12 +191,12 @@ impl ControlData {
             timeline: TimelineId(lines.parsed("Latest checkpoint's TimeLineID")?),
             min_recovery_end: lines.parsed("Minimum recovery ending location")?,
             min_recovery_timeline: TimelineId(lines.parsed("Min recovery ending loc's timeline")?),
-            backup_end_required: lines.either("End-of-backup record required", "yes", "no")?,
+            backup_end_required: lines.boolean("End-of-backup record required", "yes", "no")?,
             checksums: lines.parsed::<u32>("Data page checksum version")? > 0,
-            wal_log_hints: lines.either("wal_log_hints setting", "on", "off")?,
+            wal_log_hints: lines.boolean("wal_log_hints setting", "on", "off")?,
             wal_level: lines.text("wal_level setting")?.to_owned(),
             wal_segment_bytes: lines.parsed("Bytes per WAL segment")?,
-            floor: StandbyFloor {
+            standby_minimums: StandbyMinimums {
                 max_connections: lines.parsed("max_connections setting")?,
                 max_worker_processes: lines.parsed("max_worker_processes setting")?,
                 max_wal_senders: lines.parsed("max_wal_senders setting")?,
@@ -249,7 +250,7 @@ impl<'a> Lines<'a> {
         })
     }
 
-    fn either(&self, key: &'static str, yes: &str, no: &str) -> Result<bool, ControlError> {
+    fn boolean(&self, key: &'static str, yes: &str, no: &str) -> Result<bool, ControlError> {
         let value = self.text(key)?;
         if value == yes || value == no {
             return Ok(value == yes);

@@ -32,7 +32,7 @@ pub enum DataDirectory {
         major: String,
     },
     /// A PostgreSQL cluster whose control file cannot be trusted.
-    Damaged {
+    Corrupt {
         /// Why the control file cannot be trusted.
         reason: String,
     },
@@ -69,14 +69,14 @@ impl DataDirectory {
             });
         }
         match read_if_present(&path.join("PG_VERSION"))? {
-            None => Ok(Self::without_postgres(path)?),
-            Some(version) => Self::of_postgres(installation, path, version.trim()),
+            None => Ok(Self::inspect_non_cluster(path)?),
+            Some(version) => Self::inspect_cluster(installation, path, version.trim()),
         }
     }
 
-    fn without_postgres(path: &Path) -> Result<Self, FileError> {
+    fn inspect_non_cluster(path: &Path) -> Result<Self, FileError> {
         let mut entries = fs::read_dir(path).at("list", path)?;
-        let entry = entries.find(|entry| !entry.as_ref().is_ok_and(swap::mount_point::is_home));
+        let entry = entries.find(|entry| !entry.as_ref().is_ok_and(swap::mount_point::is_swap_dir));
         Ok(match entry.transpose().at("list", path)? {
             None => Self::Empty,
             Some(entry) => Self::NotPostgres {
@@ -85,7 +85,7 @@ impl DataDirectory {
         })
     }
 
-    fn of_postgres(
+    fn inspect_cluster(
         installation: &Installation,
         path: &Path,
         version: &str,
@@ -105,8 +105,10 @@ impl DataDirectory {
             // This does not imply corruption: the binary is missing, or the system is out of
             // processes, memory or descriptors.
             Err(error @ ControlError::Run { .. }) => Err(error),
-            Err(error @ ControlError::Unread(_)) if ControlData::is_whole(path)? => Err(error),
-            Err(error) => Ok(Self::Damaged {
+            Err(error @ ControlError::Unreadable(_)) if ControlData::is_complete(path)? => {
+                Err(error)
+            }
+            Err(error) => Ok(Self::Corrupt {
                 reason: error.to_string(),
             }),
         }
@@ -120,10 +122,13 @@ mod tests {
 
     /// Inspects a data directory with `script` as `pg_controldata` and a control file of the given
     /// length.
-    fn found(script: &str, control_file_bytes: usize) -> Result<DataDirectory, ControlError> {
+    fn inspect_with(
+        script: &str,
+        control_file_bytes: usize,
+    ) -> Result<DataDirectory, ControlError> {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("pg_controldata");
-        crate::files::write_program(&program, format!("#!/bin/sh\n{script}\n"));
+        crate::files::write_executable(&program, format!("#!/bin/sh\n{script}\n"));
         let data_dir = dir.path().join("data");
         fs::create_dir_all(data_dir.join("global")).unwrap();
         fs::write(data_dir.join("PG_VERSION"), "15\n").unwrap();
@@ -142,14 +147,14 @@ mod tests {
     /// Corrupt data is replaced by a clone, so running out of processes or descriptors during the
     /// check must not count as corruption (P8).
     #[test]
-    fn a_program_that_cannot_look_says_nothing_about_the_data() {
-        let cut_short = found("exit 1", 100);
+    fn pg_controldata_failure_does_not_mark_data_corrupt() {
+        let truncated = inspect_with("exit 1", 100);
         assert!(
-            matches!(cut_short, Ok(DataDirectory::Damaged { .. })),
-            "{cut_short:?}"
+            matches!(truncated, Ok(DataDirectory::Corrupt { .. })),
+            "{truncated:?}"
         );
         for script in ["exit 1", "kill -9 $$"] {
-            found(script, 8192).expect_err(script);
+            inspect_with(script, 8192).expect_err(script);
         }
     }
 }

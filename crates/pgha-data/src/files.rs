@@ -41,7 +41,7 @@ impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
 /// Runs work that may block on a disk. Only the calling task waits: the thread's other tasks,
 /// including Raft's, move to another thread. A stalled data disk must not make the member
 /// unresponsive.
-pub fn on_disk<T>(work: impl FnOnce() -> T) -> T {
+pub fn blocking_io<T>(work: impl FnOnce() -> T) -> T {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     match flavor {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -53,18 +53,18 @@ pub fn on_disk<T>(work: impl FnOnce() -> T) -> T {
 /// Atomically replaces `path` with a file of this content and mode 0600. A crash leaves the old
 /// file or the new one, never a partial one.
 pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let beside = sibling(path, "new");
-    on_disk(|| {
+    let temp_path = sibling(path, "new");
+    blocking_io(|| {
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
             .mode(0o600)
-            .open(&beside)
-            .at("create", &beside)?;
-        file.write_all(content).at("write", &beside)?;
-        file.sync_all().at("flush", &beside)?;
-        fs::rename(&beside, path).at("rename into place", path)?;
+            .open(&temp_path)
+            .at("create", &temp_path)?;
+        file.write_all(content).at("write", &temp_path)?;
+        file.sync_all().at("flush", &temp_path)?;
+        fs::rename(&temp_path, path).at("rename into place", path)?;
         sync_parent(path)
     })
 }
@@ -78,7 +78,7 @@ pub fn sync_file_systems(data_dir: &Path) -> Result<(), FileError> {
     let own = [data_dir.to_owned(), data_dir.join("pg_wal")];
     for path in own.into_iter().chain(linked) {
         let opened = File::open(&path).at("open", &path)?;
-        let synced = on_disk(|| nix::unistd::syncfs(&opened)).map_err(io::Error::from);
+        let synced = blocking_io(|| nix::unistd::syncfs(&opened)).map_err(io::Error::from);
         synced.at("sync", &path)?;
     }
     Ok(())
@@ -86,7 +86,7 @@ pub fn sync_file_systems(data_dir: &Path) -> Result<(), FileError> {
 
 /// Flushes the directory itself, which makes creations, renames and removals in it durable.
 pub fn sync_directory(path: &Path) -> Result<(), FileError> {
-    on_disk(|| File::open(path).and_then(|directory| directory.sync_all()))
+    blocking_io(|| File::open(path).and_then(|directory| directory.sync_all()))
         .at("flush directory", path)
 }
 
@@ -139,7 +139,7 @@ pub fn sibling(path: &Path, suffix: &str) -> PathBuf {
 /// Writes an executable from a child process. Otherwise another test's child could inherit the
 /// descriptor, and Linux refuses to execute a file that is open for writing.
 #[cfg(test)]
-pub(crate) fn write_program(path: &Path, content: impl AsRef<[u8]>) {
+pub(crate) fn write_executable(path: &Path, content: impl AsRef<[u8]>) {
     let draft = tempfile::NamedTempFile::new().unwrap();
     fs::write(&draft, content).unwrap();
     let mut install = std::process::Command::new("install");
@@ -159,7 +159,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn replaces_the_whole_content_and_keeps_others_out() {
+    fn atomic_write_replaces_content_with_mode_0600() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         write_atomically(&path, b"a longer content").unwrap();
@@ -173,22 +173,22 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_disk_holds_up_no_other_task() {
+    fn slow_disk_does_not_block_other_tasks() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .build()
             .unwrap();
-        let (said, heard) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         let slow = runtime.spawn(async move {
             // Spawned first, so that this worker owns both tasks.
-            tokio::spawn(async move { said.send(()).unwrap() });
-            on_disk(|| heard.recv_timeout(std::time::Duration::from_secs(10)))
+            tokio::spawn(async move { sender.send(()).unwrap() });
+            blocking_io(|| receiver.recv_timeout(std::time::Duration::from_secs(10)))
         });
         runtime.block_on(slow).unwrap().expect("the other task ran");
     }
 
     #[test]
-    fn removing_what_is_not_there_is_no_error() {
+    fn removing_missing_file_succeeds() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         fs::write(&path, "x").unwrap();

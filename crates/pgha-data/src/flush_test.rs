@@ -22,13 +22,13 @@ pub struct FlushTest {
 impl FlushTest {
     /// Overwrites and flushes one block on each file system with data, WAL or a tablespace. Calls
     /// `before_step` with the directory before each step that may block.
-    pub fn run(&mut self, data_dir: &Path, mut begins: impl FnMut(&Path)) -> io::Result<()> {
+    pub fn run(&mut self, data_dir: &Path, mut before_step: impl FnMut(&Path)) -> io::Result<()> {
         // After an error all files are opened again: the file system may have been mounted again.
         let mut before = std::mem::take(&mut self.by_device);
         let mut tested = BTreeMap::new();
-        begins(data_dir);
+        before_step(data_dir);
         for directory in directories(data_dir) {
-            begins(&directory);
+            before_step(&directory);
             let device = match fs::metadata(&directory) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 found => found?.dev(),

@@ -14,7 +14,7 @@ use crate::files::{At as _, FileError};
 
 /// The binaries that pgha runs. They must all be in one directory, because different versions
 /// cannot share a data directory.
-pub const PROGRAMS: [&str; 7] = [
+pub const BINARIES: [&str; 7] = [
     "postgres",
     "initdb",
     "pg_basebackup",
@@ -70,7 +70,7 @@ pub enum InstallationError {
         "PostgreSQL {version} in {} is newer than this pgha, which knows up to {}, and {why}: upgrade pgha",
         dir.display(), Version::MAJOR_MAX
     )]
-    Changed {
+    IncompatibleFormat {
         /// The directory.
         dir: PathBuf,
         /// Its version.
@@ -85,19 +85,19 @@ pub enum InstallationError {
          postgres.bin_dir",
         Version::MAJOR_MIN,
         Version::MAJOR_MAX,
-        list(nearly)
+        format_rejected(rejected)
     )]
     NotFound {
         /// The directories that were searched, and why each is unusable.
-        nearly: Vec<String>,
+        rejected: Vec<String>,
     },
 }
 
-fn list(nearly: &[String]) -> String {
-    if nearly.is_empty() {
+fn format_rejected(rejected: &[String]) -> String {
+    if rejected.is_empty() {
         String::new()
     } else {
-        format!(" ({})", nearly.join("; "))
+        format!(" ({})", rejected.join("; "))
     }
 }
 
@@ -113,11 +113,12 @@ impl Installation {
 
     /// Finds another major version: at this path with the version number replaced, or in the
     /// directories that [`Self::find`] searches.
-    pub fn of_major(&self, major: u32) -> Option<Self> {
+    pub fn find_major(&self, major: u32) -> Option<Self> {
         let path = self.bin_dir.to_string_lossy();
-        let alike = path.rsplit_once(&self.version.major.to_string());
-        let alike = alike.map(|(before, after)| PathBuf::from(format!("{before}{major}{after}")));
-        let dirs = alike
+        let similar_path = path.rsplit_once(&self.version.major.to_string());
+        let similar_path =
+            similar_path.map(|(before, after)| PathBuf::from(format!("{before}{major}{after}")));
+        let dirs = similar_path
             .into_iter()
             .chain(candidates(std::env::var_os("PATH").as_deref()));
         let mut found = dirs.filter_map(|dir| Self::in_directory(&dir).ok());
@@ -126,27 +127,27 @@ impl Installation {
 
     /// The version that is on disk now. A package upgrade may have changed it.
     pub fn installed_version(&self) -> Result<Version, InstallationError> {
-        ask_version(&self.program("postgres"))
+        query_version(&self.binary("postgres"))
     }
 
     /// The full path of a binary.
-    pub fn program(&self, name: &str) -> PathBuf {
+    pub fn binary(&self, name: &str) -> PathBuf {
         self.bin_dir.join(name)
     }
 
     fn best_of(dirs: BTreeSet<PathBuf>) -> Result<Self, InstallationError> {
-        let mut nearly = Vec::new();
+        let mut rejected = Vec::new();
         let mut found: Vec<Self> = Vec::new();
         for dir in dirs {
             match Self::in_directory(&dir) {
                 Ok(installation) => found.push(installation),
-                Err(error) => nearly.push(error.to_string()),
+                Err(error) => rejected.push(error.to_string()),
             }
         }
         found
             .into_iter()
             .max_by_key(|it| (it.version.is_known(), it.version))
-            .ok_or(InstallationError::NotFound { nearly })
+            .ok_or(InstallationError::NotFound { rejected })
     }
 
     fn in_directory(dir: &Path) -> Result<Self, InstallationError> {
@@ -155,14 +156,14 @@ impl Installation {
             .ok()
             .and_then(|program| program.parent().map(Path::to_owned))
             .unwrap_or_else(|| dir.to_owned());
-        let missing: Vec<_> = PROGRAMS
+        let missing: Vec<_> = BINARIES
             .into_iter()
             .filter(|name| !is_executable(&real.join(name)))
             .collect();
         if !missing.is_empty() {
             return Err(InstallationError::Incomplete { dir: real, missing });
         }
-        let version = ask_version(&real.join("postgres"))?;
+        let version = query_version(&real.join("postgres"))?;
         if version.major < Version::MAJOR_MIN {
             return Err(InstallationError::Unsupported { dir: real, version });
         }
@@ -177,13 +178,13 @@ fn is_executable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
 }
 
-fn ask_version(program: &Path) -> Result<Version, InstallationError> {
+fn query_version(program: &Path) -> Result<Version, InstallationError> {
     let mut command = Command::new(program);
     let output = command.arg("--version").env("LC_ALL", "C").output();
     let output = output.at("run", program)?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Ok(Err(io::Error::other(said.trim())).at("run", program)?);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Ok(Err(io::Error::other(stderr.trim())).at("run", program)?);
     }
     Ok(String::from_utf8_lossy(&output.stdout).parse()?)
 }
@@ -242,7 +243,7 @@ impl Version {
     /// The newest major version that pgha was made for.
     pub const MAJOR_MAX: u32 = 19;
 
-    /// Whether pgha was made for this version. A newer one has to pass [`crate::compatibility::try_out`].
+    /// Whether pgha was made for this version. A newer one has to pass [`crate::compatibility::check_formats`].
     pub const fn is_known(self) -> bool {
         Self::MAJOR_MIN <= self.major && self.major <= Self::MAJOR_MAX
     }
@@ -298,11 +299,11 @@ mod tests {
 
     use super::*;
 
-    fn fake(dir: &Path, version: &str, programs: &[&str]) {
+    fn fake(dir: &Path, version: &str, binaries: &[&str]) {
         fs::create_dir_all(dir).unwrap();
-        for name in programs {
+        for name in binaries {
             let script = format!("#!/bin/sh\necho \"{name} (PostgreSQL) {version}\"\n");
-            crate::files::write_program(&dir.join(name), script);
+            crate::files::write_executable(&dir.join(name), script);
         }
     }
 
@@ -310,14 +311,14 @@ mod tests {
     fn takes_the_highest_complete_version_that_it_knows() {
         let root = tempfile::tempdir().unwrap();
         let mut dirs = BTreeSet::new();
-        for (version, programs) in [
-            ("14.9", &PROGRAMS[..]),
-            ("16.1", &PROGRAMS),
-            ("18.0", &PROGRAMS[..3]),
-            ("99.0", &PROGRAMS),
+        for (version, binaries) in [
+            ("14.9", &BINARIES[..]),
+            ("16.1", &BINARIES),
+            ("18.0", &BINARIES[..3]),
+            ("99.0", &BINARIES),
         ] {
             let dir = root.path().join(version);
-            fake(&dir, version, programs);
+            fake(&dir, version, binaries);
             dirs.insert(dir);
         }
         let best = Installation::best_of(dirs).unwrap();
@@ -325,10 +326,10 @@ mod tests {
     }
 
     #[test]
-    fn follows_a_link_to_the_directory_with_the_programs() {
+    fn follows_symlink_to_bin_dir() {
         let root = tempfile::tempdir().unwrap();
         let real = root.path().join("real");
-        fake(&real, "15.3", &PROGRAMS);
+        fake(&real, "15.3", &BINARIES);
         let linked = root.path().join("linked");
         fs::create_dir(&linked).unwrap();
         symlink(real.join("postgres"), linked.join("postgres")).unwrap();
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_missing_and_the_way_out() {
+    fn error_lists_missing_binaries_with_hint() {
         let root = tempfile::tempdir().unwrap();
         fake(root.path(), "15.3", &["postgres", "initdb", "pg_ctl"]);
         let error = Installation::find(Some(root.path()))
@@ -353,7 +354,7 @@ mod tests {
     #[test]
     fn refuses_versions_it_does_not_know() {
         let root = tempfile::tempdir().unwrap();
-        fake(root.path(), "12.3", &PROGRAMS);
+        fake(root.path(), "12.3", &BINARIES);
         let error = Installation::find(Some(root.path())).unwrap_err();
         assert!(
             matches!(error, InstallationError::Unsupported { .. }),
@@ -362,14 +363,14 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_this_machine_has() {
+    fn finds_local_installation() {
         let found = Installation::find(None).unwrap();
         assert!(found.version.is_known());
-        assert!(found.program("pg_rewind").is_file());
+        assert!(found.binary("pg_rewind").is_file());
     }
 
     #[test]
-    fn reads_what_distributions_print() {
+    fn parses_distribution_version_strings() {
         for (line, major, minor) in [
             (
                 "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)",
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_version() {
+    fn rejects_invalid_version_strings() {
         for line in [
             "",
             "postgres 15.1",

@@ -27,24 +27,22 @@ pub mod wal_end;
 pub mod wal_records;
 pub mod wal_tail;
 
-pub use config::has_unread_rules;
+pub use config::has_ignored_hba_edits;
 pub use control::ControlData;
 pub use data_directory::{Cluster, DataDirectory};
 pub use files::{FileError, write_atomically};
-pub use installation::{Installation, InstallationError, PROGRAMS, ParseVersionError, Version};
+pub use installation::{BINARIES, Installation, InstallationError, ParseVersionError, Version};
 pub use layout::{Layout, effective_user_name, is_mount_point, mount_points};
 pub use marker::{JobKind, LeftoverError, Marker, MarkerError, MarkerGuard};
 
 pub use postmaster::{
-    IGNORED_PID, dead_postmaster, end_consumers, recovery_activity, replayed_segment,
+    IGNORED_PID, recovery_activity, replayed_segment, stale_postmaster_pid, terminate_wal_consumers,
 };
-pub use removal_watch::{left_recovery, removed};
-pub use restored::{end_wal_at, put_former_back, put_restored_in_place, restored_dir};
+pub use removal_watch::{wait_for_recovery_exit, wait_for_removal};
+pub use restored::{restored_dir, roll_back_restore, swap_in_restored, truncate_wal_at};
 pub use segment::{WAL_PAGE_BYTES, commits_between, segment_name, wal_before, wal_between};
-pub use signal_files::{
-    forget_rewound, note_rewound, prepare_primary, prepare_standby, rewound_to,
-};
-pub use swap::{ADOPTED_FILE, before_pgha, check_replaceable, staging_dir};
+pub use signal_files::{clear_rewound, mark_rewound, prepare_primary, prepare_standby, rewound_to};
+pub use swap::{ADOPTED_FILE, before_pgha_dir, check_replaceable, staging_dir};
 pub use wal_end::{WalEndError, end_of_wal};
-pub use wal_records::{TimedRecord, WalFiles, forget_locks, segment_number};
+pub use wal_records::{TimedRecord, WalFiles, remove_lock_records, segment_number};
 pub use wal_tail::WalTail;

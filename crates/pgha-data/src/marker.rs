@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::files::{At, FileError, read_if_present, remove_durably, write_atomically};
 
 const FILE: &str = "job.marker";
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The kind of job that modifies the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub enum MarkerError {
         "{} is damaged ({source}): a clone, rewind or initdb was interrupted; the data directory \
          must be cloned again", path.display()
     )]
-    Damaged {
+    Corrupt {
         /// The marker.
         path: PathBuf,
         /// What is wrong with it.
@@ -108,12 +108,12 @@ impl Marker {
         };
         match serde_json::from_str(&text) {
             Ok(marker) => Ok(Some(marker)),
-            Err(source) => Err(MarkerError::Damaged { path, source }),
+            Err(source) => Err(MarkerError::Corrupt { path, source }),
         }
     }
 
     /// Returns true if a marker exists, readable or not.
-    pub fn stands(run_dir: &Path) -> Result<bool, FileError> {
+    pub fn exists(run_dir: &Path) -> Result<bool, FileError> {
         let path = run_dir.join(FILE);
         fs::exists(&path).at("inspect", &path)
     }
@@ -145,7 +145,7 @@ impl Marker {
         let directory_broken = match Self::read(run_dir) {
             Ok(None) => false,
             Ok(Some(before)) => before.directory_broken || before.kind == JobKind::Rewind,
-            Err(MarkerError::Damaged { .. }) => true,
+            Err(MarkerError::Corrupt { .. }) => true,
             Err(error @ MarkerError::File(_)) => return Err(error),
         };
         let marker = Self {
@@ -181,7 +181,7 @@ impl Marker {
                     waited: limit,
                 });
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -202,14 +202,14 @@ impl MarkerGuard {
     }
 
     /// Adds the process to the marker, so that a new sidecar can kill it.
-    pub fn name_process(&mut self, pid: i32) -> Result<(), MarkerError> {
-        self.marker.process = JobProcess::of(pid);
+    pub fn record_process(&mut self, pid: i32) -> Result<(), MarkerError> {
+        self.marker.process = JobProcess::from_pid(pid);
         self.write()
     }
 
     /// Records that staging is complete. From now on a sidecar that finds the marker moves the
     /// staged directory into place ([`finish_swap`](crate::swap::finish_swap)).
-    pub fn staged(&mut self) -> Result<(), MarkerError> {
+    pub fn mark_staged(&mut self) -> Result<(), MarkerError> {
         self.marker.process = None;
         self.marker.staged = true;
         self.write()
@@ -232,7 +232,7 @@ impl MarkerGuard {
     }
 
     fn write(&self) -> Result<(), MarkerError> {
-        let text = serde_json::to_vec(&self.marker).map_err(|source| MarkerError::Damaged {
+        let text = serde_json::to_vec(&self.marker).map_err(|source| MarkerError::Corrupt {
             path: self.path.clone(),
             source,
         })?;
@@ -241,7 +241,7 @@ impl MarkerGuard {
 }
 
 impl JobProcess {
-    fn of(pid: i32) -> Option<Self> {
+    fn from_pid(pid: i32) -> Option<Self> {
         Some(Self {
             pid,
             started_ticks: started_ticks(pid)?,
@@ -251,7 +251,7 @@ impl JobProcess {
 
     /// Whether the process is alive, and not a zombie that only waits for its parent.
     fn is_alive(&self) -> bool {
-        Self::of(self.pid).is_some_and(|now| now == *self)
+        Self::from_pid(self.pid).is_some_and(|now| now == *self)
     }
 }
 
@@ -281,23 +281,23 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn stands_until_the_job_finished() {
+    fn marker_exists_until_job_finishes() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Marker::read(dir.path()).unwrap(), None);
         let guard = Marker::begin(dir.path(), JobKind::Rewind, Epoch(7)).unwrap();
         drop(guard);
-        let standing = Marker::read(dir.path()).unwrap().unwrap();
+        let existing = Marker::read(dir.path()).unwrap().unwrap();
         assert_eq!(
-            (standing.kind, standing.epoch, standing.process),
+            (existing.kind, existing.epoch, existing.process),
             (JobKind::Rewind, Epoch(7), None)
         );
         let guard = Marker::begin(dir.path(), JobKind::Clone, Epoch(8)).unwrap();
         guard.finish().unwrap();
-        assert!(!Marker::stands(dir.path()).unwrap());
+        assert!(!Marker::exists(dir.path()).unwrap());
     }
 
     #[test]
-    fn a_failed_clone_does_not_excuse_an_interrupted_rewind() {
+    fn failed_clone_keeps_marker_of_interrupted_rewind() {
         let dir = tempfile::tempdir().unwrap();
         drop(Marker::begin(dir.path(), JobKind::Rewind, Epoch(1)).unwrap());
         for _ in 0..2 {
@@ -305,7 +305,7 @@ mod tests {
                 .unwrap()
                 .abandon()
                 .unwrap();
-            assert!(Marker::stands(dir.path()).unwrap());
+            assert!(Marker::exists(dir.path()).unwrap());
         }
         Marker::begin(dir.path(), JobKind::Clone, Epoch(3))
             .unwrap()
@@ -315,40 +315,40 @@ mod tests {
             .unwrap()
             .abandon()
             .unwrap();
-        assert!(!Marker::stands(dir.path()).unwrap());
+        assert!(!Marker::exists(dir.path()).unwrap());
     }
 
     #[test]
-    fn rejected_data_is_replaced_by_a_complete_copy_or_accepted_after_all() {
+    fn rejected_data_stays_blocked_until_cloned_or_accepted() {
         let dir = tempfile::tempdir().unwrap();
         Marker::accept_data(dir.path()).unwrap();
         Marker::reject_data(dir.path()).unwrap();
         let begun = Marker::begin(dir.path(), JobKind::Clone, Epoch(1)).unwrap();
         begun.abandon().unwrap();
         Marker::accept_data(dir.path()).unwrap();
-        assert!(Marker::stands(dir.path()).unwrap(), "a clone was begun");
+        assert!(Marker::exists(dir.path()).unwrap(), "a clone was begun");
         Marker::begin(dir.path(), JobKind::Clone, Epoch(1))
             .unwrap()
             .finish()
             .unwrap();
         Marker::reject_data(dir.path()).unwrap();
         Marker::accept_data(dir.path()).unwrap();
-        assert!(!Marker::stands(dir.path()).unwrap());
+        assert!(!Marker::exists(dir.path()).unwrap());
     }
 
     #[test]
-    fn a_damaged_marker_stands() {
+    fn corrupt_marker_still_counts() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(FILE), "{").unwrap();
-        assert!(Marker::stands(dir.path()).unwrap());
+        assert!(Marker::exists(dir.path()).unwrap());
         assert!(matches!(
             Marker::read(dir.path()),
-            Err(MarkerError::Damaged { .. })
+            Err(MarkerError::Corrupt { .. })
         ));
     }
 
     #[tokio::test]
-    async fn kills_what_a_dead_sidecar_left_behind_and_nobody_else() {
+    async fn kills_only_the_leftover_job_process() {
         let dir = tempfile::tempdir().unwrap();
         let mut child = Command::new("sleep")
             .arg("600")
@@ -357,7 +357,7 @@ mod tests {
             .unwrap();
         let pid = i32::try_from(child.id()).unwrap();
         let mut guard = Marker::begin(dir.path(), JobKind::Clone, Epoch(1)).unwrap();
-        guard.name_process(pid).unwrap();
+        guard.record_process(pid).unwrap();
         let mut marker = Marker::read(dir.path()).unwrap().unwrap();
         let limit = Duration::from_secs(5);
 

@@ -19,10 +19,10 @@ pub const IGNORED_PID: &str = "PG_GRANDPARENT_PID";
 /// postmaster of this data directory. PostgreSQL refuses to start while any process or thread of
 /// the same user has that id (kill(2)). Ids are reused after a host or container restart, possibly
 /// by one of the sidecar's own threads.
-pub fn dead_postmaster(data_dir: &Path, socket_lock: Option<&Path>) -> Option<u32> {
+pub fn stale_postmaster_pid(data_dir: &Path, socket_lock: Option<&Path>) -> Option<u32> {
     let pid_file = data_dir.join("postmaster.pid");
     let files = std::iter::once(pid_file.as_path()).chain(socket_lock);
-    let mut named = files.filter_map(|file| named_in(file, data_dir));
+    let mut named = files.filter_map(|file| pid_in_lock_file(file, data_dir));
     named.next().filter(|pid| !is_postmaster(*pid, data_dir))
 }
 
@@ -49,7 +49,8 @@ fn is_in_use(data_dir: &Path) -> bool {
 
 /// The postmaster that runs on the data directory.
 pub fn running_postmaster(data_dir: &Path) -> Option<u32> {
-    named_in(&data_dir.join("postmaster.pid"), data_dir).filter(|pid| is_postmaster(*pid, data_dir))
+    pid_in_lock_file(&data_dir.join("postmaster.pid"), data_dir)
+        .filter(|pid| is_postmaster(*pid, data_dir))
 }
 
 /// The processes of a postmaster, each with its title.
@@ -73,7 +74,7 @@ fn parse_lock_file(bytes: &[u8]) -> Option<(u32, PathBuf)> {
     (pid > 0 && directory.is_absolute()).then_some((pid, directory))
 }
 
-fn named_in(file: &Path, data_dir: &Path) -> Option<u32> {
+fn pid_in_lock_file(file: &Path, data_dir: &Path) -> Option<u32> {
     let (pid, directory) = parse_lock_file(&fs::read(file).ok()?)?;
     let real = |path: &Path| path.canonicalize().ok();
     (real(&directory)? == real(data_dir)?).then_some(pid)
@@ -88,20 +89,20 @@ fn is_postmaster(pid: u32, data_dir: &Path) -> bool {
 }
 
 /// An active consumer receives the remaining WAL and disconnects within this time.
-const PATIENCE: Duration = Duration::from_millis(300);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const CONSUMER_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this time the clean shutdown becomes an immediate one, which does not wait for consumers.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Terminates the WAL senders of consumers during shutdown. The `spared` roles receive all WAL
 /// first. Consumers reconnect and resume where they left off.
-pub async fn end_consumers(data_dir: &Path, spared: &[&str]) {
+pub async fn terminate_wal_consumers(data_dir: &Path, spared: &[&str]) {
     let Some(postmaster) = running_postmaster(data_dir) else {
         return;
     };
-    tokio::time::sleep(PATIENCE).await;
-    let looks = STOP_MAX.as_millis() / LOOK_AGAIN.as_millis();
-    for _ in 0..looks {
+    tokio::time::sleep(CONSUMER_DRAIN_TIMEOUT).await;
+    let polls = STOP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+    for _ in 0..polls {
         if running_postmaster(data_dir) != Some(postmaster) {
             return;
         }
@@ -114,7 +115,7 @@ pub async fn end_consumers(data_dir: &Path, spared: &[&str]) {
                 let _gone = kill(Pid::from_raw(pid), Signal::SIGTERM);
             }
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -128,7 +129,7 @@ fn is_consumer(title: &str, member_role: &str) -> bool {
 }
 
 /// Kills the running `archive_command`. PostgreSQL restarts the archiver, which retries the file.
-pub fn end_archive_command(data_dir: &Path) {
+pub fn kill_archive_command(data_dir: &Path) {
     let all = running_postmaster(data_dir)
         .map(processes)
         .unwrap_or_default();
@@ -153,7 +154,9 @@ pub fn end_archive_command(data_dir: &Path) {
 /// process tries. `None` if there is no such process, or if `update_process_title` is off.
 pub fn replayed_segment(data_dir: &Path) -> Option<u64> {
     let processes = processes(running_postmaster(data_dir)?);
-    processes.iter().find_map(|(_, title)| of_title(title))
+    processes
+        .iter()
+        .find_map(|(_, title)| segment_from_title(title))
 }
 
 /// A number that changes while the startup process or the checkpointer of `data_dir` works. It
@@ -189,9 +192,12 @@ pub fn is_stuck(pid: i32) -> bool {
 
 /// The name of a WAL file consists of its timeline, 8 digits, and its position, 16 digits
 /// (manual, 30.6 "WAL Internals").
-fn of_title(title: &str) -> Option<u64> {
-    let (_, does) = title.split_once(" startup ")?;
-    let file = does.trim_end_matches(['\0', ' ']).split(' ').next_back()?;
+fn segment_from_title(title: &str) -> Option<u64> {
+    let (_, status) = title.split_once(" startup ")?;
+    let file = status
+        .trim_end_matches(['\0', ' '])
+        .split(' ')
+        .next_back()?;
     u64::from_str_radix(file.get(8..24)?, 16).ok()
 }
 
@@ -200,34 +206,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_ignored_unless_a_postmaster_of_this_directory_has_it() {
+    fn pid_is_stale_unless_postmaster_of_this_directory_has_it() {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path();
         let lock = data_dir.join("socket.lock");
-        assert_eq!(dead_postmaster(data_dir, Some(&lock)), None);
+        assert_eq!(stale_postmaster_pid(data_dir, Some(&lock)), None);
         let content = |pid: &str, of: &Path| format!("{pid}\n{}\n1700000000\n", of.display());
         fs::write(&lock, content("77", data_dir)).unwrap();
-        assert_eq!(dead_postmaster(data_dir, Some(&lock)), Some(77));
-        assert_eq!(dead_postmaster(data_dir, None), None);
+        assert_eq!(stale_postmaster_pid(data_dir, Some(&lock)), Some(77));
+        assert_eq!(stale_postmaster_pid(data_dir, None), None);
         // The lock file of the socket belongs to another data directory.
         fs::write(&lock, content("77", Path::new("/"))).unwrap();
-        assert_eq!(dead_postmaster(data_dir, Some(&lock)), None);
+        assert_eq!(stale_postmaster_pid(data_dir, Some(&lock)), None);
         // The PID belongs to this test process, which is not a postmaster.
         let own = std::process::id();
         let pid_file = data_dir.join("postmaster.pid");
         fs::write(&pid_file, content(&format!("-{own}"), data_dir)).unwrap();
-        assert_eq!(dead_postmaster(data_dir, None), Some(own));
+        assert_eq!(stale_postmaster_pid(data_dir, None), Some(own));
 
         let sleep = fs::read("/bin/sleep").unwrap();
         let postgres = data_dir.join("postgres");
-        crate::files::write_program(&postgres, sleep);
+        crate::files::write_executable(&postgres, sleep);
         let mut running = std::process::Command::new(&postgres)
             .arg("60")
             .current_dir(data_dir)
             .spawn()
             .unwrap();
         fs::write(&pid_file, content(&running.id().to_string(), data_dir)).unwrap();
-        let found = dead_postmaster(data_dir, None);
+        let found = stale_postmaster_pid(data_dir, None);
         fs::write(&lock, "").unwrap();
         remove_corrupt_lock_files(data_dir, &lock).unwrap();
         running.kill().unwrap();
@@ -260,22 +266,22 @@ mod tests {
     }
 
     #[test]
-    fn members_are_no_consumers() {
-        let judged = |title| is_consumer(title, "pgha_replication");
-        assert!(judged(
+    fn members_are_not_wal_consumers() {
+        let check = |title| is_consumer(title, "pgha_replication");
+        assert!(check(
             "postgres: main/n1: walsender cdc 10.0.0.9(4711) START_REPLICATION"
         ));
-        assert!(judged(
+        assert!(check(
             "postgres: walsender pgha_replication2 [local] streaming 0/3000"
         ));
-        assert!(!judged(
+        assert!(!check(
             "postgres: main/n1: walsender pgha_replication 10.0.0.2(4711) streaming 0/3000"
         ));
-        assert!(!judged("postgres: main/n1: postgres shop [local] idle"));
+        assert!(!check("postgres: main/n1: postgres shop [local] idle"));
     }
 
     #[test]
-    fn the_timeline_does_not_count() {
+    fn segment_from_title_ignores_timeline() {
         for (title, segment) in [
             (
                 "postgres: main/n1: startup recovering 0000000200000003000000A1\0\0",
@@ -288,7 +294,7 @@ mod tests {
             ("postgres: main/n1: startup ", None),
             ("postgres: main/n1: checkpointer ", None),
         ] {
-            assert_eq!(of_title(title), segment, "{title}");
+            assert_eq!(segment_from_title(title), segment, "{title}");
         }
     }
 }

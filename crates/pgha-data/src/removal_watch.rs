@@ -11,19 +11,19 @@ use tokio_stream::StreamExt;
 
 /// Events alone do not suffice: a network file system reports nothing that other hosts remove,
 /// and a directory does not report that a directory above it was moved.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns once the control file is gone, without which PostgreSQL cannot start.
-pub async fn removed(data_dir: &Path) {
-    gone(&data_dir.join("global/pg_control"), LOOK_EVERY).await;
+pub async fn wait_for_removal(data_dir: &Path) {
+    wait_until_gone(&data_dir.join("global/pg_control"), POLL_INTERVAL).await;
 }
 
 /// Returns once `standby.signal` is gone. Promotion removes that file before the first write.
-pub async fn left_recovery(data_dir: &Path) {
-    gone(&data_dir.join("standby.signal"), LOOK_EVERY).await;
+pub async fn wait_for_recovery_exit(data_dir: &Path) {
+    wait_until_gone(&data_dir.join("standby.signal"), POLL_INTERVAL).await;
 }
 
-async fn gone(file: &Path, look_every: Duration) {
+async fn wait_until_gone(file: &Path, poll_interval: Duration) {
     // Start watching before the first check. Otherwise a change in between is missed until the next
     // poll.
     let mut watch = Watch::begin(file)
@@ -34,7 +34,7 @@ async fn gone(file: &Path, look_every: Duration) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Ok(_) | Err(_) => {}
         }
-        let pause = tokio::time::sleep(look_every);
+        let pause = tokio::time::sleep(poll_interval);
         match &mut watch {
             Some(watch) => tokio::select! {
                 () = watch.changed() => {}
@@ -61,8 +61,8 @@ impl Watch {
     /// Watches for moves and for changes of the link count, which reveal an unlink.
     fn begin(file: &Path) -> io::Result<Self> {
         let inotify = Inotify::init()?;
-        let what = WatchMask::ATTRIB | WatchMask::MOVE_SELF;
-        inotify.watches().add(file, what)?;
+        let mask = WatchMask::ATTRIB | WatchMask::MOVE_SELF;
+        inotify.watches().add(file, mask)?;
         Ok(Self(Some(inotify.into_event_stream([0; 256])?)))
     }
 
@@ -84,10 +84,10 @@ mod tests {
 
     use super::*;
 
-    const LOOK_SOON: Duration = Duration::from_secs(1);
+    const SHORT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_removed_directory_is_noticed_at_once_and_a_touched_one_not() {
+    async fn detects_removal_immediately_and_ignores_writes() {
         for moves in [false, true] {
             let dir = tempfile::tempdir().expect("a directory");
             let data = dir.path().join("data");
@@ -95,9 +95,10 @@ mod tests {
             let control = data.join("global/pg_control");
             fs::write(&control, "x").expect("written");
             let watched = control.clone();
-            let watch = tokio::spawn(async move { gone(&watched, LOOK_SOON).await });
+            let watch =
+                tokio::spawn(async move { wait_until_gone(&watched, SHORT_POLL_INTERVAL).await });
             fs::write(&control, "y").expect("written");
-            tokio::time::sleep(LOOK_SOON + LOOK_SOON / 2).await;
+            tokio::time::sleep(SHORT_POLL_INTERVAL + SHORT_POLL_INTERVAL / 2).await;
             assert!(!watch.is_finished(), "it is still there");
             let began = Instant::now();
             if moves {
@@ -105,14 +106,14 @@ mod tests {
             } else {
                 fs::remove_dir_all(&data).expect("removed");
             }
-            let limit = LOOK_SOON * 5;
+            let limit = SHORT_POLL_INTERVAL * 5;
             tokio::time::timeout(limit, watch)
                 .await
                 .expect("noticed")
                 .expect("it ends");
             // The next poll is half a second away, so only the event can have revealed the change.
             assert!(
-                moves || began.elapsed() < LOOK_SOON / 4,
+                moves || began.elapsed() < SHORT_POLL_INTERVAL / 4,
                 "{:?}",
                 began.elapsed()
             );

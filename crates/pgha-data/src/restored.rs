@@ -21,7 +21,7 @@ pub fn restored_dir(data_dir: &Path) -> PathBuf {
 
 /// Truncates the WAL of data that was replayed up to `end`. Otherwise the next start would replay
 /// the later WAL, including the changes that the restore is meant to undo.
-pub fn end_wal_at(
+pub fn truncate_wal_at(
     data_dir: &Path,
     timeline: TimelineId,
     end: Lsn,
@@ -29,7 +29,7 @@ pub fn end_wal_at(
 ) -> Result<(), FileError> {
     let wal = data_dir.join("pg_wal");
     let last = segment_name(timeline, end, segment_bytes);
-    take_copy_of(&wal, &last)?;
+    take_segment_from_later_timeline(&wal, &last)?;
     // A later timeline may have a file for the same position.
     let is_later =
         |name: &&String| **name != last && name[TIMELINE_CHARS..] >= last[TIMELINE_CHARS..];
@@ -38,7 +38,7 @@ pub fn end_wal_at(
         fs::remove_file(&path).at("remove", &path)?;
     }
     let path = wal.join(last);
-    clear_from(&path, end.0 % segment_bytes, segment_bytes).at("shorten", &path)?;
+    zero_from(&path, end.0 % segment_bytes, segment_bytes).at("shorten", &path)?;
     sync_directory(&wal)?;
     prepare_standby(data_dir)
 }
@@ -46,7 +46,7 @@ pub fn end_wal_at(
 /// Renames a later timeline's segment to `last` if that is missing. PostgreSQL replays each segment
 /// from the newest timeline that has it, whose file starts with the previous timeline's content.
 /// Data that stops before the timeline switch needs the file under the old name.
-fn take_copy_of(wal: &Path, last: &str) -> Result<(), FileError> {
+fn take_segment_from_later_timeline(wal: &Path, last: &str) -> Result<(), FileError> {
     let path = wal.join(last);
     if path.exists() {
         return Ok(());
@@ -67,7 +67,7 @@ fn segments(wal: &Path) -> Result<Vec<String>, FileError> {
 }
 
 /// Zeroes the file from `offset`, which marks the end of WAL.
-fn clear_from(path: &Path, offset: u64, length: u64) -> io::Result<()> {
+fn zero_from(path: &Path, offset: u64, length: u64) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     file.seek(SeekFrom::Start(offset))?;
     let zeros = vec![0; 1 << 16];
@@ -82,21 +82,21 @@ fn clear_from(path: &Path, offset: u64, length: u64) -> io::Result<()> {
 
 /// Moves the restored data into place and returns where the previous data is kept. Safe to retry
 /// after a crash.
-pub fn put_restored_in_place(data_dir: &Path) -> Result<PathBuf, FileError> {
+pub fn swap_in_restored(data_dir: &Path) -> Result<PathBuf, FileError> {
     let mut names = (1_u32..).map(|number| sibling(data_dir, &format!("before-restore-{number}")));
     let aside = names
         .find(|name| !name.exists())
         .unwrap_or_else(|| sibling(data_dir, "before-restore"));
-    exchange(data_dir, &restored_dir(data_dir), &aside)?;
+    swap_directories(data_dir, &restored_dir(data_dir), &aside)?;
     Ok(aside)
 }
 
 /// Moves the data from before the restore back into place.
-pub fn put_former_back(data_dir: &Path, former: &Path) -> Result<(), FileError> {
-    exchange(data_dir, former, &restored_dir(data_dir))
+pub fn roll_back_restore(data_dir: &Path, former: &Path) -> Result<(), FileError> {
+    swap_directories(data_dir, former, &restored_dir(data_dir))
 }
 
-fn exchange(data_dir: &Path, new: &Path, aside: &Path) -> Result<(), FileError> {
+fn swap_directories(data_dir: &Path, new: &Path, aside: &Path) -> Result<(), FileError> {
     fs::metadata(new).at("find", new)?;
     if data_dir.exists() {
         fs::rename(data_dir, aside).at("move aside", data_dir)?;
@@ -126,7 +126,7 @@ mod tests {
         for name in names {
             fs::write(wal.join(name), vec![7; MIB as usize]).unwrap();
         }
-        end_wal_at(root.path(), TimelineId(1), Lsn(5 * MIB + 100), MIB).unwrap();
+        truncate_wal_at(root.path(), TimelineId(1), Lsn(5 * MIB + 100), MIB).unwrap();
         let there = |name: &str| wal.join(name).exists();
         assert_eq!(names.map(there), [true, true, false, false, true]);
         let last = fs::read(wal.join(names[1])).unwrap();
@@ -137,21 +137,21 @@ mod tests {
     }
 
     #[test]
-    fn wal_of_before_a_failover_is_in_a_file_of_after_it() {
+    fn pre_failover_wal_is_taken_from_later_timeline_segment() {
         let root = tempfile::tempdir().unwrap();
         let wal = root.path().join("pg_wal");
         fs::create_dir(&wal).unwrap();
         for name in ["000000010000000000000004", "000000020000000000000005"] {
             fs::write(wal.join(name), vec![7; MIB as usize]).unwrap();
         }
-        end_wal_at(root.path(), TimelineId(1), Lsn(5 * MIB + 100), MIB).unwrap();
+        truncate_wal_at(root.path(), TimelineId(1), Lsn(5 * MIB + 100), MIB).unwrap();
         let last = fs::read(wal.join("000000010000000000000005")).unwrap();
         assert_eq!((last[99], last[100]), (7, 0));
         assert!(!wal.join("000000020000000000000005").exists());
     }
 
     #[test]
-    fn the_former_data_is_kept_and_can_come_back() {
+    fn previous_data_is_kept_for_rollback() {
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("postgres");
         let make = |path: &Path, text: &str| {
@@ -160,14 +160,11 @@ mod tests {
         };
         let read = || fs::read_to_string(data_dir.join("file")).unwrap();
         make(&data_dir, "former");
-        assert!(
-            put_restored_in_place(&data_dir).is_err(),
-            "nothing was restored"
-        );
+        assert!(swap_in_restored(&data_dir).is_err(), "nothing was restored");
         make(&restored_dir(&data_dir), "restored");
-        let former = put_restored_in_place(&data_dir).unwrap();
+        let former = swap_in_restored(&data_dir).unwrap();
         assert_eq!((read().as_str(), former.exists()), ("restored", true));
-        put_former_back(&data_dir, &former).unwrap();
+        roll_back_restore(&data_dir, &former).unwrap();
         assert_eq!(read(), "former");
         assert!(restored_dir(&data_dir).exists());
     }

@@ -113,7 +113,7 @@ pub fn wal_between(
 /// Matches `COMMIT_PREPARED` as well.
 const COMMIT: &str = "desc: COMMIT";
 /// The message of `pg_waldump` if WAL ends inside the last page of the range.
-const CAME_TO_THE_END: &str = "error in WAL record at ";
+const END_OF_WAL_MESSAGE: &str = "error in WAL record at ";
 
 /// Counts the commits of a stopped PostgreSQL between `from` and `to` on the timeline. Returns
 /// `None` if they cannot be counted within `limit`, so that a rejoining member is not delayed.
@@ -136,7 +136,7 @@ pub async fn commits_between(
     // one.
     let bytes = segment_bytes(&wal_dir)?;
     let segments = [from, Lsn(to.0 - 1)].map(|at| segment_name(timeline, at, bytes));
-    let mut dump = Command::new(installation.program("pg_waldump"))
+    let mut dump = Command::new(installation.binary("pg_waldump"))
         .arg("--path")
         .arg(wal_dir)
         .arg("--rmgr=Transaction")
@@ -158,9 +158,9 @@ pub async fn commits_between(
         while let Some(record) = records.next_line().await.ok()? {
             commits += u64::from(record.contains(COMMIT));
         }
-        let mut said = String::new();
-        errors.read_to_string(&mut said).await.ok()?;
-        let read_all = dump.wait().await.ok()?.success() || said.contains(CAME_TO_THE_END);
+        let mut stderr = String::new();
+        errors.read_to_string(&mut stderr).await.ok()?;
+        let read_all = dump.wait().await.ok()?.success() || stderr.contains(END_OF_WAL_MESSAGE);
         read_all.then_some(commits)
     };
     tokio::time::timeout(limit, count).await.ok()?
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_at_the_begin_of_a_segment_takes_some_of_the_one_before() {
+    fn tail_near_segment_start_includes_previous_segment() {
         let dir = directory(&[(1, 2, 2), (1, 3, 3)]);
         let before = |end: u64| wal_before(dir.path(), TimelineId(1), Lsn(end));
         let (from, bytes) = before(3 * SEGMENT + 40).unwrap();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_may_be_there_for_another_timeline_only() {
+    fn reads_segment_from_any_given_timeline() {
         let dir = directory(&[(1, 2, 2), (2, 3, 3)]);
         let (from, to) = (Lsn(3 * SEGMENT - 1), Lsn(3 * SEGMENT + 1));
         let read = |timelines: &[u32]| {

@@ -11,11 +11,11 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use crate::files::{At, FileError, names_in, sibling, sync_parent};
 use crate::swap::remove_tree;
 
-const NAME: &str = "twin";
+const SUFFIX: &str = "twin";
 
 /// Data directory entries created by PostgreSQL or a base backup, in addition to those that begin
 /// with `pg_` and do not end in `.conf`.
-const OF_POSTGRES: [&str; 13] = [
+const POSTGRES_ENTRIES: [&str; 13] = [
     "PG_VERSION",
     "backup_label",
     "backup_label.old",
@@ -33,18 +33,18 @@ const OF_POSTGRES: [&str; 13] = [
 
 /// The data directory of the shadow instance.
 pub fn directory(data_dir: &Path) -> PathBuf {
-    sibling(data_dir, NAME)
+    sibling(data_dir, SUFFIX)
 }
 
 /// A scratch directory for building the shadow instance.
-pub fn scratch(data_dir: &Path, what: &str) -> PathBuf {
-    sibling(&directory(data_dir), what)
+pub fn scratch(data_dir: &Path, suffix: &str) -> PathBuf {
+    sibling(&directory(data_dir), suffix)
 }
 
 /// Lists the shadow instance's existing data and scratch directories.
 pub fn directories(data_dir: &Path) -> Vec<PathBuf> {
-    let twin = directory(data_dir);
-    let (Some(parent), Some(name)) = (twin.parent(), twin.file_name()) else {
+    let shadow = directory(data_dir);
+    let (Some(parent), Some(name)) = (shadow.parent(), shadow.file_name()) else {
         return Vec::new();
     };
     let prefix = format!("{}.", name.display());
@@ -54,13 +54,13 @@ pub fn directories(data_dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The major version of the data in a directory.
-pub fn major_in(directory: &Path) -> Option<u32> {
+pub fn major_version(directory: &Path) -> Option<u32> {
     let text = fs::read_to_string(directory.join("PG_VERSION")).ok()?;
     text.trim().parse().ok()
 }
 
 /// Renames a finished directory to the shadow instance's data directory.
-pub fn put_in_place(finished: &Path, data_dir: &Path) -> Result<(), FileError> {
+pub fn move_into_place(finished: &Path, data_dir: &Path) -> Result<(), FileError> {
     let directory = directory(data_dir);
     fs::rename(finished, &directory).at("rename into place", &directory)?;
     sync_parent(&directory)
@@ -81,7 +81,7 @@ fn exchange_with(one: &Path, other: &Path) -> Result<(), FileError> {
 
 /// Tests atomic exchange on two empty directories. NFS and older versions of ZFS do not support it.
 pub fn check_exchange(data_dir: &Path) -> Result<(), FileError> {
-    let [one, other] = ["one", "other"].map(|what| scratch(data_dir, what));
+    let [one, other] = ["one", "other"].map(|suffix| scratch(data_dir, suffix));
     let made = [&one, &other].map(|path| fs::create_dir_all(path).at("create", path));
     let exchanged = made.into_iter().collect::<Result<(), _>>();
     let exchanged = exchanged.and_then(|()| exchange_with(&one, &other));
@@ -93,7 +93,7 @@ pub fn check_exchange(data_dir: &Path) -> Result<(), FileError> {
 pub fn remove(directory: &Path) -> Result<(), FileError> {
     // `pg_upgrade` puts the files of the new version beside those of the old one, so the location
     // itself may stay in use.
-    if let Some(major) = major_in(directory) {
+    if let Some(major) = major_version(directory) {
         let own = format!("PG_{major}_");
         let tablespaces = directory.join("pg_tblspc");
         for link in names_in(&tablespaces).unwrap_or_default() {
@@ -101,8 +101,8 @@ pub fn remove(directory: &Path) -> Result<(), FileError> {
                 continue;
             };
             let names = names_in(&location).unwrap_or_default().into_iter();
-            let is_copy = crate::tablespaces::is_of_copy(&location);
-            for name in names.filter(|name| is_copy && name.to_string_lossy().starts_with(&own)) {
+            let is_clone = crate::tablespaces::is_clone_location(&location);
+            for name in names.filter(|name| is_clone && name.to_string_lossy().starts_with(&own)) {
                 let path = location.join(name);
                 fs::remove_dir_all(&path).at("remove", &path)?;
             }
@@ -113,9 +113,9 @@ pub fn remove(directory: &Path) -> Result<(), FileError> {
 
 /// Makes a clone that `pg_upgrade --link` has consumed startable again, with catalogs but no rows.
 /// Each file that it shares with the shadow instance is replaced by an empty one.
-pub fn reduce_to_catalogs(copy: &Path, major: u32) -> Result<(), FileError> {
-    unshare(&copy.join("base"))?;
-    let (tablespaces, own) = (copy.join("pg_tblspc"), format!("PG_{major}_"));
+pub fn reduce_to_catalogs(clone_dir: &Path, major: u32) -> Result<(), FileError> {
+    unshare(&clone_dir.join("base"))?;
+    let (tablespaces, own) = (clone_dir.join("pg_tblspc"), format!("PG_{major}_"));
     for link in names_in(&tablespaces)? {
         let location = tablespaces.join(link);
         let mut names = names_in(&location)?.into_iter();
@@ -123,7 +123,7 @@ pub fn reduce_to_catalogs(copy: &Path, major: u32) -> Result<(), FileError> {
             unshare(&location.join(name))?;
         }
     }
-    let control = copy.join("global/pg_control");
+    let control = clone_dir.join("global/pg_control");
     fs::rename(control.with_extension("old"), &control).at("rename", &control)
 }
 
@@ -142,15 +142,15 @@ fn unshare(path: &Path) -> Result<(), FileError> {
 }
 
 /// Whether PostgreSQL has made this entry of a data directory.
-pub fn is_of_postgres(name: &str) -> bool {
-    OF_POSTGRES.contains(&name) || name.starts_with("pg_") && !name.ends_with(".conf")
+pub fn is_postgres_entry(name: &str) -> bool {
+    POSTGRES_ENTRIES.contains(&name) || name.starts_with("pg_") && !name.ends_with(".conf")
 }
 
 /// Copies what `pg_upgrade` leaves behind: configuration files, certificates and pgha's marker
 /// files.
-pub fn bring_files(from: &Path, to: &Path) -> Result<(), FileError> {
+pub fn copy_config_files(from: &Path, to: &Path) -> Result<(), FileError> {
     let mut names = names_in(from)?;
-    names.retain(|name| !is_of_postgres(&name.to_string_lossy()));
+    names.retain(|name| !is_postgres_entry(&name.to_string_lossy()));
     names
         .iter()
         .try_for_each(|name| copy(&from.join(name), &to.join(name)))?;

@@ -8,7 +8,7 @@ use std::path::Path;
 use pgha_core::Epoch;
 
 use crate::files::{
-    At, FileError, on_disk, read_if_present, remove_durably, sync_directory, write_atomically,
+    At, FileError, blocking_io, read_if_present, remove_durably, sync_directory, write_atomically,
 };
 
 const NOT_REPLAYED: &str = "its backup_label shows a base backup or a rewound directory that has not been replayed yet; start it as \
@@ -18,7 +18,7 @@ const NOT_REPLAYED: &str = "its backup_label shows a base backup or a rewound di
 /// precedence, but if that were removed later, PostgreSQL would start a point-in-time recovery.
 pub fn prepare_standby(data_dir: &Path) -> Result<(), FileError> {
     let signal = data_dir.join("standby.signal");
-    on_disk(|| {
+    blocking_io(|| {
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -46,15 +46,18 @@ pub fn prepare_primary(data_dir: &Path) -> Result<(), FileError> {
 /// `pg_rewind` copies pages as new as its source, so PostgreSQL accepts no connections until it has
 /// replayed WAL up to that point, which may have to come from the source. A restarted sidecar must
 /// know this: without an upstream the standby would wait forever.
-const REWOUND: &str = "rewound";
+const REWOUND_FILE: &str = "rewound";
 
 /// Durably records that the data directory was rewound to the primary of this epoch.
 ///
 /// # Errors
 ///
 /// Fails if the file cannot be written.
-pub fn note_rewound(run_dir: &Path, epoch: Epoch) -> Result<(), FileError> {
-    write_atomically(&run_dir.join(REWOUND), format!("{}\n", epoch.0).as_bytes())
+pub fn mark_rewound(run_dir: &Path, epoch: Epoch) -> Result<(), FileError> {
+    write_atomically(
+        &run_dir.join(REWOUND_FILE),
+        format!("{}\n", epoch.0).as_bytes(),
+    )
 }
 
 /// Returns the epoch to whose primary the data directory was rewound, unless it has become
@@ -65,7 +68,7 @@ pub fn note_rewound(run_dir: &Path, epoch: Epoch) -> Result<(), FileError> {
 ///
 /// Fails if the file exists but cannot be read.
 pub fn rewound_to(run_dir: &Path) -> Result<Option<Epoch>, FileError> {
-    let text = read_if_present(&run_dir.join(REWOUND))?;
+    let text = read_if_present(&run_dir.join(REWOUND_FILE))?;
     Ok(text.map(|text| text.trim().parse().map_or(Epoch::NONE, Epoch)))
 }
 
@@ -74,8 +77,8 @@ pub fn rewound_to(run_dir: &Path) -> Result<Option<Epoch>, FileError> {
 /// # Errors
 ///
 /// Fails if the file cannot be removed.
-pub fn forget_rewound(run_dir: &Path) -> Result<(), FileError> {
-    remove_durably(&run_dir.join(REWOUND)).map(drop)
+pub fn clear_rewound(run_dir: &Path) -> Result<(), FileError> {
+    remove_durably(&run_dir.join(REWOUND_FILE)).map(drop)
 }
 
 #[cfg(test)]
@@ -84,7 +87,7 @@ mod tests {
     use crate::files::names_in;
 
     #[test]
-    fn standby_and_back() {
+    fn switches_between_standby_and_primary() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("recovery.signal"), "").unwrap();
         prepare_standby(dir.path()).unwrap();
@@ -108,20 +111,20 @@ mod tests {
     }
 
     #[test]
-    fn it_is_there_until_it_is_forgotten() {
+    fn rewound_flag_persists_until_cleared() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(rewound_to(dir.path()).unwrap(), None);
-        note_rewound(dir.path(), Epoch(7)).unwrap();
+        mark_rewound(dir.path(), Epoch(7)).unwrap();
         assert_eq!(rewound_to(dir.path()).unwrap(), Some(Epoch(7)));
-        forget_rewound(dir.path()).unwrap();
-        forget_rewound(dir.path()).unwrap();
+        clear_rewound(dir.path()).unwrap();
+        clear_rewound(dir.path()).unwrap();
         assert_eq!(rewound_to(dir.path()).unwrap(), None);
     }
 
     #[test]
-    fn a_damaged_one_counts() {
+    fn corrupt_rewound_flag_still_counts() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(REWOUND), "seven").unwrap();
+        fs::write(dir.path().join(REWOUND_FILE), "seven").unwrap();
         assert_eq!(rewound_to(dir.path()).unwrap(), Some(Epoch::NONE));
     }
 }

@@ -8,49 +8,49 @@ use std::path::{Path, PathBuf};
 
 use crate::files::{At, FileError, names_in, sibling, sync_parent};
 use crate::marker::{JobKind, Marker};
-use crate::{Layout, forget_rewound, tablespaces, wal_directory};
+use crate::{Layout, clear_rewound, tablespaces, wal_directory};
 
 /// Marks a data directory that predates pgha and from which no member has served yet. It may hold
 /// the only copy of its data, so it is kept until its owner deletes it.
 pub const ADOPTED_FILE: &str = "pgha.adopted";
 
 /// A mount point cannot be renamed.
-const MOUNTED: &str = "it is a mount point or lies on another file system: use a directory below the mount point as postgres.data_dir";
+const MOUNT_POINT_ERROR: &str = "it is a mount point or lies on another file system: use a directory below the mount point as postgres.data_dir";
 /// The content of the data directory cannot be moved out as a whole.
-const FIXED: &str = "it is a mount point in the data directory, and would stay when the data is replaced: mount it elsewhere, and \
+const NESTED_MOUNT_ERROR: &str = "it is a mount point in the data directory, and would stay when the data is replaced: mount it elsewhere, and \
                      let a link lead there";
 
 /// Fails if a re-clone could not replace the data directory.
 pub fn check_replaceable(data_dir: &Path) -> Result<(), FileError> {
-    let stands_alone = mount_point::place(data_dir, "staging").is_some();
-    match mount_point::fixed(data_dir).filter(|_| stands_alone) {
-        Some(path) => Err(io::Error::other(FIXED)).at("move", &path),
+    let swaps_contents = mount_point::inner_path(data_dir, "staging").is_some();
+    match mount_point::nested_mount_point(data_dir).filter(|_| swaps_contents) {
+        Some(path) => Err(io::Error::other(NESTED_MOUNT_ERROR)).at("move", &path),
         None => Ok(()),
     }
 }
 
 /// The path for staged or previous data: next to the data directory, or inside it if it is a mount
 /// point.
-fn place(data_dir: &Path, what: &str) -> PathBuf {
-    mount_point::place(data_dir, what).unwrap_or_else(|| sibling(data_dir, what))
+fn auxiliary_dir(data_dir: &Path, suffix: &str) -> PathBuf {
+    mount_point::inner_path(data_dir, suffix).unwrap_or_else(|| sibling(data_dir, suffix))
 }
 
 /// Where data that predates pgha is kept after a clone replaces it, if the name is free.
-pub fn before_pgha(data_dir: &Path) -> PathBuf {
-    place(data_dir, "before-pgha-1")
+pub fn before_pgha_dir(data_dir: &Path) -> PathBuf {
+    auxiliary_dir(data_dir, "before-pgha-1")
 }
 
 /// The directory in which a new data directory is built. The next job deletes whatever an
 /// interrupted one left there.
 pub fn staging_dir(data_dir: &Path) -> PathBuf {
-    place(data_dir, "staging")
+    auxiliary_dir(data_dir, "staging")
 }
 
 /// Makes an empty staging directory.
 pub fn clear_staging(data_dir: &Path) -> Result<PathBuf, FileError> {
     let staging = staging_dir(data_dir);
     remove_tree(&staging)?;
-    remove_tree(&mount_point::arriving(data_dir))?;
+    remove_tree(&mount_point::incoming_dir(data_dir))?;
     if let Some(parent) = staging.parent() {
         fs::create_dir_all(parent).at("create", parent)?;
     }
@@ -61,8 +61,8 @@ pub fn clear_staging(data_dir: &Path) -> Result<PathBuf, FileError> {
 /// because there is no data directory between the two renames. It must be gone before the old
 /// directory is deleted: that can be slow or fail, and the new one is already complete.
 pub fn swap_in(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
-    if let Some(staging) = mount_point::place(data_dir, "staging") {
-        let aside = |former: &Path| free_name(data_dir, former);
+    if let Some(staging) = mount_point::inner_path(data_dir, "staging") {
+        let aside = |former: &Path| next_aside_path(data_dir, former);
         return mount_point::exchange(data_dir, &staging, aside);
     }
     let aside = move_aside(data_dir)?;
@@ -82,19 +82,21 @@ pub fn finish_swap(layout: &Layout, kind: JobKind) -> Result<bool, FileError> {
     if !marker.is_some_and(|marker| marker.staged && marker.kind == kind) {
         return Ok(false);
     }
-    if staging_dir(&layout.data_dir).exists() || mount_point::arriving(&layout.data_dir).exists() {
+    if staging_dir(&layout.data_dir).exists()
+        || mount_point::incoming_dir(&layout.data_dir).exists()
+    {
         swap_in(&layout.data_dir)?;
     }
     // PostgreSQL has not started on the new directory yet, so a clone still has its backup label.
     // If that is missing, an operator may have deleted the staged directory.
-    let own = match kind {
+    let required_file = match kind {
         JobKind::Clone => "backup_label",
         JobKind::Initdb | JobKind::Rewind => "PG_VERSION",
     };
-    if !layout.data_dir.join(own).exists() {
+    if !layout.data_dir.join(required_file).exists() {
         return Ok(false);
     }
-    forget_rewound(&layout.run_dir)?;
+    clear_rewound(&layout.run_dir)?;
     Marker::remove(&layout.run_dir)?;
     Ok(true)
 }
@@ -108,29 +110,34 @@ fn move_aside(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     if nothing_there {
         return Ok(None);
     }
-    let aside = free_name(data_dir, data_dir)?;
+    let aside = next_aside_path(data_dir, data_dir)?;
     let moved = fs::rename(data_dir, &aside).map_err(|error| match error.kind() {
-        io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => io::Error::other(MOUNTED),
+        io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => {
+            io::Error::other(MOUNT_POINT_ERROR)
+        }
         _ => error,
     });
     moved.map(|()| Some(aside)).at("move aside", data_dir)
 }
 
 /// Returns an unused path to which the data in `former` can be moved.
-fn free_name(data_dir: &Path, former: &Path) -> Result<PathBuf, FileError> {
+fn next_aside_path(data_dir: &Path, former: &Path) -> Result<PathBuf, FileError> {
     if former.join(ADOPTED_FILE).exists() {
-        let mut names = (1_u32..).map(|number| place(data_dir, &format!("before-pgha-{number}")));
+        let mut names =
+            (1_u32..).map(|number| auxiliary_dir(data_dir, &format!("before-pgha-{number}")));
         let free = names.find(|name| !name.exists());
-        return Ok(free.unwrap_or_else(|| place(data_dir, "before-pgha")));
+        return Ok(free.unwrap_or_else(|| auxiliary_dir(data_dir, "before-pgha")));
     }
-    let number = asides(data_dir)?.last().map_or(1, |(number, _)| number + 1);
-    Ok(place(data_dir, &format!("aside-{number}")))
+    let number = list_asides(data_dir)?
+        .last()
+        .map_or(1, |(number, _)| number + 1);
+    Ok(auxiliary_dir(data_dir, &format!("aside-{number}")))
 }
 
 /// Deletes the directories that were moved aside (`<dir>.aside-<n>`), except the newest `keep`. A
 /// failed deletion only wastes disk space.
 pub fn discard_asides(data_dir: &Path, keep: usize) {
-    let asides = asides(data_dir).unwrap_or_else(|error| {
+    let asides = list_asides(data_dir).unwrap_or_else(|error| {
         tracing::warn!(%error, "data directories that were moved aside are not looked for");
         Vec::new()
     });
@@ -143,8 +150,8 @@ pub fn discard_asides(data_dir: &Path, keep: usize) {
 }
 
 /// Directories moved aside earlier, oldest first.
-pub fn asides(data_dir: &Path) -> Result<Vec<(u64, PathBuf)>, FileError> {
-    let prefix = place(data_dir, "aside-");
+pub fn list_asides(data_dir: &Path) -> Result<Vec<(u64, PathBuf)>, FileError> {
+    let prefix = auxiliary_dir(data_dir, "aside-");
     let (Some(parent), Some(prefix)) = (prefix.parent(), prefix.file_name()) else {
         return Ok(Vec::new());
     };
@@ -180,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_dead_sidecar_had_staged_takes_its_place_and_the_older_data_stays_aside() {
+    fn interrupted_swap_is_finished_and_keeps_old_data() {
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("postgres");
         let layout = Layout {
@@ -197,7 +204,7 @@ mod tests {
             fs::write(staging.join("backup_label"), "x").unwrap();
             let mut marker = Marker::begin(&layout.run_dir, JobKind::Clone, Epoch(1)).unwrap();
             if staged {
-                marker.staged().unwrap();
+                marker.mark_staged().unwrap();
             }
         };
         begun(false);
@@ -216,8 +223,8 @@ mod tests {
             }
             assert!(finish_swap(&layout, JobKind::Clone).unwrap(), "step {step}");
             assert_eq!(content(&data_dir), "new");
-            assert!(!Marker::stands(&layout.run_dir).unwrap());
-            let aside = &asides(&data_dir).unwrap()[0].1;
+            assert!(!Marker::exists(&layout.run_dir).unwrap());
+            let aside = &list_asides(&data_dir).unwrap()[0].1;
             assert_eq!(content(aside), "old");
         }
         assert!(!finish_swap(&layout, JobKind::Clone).unwrap());
@@ -226,7 +233,7 @@ mod tests {
         remove_tree(&staging).unwrap();
         fs::remove_file(data_dir.join("backup_label")).unwrap();
         assert!(!finish_swap(&layout, JobKind::Clone).unwrap());
-        assert!(Marker::stands(&layout.run_dir).unwrap());
+        assert!(Marker::exists(&layout.run_dir).unwrap());
     }
 
     fn content(dir: &Path) -> String {
@@ -248,8 +255,8 @@ mod tests {
                 (next, displaced)
             );
         }
-        assert_eq!(asides(&data_dir).unwrap().len(), 1);
-        assert_eq!(asides(&data_dir).unwrap()[0].0, 2);
+        assert_eq!(list_asides(&data_dir).unwrap().len(), 1);
+        assert_eq!(list_asides(&data_dir).unwrap()[0].0, 2);
     }
 
     #[test]
@@ -271,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_where_policy_says_so() {
+    fn deletes_old_data_when_keep_is_zero() {
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("postgres");
         fs::create_dir(&data_dir).unwrap();
@@ -279,7 +286,7 @@ mod tests {
         stage(&data_dir, "new");
         swap_in(&data_dir).unwrap();
         discard_asides(&data_dir, 0);
-        assert!(asides(&data_dir).unwrap().is_empty());
+        assert!(list_asides(&data_dir).unwrap().is_empty());
         assert_eq!(content(&data_dir), "new");
     }
 }

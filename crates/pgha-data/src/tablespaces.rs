@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use crate::files::{At, FileError, names_in};
 
 /// The prefix of the directories that clones create.
-const NAME: &str = "pgha-copy-";
+const CLONE_DIR_PREFIX: &str = "pgha-copy-";
 
 /// The parameter for tablespaces whose files are in the data directory.
-pub const INSIDE: &str = "allow_in_place_tablespaces";
+pub const ALLOW_IN_PLACE: &str = "allow_in_place_tablespaces";
 
 /// Returns true if there is an in-place tablespace: one created with an empty location, which is a
 /// directory instead of a link.
-pub fn are_inside(data_dir: &Path) -> bool {
+pub fn has_in_place(data_dir: &Path) -> bool {
     let entries = fs::read_dir(data_dir.join("pg_tblspc"));
     let is_directory = |entry: fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
     entries.into_iter().flatten().flatten().any(is_directory)
@@ -73,27 +73,27 @@ pub fn require_all(data_dir: &Path, major: u32) -> Result<(), String> {
 
 /// The tablespace directories of a clone in progress.
 #[derive(Default)]
-pub struct Own {
-    of_source: Vec<PathBuf>,
-    made: Vec<PathBuf>,
+pub struct TablespaceMapping {
+    sources: Vec<PathBuf>,
+    targets: Vec<PathBuf>,
 }
 
-impl Own {
+impl TablespaceMapping {
     /// Makes one directory for each tablespace of the source.
-    pub fn make(of_source: Vec<PathBuf>) -> Result<Self, FileError> {
-        let mut own = Self::default();
-        for location in of_source {
-            let home = home(&location);
+    pub fn create(locations: Vec<PathBuf>) -> Result<Self, FileError> {
+        let mut mapping = Self::default();
+        for location in locations {
+            let home = original_location(&location);
             fs::create_dir_all(home).at("create the directory of a tablespace,", home)?;
-            own.made.push(make_in(home)?);
-            own.of_source.push(location);
+            mapping.targets.push(make_in(home)?);
+            mapping.sources.push(location);
         }
-        Ok(own)
+        Ok(mapping)
     }
 
     /// The arguments that make `pg_basebackup` use these directories.
     pub fn args(&self) -> impl Iterator<Item = String> {
-        let pairs = self.of_source.iter().zip(&self.made);
+        let pairs = self.sources.iter().zip(&self.targets);
         pairs.map(|(from, to)| format!("--tablespace-mapping={}={}", escaped(from), escaped(to)))
     }
 
@@ -101,7 +101,7 @@ impl Own {
     /// there. Other members on this host have directories next to them, so only this list
     /// identifies the clone's own.
     pub fn discard(&self) {
-        for path in self.made.iter().filter(|path| path.exists()) {
+        for path in self.targets.iter().filter(|path| path.exists()) {
             if let Err(error) = fs::remove_dir_all(path) {
                 tracing::warn!(%error, path = %path.display(), "what a failed copy has left takes room");
             }
@@ -110,17 +110,17 @@ impl Own {
 }
 
 /// The directory in which the tablespace was created. The source may itself be a clone.
-fn home(location: &Path) -> &Path {
-    let is_copy = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(NAME);
+fn original_location(location: &Path) -> &Path {
+    let is_clone = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(CLONE_DIR_PREFIX);
     match (location.file_name(), location.parent()) {
-        (Some(name), Some(parent)) if is_copy(name) => parent,
+        (Some(name), Some(parent)) if is_clone(name) => parent,
         _ => location,
     }
 }
 
 /// Returns true if a clone created this location, so that no other server uses it.
-pub(crate) fn is_of_copy(location: &Path) -> bool {
-    home(location) != location
+pub(crate) fn is_clone_location(location: &Path) -> bool {
+    original_location(location) != location
 }
 
 /// Escapes `=`, which separates the two directories of a mapping.
@@ -131,7 +131,7 @@ fn escaped(path: &Path) -> String {
 fn make_in(home: &Path) -> Result<PathBuf, FileError> {
     let mut number = 1;
     loop {
-        let made = home.join(format!("{NAME}{number}"));
+        let made = home.join(format!("{CLONE_DIR_PREFIX}{number}"));
         match fs::create_dir(&made) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
             outcome => return outcome.map(|()| made).at("create", home),
@@ -139,7 +139,7 @@ fn make_in(home: &Path) -> Result<PathBuf, FileError> {
     }
 }
 
-fn links_beside(data_dir: &Path) -> Result<BTreeSet<PathBuf>, FileError> {
+fn sibling_links(data_dir: &Path) -> Result<BTreeSet<PathBuf>, FileError> {
     let Some(parent) = data_dir.parent().filter(|parent| parent.exists()) else {
         return Ok(BTreeSet::new());
     };
@@ -170,9 +170,9 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
     if own.is_empty() {
         return Ok(());
     }
-    let others = links_beside(data_dir)?;
+    let others = sibling_links(data_dir)?;
     for location in own.difference(&others).filter(|location| location.exists()) {
-        if !is_of_copy(location) {
+        if !is_clone_location(location) {
             tracing::warn!(
                 path = %location.display(),
                 "a tablespace of deleted data takes room: delete its files by hand if no other server uses them"
@@ -194,23 +194,23 @@ mod tests {
     #[test]
     fn a_tablespace_without_a_location_is_a_directory() {
         let disk = tempfile::tempdir().unwrap();
-        assert!(!are_inside(disk.path()));
+        assert!(!has_in_place(disk.path()));
         let links = disk.path().join("pg_tblspc");
         fs::create_dir(&links).unwrap();
         symlink("/elsewhere", links.join("16384")).unwrap();
-        assert!(!are_inside(disk.path()));
+        assert!(!has_in_place(disk.path()));
         fs::create_dir(links.join("16385")).unwrap();
-        assert!(are_inside(disk.path()));
+        assert!(has_in_place(disk.path()));
     }
 
     #[test]
-    fn a_copy_has_directories_of_its_own_and_takes_them_along() {
+    fn clone_tablespace_directories_are_private_and_removed_with_it() {
         let disk = tempfile::tempdir().unwrap();
         let data_dir = disk.path().join("data");
         let home = disk.path().join("fast=disk");
         let old = home.join("PG_15_202209061");
         fs::create_dir_all(&old).unwrap();
-        let make = || Own::make(vec![home.join("pgha-copy-7")]).unwrap();
+        let make = || TablespaceMapping::create(vec![home.join("pgha-copy-7")]).unwrap();
         let first = make();
         let arg = first.args().next().unwrap();
         assert!(arg.ends_with("fast\\=disk/pgha-copy-1"), "{arg}");

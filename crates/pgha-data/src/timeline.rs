@@ -16,7 +16,7 @@ use pgha_core::{Lsn, TimelineId};
 use crate::files::{At, FileError, names_in, read_if_present, sync_directory, write_atomically};
 
 pub use partial::remove_partial_segments;
-pub use switch_points::departures;
+pub use switch_points::switch_points;
 
 /// The most files that one promotion may write. A larger gap is a mistake of the caller, and must
 /// not fill the disk.
@@ -75,7 +75,7 @@ pub enum TimelineError {
     },
     /// A line of the history file is not understood.
     #[error("history file of timeline {timeline}, line `{line}` is not understood")]
-    Line {
+    InvalidLine {
         /// The timeline.
         timeline: TimelineId,
         /// The line.
@@ -96,7 +96,7 @@ pub enum TimelineError {
     #[error(
         "timeline {timeline} grew out of timeline {found}, not {expected}: the promotion is void"
     )]
-    Parent {
+    WrongParent {
         /// The new timeline.
         timeline: TimelineId,
         /// Its parent according to the history file.
@@ -255,7 +255,7 @@ fn parse_lines(timeline: TimelineId, text: &str) -> Result<Vec<Ancestor>, Timeli
         .map(str::trim)
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
-        let wrong = || TimelineError::Line {
+        let wrong = || TimelineError::InvalidLine {
             timeline,
             line: line.to_owned(),
         };
@@ -301,7 +301,7 @@ pub fn verify_promoted(
     let ancestors = read_history(data_dir, assigned)?;
     match ancestors.last() {
         Some(last) if last.timeline == parent => Ok(last.switch),
-        Some(last) => Err(TimelineError::Parent {
+        Some(last) => Err(TimelineError::WrongParent {
             timeline: assigned,
             found: last.timeline,
             expected: parent,

@@ -9,11 +9,11 @@ use crate::files::{At, FileError};
 use crate::layout::is_mount_point;
 
 /// The prefix of the directories that clones create next to or inside the old WAL directory.
-const NAME: &str = "pgha-wal-";
+const CLONE_DIR_PREFIX: &str = "pgha-wal-";
 
 /// Creates an empty WAL directory for a clone that replaces `data_dir`. Returns `None` if the WAL
 /// is inside the data directory.
-pub fn of_copy(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
+pub fn create_for_clone(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     let Ok(target) = fs::read_link(data_dir.join("pg_wal")) else {
         return Ok(None);
     };
@@ -29,7 +29,7 @@ pub fn of_copy(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
 fn make_in(directory: &Path) -> Result<PathBuf, FileError> {
     let mut number = 1;
     loop {
-        let made = directory.join(format!("{NAME}{number}"));
+        let made = directory.join(format!("{CLONE_DIR_PREFIX}{number}"));
         match fs::create_dir(&made) {
             // An earlier clone may have stopped before it used its directory.
             Err(_) if is_empty(&made) => return Ok(made),
@@ -56,7 +56,10 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
     for entry in entries {
         let entry = entry.at("list", &target)?;
         let path = entry.path();
-        let is_another = entry.file_name().to_string_lossy().starts_with(NAME);
+        let is_another = entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(CLONE_DIR_PREFIX);
         if is_another {
             continue;
         }
@@ -79,16 +82,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_has_its_wal_beside_that_of_the_data_it_replaces() {
+    fn clone_wal_directory_is_sibling_of_old_one() {
         let disk = tempfile::tempdir().unwrap();
         let data_dir = disk.path().join("data");
         fs::create_dir(&data_dir).unwrap();
-        assert_eq!(of_copy(&data_dir).unwrap(), None);
+        assert_eq!(create_for_clone(&data_dir).unwrap(), None);
         let old = disk.path().join("wal/main");
         fs::create_dir_all(old.join("archive_status")).unwrap();
         fs::write(old.join("000000010000000000000001"), "x").unwrap();
         symlink(&old, data_dir.join("pg_wal")).unwrap();
-        let new = of_copy(&data_dir).unwrap().unwrap();
+        let new = create_for_clone(&data_dir).unwrap().unwrap();
         assert_eq!(new, disk.path().join("wal/pgha-wal-1"));
         remove(&data_dir).unwrap();
         assert!(!old.exists() && new.exists());
@@ -97,7 +100,7 @@ mod tests {
 
     /// This happens if the disk for the WAL is mounted there.
     #[test]
-    fn wal_of_a_copy_inside_that_of_the_old_data_outlives_it() {
+    fn nested_clone_wal_directory_survives_removal_of_old_one() {
         let disk = tempfile::tempdir().unwrap();
         let data_dir = disk.path().join("data");
         let wal = disk.path().join("wal");

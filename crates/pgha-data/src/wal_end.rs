@@ -19,7 +19,7 @@ pub const PAGE_HEADER_BYTES: u64 = 24;
 pub const SEGMENT_HEADER_BYTES: u64 = 40;
 /// The offset of the page size in the header of a segment
 /// (`XLogLongPageHeaderData.xlp_xlog_blcksz`).
-const PAGE_BYTES_AT: u64 = 36;
+const PAGE_SIZE_OFFSET: u64 = 36;
 /// Records begin at multiples of this (`MAXIMUM_ALIGNOF`).
 pub const ALIGNMENT_BYTES: u64 = 8;
 
@@ -31,7 +31,7 @@ pub enum WalEndError {
     File(#[from] FileError),
     /// The output does not show where the WAL ends.
     #[error("pg_waldump does not tell where timeline {timeline} ends after {from}: {answer}")]
-    Answer {
+    UnexpectedOutput {
         /// The timeline that was read.
         timeline: TimelineId,
         /// Where the reading began.
@@ -51,11 +51,11 @@ pub fn end_of_wal(
     timeline: TimelineId,
     from: Lsn,
 ) -> Result<Lsn, WalEndError> {
-    end_in(installation, &data_dir.join("pg_wal"), timeline, from)
+    end_of_wal_in(installation, &data_dir.join("pg_wal"), timeline, from)
 }
 
 /// Like [`end_of_wal`], for any directory of segments.
-pub fn end_in(
+pub fn end_of_wal_in(
     installation: &Installation,
     wal_dir: &Path,
     timeline: TimelineId,
@@ -69,24 +69,26 @@ pub fn end_in(
     {
         // Either the last segment was full to its end, or flushed WAL is missing.
         let is_end = beyond == from;
-        return is_end.then_some(from).ok_or_else(|| WalEndError::Answer {
-            timeline,
-            from,
-            answer: format!("there is no segment from {beyond} on"),
-        });
+        return is_end
+            .then_some(from)
+            .ok_or_else(|| WalEndError::UnexpectedOutput {
+                timeline,
+                from,
+                answer: format!("there is no segment from {beyond} on"),
+            });
     }
     let mut last = last_record(installation, wal_dir, timeline, from, beyond)?;
-    if last == Last::Nothing
-        && let Some(before) = before(wal_dir, timeline, from)
+    if last == LastRecord::Nothing
+        && let Some(before) = earlier_start(wal_dir, timeline, from)
     {
         last = last_record(installation, wal_dir, timeline, before, beyond)?;
     }
     match last {
-        Last::Nothing => Ok(from),
-        Last::BeforeMissing(end) => Ok(end),
-        Last::At(last) => record_end(wal_dir, timeline, last)
+        LastRecord::Nothing => Ok(from),
+        LastRecord::BeforeMissing(end) => Ok(end),
+        LastRecord::At(last) => record_end(wal_dir, timeline, last)
             .map(|end| end.max(from))
-            .ok_or_else(|| WalEndError::Answer {
+            .ok_or_else(|| WalEndError::UnexpectedOutput {
                 timeline,
                 from,
                 answer: format!("the record at {last} has no length in pages of {WAL_PAGE_BYTES}"),
@@ -97,7 +99,7 @@ pub fn end_in(
 /// Returns an earlier position to read from if `from` is a page boundary. The flush position may
 /// then be inside a record that has since been completed. If no record follows it, that record is
 /// the last one. It began in the same segment or the previous one.
-fn before(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
+fn earlier_start(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
     if !from.0.is_multiple_of(WAL_PAGE_BYTES) {
         return None;
     }
@@ -110,7 +112,7 @@ fn before(wal_dir: &Path, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
 
 /// The last complete WAL record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Last {
+enum LastRecord {
     /// No record begins at or after the start position.
     Nothing,
     At(Lsn),
@@ -124,8 +126,8 @@ fn last_record(
     timeline: TimelineId,
     from: Lsn,
     beyond: Option<Lsn>,
-) -> Result<Last, WalEndError> {
-    let program = installation.program("pg_waldump");
+) -> Result<LastRecord, WalEndError> {
+    let program = installation.binary("pg_waldump");
     let output = Command::new(&program)
         .args(beyond.map(|beyond| format!("--end={beyond}")))
         .arg("--quiet")
@@ -142,10 +144,10 @@ fn last_record(
     if let Some(beyond) = beyond
         && output.status.success()
     {
-        return Ok(Last::BeforeMissing(beyond));
+        return Ok(LastRecord::BeforeMissing(beyond));
     }
     let answer = String::from_utf8_lossy(&output.stderr).into_owned();
-    parse(&answer).ok_or(WalEndError::Answer {
+    parse(&answer).ok_or(WalEndError::UnexpectedOutput {
         timeline,
         from,
         answer,
@@ -155,17 +157,17 @@ fn last_record(
 /// Parses the last line of the output, which names the last whole record. The line names the
 /// position after that record only if the next record has no length: if the next record is
 /// incomplete, the line names a page, or nothing.
-fn parse(answer: &str) -> Option<Last> {
+fn parse(answer: &str) -> Option<LastRecord> {
     let line = answer
         .lines()
         .rev()
         .find(|line| line.contains("error:") || line.contains("fatal:"))?;
     if line.contains("could not find a valid record after") {
-        return Some(Last::Nothing);
+        return Some(LastRecord::Nothing);
     }
     let (_, rest) = line.split_once("error in WAL record at ")?;
     let (last, _) = rest.split_once(':')?;
-    Some(Last::At(last.parse().ok()?))
+    Some(LastRecord::At(last.parse().ok()?))
 }
 
 /// Returns the end of a complete record, from the length in its first field
@@ -179,22 +181,22 @@ fn record_end(wal_dir: &Path, timeline: TimelineId, record: Lsn) -> Option<Lsn> 
         file.read_exact_at(&mut bytes, at).ok()?;
         Some(u32::from_ne_bytes(bytes))
     };
-    let in_our_pages = u64::from(number(PAGE_BYTES_AT)?) == WAL_PAGE_BYTES;
+    let in_our_pages = u64::from(number(PAGE_SIZE_OFFSET)?) == WAL_PAGE_BYTES;
     let length = number(record.0 % segment_bytes)?;
-    in_our_pages.then(|| after(record, length, segment_bytes))
+    in_our_pages.then(|| position_after(record, length, segment_bytes))
 }
 
 /// The end of a record of that length, including the page headers inside it.
-fn after(record: Lsn, length: u32, segment_bytes: u64) -> Lsn {
+fn position_after(record: Lsn, length: u32, segment_bytes: u64) -> Lsn {
     let mut end = record.0;
     let mut rest = u64::from(length);
     loop {
-        let room = WAL_PAGE_BYTES - end % WAL_PAGE_BYTES;
-        if rest <= room {
+        let page_remaining = WAL_PAGE_BYTES - end % WAL_PAGE_BYTES;
+        if rest <= page_remaining {
             return Lsn((end + rest).next_multiple_of(ALIGNMENT_BYTES));
         }
-        rest -= room;
-        end += room;
+        rest -= page_remaining;
+        end += page_remaining;
         end += if end.is_multiple_of(segment_bytes) {
             SEGMENT_HEADER_BYTES
         } else {
@@ -215,36 +217,36 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_versions_13_to_19_say() {
+    fn parses_output_of_versions_13_to_19() {
         for (answer, last) in [
             (
                 "pg_waldump: error: error in WAL record at 0/0174FF18: invalid record length at \
                  0/0174FF98: expected at least 24, got 0",
-                Last::At(lsn("0/174FF18")),
+                LastRecord::At(lsn("0/174FF18")),
             ),
             (
                 "pg_waldump: fatal: error in WAL record at 0/50625A0: invalid record length at \
                  0/50625C8: wanted 24, got 0",
-                Last::At(lsn("0/50625A0")),
+                LastRecord::At(lsn("0/50625A0")),
             ),
             (
                 "pg_waldump: error: error in WAL record at 0/50625A0: invalid record length at \
                  0/50625C8: expected at least 24, got 0",
-                Last::At(lsn("0/50625A0")),
+                LastRecord::At(lsn("0/50625A0")),
             ),
             (
                 "pg_waldump: error: error in WAL record at 0/5FFFFA0: invalid magic number 0000 in \
                  WAL segment 000000010000000000000006, LSN 0/6000000, offset 0",
-                Last::At(lsn("0/5FFFFA0")),
+                LastRecord::At(lsn("0/5FFFFA0")),
             ),
             (
                 "pg_waldump: fatal: error in WAL record at 0/5FFFFA0: record with incorrect \
                  prev-link 0/0 at somewhere",
-                Last::At(lsn("0/5FFFFA0")),
+                LastRecord::At(lsn("0/5FFFFA0")),
             ),
             (
                 "pg_waldump: fatal: could not find a valid record after 0/5062000",
-                Last::Nothing,
+                LastRecord::Nothing,
             ),
         ] {
             assert_eq!(parse(answer), Some(last), "{answer}");
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_ends_behind_the_headers_in_it() {
+    fn record_end_includes_page_headers() {
         let segment = 1 << 20;
         for (record, length, end) in [
             ("0/50625A0", 34, "0/50625C8"),
@@ -264,11 +266,15 @@ mod tests {
             ("0/50FFFD8", 48, "0/5100030"),
             ("0/5063FD8", 40 + 8168 + 16, "0/5066028"),
         ] {
-            assert_eq!(after(lsn(record), length, segment), lsn(end), "{record}");
+            assert_eq!(
+                position_after(lsn(record), length, segment),
+                lsn(end),
+                "{record}"
+            );
         }
     }
     /// Any output before the last line, and any reason for the end.
-    fn any_words() -> impl Strategy<Value = String> {
+    fn any_output() -> impl Strategy<Value = String> {
         let other = "(pg_waldump: )?(warning: |first record is after )?[0-9A-F]{1,3}/[0-9A-F]{1,8}(: )?[a-z ]{0,20}";
         prop_oneof![3 => other, 1 => "[ -~]{0,40}"].prop_filter("no last words", |words| {
             !words.contains("error:") && !words.contains("fatal:")
@@ -278,12 +284,12 @@ mod tests {
     proptest! {
         /// The parser does not mistake other positions for the record's.
         #[test]
-        fn the_last_record_is_the_one_in_its_last_words(
+        fn last_record_comes_from_final_error_line(
             record: u64,
             level in select(vec!["error", "fatal"]),
-            why in any_words(),
-            before in prop::collection::vec(any_words(), 0..4),
-            after in prop::option::of(any_words()),
+            why in any_output(),
+            before in prop::collection::vec(any_output(), 0..4),
+            after in prop::option::of(any_output()),
             cut: Index,
         ) {
             let record = Lsn(record);
@@ -293,12 +299,12 @@ mod tests {
                 before.iter().map(String::as_str).chain([last]).chain(after).collect::<Vec<_>>().join("\n")
             };
             let last = format!("{begin}{record}: {why}");
-            prop_assert_eq!(parse(&said(&last)), Some(Last::At(record)));
+            prop_assert_eq!(parse(&said(&last)), Some(LastRecord::At(record)));
             // A position that was cut off would be a different one.
             let whole = begin.len() + record.to_string().len();
             prop_assert_eq!(parse(&said(&last[..cut.index(whole + 1)])), None);
             let nothing = format!("pg_waldump: {level}: could not find a valid record after {record}");
-            prop_assert_eq!(parse(&said(&nothing)), Some(Last::Nothing));
+            prop_assert_eq!(parse(&said(&nothing)), Some(LastRecord::Nothing));
         }
     }
 }

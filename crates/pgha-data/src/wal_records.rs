@@ -17,7 +17,7 @@ const RECORD_HEADER_BYTES: usize = 24;
 /// A record's header, the lengths of its parts, and the beginning of its data.
 const HEAD_BYTES: usize = 112;
 /// PostgreSQL counts microseconds from 2000 on.
-const YEAR_2000: i64 = 946_684_800_000_000;
+const POSTGRES_EPOCH_MICROS: i64 = 946_684_800_000_000;
 
 /// The resource managers that matter here (`rmgrlist.h`).
 const XLOG: u8 = 0;
@@ -25,13 +25,13 @@ const TRANSACTION: u8 = 1;
 const STANDBY: u8 = 8;
 /// `XLOG` record types (`pg_control.h`).
 const CHECKPOINTS: [u8; 2] = [0x00, 0x10];
-const NOTHING: u8 = 0x20;
+const NOOP: u8 = 0x20;
 const SWITCH: u8 = 0x40;
 const RESTORE_POINT: u8 = 0x70;
 const WITH_TIME: [u8; 2] = [RESTORE_POINT, 0x90];
 /// `TRANSACTION` record types (`xact.h`): commits and rollbacks, including those of prepared
 /// transactions.
-const ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
+const TRANSACTION_ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
 /// A `STANDBY` record type (`standbydefs.h`).
 const LOCK: u8 = 0x00;
 /// The offset of `CheckPoint.time`, counted from the end of the record because version 19 has more
@@ -46,7 +46,7 @@ pub struct TimedRecord {
     /// In microseconds since 1970.
     pub micros: i64,
     /// Whether the record is a commit or a rollback.
-    pub ends: bool,
+    pub ends_transaction: bool,
 }
 
 /// A set of consecutive WAL segments.
@@ -65,10 +65,10 @@ struct Record {
 }
 
 /// What comes after a record.
-enum Next {
+enum NextRecord {
     At(u64),
     /// A crash truncated the record, and a new one begins at this position.
-    Instead(u64),
+    Overwritten(u64),
 }
 
 impl WalFiles {
@@ -86,22 +86,22 @@ impl WalFiles {
     }
 
     /// Drops the segments outside this range.
-    pub fn keep(&mut self, numbers: std::ops::RangeInclusive<u64>) {
+    pub fn retain(&mut self, numbers: std::ops::RangeInclusive<u64>) {
         self.files.retain(|number, _| numbers.contains(number));
     }
 
     /// Returns a segment's timestamped records, and whether the whole segment could be parsed. Its
     /// last record may end in the next segment.
-    pub fn times(&self, number: u64) -> (Vec<TimedRecord>, bool) {
+    pub fn timed_records(&self, number: u64) -> (Vec<TimedRecord>, bool) {
         let mut times = Vec::new();
-        let is_whole = self.each_in(number, |record| times.extend(record.time()));
-        (times, is_whole)
+        let is_complete = self.visit_segment(number, |record| times.extend(record.time()));
+        (times, is_complete)
     }
 
     /// Where the last restore point with this name is in one file.
     pub fn restore_point(&self, number: u64, name: &str) -> Option<Lsn> {
         let mut found = None;
-        self.each_in(number, |record| {
+        self.visit_segment(number, |record| {
             if record.restore_point() == Some(name.as_bytes()) {
                 found = Some(Lsn(record.at));
             }
@@ -110,30 +110,30 @@ impl WalFiles {
     }
 
     /// Visits each record of a segment. Returns false if part of it could not be parsed.
-    fn each_in(&self, number: u64, see: impl FnMut(&Record)) -> bool {
+    fn visit_segment(&self, number: u64, visit: impl FnMut(&Record)) -> bool {
         let begin = number * self.segment_bytes;
-        let Some((first, rest)) = self.page(begin) else {
+        let Some((first, rest)) = self.page_header(begin) else {
             return false;
         };
         // The file may begin with the end of a record.
         let first = match rest {
             0 => Some(first),
-            rest => match self.after(first, rest) {
-                Some(Next::At(next) | Next::Instead(next)) => Some(next),
+            rest => match self.next_record(first, rest) {
+                Some(NextRecord::At(next) | NextRecord::Overwritten(next)) => Some(next),
                 None => None,
             },
         };
         let end = begin + self.segment_bytes;
-        first.is_some_and(|first| self.each(first, end, see))
+        first.is_some_and(|first| self.visit_range(first, end, visit))
     }
 
     /// Visits each record between two positions; `from` must be the start of a record. Returns
     /// false if WAL ends before `to`.
-    fn each(&self, from: u64, to: u64, mut see: impl FnMut(&Record)) -> bool {
+    fn visit_range(&self, from: u64, to: u64, mut visit: impl FnMut(&Record)) -> bool {
         let (mut at, mut previous) = (from, None);
         while at < to {
             if at.is_multiple_of(WAL_PAGE_BYTES) {
-                match self.page(at) {
+                match self.page_header(at) {
                     Some((first, _)) => at = first,
                     None => return false,
                 }
@@ -145,11 +145,11 @@ impl WalFiles {
             if (length as usize) < RECORD_HEADER_BYTES || previous.is_some_and(|at| at != before) {
                 return false;
             }
-            match self.after(at, u64::from(length)) {
+            match self.next_record(at, u64::from(length)) {
                 None => return false,
-                Some(Next::Instead(next)) => (at, previous) = (next, None),
-                Some(Next::At(next)) => {
-                    see(&record);
+                Some(NextRecord::Overwritten(next)) => (at, previous) = (next, None),
+                Some(NextRecord::At(next)) => {
+                    visit(&record);
                     previous = Some(at);
                     at = match (record.kind, record.info) {
                         // The rest of the file is empty.
@@ -184,9 +184,9 @@ impl WalFiles {
 
     /// Returns the position after the page header and the remaining length of a record continued
     /// from earlier pages, or `None` if the page does not exist.
-    fn page(&self, begin: u64) -> Option<(u64, u64)> {
+    fn page_header(&self, begin: u64) -> Option<(u64, u64)> {
         let mut header = [0; PAGE_HEADER_BYTES as usize];
-        self.raw(begin, &mut header)?;
+        self.read_raw(begin, &mut header)?;
         let address = u64::from_ne_bytes(header[8..16].try_into().ok()?);
         let rest = u32::from_ne_bytes(header[16..20].try_into().ok()?);
         let length = match begin.is_multiple_of(self.segment_bytes) {
@@ -197,16 +197,18 @@ impl WalFiles {
     }
 
     /// Skips `rest` bytes of a record and returns where the next one begins.
-    fn after(&self, mut at: u64, mut rest: u64) -> Option<Next> {
+    fn next_record(&self, mut at: u64, mut rest: u64) -> Option<NextRecord> {
         loop {
-            let room = WAL_PAGE_BYTES - at % WAL_PAGE_BYTES;
-            if rest <= room {
-                return Some(Next::At((at + rest).next_multiple_of(ALIGNMENT_BYTES)));
+            let page_remaining = WAL_PAGE_BYTES - at % WAL_PAGE_BYTES;
+            if rest <= page_remaining {
+                return Some(NextRecord::At(
+                    (at + rest).next_multiple_of(ALIGNMENT_BYTES),
+                ));
             }
-            rest -= room;
-            let (first, goes_on) = self.page(at + room)?;
-            if goes_on != rest {
-                return Some(Next::Instead(first));
+            rest -= page_remaining;
+            let (first, continuation) = self.page_header(at + page_remaining)?;
+            if continuation != rest {
+                return Some(NextRecord::Overwritten(first));
             }
             at = first;
         }
@@ -214,20 +216,20 @@ impl WalFiles {
 
     /// Reads part of a record, which may continue after the next page header.
     fn read(&self, at: u64, bytes: &mut [u8]) -> Option<()> {
-        let here = bytes.len().min(self.room(at));
-        self.raw(at, &mut bytes[..here])?;
+        let here = bytes.len().min(self.page_remaining(at));
+        self.read_raw(at, &mut bytes[..here])?;
         if here < bytes.len() {
-            let (first, _) = self.page(at + here as u64)?;
-            self.raw(first, &mut bytes[here..])?;
+            let (first, _) = self.page_header(at + here as u64)?;
+            self.read_raw(first, &mut bytes[here..])?;
         }
         Some(())
     }
 
-    fn room(&self, at: u64) -> usize {
+    fn page_remaining(&self, at: u64) -> usize {
         usize::try_from(WAL_PAGE_BYTES - at % WAL_PAGE_BYTES).unwrap_or_default()
     }
 
-    fn raw(&self, at: u64, bytes: &mut [u8]) -> Option<()> {
+    fn read_raw(&self, at: u64, bytes: &mut [u8]) -> Option<()> {
         let file = self.files.get(&(at / self.segment_bytes))?;
         file.read_exact_at(bytes, at % self.segment_bytes).ok()
     }
@@ -235,11 +237,11 @@ impl WalFiles {
     /// Changes a byte of a record.
     fn write(&self, record: u64, offset: usize, byte: u8) -> io::Result<()> {
         let missing = || io::Error::from(io::ErrorKind::UnexpectedEof);
-        let at = match offset.checked_sub(self.room(record)) {
+        let at = match offset.checked_sub(self.page_remaining(record)) {
             None => record + offset as u64,
             Some(beyond) => {
                 let next = record.next_multiple_of(WAL_PAGE_BYTES);
-                self.page(next).ok_or_else(missing)?.0 + beyond as u64
+                self.page_header(next).ok_or_else(missing)?.0 + beyond as u64
             }
         };
         let file = self.files.get(&(at / self.segment_bytes));
@@ -254,7 +256,8 @@ impl Record {
             let bytes = self.data()?.get(at..at + 8)?;
             Some(i64::from_ne_bytes(bytes.try_into().ok()?))
         };
-        let ends = self.kind == TRANSACTION && ENDS.contains(&(self.info & 0x70));
+        let ends_transaction =
+            self.kind == TRANSACTION && TRANSACTION_ENDS.contains(&(self.info & 0x70));
         let micros = match (self.kind, self.info) {
             (XLOG, info) if CHECKPOINTS.contains(&info) => {
                 let length = u32::from_ne_bytes(*self.head.first_chunk()?) as usize;
@@ -263,14 +266,16 @@ impl Record {
                     .get(length.checked_sub(CHECKPOINT_TIME_FROM_END)?..)?;
                 i64::from_ne_bytes(*time.first_chunk()?).checked_mul(1_000_000)?
             }
-            (XLOG, info) if WITH_TIME.contains(&info) => number(0)?.checked_add(YEAR_2000)?,
-            _ if ends => number(0)?.checked_add(YEAR_2000)?,
+            (XLOG, info) if WITH_TIME.contains(&info) => {
+                number(0)?.checked_add(POSTGRES_EPOCH_MICROS)?
+            }
+            _ if ends_transaction => number(0)?.checked_add(POSTGRES_EPOCH_MICROS)?,
             _ => return None,
         };
         Some(TimedRecord {
             at: Lsn(self.at),
             micros,
-            ends,
+            ends_transaction,
         })
     }
 
@@ -301,7 +306,7 @@ impl Record {
 /// Turns the lock records between two positions in a stopped standby's WAL into no-ops. A standby
 /// holds a table lock until the locking transaction ends, so a paused standby would never release
 /// it. No data depends on these records.
-pub fn forget_locks(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), FileError> {
+pub fn remove_lock_records(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), FileError> {
     let wal = data_dir.join("pg_wal");
     let bytes = segment_bytes(&wal).unwrap_or(16 << 20);
     let mut files = WalFiles::new(bytes);
@@ -317,7 +322,7 @@ pub fn forget_locks(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), FileError
         }
     }
     let mut locks = Vec::new();
-    files.each(from.0, to.0, |record| {
+    files.visit_range(from.0, to.0, |record| {
         if (record.kind, record.info) == (STANDBY, LOCK) {
             locks.push((record.at, record.head));
         }
@@ -325,9 +330,9 @@ pub fn forget_locks(data_dir: &Path, from: Lsn, to: Lsn) -> Result<(), FileError
     for (at, head) in locks {
         let checksum = u32::from_ne_bytes([head[20], head[21], head[22], head[23]]);
         // The checksummed data ends with these two bytes and two unchanged ones.
-        let change = crc32c_of_change(&[NOTHING, STANDBY ^ XLOG, 0, 0]);
+        let change = crc32c_delta(&[NOOP, STANDBY ^ XLOG, 0, 0]);
         let new = (checksum ^ change).to_ne_bytes();
-        let changed = [head[16] | NOTHING, XLOG, head[18], head[19]];
+        let changed = [head[16] | NOOP, XLOG, head[18], head[19]];
         for (offset, byte) in (16..).zip(changed.into_iter().chain(new)) {
             files.write(at, offset, byte).at("change", &wal)?;
         }
@@ -346,7 +351,7 @@ pub fn segment_number(name: &str, segment_bytes: u64) -> Option<u64> {
 
 /// Returns the change of a record's CRC-32C for a change of its last bytes. This works because the
 /// CRC is linear.
-fn crc32c_of_change(bytes: &[u8]) -> u32 {
+fn crc32c_delta(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0, |sum, byte| {
         (0..8).fold(sum ^ u32::from(*byte), |sum, _| {
             (sum >> 1) ^ (0x82F6_3B78 & (sum & 1).wrapping_neg())

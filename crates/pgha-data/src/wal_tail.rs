@@ -10,16 +10,16 @@ use std::path::PathBuf;
 
 use pgha_core::{Lsn, TimelineId};
 
-use crate::files::{At, on_disk};
+use crate::files::{At, blocking_io};
 use crate::segment::{WAL_PAGE_BYTES, segment_bytes, segment_name};
 use crate::wal_end::{self, ALIGNMENT_BYTES, WalEndError};
 use crate::{Installation, Layout};
 
 const PAGE_BYTES: usize = WAL_PAGE_BYTES as usize;
 /// The offset of the timeline in the header of a page (`XLogPageHeaderData.xlp_tli`).
-const PAGE_TIMELINE_AT: usize = 4;
+const PAGE_TIMELINE_OFFSET: usize = 4;
 /// The offset of the address in the header of a page (`XLogPageHeaderData.xlp_pageaddr`).
-const PAGE_ADDRESS_AT: usize = 8;
+const PAGE_ADDRESS_OFFSET: usize = 8;
 
 /// Open segments of one primary: the one before its last known flush position and the one after it.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub struct WalTail {
     segment_bytes: Option<u64>,
     held: BTreeMap<String, File>,
     /// The position of the last lookup, which need not be repeated while the primary is idle.
-    seen: Option<(TimelineId, Lsn)>,
+    last_position: Option<(TimelineId, Lsn)>,
 }
 
 impl WalTail {
@@ -40,25 +40,25 @@ impl WalTail {
             scratch_dir: layout.run_dir.join("wal-tail"),
             segment_bytes: None,
             held: BTreeMap::new(),
-            seen: None,
+            last_position: None,
         }
     }
 
     /// Opens the segments that a primary on `timeline` writes to after it has flushed up to
     /// `flush`. A segment that does not exist yet is tried again once the position has moved.
     pub fn hold(&mut self, timeline: TimelineId, flush: Lsn) {
-        let place = (timeline, flush);
-        if self.seen.replace(place) == Some(place) {
+        let position = (timeline, flush);
+        if self.last_position.replace(position) == Some(position) {
             return;
         }
         if let Some(segment_bytes) = self.segment_bytes {
-            let wanted = around(timeline, flush, segment_bytes);
+            let wanted = segments_around(timeline, flush, segment_bytes);
             self.held.retain(|name, _| wanted.contains(name));
             if self.held.len() == wanted.len() {
                 return;
             }
         }
-        on_disk(|| self.open(timeline, flush));
+        blocking_io(|| self.open(timeline, flush));
     }
 
     fn open(&mut self, timeline: TimelineId, flush: Lsn) {
@@ -68,7 +68,7 @@ impl WalTail {
         let Some(segment_bytes) = self.segment_bytes else {
             return;
         };
-        for name in around(timeline, flush, segment_bytes) {
+        for name in segments_around(timeline, flush, segment_bytes) {
             if !self.held.contains_key(&name)
                 && let Ok(file) = File::open(self.wal_dir.join(&name))
             {
@@ -79,18 +79,18 @@ impl WalTail {
 
     /// Returns the primary's write position from its WAL pages, which is cheap and needs no query.
     /// The last part may not be flushed yet.
-    pub fn written(&mut self) -> Option<Lsn> {
-        let (timeline, from) = self.seen?;
-        let end = on_disk(|| self.read_on(timeline, from));
+    pub fn write_position(&mut self) -> Option<Lsn> {
+        let (timeline, from) = self.last_position?;
+        let end = blocking_io(|| self.scan_forward(timeline, from));
         self.hold(timeline, end);
         Some(end)
     }
 
-    fn read_on(&mut self, timeline: TimelineId, from: Lsn) -> Lsn {
+    fn scan_forward(&mut self, timeline: TimelineId, from: Lsn) -> Lsn {
         let mut end = from;
         let mut begin = from.0 / WAL_PAGE_BYTES * WAL_PAGE_BYTES;
         loop {
-            if let Some(used) = self.used_of_page(timeline, begin) {
+            if let Some(used) = self.page_bytes_used(timeline, begin) {
                 end = end.max(Lsn(begin + used));
                 begin += WAL_PAGE_BYTES;
                 continue;
@@ -108,7 +108,7 @@ impl WalTail {
 
     /// Returns how many bytes of the page at `begin` are written, or `None` if the page is unused.
     /// Stale pages of a recycled segment have a different address.
-    fn used_of_page(&mut self, timeline: TimelineId, begin: u64) -> Option<u64> {
+    fn page_bytes_used(&mut self, timeline: TimelineId, begin: u64) -> Option<u64> {
         let segment_bytes = self.segment_bytes?;
         let name = segment_name(timeline, Lsn(begin), segment_bytes);
         // Do not use `hold` here: it would close the previous segment, which may have been
@@ -121,11 +121,11 @@ impl WalTail {
         let mut page = [0; PAGE_BYTES];
         let file = self.held.get(&name)?;
         file.read_exact_at(&mut page, begin % segment_bytes).ok()?;
-        let of_timeline = page[PAGE_TIMELINE_AT..][..4] == timeline.0.to_ne_bytes();
+        let of_timeline = page[PAGE_TIMELINE_OFFSET..][..4] == timeline.0.to_ne_bytes();
         // A promotion may keep a segment of the old timeline for the new one. Only the page of
         // the fork holds WAL of both.
-        let expected = of_timeline || self.seen.is_some_and(|(_, seen)| seen.0 >= begin);
-        if page[PAGE_ADDRESS_AT..][..8] != begin.to_ne_bytes() || !expected {
+        let expected = of_timeline || self.last_position.is_some_and(|(_, seen)| seen.0 >= begin);
+        if page[PAGE_ADDRESS_OFFSET..][..8] != begin.to_ne_bytes() || !expected {
             return None;
         }
         let last = page.iter().rposition(|byte| *byte != 0)? as u64;
@@ -152,14 +152,14 @@ impl WalTail {
             let link = dir.join(name);
             symlink(open, &link).at("create", &link)?;
         }
-        let end = wal_end::end_in(installation, dir, timeline, from);
+        let end = wal_end::end_of_wal_in(installation, dir, timeline, from);
         fs::remove_dir_all(dir).at("remove", dir)?;
         end
     }
 }
 
 /// The names of the segment that contains the WAL before a position, and of the next one.
-fn around(timeline: TimelineId, position: Lsn, segment_bytes: u64) -> [String; 2] {
+fn segments_around(timeline: TimelineId, position: Lsn, segment_bytes: u64) -> [String; 2] {
     let position = Lsn(position.0.saturating_sub(1));
     let next = Lsn(position.0.saturating_add(segment_bytes));
     [position, next].map(|position| segment_name(timeline, position, segment_bytes))

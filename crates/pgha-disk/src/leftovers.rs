@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pgha_core::report::Disk;
-use pgha_data::swap::{asides, discard_asides};
+use pgha_data::swap::{discard_asides, list_asides};
 use pgha_node::context::Node;
 use pgha_raft::Store;
 
@@ -45,7 +45,7 @@ pub(crate) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
 pub(crate) fn set_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
     let mut found = Vec::new();
     if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
-        let asides = asides(&server.layout.data_dir).unwrap_or_default();
+        let asides = list_asides(&server.layout.data_dir).unwrap_or_default();
         found.extend(asides.into_iter().map(|(_, path)| path));
     }
     if holds(disk, STORE) {

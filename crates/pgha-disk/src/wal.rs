@@ -10,8 +10,8 @@ use pgha_core::report::Finding;
 use pgha_core::text::human_bytes;
 use pgha_core::{Lsn, Settings};
 use pgha_data::config::conf::read_conf;
-use pgha_data::config::{INCLUDE_FILE, WalBounds, altered};
-use pgha_data::files::on_disk;
+use pgha_data::config::{INCLUDE_FILE, WalBounds, alter_system_settings};
+use pgha_data::files::blocking_io;
 use pgha_node::context::{Event, Node};
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_pgbackrest::archive;
@@ -90,7 +90,7 @@ pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measure
 impl Watch {
     async fn look(&mut self, room: WalSpace, is_stuck: bool, wal_limit: Option<Lsn>) {
         let is_near = room.used >= room.size() / 4;
-        let files = || on_disk(|| archive::waiting_files(&self.server.layout.data_dir));
+        let files = || blocking_io(|| archive::waiting_files(&self.server.layout.data_dir));
         let waiting = if is_near { files() * room.segment } else { 0 };
         let archive = self.limit_archive(room, waiting);
         let kept = self.ask(is_near).await;
@@ -156,7 +156,7 @@ impl Watch {
         let backup = self.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
         let limit = room.limit(WalRetainer::Archive).filter(lowers);
-        on_disk(|| archive::note_room(&backup.directory, limit));
+        blocking_io(|| archive::note_room(&backup.directory, limit));
         Some(Retention {
             retainer: WalRetainer::Archive,
             name: "the archive".to_owned(),
@@ -172,15 +172,15 @@ impl Watch {
         let bounded = bounded.unwrap_or_else(|| (self.bounds(room), room.size(), Instant::now()));
         self.bounded = Some(bounded);
         let bounds = WalBounds {
-            for_slots,
+            max_slot_wal_keep_size: for_slots,
             ..bounded.0
         };
         if self.server.bound_wal(bounds) {
             let shown = |bytes: Option<u64>| bytes.map_or_else(|| "as set".to_owned(), human_bytes);
             tracing::info!(
-                max_wal_size = shown(bounds.between_checkpoints),
-                wal_keep_size = shown(bounds.without_slot),
-                max_slot_wal_keep_size = shown(bounds.for_slots),
+                max_wal_size = shown(bounds.max_wal_size),
+                wal_keep_size = shown(bounds.wal_keep_size),
+                max_slot_wal_keep_size = shown(bounds.max_slot_wal_keep_size),
                 "the limits for WAL follow the room on its disk"
             );
             self.node.send(Event::ApplyParameters);
@@ -197,9 +197,9 @@ impl Watch {
         };
         let lower = room.max_wal_size(USUAL_BETWEEN_CHECKPOINTS);
         WalBounds {
-            between_checkpoints: lower.filter(|_| !has_own_wal_size(&self.server.layout.data_dir)),
-            without_slot: room.wal_keep_size(usual_kept),
-            for_slots: None,
+            max_wal_size: lower.filter(|_| !has_own_wal_size(&self.server.layout.data_dir)),
+            wal_keep_size: room.wal_keep_size(usual_kept),
+            max_slot_wal_keep_size: None,
         }
     }
 
@@ -231,7 +231,9 @@ impl Watch {
     /// Otherwise PostgreSQL would stay blocked even after the archive is repaired.
     fn free_for_a_checkpoint(&self, room: WalSpace, kept: &KeptWal) {
         let wal_dir = self.server.layout.data_dir.join("pg_wal");
-        match on_disk(|| remove_old_wal(&wal_dir, kept.needed_from, room.segment, kept.archives)) {
+        match blocking_io(|| {
+            remove_old_wal(&wal_dir, kept.needed_from, room.segment, kept.archives)
+        }) {
             Ok(files) if files.is_empty() => {}
             Ok(files) => tracing::warn!(
                 ?files,
@@ -272,14 +274,14 @@ impl Watch {
 /// Whether the files of PostgreSQL give `max_wal_size` another value than `initdb` did.
 fn has_own_wal_size(data_dir: &Path) -> bool {
     const NAME: &str = "max_wal_size";
-    on_disk(|| {
+    blocking_io(|| {
         let given = read_conf(&data_dir.join("postgresql.conf")).unwrap_or_default();
         let mut given = given
             .iter()
             .filter(|it| it.name == NAME && it.value != "1GB");
         let is_of_people = |file: &Path| !file.ends_with(INCLUDE_FILE);
         given.any(|it| it.file.as_deref().is_some_and(is_of_people))
-            || altered(data_dir).contains_key(NAME)
+            || alter_system_settings(data_dir).contains_key(NAME)
     })
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use pgha_core::{Lsn, TimelineId};
 use pgha_data::files::{At, FileError, names_in, sync_directory};
-use pgha_data::shadow_directory::{bring_files, is_of_postgres};
+use pgha_data::shadow_directory::{copy_config_files, is_postgres_entry};
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, EntryType, Header};
 
@@ -119,7 +119,7 @@ pub(crate) fn unpack(
         let name = inside(&entry.path().at("read", parcel)?).at("read", parcel)?;
         if name == Path::new(LAST) {
             directories.iter().try_for_each(|it| sync_directory(it))?;
-            return bring_files(copy, new);
+            return copy_config_files(copy, new);
         }
         let path = new.join(&name);
         let made = match entry.link_name().at("read", parcel)? {
@@ -147,7 +147,7 @@ fn walk(
     visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>,
 ) -> Result<(), FileError> {
     let names = names_in(data)?.into_iter();
-    let own = names.filter(|name| name != "log" && is_of_postgres(&name.to_string_lossy()));
+    let own = names.filter(|name| name != "log" && is_postgres_entry(&name.to_string_lossy()));
     let mut due: Vec<PathBuf> = own.map(PathBuf::from).collect();
     // Visit `PG_VERSION` first: handling the tablespaces of an incomplete data directory depends on
     // it.

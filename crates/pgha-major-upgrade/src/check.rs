@@ -60,7 +60,7 @@ pub(crate) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installati
     );
     let programs = site.programs(major)?;
     for name in ["pg_upgrade", "pg_dump", "pg_restore"] {
-        let (directory, is_there) = (programs.bin_dir.display(), programs.program(name).exists());
+        let (directory, is_there) = (programs.bin_dir.display(), programs.binary(name).exists());
         ensure!(
             is_there,
             "{directory} lacks {name}: install all programs of PostgreSQL {major}"

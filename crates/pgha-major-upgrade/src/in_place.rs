@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::Lsn;
 use pgha_core::major_upgrade::{CutoverProof, ShadowState, ShadowTask};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, Installation};
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep, timeout};
@@ -99,7 +99,7 @@ async fn stop_at(site: &Site<'_>, copy: &Session, end: Lsn) -> anyhow::Result<St
     let end = copy.position().await?;
     copy.checkpoint(CHECKPOINT_TIMEOUT).await?;
     let programs = site.server.installation();
-    let control = on_disk(|| ControlData::read(&programs, &site.copy_directory()))?;
+    let control = blocking_io(|| ControlData::read(&programs, &site.copy_directory()))?;
     Ok(Stop {
         timeline: control.timeline,
         checkpoint: control.checkpoint,
@@ -116,13 +116,13 @@ async fn seal(
     let site = duty.site;
     let (timeline, end) = own_end(duty, revoke).await?;
     let stop = stop_at(site, &session, end).await?;
-    let before = on_disk(|| Before::note(&site.copy_directory(), stop))?;
+    let before = blocking_io(|| Before::note(&site.copy_directory(), stop))?;
     let has = twin.promote().await?;
     let catalogs =
         SavedCatalogs::read(&twin.session().await?, site.pairing(programs.version.major)).await?;
     site.convert(twin, programs).await?;
     site.remove_copy().await?;
-    on_disk(|| before.pack(&site.directory(), &parcel_of(site.server)))?;
+    blocking_io(|| before.pack(&site.directory(), &parcel_of(site.server)))?;
     let own = site.own_session().await?;
     *twin = site.start(programs, &Role::Subscriber(0), &own).await?;
     duty.has(site.identifier(programs));
@@ -196,7 +196,7 @@ async fn repeat(
     let stop = stop_at(
         site,
         &session,
-        on_disk(|| catalog_archive::stop_of(&parcel))?.end,
+        blocking_io(|| catalog_archive::stop_of(&parcel))?.end,
     )
     .await?;
     twin.stop().await?;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_data::shadow_directory;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
@@ -27,7 +27,7 @@ pub(crate) async fn run(
     progress: &ProgressFn<'_>,
 ) -> anyhow::Result<v1::RollbackTrial> {
     let (programs, directory) = (site.server.installation(), site.copy_directory());
-    on_disk(|| shadow_directory::reduce_to_catalogs(&directory, programs.version.major))?;
+    blocking_io(|| shadow_directory::reduce_to_catalogs(&directory, programs.version.major))?;
     let mut place = place(site.server);
     place.run_dir.set_file_name("old");
     let limits = limits_of_subscriber(new).await?;

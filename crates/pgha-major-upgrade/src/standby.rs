@@ -11,7 +11,7 @@ use pgha_core::major_upgrade::ShadowState;
 use pgha_data::Installation;
 use pgha_node::postgres::own_copy;
 use pgha_postgres::job::{CloneOptions, JobOptions};
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_postgres::session::logical::NAME;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep};
@@ -53,7 +53,7 @@ pub(crate) async fn copy_through(
     let job = JobOptions {
         host: door.options.socket_dir.display().to_string(),
         port: tunnel::PORT,
-        user: OWN_ROLE.to_owned(),
+        user: SIDECAR_ROLE.to_owned(),
         require_tls: false,
         ..own.job
     };

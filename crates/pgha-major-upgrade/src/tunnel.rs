@@ -11,7 +11,7 @@ use pgha_data::config::{Conninfo, replication_options};
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_postgres::{Session, SessionOptions};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_client::UpgradeClient;
@@ -125,7 +125,7 @@ impl Door {
         Ok(Conninfo::new()
             .with("host", &self.options.socket_dir.to_string_lossy())?
             .with("port", &PORT.to_string())?
-            .with("user", OWN_ROLE)?
+            .with("user", SIDECAR_ROLE)?
             .with("application_name", "pgha upgrade")?
             .with("options", options)?)
     }

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use pgha_core::major_upgrade::ShadowTask;
 use pgha_core::text::human_bytes;
 use pgha_core::{ClusterState, SystemIdentifier};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, Installation, Layout, shadow_directory, wal_directory};
 use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::{LocalPostgres, own_copy};
@@ -122,14 +122,15 @@ impl<'a> Site<'a> {
     }
 
     pub(crate) fn programs(&self, major: u32) -> anyhow::Result<Installation> {
-        on_disk(|| self.server.programs(major))
+        blocking_io(|| self.server.programs(major))
     }
 
     /// The control file of the shadow instance, if one of this version exists.
     pub(crate) fn control(&self, programs: &Installation) -> Option<ControlData> {
         let directory = self.directory();
-        shadow_directory::major_in(&directory).filter(|major| *major == programs.version.major)?;
-        on_disk(|| ControlData::read(programs, &directory)).ok()
+        shadow_directory::major_version(&directory)
+            .filter(|major| *major == programs.version.major)?;
+        blocking_io(|| ControlData::read(programs, &directory)).ok()
     }
 
     pub(crate) fn identifier(&self, programs: &Installation) -> Option<SystemIdentifier> {
@@ -146,7 +147,7 @@ impl<'a> Site<'a> {
         end_processes(self.data_dir()).await?;
         let mut directories = shadow_directory::directories(self.data_dir());
         directories.retain(|directory| Some(directory.as_path()) != kept);
-        Ok(on_disk(|| {
+        Ok(blocking_io(|| {
             directories
                 .iter()
                 .try_for_each(|directory| shadow_directory::remove(directory))
@@ -225,10 +226,10 @@ impl<'a> Site<'a> {
             self.copy_directory(),
             shadow_directory::scratch(self.data_dir(), "new"),
         );
-        on_disk(|| {
-            let wal = wal_directory::of_copy(self.data_dir())?;
+        blocking_io(|| {
+            let wal = wal_directory::create_for_clone(self.data_dir())?;
             catalog_archive::unpack(&parcel_of(self.server), (&copy, stop), &new, wal.as_deref())?;
-            shadow_directory::put_in_place(&new, self.data_dir())
+            shadow_directory::move_into_place(&new, self.data_dir())
         })?;
         self.remove_copy().await
     }

@@ -129,7 +129,7 @@ pub fn check_data_dir(server: &LocalPostgres) -> anyhow::Result<()> {
         DataDirectory::Missing
         | DataDirectory::Empty
         | DataDirectory::Cluster(_)
-        | DataDirectory::Damaged { .. } => Ok(()),
+        | DataDirectory::Corrupt { .. } => Ok(()),
         DataDirectory::NotPostgres { example } => bail!(
             "postgres.data_dir = {path} is not empty and not PostgreSQL's (it has {example}): \
              empty it, or set another"

@@ -9,7 +9,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 
 use crate::SessionOptions;
-use crate::session::OWN_ROLE;
+use crate::session::SIDECAR_ROLE;
 
 /// Maximum length of a DSN; longer than any that a hosting provider issues.
 const CHARS_MAX: usize = 4096;
@@ -88,7 +88,7 @@ impl Dsn {
         config
             .host_path(&options.socket_dir)
             .port(options.port)
-            .user(OWN_ROLE)
+            .user(SIDECAR_ROLE)
             .dbname(database);
         Self {
             config,

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::{Epoch, Secret, SystemIdentifier};
-use pgha_data::config::hba::OWN_ROLE;
-use pgha_data::config::{ClientAuth, UserParameters, mark_unread};
+use pgha_data::config::hba::SIDECAR_ROLE;
+use pgha_data::config::{ClientAuth, UserParameters, mark_hba_unused};
 use pgha_data::control::ControlData;
 use pgha_data::existing::{append_host_rule, store_initial_rules};
 use pgha_data::files::{remove_durably, sync_file_systems, write_atomically};
 use pgha_data::marker::{JobKind, Marker};
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::swap::{clear_staging, finish_swap, swap_in};
-use pgha_data::{DataDirectory, Installation, Layout, forget_rewound};
+use pgha_data::{DataDirectory, Installation, Layout, clear_rewound};
 use tokio_util::sync::CancellationToken;
 
 use crate::job::{Control, JobError, Run, run};
@@ -132,10 +132,10 @@ pub async fn initdb(
         }
     }
     sync_file_systems(&staging)?;
-    mark_unread(&staging)?;
-    marker.staged()?;
+    mark_hba_unused(&staging)?;
+    marker.mark_staged()?;
     swap_in(&layout.data_dir)?;
-    forget_rewound(&layout.run_dir)?;
+    clear_rewound(&layout.run_dir)?;
     marker.finish()?;
     Ok(identifier()?.system_identifier)
 }
@@ -190,7 +190,7 @@ fn variables(
         ("POSTGRES_DB", wanted.database.clone().into()),
         ("POSTGRES_PASSWORD", password.into()),
         ("POSTGRES_USER", options.superuser.clone().into()),
-        ("PGHA_ROLE", OWN_ROLE.into()),
+        ("PGHA_ROLE", SIDECAR_ROLE.into()),
         ("PGHA_SCRIPTS", scripts.into()),
     ]
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use pgha_core::alias_address::Clients;
 use pgha_data::config::hba_line::{Field, HbaLine, elements};
-use pgha_data::config::{ClientAuth, OwnNetworks, quote_literal};
+use pgha_data::config::{ClientAuth, LocalNetworks, quote_literal};
 
 use crate::session::response::Row;
 use crate::session::{Session, SessionError};
@@ -33,7 +33,7 @@ pub struct Rule {
 /// method for all other clients; `None` rejects them.
 pub fn rules_of_lines(
     lines: &[String],
-    own: &OwnNetworks,
+    own: &LocalNetworks,
     others: Option<ClientAuth>,
 ) -> Vec<Rule> {
     let mut rules: Vec<Rule> = lines
@@ -164,8 +164,8 @@ fn fits(row: &Row, address: IpAddr) -> bool {
 
 impl Rule {
     /// Parses a user-supplied HBA line, which matches real client addresses.
-    fn of_line(line: &str, own: &OwnNetworks) -> Option<Self> {
-        let line = HbaLine::read(line).ok()??;
+    fn of_line(line: &str, own: &LocalNetworks) -> Option<Self> {
+        let line = HbaLine::parse(line).ok()??;
         let is_refusal = line.method.text == "reject";
         let networks = match line.clients(own).ok()? {
             Clients::All => everywhere(),
@@ -175,7 +175,7 @@ impl Rule {
             Clients::Named(_) => return None,
         };
         let list = |field: &Field<'_>| {
-            let each = elements(field.written).into_iter();
+            let each = elements(field.raw).into_iter();
             each.map(|name| name.replace('"', "")).collect()
         };
         Some(Self {
@@ -348,7 +348,7 @@ mod tests {
         ];
         let lines = lines.map(str::to_owned);
         let rules = Rules {
-            rules: rules_of_lines(&lines, &OwnNetworks::default(), None),
+            rules: rules_of_lines(&lines, &LocalNetworks::default(), None),
             ..Rules::default()
         };
         let text = rules.text(Some((1, 18)));

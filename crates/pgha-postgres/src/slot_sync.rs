@@ -105,11 +105,11 @@ impl SlotSource {
             let Some(found) = read(&state, name).filter(|found| found.is_logical) else {
                 return Ok(None);
             };
-            let snapshot = self.file(&snapshot_path(found.restart), limit).await?;
+            let snapshot = self.file(&snapshot_path(found.restart_lsn), limit).await?;
             // PostgreSQL removes a snapshot once no slot starts there.
             seen = self.file(&path, limit).await?;
             let again = seen.as_ref().and_then(|state| read(state, name));
-            if again.is_some_and(|again| again.restart == found.restart) {
+            if again.is_some_and(|again| again.restart_lsn == found.restart_lsn) {
                 return Ok(Some(SlotFile {
                     name: name.to_owned(),
                     state,
@@ -194,11 +194,11 @@ pub fn install(data_dir: &Path, slot: &SlotFile) -> Result<bool, FileError> {
     let Some((place, new)) = place.zip(read(&slot.state, &slot.name)) else {
         return Ok(false);
     };
-    if place.is_logical || place.restart > new.restart {
+    if place.is_logical || place.restart_lsn > new.restart_lsn {
         return Ok(false);
     }
     if let Some(snapshot) = &slot.snapshot {
-        write_atomically(&data_dir.join(snapshot_path(new.restart)), snapshot)?;
+        write_atomically(&data_dir.join(snapshot_path(new.restart_lsn)), snapshot)?;
     }
     write_atomically(&path, &slot.state)?;
     Ok(true)

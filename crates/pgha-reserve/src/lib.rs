@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_library_that_postgresql_cannot_load_is_noticed_and_a_damaged_one_replaced() {
-        let postgres = Installation::find(None).expect("one").program("postgres");
+        let postgres = Installation::find(None).expect("one").binary("postgres");
         let directory = tempfile::tempdir().expect("a directory");
         let variables = provide(directory.path(), Reserve::AUTO).expect("written");
         fs::write(directory.path().join(FILE), "damaged").expect("written");
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn silence_is_not_success() {
-        let postgres = Installation::find(None).expect("one").program("postgres");
+        let postgres = Installation::find(None).expect("one").binary("postgres");
         let directory = tempfile::tempdir().expect("a directory");
         let mut variables = provide(directory.path(), Reserve::AUTO).expect("written");
         variables[0].1.clear();

@@ -52,7 +52,7 @@ pub fn keep() {
     };
     tracing::debug!(%error, "memory cannot be locked");
     set(MemoryResidency::Unlocked);
-    let Some(limit) = Memory::find().filter(|memory| memory.is_limit) else {
+    let Some(limit) = Memory::detect().filter(|memory| memory.is_limit) else {
         return;
     };
     let copy = move || {

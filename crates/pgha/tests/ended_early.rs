@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User, geteuid};
-use pgha_data::PROGRAMS;
+use pgha_data::BINARIES;
 
 /// Anything slower counts as a failure.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ impl World {
             fs::create_dir_all(&path).expect("made");
             world.own(&path, 0o700);
         }
-        for name in PROGRAMS {
+        for name in BINARIES {
             let path = world.dir.path().join(name);
             fs::write(&path, "#!/bin/sh\necho 'postgres (PostgreSQL) 16.4'\n").expect("written");
             world.own(&path, 0o755);

@@ -1,7 +1,7 @@
 //! Translates Patroni's cluster-wide settings: `bootstrap.dcs`.
 
 use pgha_core::settings::SLOT_PREFIX;
-use pgha_data::existing::standbys_waited_for;
+use pgha_data::existing::synchronous_standby_count;
 use pgha_input::yaml::Node;
 
 use super::translator::{Theirs, take};
@@ -42,7 +42,7 @@ fn synchronous(file: &mut Theirs) {
         if let Some(count) = count.filter(|count| count != "1") {
             file.set(COUNT, "sync.count", &count);
         }
-    } else if let Some(count) = names.as_deref().and_then(standbys_waited_for) {
+    } else if let Some(count) = names.as_deref().and_then(synchronous_standby_count) {
         const NAMES: &str = "postgresql.parameters.synchronous_standby_names";
         file.set(NAMES, "sync.mode", "sync");
         if count != 1 {

@@ -85,7 +85,7 @@ pub(super) fn translate(file: &mut Theirs) {
     for role in ["primary", "replica"] {
         let theirs = format!("{KEY}_{role}");
         for (name, value) in of_section(file, &theirs) {
-            match UserParameters::of_one(&name, &value) {
+            match UserParameters::from_override(&name, &value) {
                 Ok(_) => file.set(&theirs, &format!("{ROLE_PREFIX}{role}.{name}"), &value),
                 Err(error) => file.not_taken(
                     &format!("{theirs}.{name}"),

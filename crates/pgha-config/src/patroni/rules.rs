@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pgha_core::settings::IDENT_PREFIX;
 use pgha_data::config::check_shared_ident;
-use pgha_data::existing::{access_lines, read_access, rules_behind_ports, rules_by_address};
+use pgha_data::existing::{access_lines, read_access, rules_behind_proxy, rules_by_address};
 
 use super::merged::AGREED;
 use super::translator::Theirs;
@@ -24,10 +24,10 @@ pub(super) fn translate(file: &mut Theirs) {
     one_for_all(file, IDENT, &ident);
 
     let rules = match file.setting(BY_ADDRESS).map(parse_bool) {
-        Some(Ok(false)) => rules_behind_ports(&hba),
+        Some(Ok(false)) => rules_behind_proxy(&hba),
         _ => rules_by_address(&hba),
     };
-    for (line, why) in rules.left_out() {
+    for (line, why) in rules.dropped() {
         let way_out = "say the same by other lines or by the firewall";
         file.refuse(HBA, format!("`{line}` cannot be kept: {why}; {way_out}"));
     }

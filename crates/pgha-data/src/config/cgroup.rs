@@ -11,13 +11,13 @@ pub(super) fn memory_limit() -> Option<u64> {
     // cgroup does not.
     static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
         let read = |name| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-        files(&read("cgroup"), &read("mountinfo"))
+        limit_files(&read("cgroup"), &read("mountinfo"))
     });
-    lowest(&FILES)
+    lowest_limit(&FILES)
 }
 
 /// Returns the memory limit files of this cgroup and its ancestors.
-fn files(groups: &str, mounts: &str) -> Vec<PathBuf> {
+fn limit_files(groups: &str, mounts: &str) -> Vec<PathBuf> {
     let of_mounts = mounts.lines().filter_map(|mount| {
         let (place, kind) = mount.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
@@ -49,7 +49,7 @@ fn files(groups: &str, mounts: &str) -> Vec<PathBuf> {
     of_mounts.flatten().collect()
 }
 
-fn lowest(files: &[PathBuf]) -> Option<u64> {
+fn lowest_limit(files: &[PathBuf]) -> Option<u64> {
     let read = |file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
     files.iter().filter_map(read).min()
 }
@@ -63,7 +63,7 @@ mod tests {
     fn the_lowest_limit_counts() {
         let top = tempfile::tempdir().expect("a directory");
         let at = top.path().display();
-        let limit = |groups, mounts| lowest(&files(groups, mounts));
+        let limit = |groups, mounts| lowest_limit(&limit_files(groups, mounts));
         let write = |path: &str, text: &str| {
             let path = top.path().join(path);
             fs::create_dir_all(path.parent().expect("a parent")).expect("made");

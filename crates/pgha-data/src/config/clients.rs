@@ -71,17 +71,17 @@ impl HbaAddress {
 
 /// The addresses of this host, and the networks that it is in: what `samehost` and `samenet` mean.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct OwnNetworks {
+pub struct LocalNetworks {
     /// Each address as a single-host network.
     pub hosts: Vec<IpNet>,
     /// The networks.
     pub networks: Vec<IpNet>,
 }
 
-impl OwnNetworks {
+impl LocalNetworks {
     /// Reads the interface addresses from the kernel.
     pub fn read() -> io::Result<Self> {
-        let mut own = Self::default();
+        let mut local = Self::default();
         for interface in getifaddrs()? {
             let ip = |address: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
                 let address = address?;
@@ -91,25 +91,26 @@ impl OwnNetworks {
             let Some(address) = ip(interface.address) else {
                 continue;
             };
-            own.hosts.push(address.into());
+            local.hosts.push(address.into());
             let network =
                 ip(interface.netmask).and_then(|mask| IpNet::with_netmask(address, mask).ok());
             // Like PostgreSQL, treat an interface without a netmask as a single host.
             let network = network.filter(|network| network.prefix_len() > 0);
-            own.networks
+            local
+                .networks
                 .push(network.unwrap_or_else(|| address.into()).trunc());
         }
-        own.hosts.sort_unstable();
-        own.networks.sort_unstable();
-        own.networks.dedup();
-        Ok(own)
+        local.hosts.sort_unstable();
+        local.networks.sort_unstable();
+        local.networks.dedup();
+        Ok(local)
     }
 }
 
 impl HbaLine<'_> {
     /// Returns the clients that the line matches. Fails for forms that PostgreSQL accepts but pgha
     /// cannot preserve.
-    pub fn clients(&self, own: &OwnNetworks) -> Result<Clients, &'static str> {
+    pub fn clients(&self, local: &LocalNetworks) -> Result<Clients, &'static str> {
         let Some(address) = &self.address else {
             return Ok(Clients::In(Vec::new()));
         };
@@ -117,10 +118,10 @@ impl HbaLine<'_> {
             return Ok(Clients::All);
         }
         if address.is("samehost") {
-            return Ok(Clients::In(own.hosts.clone()));
+            return Ok(Clients::In(local.hosts.clone()));
         }
         if address.is("samenet") {
-            return Ok(Clients::In(own.networks.clone()));
+            return Ok(Clients::In(local.networks.clone()));
         }
         let text = address.text.as_str();
         if let Some(mask) = &self.mask {
@@ -154,13 +155,14 @@ impl HbaLine<'_> {
 }
 
 /// Returns true if a line matches only clients at specific addresses.
-pub fn means_some(line: &str) -> bool {
-    let Ok(Some(rule)) = HbaLine::read(line) else {
+pub fn is_address_restricted(line: &str) -> bool {
+    let Ok(Some(rule)) = HbaLine::parse(line) else {
         return false;
     };
-    let words = ["all", "samehost", "samenet"];
-    let place = rule.place();
-    let is_any = words.contains(&place.as_str()) || ["0.0.0.0/0", "::/0"].contains(&place.as_str());
+    let keywords = ["all", "samehost", "samenet"];
+    let place = rule.address_and_mask();
+    let is_any =
+        keywords.contains(&place.as_str()) || ["0.0.0.0/0", "::/0"].contains(&place.as_str());
     rule.address.is_some() && !is_any && rule.databases.text != "replication"
 }
 
@@ -169,12 +171,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_mean_what_they_mean_to_postgresql() {
-        let own = OwnNetworks::read().expect("interfaces");
+    fn addresses_match_as_in_postgresql() {
+        let local = LocalNetworks::read().expect("interfaces");
         let clients = |place: &str| {
             let line = format!("host all all {place} md5");
-            let line = HbaLine::read(&line).expect("a line").expect("a rule");
-            line.clients(&own)
+            let line = HbaLine::parse(&line).expect("a line").expect("a rule");
+            line.clients(&local)
         };
         let network = |text: &str| Ok(Clients::In(vec![text.parse().expect("a network")]));
         assert_eq!(clients("all"), Ok(Clients::All));
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn parses_addresses() {
         let is_address = |text: &&str| text.parse::<HbaAddress>().is_ok();
         let good = [
             "10.0.0.1",
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn overlap_is_of_networks() {
+    fn detects_overlapping_networks() {
         for (one, other, expected) in [
             ("10.0.0.0/8", "10.1.2.3", true),
             ("10.1.2.3", "10.0.0.0/8", true),

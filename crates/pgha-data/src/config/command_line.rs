@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::auto_conf;
-use super::conf::whole_number;
-use super::parameters::{SLOTS_END, UserParameters, WAL_SENDERS_MIN};
-use super::quote::{QuoteError, refuse_control};
-use crate::control::StandbyFloor;
+use super::conf::parse_integer;
+use super::parameters::{IDLE_SLOT_TIMEOUT, UserParameters, WAL_SENDERS_MIN};
+use super::quote::{QuoteError, reject_control_chars};
+use crate::control::StandbyMinimums;
 use crate::files::FileError;
 use crate::marker::Marker;
 use crate::{Installation, Layout, tablespaces};
@@ -24,7 +24,7 @@ pub struct StartOptions {
     pub cluster_name: String,
     /// The primary's limits from the control file, to which a standby's are raised. The signal
     /// files, not this field, determine the role.
-    pub floor: Option<StandbyFloor>,
+    pub standby_minimums: Option<StandbyMinimums>,
     /// The users' parameters.
     pub parameters: UserParameters,
 }
@@ -73,8 +73,8 @@ const ENV_REMOVE: [&str; 8] = [
 ];
 
 /// Fails if a job marker exists (P8).
-pub fn refuse_unfinished(layout: &Layout) -> Result<(), StartError> {
-    if Marker::stands(&layout.run_dir)? {
+pub fn check_no_unfinished_job(layout: &Layout) -> Result<(), StartError> {
+    if Marker::exists(&layout.run_dir)? {
         return Err(StartError::JobUnfinished {
             data_dir: layout.data_dir.clone(),
         });
@@ -88,7 +88,7 @@ pub fn postgres_command(
     layout: &Layout,
     options: &StartOptions,
 ) -> Result<PostgresCommand, StartError> {
-    refuse_unfinished(layout)?;
+    check_no_unfinished_job(layout)?;
     let mut args = vec![
         "-D".to_owned(),
         layout.data_dir.to_string_lossy().into_owned(),
@@ -101,14 +101,14 @@ pub fn postgres_command(
     }
     if installation.version.major >= 18 {
         // Override the timeout wherever it was set: a consumer would otherwise lose its slot.
-        settings.push((SLOTS_END, "0".to_owned()));
+        settings.push((IDLE_SLOT_TIMEOUT, "0".to_owned()));
     }
     for (name, value) in settings {
         args.push("-c".to_owned());
-        args.push(format!("{name}={}", refuse_control(&value)?));
+        args.push(format!("{name}={}", reject_control_chars(&value)?));
     }
     Ok(PostgresCommand {
-        program: installation.program("postgres"),
+        program: installation.binary("postgres"),
         args,
         env_remove: ENV_REMOVE.map(str::to_owned).to_vec(),
     })
@@ -147,36 +147,36 @@ fn settings(layout: &Layout, options: &StartOptions) -> Vec<(&'static str, Strin
             user("max_replication_slots", &senders),
         ),
     ];
-    if tablespaces::are_inside(&layout.data_dir) {
+    if tablespaces::has_in_place(&layout.data_dir) {
         // Without this, recovery stops at the first in-place tablespace.
-        settings.push((tablespaces::INSIDE, "on".to_owned()));
+        settings.push((tablespaces::ALLOW_IN_PLACE, "on".to_owned()));
     }
-    if let Some(floor) = options.floor {
-        raise_to_floor(&mut settings, floor, layout, &options.parameters);
+    if let Some(minimums) = options.standby_minimums {
+        raise_to_minimums(&mut settings, minimums, layout, &options.parameters);
     }
     settings
 }
 
 /// Raises each limit of a standby that is below its primary's.
-fn raise_to_floor(
+fn raise_to_minimums(
     settings: &mut Vec<(&'static str, String)>,
-    floor: StandbyFloor,
+    minimums: StandbyMinimums,
     layout: &Layout,
     parameters: &UserParameters,
 ) {
     // The values that PostgreSQL is built with.
     let defaults = [100, 8, WAL_SENDERS_MIN, 0, 64];
-    for ((name, least), default) in floor.limits().into_iter().zip(defaults) {
-        let given = parameters.get(name).and_then(whole_number);
+    for ((name, minimum), default) in minimums.limits().into_iter().zip(defaults) {
+        let given = parameters.get(name).and_then(parse_integer);
         // A setting on the command line overrides `postgresql.auto.conf`.
-        let by_hand = match settings.iter().any(|(other, _)| *other == name) {
+        let alter_system = match settings.iter().any(|(other, _)| *other == name) {
             true => None,
-            false => auto_conf::number(&layout.data_dir, name),
+            false => auto_conf::integer_setting(&layout.data_dir, name),
         };
-        let own = by_hand.or(given).unwrap_or(default);
-        if least > own {
+        let own = alter_system.or(given).unwrap_or(default);
+        if minimum > own {
             settings.retain(|(other, _)| *other != name);
-            settings.push((name, least.to_string()));
+            settings.push((name, minimum.to_string()));
         }
     }
 }
@@ -185,21 +185,21 @@ fn raise_to_floor(
 /// they are pending a restart. The tablespace parameter matters only to recovery, and the idle slot
 /// timeout is off unless users set it.
 const LIMITS: [&str; 9] = [
-    tablespaces::INSIDE,
+    tablespaces::ALLOW_IN_PLACE,
     "max_connections",
     "max_locks_per_transaction",
     "max_prepared_transactions",
     "max_replication_slots",
     "max_wal_senders",
     "max_worker_processes",
-    SLOTS_END,
+    IDLE_SLOT_TIMEOUT,
     "wal_level",
 ];
 
 /// The first setting on the command line that differs between the `running` arguments and those of
 /// `command`, apart from limits: no file and no reload can change it.
 pub fn changed_argument(running: &[String], command: &PostgresCommand) -> Option<String> {
-    let (before, now) = (given(running), given(&command.args));
+    let (before, now) = (parse_settings(running), parse_settings(&command.args));
     let names = before.keys().chain(now.keys());
     let mut changed = names.filter(|name| before.get(*name) != now.get(*name));
     changed.next().map(|name| (*name).to_owned())
@@ -208,12 +208,12 @@ pub fn changed_argument(running: &[String], command: &PostgresCommand) -> Option
 /// Returns true if the arguments are those of a server started by pgha. Every release passes both
 /// settings, and a manual start has no reason to.
 pub fn is_started_by_pgha(args: &[String]) -> bool {
-    let settings = given(args);
+    let settings = parse_settings(args);
     let is_off = |name: &str| settings.get(name) == Some(&"off");
     is_off("restart_after_crash") && is_off("data_sync_retry")
 }
 
-fn given(args: &[String]) -> BTreeMap<&str, &str> {
+fn parse_settings(args: &[String]) -> BTreeMap<&str, &str> {
     let pairs = args.windows(2).filter_map(|pair| match pair {
         [option, value] if option == "-D" => Some(("data_directory", value.as_str())),
         [option, setting] if option == "-c" => setting.split_once('='),
@@ -232,17 +232,17 @@ mod tests {
     /// The arguments for PostgreSQL 15.
     fn args(
         run_dir: &std::path::Path,
-        floor: Option<StandbyFloor>,
+        minimums: Option<StandbyMinimums>,
         parameters: &[(&str, &str)],
     ) -> Result<Vec<String>, StartError> {
-        args_of(15, run_dir, floor, parameters)
+        args_of(15, run_dir, minimums, parameters)
     }
 
     /// The arguments for a major version. `run_dir` doubles as the data directory.
     fn args_of(
         major: u32,
         run_dir: &std::path::Path,
-        floor: Option<StandbyFloor>,
+        minimums: Option<StandbyMinimums>,
         parameters: &[(&str, &str)],
     ) -> Result<Vec<String>, StartError> {
         let installation = Installation {
@@ -259,8 +259,8 @@ mod tests {
             listen_addresses: "127.0.0.1".into(),
             port: 5433,
             cluster_name: "n1".into(),
-            floor,
-            parameters: UserParameters::of_pairs(parameters),
+            standby_minimums: minimums,
+            parameters: UserParameters::from_pairs(parameters),
         };
         postgres_command(&installation, &layout, &options).map(|command| command.args)
     }
@@ -269,12 +269,12 @@ mod tests {
         args.iter().any(|arg| arg == setting)
     }
 
-    fn names(args: &[String], setting: &str) -> bool {
+    fn has_prefix(args: &[String], setting: &str) -> bool {
         args.iter().any(|arg| arg.starts_with(setting))
     }
 
     #[test]
-    fn a_standing_marker_keeps_postgresql_down() {
+    fn job_marker_prevents_start() {
         let run = tempfile::tempdir().unwrap();
         let guard = Marker::begin(run.path(), JobKind::Clone, Epoch(1)).unwrap();
         let error = args(run.path(), None, &[]).unwrap_err();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_replay_waits_for_is_shown_by_13_as_well() {
+    fn track_activities_is_forced_on_version_13() {
         let run = tempfile::tempdir().unwrap();
         for (major, is_on) in [(13, true), (14, false)] {
             let args = args_of(major, run.path(), None, &[("track_activities", "off")]).unwrap();
@@ -305,10 +305,10 @@ mod tests {
         ] {
             assert!(has(&args, setting), "{setting}");
         }
-        assert!(!names(&args, "max_connections"));
+        assert!(!has_prefix(&args, "max_connections"));
     }
 
-    const FLOOR: StandbyFloor = StandbyFloor {
+    const MINIMUMS: StandbyMinimums = StandbyMinimums {
         max_connections: 300,
         max_worker_processes: 8,
         max_wal_senders: 25,
@@ -323,20 +323,20 @@ mod tests {
             ("max_connections", "400"),
             ("max_prepared_transactions", "2"),
         ];
-        let args = args(run.path(), Some(FLOOR), &parameters).unwrap();
+        let args = args(run.path(), Some(MINIMUMS), &parameters).unwrap();
         assert!(has(&args, "max_wal_senders=25"));
         assert!(!has(&args, "max_wal_senders=10"));
         assert!(has(&args, "max_prepared_transactions=5"));
-        assert!(!names(&args, "max_connections"));
+        assert!(!has_prefix(&args, "max_connections"));
     }
 
     /// `ALTER SYSTEM` beats the users' parameters, and the command line beats `ALTER SYSTEM`.
     #[test]
-    fn a_limit_that_was_set_by_hand_is_raised_too() {
+    fn limit_from_alter_system_is_raised_too() {
         let run = tempfile::tempdir().unwrap();
-        let by_hand = "max_connections = '50'\nmax_wal_senders = '90'\n";
-        std::fs::write(run.path().join("postgresql.auto.conf"), by_hand).unwrap();
-        let args = args(run.path(), Some(FLOOR), &[]).unwrap();
+        let alter_system = "max_connections = '50'\nmax_wal_senders = '90'\n";
+        std::fs::write(run.path().join("postgresql.auto.conf"), alter_system).unwrap();
+        let args = args(run.path(), Some(MINIMUMS), &[]).unwrap();
         assert!(has(&args, "max_connections=300"));
         assert!(has(&args, "max_wal_senders=25"));
     }
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_reload_can_change_is_found() {
+    fn detects_changed_arguments_that_need_restart() {
         let now = command(&[
             "-D",
             "/data",

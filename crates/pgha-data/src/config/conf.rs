@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 10;
 
 /// A setting from a configuration file or the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct ConfEntry {
     /// The name, in lower case.
     pub name: String,
     /// Its value, without quotes.
@@ -25,7 +25,7 @@ pub struct Given {
 }
 
 /// Reads all settings in the order of the files: the last one of a name is in force.
-pub fn read_conf(path: &Path) -> Result<Vec<Given>, FileError> {
+pub fn read_conf(path: &Path) -> Result<Vec<ConfEntry>, FileError> {
     let mut settings = Vec::new();
     read_into(&mut settings, path, 0)?;
     Ok(settings)
@@ -43,10 +43,10 @@ pub(crate) fn read_lossy(path: &Path) -> Result<String, FileError> {
     })
 }
 
-fn read_into(settings: &mut Vec<Given>, path: &Path, depth: usize) -> Result<(), FileError> {
-    for (name, value) in read_lossy(path)?.lines().filter_map(entry) {
+fn read_into(settings: &mut Vec<ConfEntry>, path: &Path, depth: usize) -> Result<(), FileError> {
+    for (name, value) in read_lossy(path)?.lines().filter_map(parse_entry) {
         if depth == DEPTH_MAX || !name.starts_with("include") {
-            settings.push(Given {
+            settings.push(ConfEntry {
                 name,
                 value,
                 file: Some(path.to_owned()),
@@ -80,7 +80,7 @@ pub fn conf_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
 }
 
 /// Parses a line: a name, an optional `=`, and a value.
-pub fn entry(line: &str) -> Option<(String, String)> {
+pub fn parse_entry(line: &str) -> Option<(String, String)> {
     let line = line.trim_start();
     let is_part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '$');
     let end = line.find(|c| !is_part(c)).unwrap_or(line.len());
@@ -101,7 +101,7 @@ pub fn entry(line: &str) -> Option<(String, String)> {
 }
 
 /// Reads a number without a unit; `None` if PostgreSQL would refuse it.
-pub(super) fn whole_number(text: &str) -> Option<u32> {
+pub(super) fn parse_integer(text: &str) -> Option<u32> {
     let text = text.trim();
     let digits = text.strip_prefix('+').unwrap_or(text);
     let hexadecimal = ["0x", "0X"]
@@ -124,7 +124,7 @@ pub(super) fn whole_number(text: &str) -> Option<u32> {
 
 /// Parses a size whose default unit is megabytes, such as `64`, `65536kB` or `1GB`. Returns `None`
 /// if it is negative or invalid.
-pub(super) fn megabytes(text: &str) -> Option<f64> {
+pub(super) fn parse_megabytes(text: &str) -> Option<f64> {
     let (number, unit) = split_unit(text)?;
     let factor = match unit {
         "B" => 1.0 / 1_048_576.0,
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_to_write_a_setting() {
+    fn parses_every_setting_syntax() {
         for (line, name, value) in [
             (
                 "port = 5433\t\t\t# (change requires restart)",
@@ -182,15 +182,15 @@ mod tests {
             ("listen_addresses = ''", "listen_addresses", ""),
         ] {
             let wanted = Some((name.to_owned(), value.to_owned()));
-            assert_eq!(entry(line), wanted, "{line}");
+            assert_eq!(parse_entry(line), wanted, "{line}");
         }
         for nothing in ["", "   ", "# port = 5432", "\t#x"] {
-            assert_eq!(entry(nothing), None, "{nothing:?}");
+            assert_eq!(parse_entry(nothing), None, "{nothing:?}");
         }
     }
 
     #[test]
-    fn what_is_included_stands_where_it_is_included() {
+    fn includes_are_expanded_in_place() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         fs::create_dir(dir.path().join("conf.d")).unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_sizes_and_nothing_in_any_unit() {
+    fn parses_sizes_and_zero_in_any_unit() {
         for (text, size) in [
             ("64", Some(64.0)),
             ("65536 kB", Some(64.0)),
@@ -222,7 +222,7 @@ mod tests {
             ("-1", None),
             ("x", None),
         ] {
-            assert_eq!(megabytes(text), size, "{text}");
+            assert_eq!(parse_megabytes(text), size, "{text}");
         }
         assert!(["0", "0s", " 0.0 min "].into_iter().all(is_zero));
         assert!(!["", "1", "0.5s", "off", "-0"].into_iter().any(is_zero));
@@ -242,10 +242,10 @@ mod tests {
             ("0", 0),
         ];
         for (text, number) in legal {
-            assert_eq!(whole_number(text), Some(number), "{text}");
+            assert_eq!(parse_integer(text), Some(number), "{text}");
         }
         for text in ["", "many", "-1", "inf", "nan", "10 MB", "1e99"] {
-            assert_eq!(whole_number(text), None, "{text}");
+            assert_eq!(parse_integer(text), None, "{text}");
         }
     }
 }

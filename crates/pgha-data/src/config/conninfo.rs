@@ -5,7 +5,7 @@ use std::path::Path;
 
 use pgha_core::Secret;
 
-use super::quote::{QuoteError, refuse_control};
+use super::quote::{QuoteError, reject_control_chars};
 use crate::files::{At as _, FileError, write_atomically};
 
 /// For `options`: disables the libraries that users preload into all sessions, as they may be
@@ -37,7 +37,7 @@ impl Conninfo {
 
     /// Adds `keyword='value'`.
     pub fn with(mut self, keyword: &str, value: &str) -> Result<Self, QuoteError> {
-        let value = refuse_control(value)?
+        let value = reject_control_chars(value)?
             .replace('\\', "\\\\")
             .replace('\'', "\\'");
         if !self.0.is_empty() {
@@ -49,7 +49,7 @@ impl Conninfo {
 
     /// Adds timeouts that detect a dead peer within seconds. The kernel would otherwise keep a
     /// half-open connection for hours.
-    pub fn with_dead_peer_limits(self) -> Result<Self, QuoteError> {
+    pub fn with_short_timeouts(self) -> Result<Self, QuoteError> {
         self.with("connect_timeout", "3")?
             .with("keepalives_idle", "2")?
             .with("keepalives_interval", "1")?
@@ -58,7 +58,7 @@ impl Conninfo {
     }
 
     /// Adds timeouts that outlast a network outage of 20 s, for work that would have to start over.
-    pub fn with_patient_limits(self) -> Result<Self, QuoteError> {
+    pub fn with_long_timeouts(self) -> Result<Self, QuoteError> {
         self.with("connect_timeout", "10")?
             .with("keepalives_idle", "2")?
             .with("keepalives_interval", "1")?
@@ -112,7 +112,7 @@ fn passfile_line(user: &str, password: &str) -> Result<String, QuoteError> {
 
 /// Escapes a field. A field that is only a star would match every value.
 fn escape(text: &str) -> Result<String, QuoteError> {
-    Ok(refuse_control(text)?
+    Ok(reject_control_chars(text)?
         .replace('\\', "\\\\")
         .replace(':', "\\:")
         .replace('*', "\\*"))
@@ -205,7 +205,7 @@ mod tests {
 
         /// Follows the manual, 34.16 "The Password File".
         #[test]
-        fn libpq_finds_the_password_of_the_user_and_of_nobody_else(
+        fn passfile_line_matches_only_its_user(
             user in prop_oneof![nasty(), Just("*".to_owned())],
             other in prop_oneof![nasty(), "[a*]"],
             password in nasty(),
@@ -217,7 +217,7 @@ mod tests {
         }
 
         #[test]
-        fn what_ends_a_line_or_the_text_is_refused(
+        fn rejects_line_breaks_and_nul(
             start in nasty(),
             end in prop_oneof![Just('\0'), Just('\n'), Just('\r')],
             rest in nasty(),

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use pgha_core::alias_address::AliasRange;
 
-use super::clients::{HbaAddress, OwnNetworks};
+use super::clients::{HbaAddress, LocalNetworks};
 use super::hba_line::HbaLine;
 use super::hba_lint::{HbaError, lint_hba};
 use super::port_rules::ClientAuth;
 use super::port_rules::{HostRules, PortRules};
-use super::quote::{QuoteError, quote_hba, refuse_control};
-use super::server_rules::rules_behind_ports;
+use super::quote::{QuoteError, quote_hba, reject_control_chars};
+use super::server_rules::rules_behind_proxy;
 use crate::Layout;
 use crate::files::{At, FileError, write_atomically};
 
 /// The superuser that pgha itself logs in as. It has no password, and `pg_hba.conf` admits it over
 /// the socket only.
-pub const OWN_ROLE: &str = "pgha_sidecar";
+pub const SIDECAR_ROLE: &str = "pgha_sidecar";
 
 /// The inputs for the generated files.
 #[derive(Clone, Debug, Default)]
@@ -44,15 +44,15 @@ pub struct HbaOptions {
     /// User `local` rules also apply to the superuser. Without `server_lines`, a client that
     /// matches no rule is trusted.
     pub local_trust: bool,
-    /// [`OWN_ROLE`] can log in, so pgha does not need the superuser.
-    pub has_own_role: bool,
+    /// [`SIDECAR_ROLE`] can log in, so pgha does not need the superuser.
+    pub has_sidecar_role: bool,
     /// The users' own lines, from the configuration of this member.
     pub user_lines: Vec<String>,
     /// The rules that the server had without pgha. A client that matches none of them is rejected.
     pub server_lines: Vec<String>,
     /// Set if proxy clients are matched by their real addresses. With `None` they appear to come
     /// from this host.
-    pub own: Option<OwnNetworks>,
+    pub local_networks: Option<LocalNetworks>,
     /// User lines for `pg_ident.conf`.
     pub ident_lines: Vec<String>,
     /// Validated `pg_hba.conf` lines from the cluster settings.
@@ -80,9 +80,12 @@ impl HbaOptions {
     /// The first line that matches decides. So pgha's own lines come first: no line of a user
     /// can lock pgha out, or let the replication role in from elsewhere.
     fn render_hba(&self, ports: &[Arc<PortRules>]) -> io::Result<String> {
-        let members = self.own.is_none().then_some(self.members.as_slice());
+        let members = self
+            .local_networks
+            .is_none()
+            .then_some(self.members.as_slice());
         lint_hba(&self.user_lines, members)?;
-        let (own, superuser) = (quote_hba(OWN_ROLE)?, quote_hba(&self.superuser)?);
+        let (own, superuser) = (quote_hba(SIDECAR_ROLE)?, quote_hba(&self.superuser)?);
         let replication = quote_hba(&self.replication_user)?;
         let mut lines = vec![
             "# Written by pgha and replaced at every change.".to_owned(),
@@ -93,14 +96,14 @@ impl HbaOptions {
         let trusts_all = socket_rules
             .first()
             .is_some_and(|line| is_trust_for_all(line));
-        if !(self.local_trust && (self.has_own_role || trusts_all)) {
+        if !(self.local_trust && (self.has_sidecar_role || trusts_all)) {
             lines.push(format!("local all,replication {superuser} peer map=pgha"));
         }
         let host = if self.require_tls { "hostssl" } else { "host" };
-        let of_source = self.source_user.as_deref().map(quote_hba).transpose()?;
+        let source_role = self.source_user.as_deref().map(quote_hba).transpose()?;
         for address in &self.members {
             let address = address.field();
-            let roles = [Some(&replication), of_source.as_ref()];
+            let roles = [Some(&replication), source_role.as_ref()];
             for role in roles.into_iter().flatten() {
                 lines.push(format!("{host} replication {role} {address} scram-sha-256"));
                 // pg_rewind and slot copying read files through an ordinary session. Allow all
@@ -110,26 +113,26 @@ impl HbaOptions {
         }
         lines.push(format!("local all,replication {replication} reject"));
         for line in &socket_rules {
-            lines.push(refuse_control(line)?.to_owned());
+            lines.push(reject_control_chars(line)?.to_owned());
         }
         lines.push(format!("host all,replication {replication} all reject"));
-        let users = match &self.own {
+        let users = match &self.local_networks {
             Some(own) => {
                 lines.extend(ports.iter().map(|rules| rules.text.trim_end().to_owned()));
                 lines.push("# Connections to PostgreSQL's own port.".to_owned());
                 let all = self.lines();
-                HostRules::read(&all, own)?.of_own_port(own, self.direct)
+                HostRules::read(&all, own)?.for_direct_port(own, self.direct)
             }
             None => {
-                let translated = rules_behind_ports(&self.server_lines).lines;
+                let translated = rules_behind_proxy(&self.server_lines).lines;
                 let own = self.user_lines.iter().chain(&translated);
                 own.chain(&self.shared_lines).cloned().collect()
             }
         };
         for line in &users {
-            lines.push(refuse_control(line)?.to_owned());
+            lines.push(reject_control_chars(line)?.to_owned());
         }
-        if self.own.is_some() && !self.server_lines.is_empty() {
+        if self.local_networks.is_some() && !self.server_lines.is_empty() {
             return Ok(lines.join("\n") + "\n");
         }
         lines.push("# What remains.".to_owned());
@@ -139,7 +142,7 @@ impl HbaOptions {
         // always needs a password.
         lines.push(format!(
             "host replication all samehost {}",
-            self.client_auth.asking()
+            self.client_auth.require_password()
         ));
         if self.direct {
             lines.push("host all all all scram-sha-256".to_owned());
@@ -171,30 +174,30 @@ impl HbaOptions {
 
     /// The rules for proxy clients that are matched by their real addresses.
     pub fn port_rules(&self, turn: AliasRange) -> Result<PortRules, HbaError> {
-        let own = self.own.clone().unwrap_or_default();
+        let own = self.local_networks.clone().unwrap_or_default();
         let others = self.server_lines.is_empty().then_some(self.client_auth);
-        HostRules::read(&self.lines(), &own)?.of_ports(turn, others)
+        HostRules::read(&self.lines(), &own)?.for_proxy(turn, others)
     }
 
     fn render_ident(&self) -> Result<String, QuoteError> {
         let mut text = format!(
             "# Written by pgha and replaced at every change.\npgha {user} {}\npgha {user} {}\n",
-            quote_hba(OWN_ROLE)?,
+            quote_hba(SIDECAR_ROLE)?,
             quote_hba(&self.superuser)?,
             user = quote_hba(&self.system_user)?,
         );
         // A line for pgha's own map would let other users log in as its superuser.
-        let is_theirs = |line: &&String| {
+        let is_user_map = |line: &&String| {
             let map = line.split_whitespace().next().unwrap_or_default();
             map.trim_matches('"') != "pgha"
                 && !line.contains(['\n', '\r', '\0'])
                 && !line.ends_with('\\')
         };
-        for line in self.ident_lines.iter().filter(is_theirs) {
+        for line in self.ident_lines.iter().filter(is_user_map) {
             text.push_str(&format!("{line}\n"));
         }
         for line in &self.shared_maps {
-            text.push_str(refuse_control(line)?);
+            text.push_str(reject_control_chars(line)?);
             text.push('\n');
         }
         Ok(text)
@@ -202,8 +205,8 @@ impl HbaOptions {
 }
 
 fn is_trust_for_all(line: &str) -> bool {
-    HbaLine::read(line).ok().flatten().is_some_and(|rule| {
-        let mut databases = rule.databases.written.split(',');
+    HbaLine::parse(line).ok().flatten().is_some_and(|rule| {
+        let mut databases = rule.databases.raw.split(',');
         databases.any(|name| name == "all") && rule.users.is("all") && rule.method.is("trust")
     })
 }
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_of_the_users_stay_apart_from_pghas_own() {
+    fn user_maps_cannot_extend_pgha_map() {
         let mut options = options(false, &[]);
         options.ident_lines = ["staff root app", "pgha guest postgres", "\"pgha\" x y"]
             .map(str::to_owned)
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn own_lines_come_before_the_users() {
+    fn pgha_rules_precede_user_rules() {
         let render = |options: HbaOptions| options.render_hba(&[]).unwrap();
         let text = render(options(false, &["hostssl app app 192.168.0.0/16 cert"]));
         let at = |needle: &str| {
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_line_refuses_the_file() {
+    fn rejected_line_fails_whole_file() {
         for line in [
             "host all all all trust",
             "local x x peer\nhost all all all trust",
@@ -294,14 +297,14 @@ mod tests {
 
     #[test]
     fn a_container_follows_the_local_lines_of_its_server() {
-        for (line, has_own_role, needs_peer) in [
+        for (line, has_sidecar_role, needs_peer) in [
             ("local all all password", true, false),
             ("local all all password", false, true),
             ("local all all trust", false, false),
         ] {
             let options = HbaOptions {
                 local_trust: true,
-                has_own_role,
+                has_sidecar_role,
                 server_lines: vec![line.to_owned()],
                 ..options(false, &[])
             };

@@ -25,7 +25,7 @@ const METHODS: [&str; 14] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
     /// The original text, including quotes.
-    pub written: &'a str,
+    pub raw: &'a str,
     /// Without quotes.
     pub text: String,
     /// A quoted word is a name, and never a keyword.
@@ -61,7 +61,7 @@ pub struct HbaLine<'a> {
 impl<'a> HbaLine<'a> {
     /// Parses a line. Returns `None` for a blank line or a comment; the error describes the
     /// problem.
-    pub fn read(line: &'a str) -> Result<Option<Self>, &'static str> {
+    pub fn parse(line: &'a str) -> Result<Option<Self>, &'static str> {
         if line.contains(['\n', '\r', '\0']) {
             return Err("one line is expected");
         }
@@ -74,7 +74,7 @@ impl<'a> HbaLine<'a> {
         let Some(kind) = fields.next() else {
             return Ok(None);
         };
-        let kind = kind.written;
+        let kind = kind.raw;
         if kind != "local" && !HOST_KINDS.contains(&kind) {
             return Err(
                 "it begins with none of local, host, hostssl, hostnossl, hostgssenc, hostnogssenc",
@@ -106,19 +106,19 @@ impl<'a> HbaLine<'a> {
 
     /// Renders the rule with the given databases, address and method. Options are specific to a
     /// method, so they are dropped if it changes.
-    pub fn with(&self, databases: &str, address: &str, method: &str) -> String {
-        let kept = method == self.method.written;
+    pub fn render_with(&self, databases: &str, address: &str, method: &str) -> String {
+        let kept = method == self.method.raw;
         let options = self.options.iter().filter(|_| kept);
-        let options = options.map(|option| option.written);
-        let first = [self.kind, databases, self.users.written, address, method];
+        let options = options.map(|option| option.raw);
+        let first = [self.kind, databases, self.users.raw, address, method];
         let fields = first.into_iter().filter(|field| !field.is_empty());
         fields.chain(options).collect::<Vec<_>>().join(" ")
     }
 
     /// The address and its mask, as written.
-    pub fn place(&self) -> String {
+    pub fn address_and_mask(&self) -> String {
         let fields = self.address.iter().chain(&self.mask);
-        let fields: Vec<_> = fields.map(|field| field.written).collect();
+        let fields: Vec<_> = fields.map(|field| field.raw).collect();
         fields.join(" ")
     }
 }
@@ -132,7 +132,7 @@ pub fn fields(line: &str) -> Option<Vec<Field<'_>>> {
     let mut current: Option<(usize, usize, String, bool)> = None;
     let (mut in_quote, mut after_comma) = (false, false);
     let field = |(begin, end, text, is_quoted): (usize, usize, String, bool)| Field {
-        written: &line[begin..end],
+        raw: &line[begin..end],
         text,
         is_quoted,
     };
@@ -179,25 +179,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_and_written_again() {
-        let read = |line| HbaLine::read(line).expect(line).expect(line);
+    fn line_round_trips() {
+        let read = |line| HbaLine::parse(line).expect(line).expect(line);
         let line =
             read("hostssl shop, \"Old, Shop\"  app 10.0.0.0 255.0.0.0 ldap ldapserver=x # why");
-        assert_eq!(line.place(), "10.0.0.0 255.0.0.0");
-        assert_eq!(elements(line.databases.written), ["shop", "\"Old, Shop\""]);
+        assert_eq!(line.address_and_mask(), "10.0.0.0 255.0.0.0");
+        assert_eq!(elements(line.databases.raw), ["shop", "\"Old, Shop\""]);
         assert_eq!(
-            line.with("all", "all", "ldap"),
+            line.render_with("all", "all", "ldap"),
             "hostssl all app all ldap ldapserver=x"
         );
-        assert_eq!(line.with("all", "all", "md5"), "hostssl all app all md5");
+        assert_eq!(
+            line.render_with("all", "all", "md5"),
+            "hostssl all app all md5"
+        );
         let local = read("local all \"all\" peer map=x");
         assert!(!local.users.is("all"), "a name");
         assert_eq!(
-            local.with("all", "", "peer"),
+            local.render_with("all", "", "peer"),
             "local all \"all\" peer map=x"
         );
         assert_eq!(read(r#"local "a""b" "" peer"#).databases.text, r#"a"b"#);
         assert_eq!(read(r#"local "a""b" "" peer"#).users.text, "");
-        assert_eq!(HbaLine::read(" # nothing"), Ok(None));
+        assert_eq!(HbaLine::parse(" # nothing"), Ok(None));
     }
 }

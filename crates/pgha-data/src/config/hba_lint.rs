@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use pgha_core::alias_address::TooManyRules;
 
-use super::clients::{HbaAddress, OwnNetworks};
+use super::clients::{HbaAddress, LocalNetworks};
 use super::hba_line::{HbaLine, fields};
 
 /// A user's line is refused.
@@ -49,7 +49,7 @@ impl From<HbaError> for io::Error {
 }
 
 /// Methods that prove nothing about the client behind the proxy, or send a password in clear.
-pub(super) const WEAK: [&str; 3] = ["trust", "password", "ident"];
+pub(super) const WEAK_METHODS: [&str; 3] = ["trust", "password", "ident"];
 
 /// Checks user-supplied lines. If `members` is given, proxy clients appear with those addresses: no
 /// line may use a weak method for them, nor for the socket, where it would admit every user of the
@@ -64,12 +64,12 @@ fn lint_line(line: &str, members: Option<&[HbaAddress]>) -> Result<(), HbaError>
         line: line.to_owned(),
         reason,
     };
-    let Some(rule) = HbaLine::read(line).map_err(malformed)? else {
+    let Some(rule) = HbaLine::parse(line).map_err(malformed)? else {
         return Ok(());
     };
     let method = rule.method.text.to_ascii_lowercase();
     let Some(members) = members else {
-        let own = OwnNetworks::default();
+        let own = LocalNetworks::default();
         rule.clients(&own).map_err(malformed)?;
         return match method.as_str() {
             "ident" if rule.address.is_some() => Err(malformed(
@@ -78,7 +78,7 @@ fn lint_line(line: &str, members: Option<&[HbaAddress]>) -> Result<(), HbaError>
             _ => Ok(()),
         };
     };
-    if WEAK.contains(&method.as_str()) && reaches(&rule, members) {
+    if WEAK_METHODS.contains(&method.as_str()) && matches_members(&rule, members) {
         return Err(HbaError::Weak {
             line: line.to_owned(),
             method: rule.method.text,
@@ -87,7 +87,7 @@ fn lint_line(line: &str, members: Option<&[HbaAddress]>) -> Result<(), HbaError>
     Ok(())
 }
 
-fn reaches(rule: &HbaLine<'_>, members: &[HbaAddress]) -> bool {
+fn matches_members(rule: &HbaLine<'_>, members: &[HbaAddress]) -> bool {
     let Some(address) = &rule.address else {
         return true;
     };
@@ -98,7 +98,7 @@ fn reaches(rule: &HbaLine<'_>, members: &[HbaAddress]) -> bool {
     }
     let mask = rule.mask.as_ref().and_then(|mask| mask.text.parse().ok());
     let text = match mask {
-        Some(mask) => format!("{}/{}", address.text, ones(mask)),
+        Some(mask) => format!("{}/{}", address.text, prefix_length(mask)),
         None => address.text.clone(),
     };
     match text.parse::<HbaAddress>() {
@@ -116,7 +116,7 @@ fn is_loopback(network: &HbaAddress) -> bool {
     loopbacks.any(|loopback| network.overlaps(&loopback))
 }
 
-fn ones(mask: IpAddr) -> u32 {
+fn prefix_length(mask: IpAddr) -> u32 {
     match mask {
         IpAddr::V4(v4) => v4.to_bits().leading_ones(),
         IpAddr::V6(v6) => v6.to_bits().leading_ones(),
@@ -125,7 +125,7 @@ fn ones(mask: IpAddr) -> u32 {
 
 /// Methods that authenticate against this host, or against a service that its administrators
 /// configured.
-const METHODS: [&str; 8] = [
+const SHARED_METHODS: [&str; 8] = [
     "cert",
     "gss",
     "md5",
@@ -136,25 +136,25 @@ const METHODS: [&str; 8] = [
     "scram-sha-256",
 ];
 /// The user name map that lets the sidecar in.
-const OWN_MAP: &str = "pgha";
-const NOT_READ: &str = "a quote is not closed, or the line would continue on the next one";
+const SIDECAR_MAP: &str = "pgha";
+const UNTERMINATED_LINE: &str = "a quote is not closed, or the line would continue on the next one";
 
 /// Checks a `pg_hba.conf` line from the cluster settings. The error lists the accepted forms or
 /// gives a hint.
 pub fn check_shared_hba(line: &str, members: Option<&[HbaAddress]>) -> Result<(), String> {
     lint_hba(&[line.to_owned()], members).map_err(|error| error.to_string())?;
-    let fields = fields(line).ok_or(NOT_READ)?;
+    let fields = fields(line).ok_or(UNTERMINATED_LINE)?;
     let elements = || fields.iter().flat_map(|field| field.text.split(','));
     if elements().any(|element| element.starts_with('@')) {
         return Err("@ names a file, which each host has for itself: list the names".to_owned());
     }
-    let method = HbaLine::read(line)?.map(|rule| rule.method.text);
+    let method = HbaLine::parse(line)?.map(|rule| rule.method.text);
     match method {
-        Some(method) if !METHODS.contains(&method.as_str()) => Err(format!(
+        Some(method) if !SHARED_METHODS.contains(&method.as_str()) => Err(format!(
             "with method `{}` who changes the settings could let in anybody; accepted are {}, and any method in postgres.hba \
              of each member's configuration",
             method,
-            METHODS.join(", ")
+            SHARED_METHODS.join(", ")
         )),
         // A comment has no method.
         Some(_) | None => Ok(()),
@@ -165,13 +165,13 @@ pub fn check_shared_hba(line: &str, members: Option<&[HbaAddress]>) -> Result<()
 /// gives a hint.
 pub fn check_shared_ident(line: &str) -> Result<(), String> {
     if line.trim_end().ends_with('\\') {
-        return Err(NOT_READ.to_owned());
+        return Err(UNTERMINATED_LINE.to_owned());
     }
-    let fields = fields(line).ok_or(NOT_READ)?;
+    let fields = fields(line).ok_or(UNTERMINATED_LINE)?;
     let Some(map) = fields.first() else {
         return Ok(());
     };
-    if map.text == OWN_MAP {
+    if map.text == SIDECAR_MAP {
         return Err("the map `pgha` lets the sidecar in; give yours another name".to_owned());
     }
     let names_file = |text: &str| text.starts_with('@') || text.starts_with("include");
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_what_proves_something_or_is_elsewhere() {
+    fn accepts_strong_methods_and_other_networks() {
         for line in [
             "",
             "# a comment",
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn where_clients_are_known_by_their_addresses_lines_are_postgresqls() {
+    fn weak_methods_are_allowed_with_real_client_addresses() {
         let lint = |line: &str| lint_hba(&[line.to_owned()], None);
         for line in [
             "host all all all trust",
@@ -274,19 +274,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_line_is_judged(line in "\\PC*") {
+        fn lint_never_panics(line in "\\PC*") {
             let _ = lint(&line);
         }
 
         #[test]
-        fn any_network_around_a_member_is_seen(prefix in 0u8..=32, member in 1u8..=3) {
+        fn detects_any_network_containing_a_member(prefix in 0u8..=32, member in 1u8..=3) {
             let line = format!("host all all 10.0.0.{member}/{prefix} trust");
             prop_assert!(lint(&line).is_err());
         }
     }
 
     #[test]
-    fn a_line_of_the_cluster_proves_who_comes() {
+    fn shared_rules_must_authenticate() {
         let members = ["10.0.0.1".parse().unwrap()];
         let check = |line: &str| check_shared_hba(line, Some(&members));
         for line in [
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_leaves_the_sidecars_alone() {
+    fn shared_maps_cannot_extend_sidecar_map() {
         for line in [
             "staff ann@X.ORG ann",
             "staff /^(.*)@X\\.ORG$ \\1 # all",

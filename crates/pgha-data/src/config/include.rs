@@ -12,13 +12,15 @@ use crate::files::{At as _, FileError, sibling, write_atomically};
 
 /// The include file's name, inside the data directory.
 pub const INCLUDE_FILE: &str = "pgha.conf";
-const LINE: &str = "include 'pgha.conf'";
+const INCLUDE_LINE: &str = "include 'pgha.conf'";
 /// The suffix for the originals of files that pgha had to replace.
-pub const BEFORE: &str = "before-pgha";
+pub const BACKUP_SUFFIX: &str = "before-pgha";
 /// The first line of the files that replace the originals.
-pub const WRITTEN_BY: &str = "# Written by pgha from the settings that this server had before";
+pub const GENERATED_HEADER: &str =
+    "# Written by pgha from the settings that this server had before";
 /// The prefix with which a rejected line is commented out.
-pub(super) const MARK: &str = "# pgha left this line out, as PostgreSQL refuses it: ";
+pub(super) const REJECTED_LINE_PREFIX: &str =
+    "# pgha left this line out, as PostgreSQL refuses it: ";
 
 /// Restores the include if a user has rewritten `postgresql.conf`, and returns true if it was
 /// missing. An include that is merely no longer last is left until pgha next has PostgreSQL read
@@ -28,21 +30,23 @@ pub fn restore_include(data_dir: &Path) -> Result<bool, FileError> {
     let mut lines = text.split(|byte| *byte == b'\n');
     match lines.any(is_include) {
         true => Ok(false),
-        false => keep_include(data_dir),
+        false => ensure_include_last(data_dir),
     }
 }
 
 /// Makes the include the last line of `postgresql.conf`. Returns whether that changed the file.
-pub(super) fn keep_include(data_dir: &Path) -> Result<bool, FileError> {
+pub(super) fn ensure_include_last(data_dir: &Path) -> Result<bool, FileError> {
     let path = data_dir.join("postgresql.conf");
     let text = match fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => set_aside(&path, &error)?,
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            recover_unreadable(&path, &error)?
+        }
         // A disk error or resource limit may be gone at the next attempt.
         error => error.at("read", &path)?,
     };
-    if let Err(error) = keep_plain(&path, &text) {
+    if let Err(error) = save_plain_copy(&path, &text) {
         // This failure need not block the member.
         tracing::debug!(%error, "the file for a way back to a plain server is not written");
     }
@@ -54,8 +58,8 @@ pub(super) fn keep_include(data_dir: &Path) -> Result<bool, FileError> {
 
 /// Saves a copy of the file without the include, for a rollback to plain PostgreSQL. An adopted
 /// server already has one.
-fn keep_plain(path: &Path, text: &[u8]) -> Result<(), FileError> {
-    if text.starts_with(WRITTEN_BY.as_bytes()) {
+fn save_plain_copy(path: &Path, text: &[u8]) -> Result<(), FileError> {
+    if text.starts_with(GENERATED_HEADER.as_bytes()) {
         return Ok(());
     }
     let lines = text.split_inclusive(|byte| *byte == b'\n');
@@ -64,7 +68,7 @@ fn keep_plain(path: &Path, text: &[u8]) -> Result<(), FileError> {
         .flatten()
         .copied()
         .collect();
-    let before = sibling(path, BEFORE);
+    let before = sibling(path, BACKUP_SUFFIX);
     match fs::read(&before) {
         Ok(known) if known == plain => Ok(()),
         _ => write_atomically(&before, &plain),
@@ -74,7 +78,7 @@ fn keep_plain(path: &Path, text: &[u8]) -> Result<(), FileError> {
 /// Handles an unreadable file, with which PostgreSQL would not start. Returns its text if fixing
 /// the permissions helps. Otherwise moves it aside and returns a comment that names the new
 /// location.
-fn set_aside(path: &Path, why: &io::Error) -> Result<Vec<u8>, FileError> {
+fn recover_unreadable(path: &Path, why: &io::Error) -> Result<Vec<u8>, FileError> {
     let readable = fs::set_permissions(path, fs::Permissions::from_mode(0o600));
     if let Ok(text) = readable.and_then(|()| fs::read(path)) {
         return Ok(text);
@@ -83,11 +87,11 @@ fn set_aside(path: &Path, why: &io::Error) -> Result<Vec<u8>, FileError> {
     fs::rename(path, &aside).at("set aside", path)?;
     let name = aside.file_name().unwrap_or_default().to_string_lossy();
     tracing::warn!(%why, aside = %aside.display(), "postgresql.conf cannot be read: PostgreSQL goes on without it");
-    Ok(format!("{MARK}{why}: include '{name}'\n").into_bytes())
+    Ok(format!("{REJECTED_LINE_PREFIX}{why}: include '{name}'\n").into_bytes())
 }
 
 pub(crate) fn is_include(line: &[u8]) -> bool {
-    line.trim_ascii() == LINE.as_bytes()
+    line.trim_ascii() == INCLUDE_LINE.as_bytes()
 }
 
 /// The text with the include as its last line; `None` if it is there already.
@@ -103,35 +107,35 @@ fn with_include_last(text: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     lines.retain(|line| !is_include(line));
-    lines.push(LINE.as_bytes());
+    lines.push(INCLUDE_LINE.as_bytes());
     Some([lines.join(&b'\n').as_slice(), b"\n"].concat())
 }
 
 /// PostgreSQL reads pgha's generated rules, not this file in the data directory. Operators who edit
 /// it must be warned.
 const HBA_FILE: &str = "pg_hba.conf";
-const HEAD: &str = "# Not read while pgha runs this server: `pgha-ctl settings set postgres.hba.NAME=LINE` adds a rule. ";
+const UNUSED_HBA_HEADER: &str = "# Not read while pgha runs this server: `pgha-ctl settings set postgres.hba.NAME=LINE` adds a rule. ";
 
 /// Prepends a warning to the data directory's `pg_hba.conf` that it is not read.
-pub fn mark_unread(data_dir: &Path) -> Result<(), FileError> {
+pub fn mark_hba_unused(data_dir: &Path) -> Result<(), FileError> {
     let file = data_dir.join(HBA_FILE);
     let text = fs::read(&file).at("read", &file)?;
-    let head = format!("{HEAD}{}\n", sum(&text));
+    let head = format!("{UNUSED_HBA_HEADER}{}\n", checksum(&text));
     write_atomically(&file, &[head.as_bytes(), &text].concat())
 }
 
 /// Returns true if the unused `pg_hba.conf` was edited after it was marked.
-pub fn has_unread_rules(data_dir: &Path) -> bool {
+pub fn has_ignored_hba_edits(data_dir: &Path) -> bool {
     let text = fs::read(data_dir.join(HBA_FILE)).unwrap_or_default();
-    let Some(rest) = text.strip_prefix(HEAD.as_bytes()) else {
+    let Some(rest) = text.strip_prefix(UNUSED_HBA_HEADER.as_bytes()) else {
         return false;
     };
     let end = rest.iter().position(|byte| *byte == b'\n');
     let (known, rules) = rest.split_at(end.unwrap_or(rest.len()));
-    known != sum(rules.get(1..).unwrap_or_default()).as_bytes()
+    known != checksum(rules.get(1..).unwrap_or_default()).as_bytes()
 }
 
-fn sum(text: &[u8]) -> String {
+fn checksum(text: &[u8]) -> String {
     let digest = Sha256::digest(text);
     digest
         .iter()
@@ -146,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_include_is_last_and_there_once() {
-        assert!(LINE.contains(INCLUDE_FILE));
+        assert!(INCLUDE_LINE.contains(INCLUDE_FILE));
         let with = |text: &str| with_include_last(text.as_bytes());
         let once = with("port = 1\n").unwrap();
         assert_eq!(once, b"port = 1\ninclude 'pgha.conf'\n");
@@ -159,17 +163,17 @@ mod tests {
     }
 
     #[test]
-    fn the_file_without_pgha_is_there_for_a_way_back() {
+    fn plain_copy_is_kept_for_rollback() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("postgresql.conf");
-        let plain = || fs::read_to_string(sibling(&path, BEFORE)).unwrap();
+        let plain = || fs::read_to_string(sibling(&path, BACKUP_SUFFIX)).unwrap();
         for text in ["port = 1\n", "port = 2\ninclude 'pgha.conf'\n"] {
             fs::write(&path, text).unwrap();
-            keep_include(dir.path()).unwrap();
+            ensure_include_last(dir.path()).unwrap();
             assert_eq!(plain(), text.replace("include 'pgha.conf'\n", ""));
         }
-        fs::write(&path, format!("{WRITTEN_BY}\n")).unwrap();
-        keep_include(dir.path()).unwrap();
+        fs::write(&path, format!("{GENERATED_HEADER}\n")).unwrap();
+        ensure_include_last(dir.path()).unwrap();
         assert_eq!(plain(), "port = 2\n", "the file of a server that moved in");
     }
 
@@ -178,12 +182,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join(HBA_FILE);
         fs::write(&file, "local all all peer\n").expect("written");
-        assert!(!has_unread_rules(dir.path()), "a server that moved in");
-        mark_unread(dir.path()).expect("marked");
-        assert!(!has_unread_rules(dir.path()));
+        assert!(!has_ignored_hba_edits(dir.path()), "a server that moved in");
+        mark_hba_unused(dir.path()).expect("marked");
+        assert!(!has_ignored_hba_edits(dir.path()));
         let text = fs::read_to_string(&file).expect("read");
         assert!(text.ends_with("\nlocal all all peer\n"), "{text}");
         fs::write(&file, text.replace("peer", "trust")).expect("written");
-        assert!(has_unread_rules(dir.path()));
+        assert!(has_ignored_hba_edits(dir.path()));
     }
 }

@@ -9,7 +9,7 @@ use pgha_core::sync::{Method, SyncSet};
 use pgha_core::{MemberName, TimelineId};
 
 use super::conninfo::{Conninfo, replication_options};
-use super::include::{INCLUDE_FILE, keep_include};
+use super::include::{INCLUDE_FILE, ensure_include_last};
 use super::parameters::{UserParameters, WAL_SENDERS_MIN, is_owned};
 use super::quote::{QuoteError, quote_setting};
 use crate::Version;
@@ -21,7 +21,7 @@ pub(crate) const REVISION: &str = "pgha.revision";
 
 /// A custom parameter that lists the sizes in the file that were tuned for this host and suit no
 /// other.
-pub(crate) const FITTED: &str = "pgha.fitted";
+pub(crate) const AUTO_TUNED: &str = "pgha.fitted";
 
 /// The server that a standby streams from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub struct ManagedSettings {
     /// `recovery_target_timeline`, read only at startup. With `None`, recovery follows the upstream
     /// to any timeline. A candidate could then be promoted with a history whose positions decrease:
     /// it may have a timeline's history file without the WAL up to its fork.
-    pub pinned: Option<TimelineId>,
+    pub pinned_timeline: Option<TimelineId>,
     /// `synchronous_standby_names` (manual, 20.6.2 "Primary Server").
     pub synchronous_standby_names: String,
     /// The members in that list. Consumers of failover slots get a change only once all of them
@@ -76,14 +76,14 @@ pub struct ManagedSettings {
     pub require_tls: bool,
     /// The primary's timeline, once Raft has committed that it is open. Until then the next primary
     /// may have commits that this one lacks, so `pgha_commits.status` reports none as rolled back.
-    pub opened: Option<TimelineId>,
+    pub opened_timeline: Option<TimelineId>,
     /// Whether PostgreSQL can sync whole file systems after a crash (version 14 and later). Syncing
     /// 120,000 files one by one takes 30 s.
-    pub knows_syncfs: bool,
+    pub supports_syncfs: bool,
     /// The users' parameters.
     pub parameters: UserParameters,
     /// The names of the parameters that pgha has tuned for this host.
-    pub fitted: Vec<String>,
+    pub auto_tuned: Vec<String>,
 }
 
 /// WAL limits in bytes that replace the defaults if the disk has too little free space for those.
@@ -91,19 +91,19 @@ pub struct ManagedSettings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalBounds {
     /// `max_wal_size`.
-    pub between_checkpoints: Option<u64>,
+    pub max_wal_size: Option<u64>,
     /// `wal_keep_size`.
-    pub without_slot: Option<u64>,
+    pub wal_keep_size: Option<u64>,
     /// `max_slot_wal_keep_size`.
-    pub for_slots: Option<u64>,
+    pub max_slot_wal_keep_size: Option<u64>,
 }
 
 impl WalBounds {
     fn settings(self) -> Vec<(&'static str, String)> {
         let all = [
-            ("max_wal_size", self.between_checkpoints),
-            ("wal_keep_size", self.without_slot),
-            ("max_slot_wal_keep_size", self.for_slots),
+            ("max_wal_size", self.max_wal_size),
+            ("wal_keep_size", self.wal_keep_size),
+            ("max_slot_wal_keep_size", self.max_slot_wal_keep_size),
         ];
         let given = |(name, bytes): (_, Option<u64>)| Some((name, format!("{}MB", bytes? >> 20)));
         all.into_iter().filter_map(given).collect()
@@ -120,7 +120,7 @@ pub struct ServerCertificate {
 }
 
 /// `wal_sender_timeout` for members.
-const SENDER_PATIENCE: &str = "5s";
+const WAL_SENDER_TIMEOUT: &str = "5s";
 
 const SYNCFS: (&str, &str) = ("recovery_init_sync_method", "syncfs");
 
@@ -158,7 +158,7 @@ pub(super) const DEFAULTS: [(&str, &str); 11] = [
 
 impl ManagedSettings {
     /// Makes commits and logical consumers wait for the standbys of `set`.
-    pub fn wait_for(&mut self, set: &SyncSet<MemberName>) {
+    pub fn set_synchronous(&mut self, set: &SyncSet<MemberName>) {
         self.synchronous_standby_names = standby_names(set);
         self.synchronous_members = match set.count() {
             0 => Vec::new(),
@@ -174,7 +174,7 @@ impl ManagedSettings {
         {
             return None;
         }
-        let timeline = self.opened.unwrap_or_default();
+        let timeline = self.opened_timeline.unwrap_or_default();
         let members = self
             .synchronous_members
             .iter()
@@ -193,8 +193,8 @@ impl ManagedSettings {
         let conninfo = upstream.map(|upstream| self.conninfo(upstream));
         let conninfo = conninfo.transpose()?.unwrap_or_default();
         let slot = upstream.and_then(|upstream| upstream.slot.as_deref());
-        let timeline = self.pinned.map(|timeline| timeline.to_string());
-        let opened = self.opened.unwrap_or_default().to_string();
+        let timeline = self.pinned_timeline.map(|timeline| timeline.to_string());
+        let opened = self.opened_timeline.unwrap_or_default().to_string();
         let delay = self.apply_delay_ms.to_string();
         let slot_wal = self.max_slot_wal.map(|bytes| match bytes {
             0 => "-1".to_owned(),
@@ -204,7 +204,7 @@ impl ManagedSettings {
             .as_deref()
             .map(|size| ("max_slot_wal_keep_size", size));
         let bounds = self.wal_bounds.settings();
-        let fitted = self.fitted.join(" ");
+        let auto_tuned = self.auto_tuned.join(" ");
         let standby_slots = self.standby_slots();
         let owned = [
             ("primary_conninfo", conninfo.as_str()),
@@ -222,7 +222,7 @@ impl ManagedSettings {
                 self.synchronous_standby_names.as_str(),
             ),
             ("pgha.opened", opened.as_str()),
-            (FITTED, fitted.as_str()),
+            (AUTO_TUNED, auto_tuned.as_str()),
             (REVISION, revision),
         ];
         let tls = self.tls();
@@ -233,7 +233,7 @@ impl ManagedSettings {
         let mut text = String::from("# Written by pgha and replaced at every change.\n");
         for (name, value) in DEFAULTS
             .into_iter()
-            .chain(self.knows_syncfs.then_some(SYNCFS))
+            .chain(self.supports_syncfs.then_some(SYNCFS))
             .chain(slot_wal)
             .chain(bounds.iter().map(|(name, size)| (*name, size.as_str())))
             .chain(tls(false))
@@ -251,8 +251,8 @@ impl ManagedSettings {
     /// which the primary disconnects a silent member. Logical consumers and backups, which may be
     /// slow, keep PostgreSQL's own timeout.
     fn conninfo(&self, upstream: &Upstream) -> Result<Conninfo, QuoteError> {
-        let patience = self.parameters.get("wal_sender_timeout");
-        let patience = patience.unwrap_or(SENDER_PATIENCE);
+        let timeout = self.parameters.get("wal_sender_timeout");
+        let timeout = timeout.unwrap_or(WAL_SENDER_TIMEOUT);
         Conninfo::new()
             .with("host", &upstream.host)?
             .with("port", &upstream.port.to_string())?
@@ -260,9 +260,9 @@ impl ManagedSettings {
             .with("dbname", &upstream.database)?
             .with("application_name", &upstream.application_name)?
             .with("passfile", &upstream.passfile.to_string_lossy())?
-            .with("options", &replication_options(upstream.major, patience))?
+            .with("options", &replication_options(upstream.major, timeout))?
             .with_tls(upstream.require_tls.unwrap_or(self.require_tls))?
-            .with_dead_peer_limits()
+            .with_short_timeouts()
     }
 
     /// The settings that enable pgha's own certificate. Users who turned TLS on have their own. If
@@ -273,9 +273,9 @@ impl ManagedSettings {
         };
         let given = |name| self.parameters.get(name);
         let is_on = given("ssl").and_then(parse_pg_bool) == Some(true);
-        let names_some = ["ssl", "ssl_cert_file", "ssl_key_file"].into_iter();
-        let names_some = names_some.filter_map(given).next().is_some();
-        if is_on || names_some && !self.require_tls {
+        let has_ssl_setting = ["ssl", "ssl_cert_file", "ssl_key_file"].into_iter();
+        let has_ssl_setting = has_ssl_setting.filter_map(given).next().is_some();
+        if is_on || has_ssl_setting && !self.require_tls {
             return Vec::new();
         }
         vec![
@@ -294,10 +294,10 @@ impl ManagedSettings {
         let revision = format!("{:016x}", rand::random::<u64>());
         let path = data_dir.join(INCLUDE_FILE);
         let text = self.render(&revision).at("write", &path)?;
-        crate::files::on_disk(|| {
+        crate::files::blocking_io(|| {
             write_atomically(&path, text.as_bytes())?;
             super::auto_conf::strip_owned(data_dir)?;
-            keep_include(data_dir)?;
+            ensure_include_last(data_dir)?;
             Ok(revision)
         })
     }
@@ -305,28 +305,28 @@ impl ManagedSettings {
 
 /// Who controls a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum SettingOwnership {
     /// pgha, regardless of configuration files.
     Owned,
     /// pgha sets this default value; the cluster settings can override it.
     Tuned(String),
     /// The files in the data directory; the cluster settings can override them.
-    Free,
+    Unmanaged,
 }
 
 /// Returns who controls a setting. `name` must be in lower case.
-pub fn place_of(name: &str) -> Place {
+pub fn setting_ownership(name: &str) -> SettingOwnership {
     let limits = ["max_wal_senders", "max_replication_slots"];
     let own = DEFAULTS
         .iter()
         .chain([&SYNCFS])
         .find(|(known, _)| *known == name);
     match own {
-        Some((_, value)) => Place::Tuned((*value).to_owned()),
-        None if name == "wal_level" => Place::Tuned("replica".to_owned()),
-        None if limits.contains(&name) => Place::Tuned(WAL_SENDERS_MIN.to_string()),
-        None if name == "cluster_name" || is_owned(name) => Place::Owned,
-        None => Place::Free,
+        Some((_, value)) => SettingOwnership::Tuned((*value).to_owned()),
+        None if name == "wal_level" => SettingOwnership::Tuned("replica".to_owned()),
+        None if limits.contains(&name) => SettingOwnership::Tuned(WAL_SENDERS_MIN.to_string()),
+        None if name == "cluster_name" || is_owned(name) => SettingOwnership::Owned,
+        None => SettingOwnership::Unmanaged,
     }
 }
 
@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn users_override_defaults_and_pgha_overrides_users() {
         let settings = ManagedSettings {
-            parameters: UserParameters::of_pairs(&[("wal_sender_timeout", "60s")]),
+            parameters: UserParameters::from_pairs(&[("wal_sender_timeout", "60s")]),
             ..ManagedSettings::default()
         };
         for (name, expected) in [
@@ -379,12 +379,12 @@ mod tests {
 
     /// An unlimited slot fills the disk; too low a limit forces a re-clone.
     #[test]
-    fn slots_keep_what_the_cluster_says_unless_a_parameter_says_otherwise() {
+    fn user_parameter_overrides_cluster_slot_wal_limit() {
         let kept = |max_slot_wal, own: Option<&str>| {
             let own = own.map(|size| ("max_slot_wal_keep_size", size));
             let settings = ManagedSettings {
                 max_slot_wal,
-                parameters: UserParameters::of_pairs(own.as_slice()),
+                parameters: UserParameters::from_pairs(own.as_slice()),
                 ..ManagedSettings::default()
             };
             value(&settings, "max_slot_wal_keep_size")
@@ -398,7 +398,7 @@ mod tests {
     /// Users keep their own certificate. TLS that a user turned off stays off until the members
     /// need it.
     #[test]
-    fn the_certificate_of_the_user_goes_before_that_of_pgha() {
+    fn user_certificate_takes_precedence() {
         let render = |require_tls, given: &[(&str, &str)]| {
             let settings = ManagedSettings {
                 certificate: Some(ServerCertificate {
@@ -406,7 +406,7 @@ mod tests {
                     key: "/own.key".into(),
                 }),
                 require_tls,
-                parameters: UserParameters::of_pairs(given),
+                parameters: UserParameters::from_pairs(given),
                 ..ManagedSettings::default()
             };
             ["ssl", "ssl_cert_file"].map(|name| value(&settings, name))
@@ -436,7 +436,7 @@ mod tests {
                 passfile: "/conf/file".into(),
                 require_tls: None,
             }),
-            pinned: Some(TimelineId(3)),
+            pinned_timeline: Some(TimelineId(3)),
             ..ManagedSettings::default()
         };
         let conninfo = value(&settings, "primary_conninfo");
@@ -446,12 +446,24 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_has_one_place() {
-        assert_eq!(place_of("port"), Place::Owned);
-        assert_eq!(place_of("recovery_target_time"), Place::Owned);
-        assert_eq!(place_of("recovery_prefetch"), Place::Free);
-        assert_eq!(place_of("wal_keep_size"), Place::Tuned("128MB".to_owned()));
-        assert_eq!(place_of("shared_preload_libraries"), Place::Free);
+    fn classifies_setting_ownership() {
+        assert_eq!(setting_ownership("port"), SettingOwnership::Owned);
+        assert_eq!(
+            setting_ownership("recovery_target_time"),
+            SettingOwnership::Owned
+        );
+        assert_eq!(
+            setting_ownership("recovery_prefetch"),
+            SettingOwnership::Unmanaged
+        );
+        assert_eq!(
+            setting_ownership("wal_keep_size"),
+            SettingOwnership::Tuned("128MB".to_owned())
+        );
+        assert_eq!(
+            setting_ownership("shared_preload_libraries"),
+            SettingOwnership::Unmanaged
+        );
     }
 
     #[test]
@@ -460,24 +472,24 @@ mod tests {
             SyncSet::new(vec!["DB-2".into(), "n3".into()], count, Method::Priority).unwrap()
         };
         let mut settings = ManagedSettings {
-            opened: Some(TimelineId(4)),
+            opened_timeline: Some(TimelineId(4)),
             version: Some(Version::from_number(170_006)),
-            parameters: UserParameters::of_pairs(&[(STANDBY_SLOTS, "barman")]),
+            parameters: UserParameters::from_pairs(&[(STANDBY_SLOTS, "barman")]),
             ..ManagedSettings::default()
         };
-        settings.wait_for(&set(1));
+        settings.set_synchronous(&set(1));
         assert_eq!(value(&settings, STANDBY_SLOTS), "'barman'");
         settings.version = Some(Version::from_number(170_007));
         assert_eq!(
             value(&settings, STANDBY_SLOTS),
             "'pgha_t4_db_2,pgha_t4_n3,barman'"
         );
-        settings.wait_for(&set(0));
+        settings.set_synchronous(&set(0));
         assert_eq!(value(&settings, STANDBY_SLOTS), "'barman'");
     }
 
     #[test]
-    fn names_stay_names() {
+    fn standby_names_are_quoted() {
         let names = ["db-1.example", "ANY", "a\"b"].map(MemberName::from);
         let set = |count| SyncSet::new(names.to_vec(), count, Method::Priority).expect("valid");
         assert_eq!(standby_names(&set(0)), "");

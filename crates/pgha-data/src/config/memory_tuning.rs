@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::cgroup;
-use super::conf::{Given, entry, whole_number};
+use super::conf::{ConfEntry, parse_entry, parse_integer};
 use super::rejected_lines::each_line;
 
 /// The parameters that pgha tunes, with PostgreSQL's defaults.
@@ -15,11 +15,11 @@ pub const DEFAULTS: [(&str, &str); 4] = [
     ("work_mem", "4MB"),
 ];
 
-const CONNECTIONS: u32 = 100;
+const DEFAULT_CONNECTIONS: u32 = 100;
 /// Some index builds take all that they are allowed, and gain little above this many megabytes.
-const MAINTENANCE_MAX: u64 = 2048;
+const MAINTENANCE_WORK_MEM_MAX: u64 = 2048;
 /// One query may have many sorts, each with its parallel workers.
-const WORK_MAX: u64 = 256;
+const WORK_MEM_MAX: u64 = 256;
 
 /// The memory available to this process and its PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,20 +30,20 @@ pub struct Memory {
     pub is_limit: bool,
     /// The size of `/dev/shm`, which holds the shared memory of parallel workers. Docker provides
     /// 64 MB regardless of the memory limit.
-    pub for_workers: Option<u64>,
+    pub shm_bytes: Option<u64>,
 }
 
 impl Memory {
     /// Detects the available memory. Returns `None` if `/proc` does not report it.
-    pub fn find() -> Option<Self> {
-        let of_host = meminfo("MemTotal:")? << 10;
-        let limit = cgroup::memory_limit().filter(|limit| *limit < of_host);
+    pub fn detect() -> Option<Self> {
+        let host_bytes = meminfo("MemTotal:")? << 10;
+        let limit = cgroup::memory_limit().filter(|limit| *limit < host_bytes);
         let shared = nix::sys::statvfs::statvfs("/dev/shm").ok();
-        let for_workers = shared.map(|there| there.blocks() * there.fragment_size());
+        let shm = shared.map(|there| there.blocks() * there.fragment_size());
         Some(Self {
             // A file system without a limit has no size.
-            for_workers: for_workers.filter(|bytes| *bytes > 0),
-            bytes: limit.unwrap_or(of_host),
+            shm_bytes: shm.filter(|bytes| *bytes > 0),
+            bytes: limit.unwrap_or(host_bytes),
             is_limit: limit.is_some(),
         })
     }
@@ -51,21 +51,21 @@ impl Memory {
     /// Returns a value for each parameter in [`DEFAULTS`], for one of `members` that share the
     /// memory. 25% goes to shared buffers, 25% to three autovacuum workers and one index build, and
     /// 25% to one sort per connection.
-    pub fn fit(self, members: u32, max_connections: Option<&str>) -> [String; 4] {
+    pub fn tune(self, members: u32, max_connections: Option<&str>) -> [String; 4] {
         let megabytes = |bytes: u64| (bytes / u64::from(members)) >> 20;
         let memory = megabytes(self.bytes);
-        let for_workers = megabytes(self.for_workers.unwrap_or(u64::MAX));
-        let connections = max_connections.and_then(whole_number);
-        let connections = u64::from(connections.unwrap_or(CONNECTIONS).max(1));
+        let shm = megabytes(self.shm_bytes.unwrap_or(u64::MAX));
+        let connections = max_connections.and_then(parse_integer);
+        let connections = u64::from(connections.unwrap_or(DEFAULT_CONNECTIONS).max(1));
         // A parallel VACUUM takes all of its size in `/dev/shm`, and a parallel hash join six times
         // its size.
-        let maintenance = (memory / 16).min(for_workers / 4 * 3);
-        let work = (memory / 4 / connections).min(for_workers / 16);
+        let maintenance = (memory / 16).min(shm / 4 * 3);
+        let work = (memory / 4 / connections).min(shm / 16);
         [
             memory / 4,
             memory / 4 * 3,
-            maintenance.min(MAINTENANCE_MAX),
-            work.min(WORK_MAX),
+            maintenance.min(MAINTENANCE_WORK_MEM_MAX),
+            work.min(WORK_MEM_MAX),
         ]
         .map(|megabytes| format!("{}MB", megabytes.max(1)))
     }
@@ -79,10 +79,10 @@ pub(super) fn meminfo(name: &str) -> Option<u64> {
 }
 
 /// The settings that operators have made in PostgreSQL's own files, by name.
-pub fn set_in_files(data_dir: &Path) -> BTreeMap<String, Given> {
+pub fn set_in_files(data_dir: &Path) -> BTreeMap<String, ConfEntry> {
     let mut found = BTreeMap::new();
     each_line(data_dir, &mut |file, _, line| {
-        let Some((name, value)) = entry(line) else {
+        let Some((name, value)) = parse_entry(line) else {
             return;
         };
         // initdb writes this line on every host.
@@ -90,7 +90,7 @@ pub fn set_in_files(data_dir: &Path) -> BTreeMap<String, Given> {
             found.remove(&name);
         } else {
             let file = Some(file.to_owned());
-            found.insert(name.clone(), Given { name, value, file });
+            found.insert(name.clone(), ConfEntry { name, value, file });
         }
     });
     found
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn sizes_follow_the_memory_and_the_connections() {
-        for (megabytes, for_workers, connections, expected) in [
+        for (megabytes, shm, connections, expected) in [
             (128, Some(64), None, "32MB 96MB 8MB 1MB"),
             (8 << 10, Some(4 << 10), None, "2048MB 6144MB 512MB 20MB"),
             (8 << 10, Some(64), None, "2048MB 6144MB 48MB 4MB"),
@@ -112,14 +112,14 @@ mod tests {
             let memory = Memory {
                 bytes: megabytes << 20,
                 is_limit: true,
-                for_workers: for_workers.map(|megabytes: u64| megabytes << 20),
+                shm_bytes: shm.map(|megabytes: u64| megabytes << 20),
             };
-            assert_eq!(memory.fit(1, connections).join(" "), expected);
+            assert_eq!(memory.tune(1, connections).join(" "), expected);
         }
     }
 
     #[test]
-    fn the_line_of_initdb_and_the_file_of_pgha_set_nothing() {
+    fn ignores_initdb_default_and_pgha_conf() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name, text| std::fs::write(dir.path().join(name), text).unwrap();
         let conf = "shared_buffers = 128MB\t# min 128kB\n#work_mem = 4MB\ninclude 'gone.conf'\n\

@@ -23,27 +23,28 @@ mod rejected_lines;
 pub mod server_rules;
 mod trial;
 
-pub use auto_conf::{FILE as ALTERED_FILE, altered};
-pub use clients::{HbaAddress, HbaAddressError, OwnNetworks, means_some};
+pub use auto_conf::{FILE as ALTERED_FILE, alter_system_settings};
+pub use clients::{HbaAddress, HbaAddressError, LocalNetworks, is_address_restricted};
 pub use command_line::{
-    PostgresCommand, StartError, StartOptions, changed_argument, is_started_by_pgha,
-    postgres_command, refuse_unfinished,
+    PostgresCommand, StartError, StartOptions, changed_argument, check_no_unfinished_job,
+    is_started_by_pgha, postgres_command,
 };
 pub use conninfo::{Conninfo, NO_LIBRARIES, replication_options, write_passfile};
 pub use hba::{HbaOptions, write_authentication};
 pub use hba_lint::{HbaError, check_shared_hba, check_shared_ident, lint_hba};
 pub use include::{
-    BEFORE, INCLUDE_FILE, WRITTEN_BY, has_unread_rules, mark_unread, restore_include,
+    BACKUP_SUFFIX, GENERATED_HEADER, INCLUDE_FILE, has_ignored_hba_edits, mark_hba_unused,
+    restore_include,
 };
-pub(crate) use managed::FITTED;
+pub(crate) use managed::AUTO_TUNED;
 pub use managed::{
-    ManagedSettings, NO_STANDBY, Place, ServerCertificate, Upstream, WalBounds, place_of,
-    standby_names,
+    ManagedSettings, NO_STANDBY, ServerCertificate, SettingOwnership, Upstream, WalBounds,
+    setting_ownership, standby_names,
 };
 pub use parameters::{ParameterError, ParameterRefusal, ParameterTrust, UserParameters, is_shared};
 pub use port_rules::{ClientAuth, PROBE, PortRules, has_turn};
 pub use quote::{QuoteError, quote_identifier, quote_literal, quote_setting};
 pub use rejected_lines::{
-    RefusedError, fingerprint, leave_out_refused, lines_left_out, refused_lines,
+    RejectedConfigError, config_errors, disable_rejected_lines, disabled_lines, fingerprint,
 };
-pub use trial::{CheckError, Trial, archives_by_file, check_parameters, try_start};
+pub use trial::{CheckError, Trial, check_parameters, has_archiver_in_files, try_start};

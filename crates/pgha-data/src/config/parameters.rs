@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use pgha_core::Settings;
 use pgha_core::settings::{ParameterNameError, parameter_name};
 
-use super::conf::whole_number;
+use super::conf::parse_integer;
 use super::quote::{QuoteError, quote_setting};
 
 pub use member::is_shared;
@@ -21,7 +21,7 @@ pub use member::is_shared;
 pub(crate) const WAL_SENDERS_MIN: u32 = 10;
 
 /// PostgreSQL 18 and later: the time after which an idle slot is invalidated.
-pub(super) const SLOTS_END: &str = "idle_replication_slot_timeout";
+pub(super) const IDLE_SLOT_TIMEOUT: &str = "idle_replication_slot_timeout";
 
 /// Settings by which PostgreSQL runs programs or loads code.
 const RUNS_CODE: [&str; 10] = [
@@ -120,58 +120,58 @@ impl UserParameters {
         parameters: &BTreeMap<String, String>,
         trust: ParameterTrust,
     ) -> Result<Self, ParameterError> {
-        let (taken, refused) = Self::judge(parameters, trust);
-        refused.into_iter().next().map_or(Ok(taken), Err)
+        let (accepted, refused) = Self::validate_new(parameters, trust);
+        refused.into_iter().next().map_or(Ok(accepted), Err)
     }
 
     /// Validates only what changed in the cluster's parameters. Existing values are not checked
     /// again, because an earlier version may have accepted them.
-    pub fn changed(before: &Settings, after: &Settings) -> Result<Self, ParameterError> {
+    pub fn check_change(before: &Settings, after: &Settings) -> Result<Self, ParameterError> {
         let (old, new) = (ParameterTrust::from(before), ParameterTrust::from(after));
         // Opening a cluster would drop what only a closed one may set, such as WAL archiving.
-        let judged = match old == new {
+        let previous_trust = match old == new {
             true => new,
             false => ParameterTrust::MayRunCode,
         };
-        let (_, known) = Self::judge(&before.postgres_parameters, judged);
-        let (taken, refused) = Self::judge(&after.postgres_parameters, new);
-        let mut news = refused.into_iter().filter(|error| !known.contains(error));
-        news.next().map_or(Ok(taken), Err)
+        let (_, known) = Self::validate_new(&before.postgres_parameters, previous_trust);
+        let (accepted, refused) = Self::validate_new(&after.postgres_parameters, new);
+        let mut new_errors = refused.into_iter().filter(|error| !known.contains(error));
+        new_errors.next().map_or(Ok(accepted), Err)
     }
 
     /// Validates parameters from a file, which may be from an earlier release. Fails if any is
     /// rejected.
-    pub fn of_file(parameters: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
-        let (taken, refused) = Self::sift(parameters, ParameterTrust::MayRunCode);
-        let unarchived = || taken.unarchived(ParameterTrust::MayRunCode);
+    pub fn from_file(parameters: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
+        let (accepted, refused) = Self::filter_valid(parameters, ParameterTrust::MayRunCode);
+        let unarchived = || accepted.missing_archiver_error(ParameterTrust::MayRunCode);
         match refused.into_iter().next().or_else(unarchived) {
             Some(refused) => Err(refused),
-            None => Ok(taken),
+            None => Ok(accepted),
         }
     }
 
     /// Applies all checks for new values. Returns the accepted parameters and the errors.
-    fn judge(
+    fn validate_new(
         parameters: &BTreeMap<String, String>,
         trust: ParameterTrust,
     ) -> (Self, Vec<ParameterError>) {
-        let (taken, mut refused) = Self::sift(parameters, trust);
-        refused.extend(taken.unarchived(trust));
-        refused.extend(taken.weakening());
-        (taken, refused)
+        let (accepted, mut refused) = Self::filter_valid(parameters, trust);
+        refused.extend(accepted.missing_archiver_error(trust));
+        refused.extend(accepted.safety_errors());
+        (accepted, refused)
     }
 
     /// Returns the usable parameters, and an error for each of the others. Meant for stored
     /// parameters: a value that would be rejected if it were new stays in effect until it is
     /// changed.
-    pub fn sift(
+    pub fn filter_valid(
         parameters: &BTreeMap<String, String>,
         trust: ParameterTrust,
     ) -> (Self, Vec<ParameterError>) {
-        let (mut taken, mut refused) = (Self::default(), Vec::new());
+        let (mut accepted, mut refused) = (Self::default(), Vec::new());
         for (name, value) in parameters {
             match check(name, value, trust) {
-                Ok(name) => drop(taken.0.insert(name, value.clone())),
+                Ok(name) => drop(accepted.0.insert(name, value.clone())),
                 Err(why) => refused.push(ParameterError {
                     name: name.to_ascii_lowercase(),
                     value: value.clone(),
@@ -179,14 +179,14 @@ impl UserParameters {
                 }),
             }
         }
-        if let Err(error) = taken.check_connections() {
+        if let Err(error) = accepted.check_connections() {
             // The limits are wrong only in combination, so none of them can be kept.
-            taken
+            accepted
                 .0
                 .retain(|name, _| !CONNECTION_LIMITS.contains(&name.as_str()));
             refused.push(error);
         }
-        (taken, refused)
+        (accepted, refused)
     }
 
     /// If all connections are reserved, PostgreSQL does not start. It does not report that when
@@ -227,14 +227,14 @@ impl UserParameters {
 #[cfg(test)]
 impl UserParameters {
     /// Builds valid parameters at the `DataOnly` trust level.
-    pub(crate) fn of_pairs(pairs: &[(&str, &str)]) -> Self {
-        Self::parse(&owned(pairs), ParameterTrust::DataOnly).expect("good parameters")
+    pub(crate) fn from_pairs(pairs: &[(&str, &str)]) -> Self {
+        Self::parse(&to_map(pairs), ParameterTrust::DataOnly).expect("good parameters")
     }
 }
 
 /// Converts pairs to the map that files and cluster settings use.
 #[cfg(test)]
-pub(crate) fn owned(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+pub(crate) fn to_map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     pairs.iter().map(owned).collect()
 }
@@ -276,5 +276,5 @@ fn runs_code(name: &str) -> bool {
 }
 
 fn is_at_least(value: &str, min: u32) -> bool {
-    whole_number(value).is_some_and(|number| number >= min)
+    parse_integer(value).is_some_and(|number| number >= min)
 }

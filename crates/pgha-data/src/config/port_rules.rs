@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pgha_core::alias_address::{AliasMap, AliasRange, Block, Clients, POOLED};
 
-use super::clients::OwnNetworks;
+use super::clients::LocalNetworks;
 use super::hba_line::{HbaLine, elements};
 use super::hba_lint::HbaError;
 
@@ -18,7 +18,7 @@ pub const PROBE: &str = "pgha_rules";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortRules {
     /// The mapping from clients to alias addresses.
-    pub stand_ins: Arc<AliasMap>,
+    pub aliases: Arc<AliasMap>,
     /// The lines.
     pub text: String,
 }
@@ -29,14 +29,14 @@ pub(super) struct HostRules<'a> {
 }
 
 impl<'a> HostRules<'a> {
-    pub(super) fn read(lines: &'a [String], own: &OwnNetworks) -> Result<Self, HbaError> {
+    pub(super) fn read(lines: &'a [String], own: &LocalNetworks) -> Result<Self, HbaError> {
         let mut rules = Vec::new();
         for line in lines {
             let malformed = |reason| HbaError::Malformed {
                 line: line.clone(),
                 reason,
             };
-            if let Some(rule) = HbaLine::read(line).map_err(malformed)? {
+            if let Some(rule) = HbaLine::parse(line).map_err(malformed)? {
                 let clients = rule.clients(own).map_err(malformed)?;
                 rules.push((line.trim(), rule, clients));
             }
@@ -46,7 +46,7 @@ impl<'a> HostRules<'a> {
 
     /// Builds the rules for connections through the proxy. `others` is the method for clients that
     /// match no rule; `None` rejects them.
-    pub(super) fn of_ports(
+    pub(super) fn for_proxy(
         &self,
         turn: AliasRange,
         others: Option<ClientAuth>,
@@ -57,95 +57,102 @@ impl<'a> HostRules<'a> {
         };
         let pooled = Clients::In(vec![POOLED.into()]);
         let all = rules().map(|(_, _, clients)| clients).chain([&pooled]);
-        let stand_ins = AliasMap::new(turn, all).map_err(HbaError::TooMany)?;
+        let aliases = AliasMap::new(turn, all).map_err(HbaError::TooMany)?;
         let mut lines = vec![
             "# Clients of the ports, by the addresses that stand in for them. Behind each line stands that of the users.".to_owned(),
-            format!("host {PROBE} {PROBE} {} scram-sha-256", place(turn.network())),
+            format!("host {PROBE} {PROBE} {} scram-sha-256", format_block(turn.network())),
         ];
         let mut admit = |block: Block, by: ClientAuth| {
-            lines.push(format!("host all all {} {by}", place(block)));
+            lines.push(format!("host all all {} {by}", format_block(block)));
             lines.push(format!(
                 "host replication all {} {}",
-                place(block),
-                by.asking()
+                format_block(block),
+                by.require_password()
             ));
         };
-        for block in stand_ins.blocks_for(&pooled) {
+        for block in aliases.blocks_for(&pooled) {
             // Roles may have an MD5 or a SCRAM password.
             admit(block, others.unwrap_or_default().max(ClientAuth::Md5));
         }
         for (line, rule, clients) in rules() {
-            let mut blocks = stand_ins.blocks_for(clients);
+            let mut blocks = aliases.blocks_for(clients);
             // Also reject unidentified clients, which the rule might match.
             if rule.method.is("reject") && *clients != Clients::All {
-                blocks.push(stand_ins.unknown());
+                blocks.push(aliases.unknown());
             }
-            let databases = rule.databases.written;
+            let databases = rule.databases.raw;
             let each = blocks.into_iter().map(|block| {
-                let rule = rule.with(databases, &place(block), rule.method.written);
+                let rule = rule.render_with(databases, &format_block(block), rule.method.raw);
                 format!("{rule} # {line}")
             });
             lines.extend(each);
         }
         if let Some(by) = others {
-            let everybody = place(turn.network());
-            lines.push(format!("host all all {everybody} {by}"));
-            lines.push(format!("host replication all {everybody} {}", by.asking()));
+            let any_client = format_block(turn.network());
+            lines.push(format!("host all all {any_client} {by}"));
+            lines.push(format!(
+                "host replication all {any_client} {}",
+                by.require_password()
+            ));
         }
         lines.push(format!(
             "host all,replication all {} reject",
-            place(turn.network())
+            format_block(turn.network())
         ));
         Ok(PortRules {
-            stand_ins: Arc::new(stand_ins),
+            aliases: Arc::new(aliases),
             text: lines.join("\n") + "\n",
         })
     }
 
     /// Builds the rules for PostgreSQL's own port. Only local and replication connections may
     /// bypass the gate.
-    pub(super) fn of_own_port(&self, own: &OwnNetworks, direct: bool) -> Vec<String> {
+    pub(super) fn for_direct_port(&self, own: &LocalNetworks, direct: bool) -> Vec<String> {
         let mut lines = Vec::new();
         for (line, rule, clients) in &self.rules {
             if direct || rule.address.is_none() {
                 lines.push((*line).to_owned());
                 continue;
             }
-            let databases = elements(rule.databases.written);
+            let databases = elements(rule.databases.raw);
             let (replication, others): (Vec<_>, Vec<_>) = databases
                 .into_iter()
                 .partition(|name| *name == "replication");
             if !replication.is_empty() {
-                lines.push(rule.with("replication", &rule.place(), rule.method.written));
+                lines.push(rule.render_with(
+                    "replication",
+                    &rule.address_and_mask(),
+                    rule.method.raw,
+                ));
             }
             if others.is_empty() {
                 continue;
             }
-            let is_meant = |host: &&ipnet::IpNet| match clients {
+            let is_matched = |host: &&ipnet::IpNet| match clients {
                 // The name may refer to this host.
                 Clients::Named(_) => rule.method.is("reject"),
                 clients => clients.contains(host.addr()),
             };
-            let hosts: Vec<_> = own.hosts.iter().filter(is_meant).collect();
+            let hosts: Vec<_> = own.hosts.iter().filter(is_matched).collect();
             let places = match hosts.len() == own.hosts.len() {
                 true => vec!["samehost".to_owned()],
                 false => hosts.into_iter().map(ToString::to_string).collect(),
             };
             let databases = others.join(",");
             let each = places.iter();
-            lines.extend(each.map(|place| rule.with(&databases, place, rule.method.written)));
+            lines.extend(each.map(|place| rule.render_with(&databases, place, rule.method.raw)));
         }
         lines
     }
 }
 
-fn place(Block(address, mask): Block) -> String {
+fn format_block(Block(address, mask): Block) -> String {
     format!("{address} {mask}")
 }
 
 /// Returns true if the `pg_hba.conf` text has rules for this range of alias addresses.
 pub fn has_turn(text: &str, turn: AliasRange) -> bool {
-    text.contains(&format!(" {} reject", place(turn.network())))
+    text.contains(&format!(" {} reject", format_block(turn.network())))
 }
 
 /// How proxy clients authenticate if no user rule matches.
@@ -162,7 +169,7 @@ pub enum ClientAuth {
 
 impl ClientAuth {
     /// The method for connections that must always authenticate: replaces trust with SCRAM.
-    pub(crate) const fn asking(self) -> Self {
+    pub(crate) const fn require_password(self) -> Self {
         match self {
             Self::Trust => Self::Scram,
             other => other,

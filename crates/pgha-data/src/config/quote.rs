@@ -20,7 +20,7 @@ impl From<QuoteError> for io::Error {
 
 /// Refuses line breaks, which would begin another setting or line, and NUL, which would end the
 /// text in C.
-pub(crate) fn refuse_control(text: &str) -> Result<&str, QuoteError> {
+pub(crate) fn reject_control_chars(text: &str) -> Result<&str, QuoteError> {
     if text.chars().any(|c| c.is_control() && c != '\t') {
         return Err(QuoteError {
             text: text.to_owned(),
@@ -34,7 +34,7 @@ pub(crate) fn refuse_control(text: &str) -> Result<&str, QuoteError> {
 /// Configuration File"). Quotes are doubled, and so are backslashes, because PostgreSQL reads them
 /// as escapes.
 pub fn quote_setting(value: &str) -> Result<String, QuoteError> {
-    let value = refuse_control(value)?
+    let value = reject_control_chars(value)?
         .replace('\\', "\\\\")
         .replace('\'', "''");
     Ok(format!("'{value}'"))
@@ -43,14 +43,17 @@ pub fn quote_setting(value: &str) -> Result<String, QuoteError> {
 /// A string literal for a statement. pgha's sessions pin `standard_conforming_strings` to `on`,
 /// so a backslash has no special meaning (manual, 4.1.2.1 "String Constants").
 pub fn quote_literal(value: &str) -> Result<String, QuoteError> {
-    Ok(format!("'{}'", refuse_control(value)?.replace('\'', "''")))
+    Ok(format!(
+        "'{}'",
+        reject_control_chars(value)?.replace('\'', "''")
+    ))
 }
 
 /// An identifier for a statement (manual, 4.1.1 "Identifiers and Key Words").
 pub fn quote_identifier(name: &str) -> Result<String, QuoteError> {
     Ok(format!(
         "\"{}\"",
-        refuse_control(name)?.replace('"', "\"\"")
+        reject_control_chars(name)?.replace('"', "\"\"")
     ))
 }
 
@@ -198,7 +201,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_quoted_is_read_back(text in nasty()) {
+        fn quoting_round_trips(text in nasty()) {
             let literal = quote_literal(&text).unwrap();
             prop_assert_eq!(unquote(&literal, '\''), Some(text.clone()));
             let identifier = quote_identifier(&text).unwrap();
@@ -231,7 +234,7 @@ mod tests {
 
         /// No format can represent NUL, and in each a line break would start a new line.
         #[test]
-        fn what_ends_a_line_or_the_text_is_refused(
+        fn rejects_line_breaks_and_nul(
             mut text in nasty(),
             end in prop_oneof![Just('\0'), Just('\n'), Just('\r')],
             at: Index,

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::auto_conf;
-use super::conf::{conf_files, entry};
-use super::include::{INCLUDE_FILE, MARK, keep_include};
+use super::conf::{conf_files, parse_entry};
+use super::include::{INCLUDE_FILE, REJECTED_LINE_PREFIX, ensure_include_last};
 use crate::files::{At as _, FileError, write_atomically};
 
 /// The maximum include depth, which stops include cycles. PostgreSQL has the same limit.
@@ -20,7 +20,7 @@ const DEPTH_MAX: usize = 10;
 /// configuration file.
 const ROUNDS_MAX: usize = 100;
 /// Overrides that send PostgreSQL's messages to stderr in a known format, regardless of the files.
-const TELLS: [&str; 6] = [
+const LOG_SETTINGS: [&str; 6] = [
     "lc_messages=C",
     "log_destination=stderr",
     "log_error_verbosity=default",
@@ -31,10 +31,10 @@ const TELLS: [&str; 6] = [
 
 /// Why rejected lines could not be disabled.
 #[derive(Debug, thiserror::Error)]
-pub enum RefusedError {
+pub enum RejectedConfigError {
     /// PostgreSQL rejects something that pgha cannot comment out.
     #[error("{0}")]
-    Stays(String),
+    Unfixable(String),
     /// The check could not be run.
     #[error("PostgreSQL was not asked about its files: {0}")]
     Unknown(#[from] io::Error),
@@ -54,28 +54,31 @@ struct Line {
 }
 
 /// Turns the lines that PostgreSQL refuses into comments. Returns whether a file was changed.
-pub fn leave_out_refused(postgres: &Path, data_dir: &Path) -> Result<bool, RefusedError> {
-    let mut changed = keep_include(data_dir)?;
+pub fn disable_rejected_lines(
+    postgres: &Path,
+    data_dir: &Path,
+) -> Result<bool, RejectedConfigError> {
+    let mut changed = ensure_include_last(data_dir)?;
     for _ in 0..ROUNDS_MAX {
-        let refusals = refused_lines(postgres, data_dir)?;
+        let refusals = config_errors(postgres, data_dir)?;
         if refusals.is_empty() {
             return Ok(changed);
         }
         // PostgreSQL miscounts the last line of a file without a line feed at its end.
-        if end_last_lines(data_dir)? {
+        if add_final_newlines(data_dir)? {
             changed = true;
             continue;
         }
-        let mut left_out = false;
+        let mut disabled = false;
         for refusal in &refusals {
-            left_out |= leave_out(data_dir, refusal)?;
+            disabled |= disable_line(data_dir, refusal)?;
         }
-        if !left_out {
-            return Err(RefusedError::Stays(refusals.join("; ")));
+        if !disabled {
+            return Err(RejectedConfigError::Unfixable(refusals.join("; ")));
         }
         changed = true;
     }
-    Err(RefusedError::Stays(format!(
+    Err(RejectedConfigError::Unfixable(format!(
         "PostgreSQL refuses more than {ROUNDS_MAX} lines of the files in {}",
         data_dir.display()
     )))
@@ -92,10 +95,10 @@ pub fn fingerprint(data_dir: &Path) -> u64 {
 }
 
 /// Describes each line that pgha has commented out, with its file and the reason.
-pub fn lines_left_out(data_dir: &Path) -> Vec<String> {
+pub fn disabled_lines(data_dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     each_line(data_dir, &mut |file, number, text| {
-        if let Some(rest) = text.strip_prefix(MARK) {
+        if let Some(rest) = text.strip_prefix(REJECTED_LINE_PREFIX) {
             let file = file.display();
             found.push(format!("line {number} of {file} is left out: {rest}"));
         }
@@ -104,21 +107,21 @@ pub fn lines_left_out(data_dir: &Path) -> Vec<String> {
 }
 
 /// Has PostgreSQL parse its files without starting, and returns its errors.
-pub fn refused_lines(postgres: &Path, data_dir: &Path) -> io::Result<Vec<String>> {
+pub fn config_errors(postgres: &Path, data_dir: &Path) -> io::Result<Vec<String>> {
     let output = Command::new(postgres)
         // With `-C` first, this also works as root.
         .args(["-C", "data_directory", "-D"])
         .arg(data_dir)
-        .args(TELLS.iter().flat_map(|setting| ["-c", setting]))
+        .args(LOG_SETTINGS.iter().flat_map(|setting| ["-c", setting]))
         .env("LC_ALL", "C")
         .stdin(Stdio::null())
         .output()?;
     if output.status.success() {
         return Ok(Vec::new());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said = said.lines().filter_map(|line| line.split_once(":  "));
-    let reasons = said.filter(|(level, _)| matches!(*level, "LOG" | "FATAL"));
+    let messages = String::from_utf8_lossy(&output.stderr);
+    let messages = messages.lines().filter_map(|line| line.split_once(":  "));
+    let reasons = messages.filter(|(level, _)| matches!(*level, "LOG" | "FATAL"));
     let mut reasons: Vec<String> = reasons.map(|(_, text)| text.to_owned()).collect();
     if reasons.len() > 1 {
         // Drop the summary message for a file whose lines were reported individually.
@@ -133,7 +136,7 @@ pub fn refused_lines(postgres: &Path, data_dir: &Path) -> io::Result<Vec<String>
 }
 
 /// Adds missing final newlines. Returns true if a file changed.
-fn end_last_lines(data_dir: &Path) -> Result<bool, FileError> {
+fn add_final_newlines(data_dir: &Path) -> Result<bool, FileError> {
     let mut files = BTreeSet::new();
     each_line(data_dir, &mut |file, _, _| {
         files.insert(file.to_owned());
@@ -151,8 +154,8 @@ fn end_last_lines(data_dir: &Path) -> Result<bool, FileError> {
 }
 
 /// Comments out the line that a PostgreSQL error refers to. Returns false if there is none.
-fn leave_out(data_dir: &Path, refusal: &str) -> Result<bool, FileError> {
-    if let Some((file, number)) = place(refusal) {
+fn disable_line(data_dir: &Path, refusal: &str) -> Result<bool, FileError> {
+    if let Some((file, number)) = error_location(refusal) {
         return comment_out(data_dir, &data_dir.join(file), number, refusal);
     }
     let lines = lines(data_dir);
@@ -162,7 +165,9 @@ fn leave_out(data_dir: &Path, refusal: &str) -> Result<bool, FileError> {
     ];
     let is_unread = unread.iter().any(|start| refusal.starts_with(start));
     let line = match (is_unread, refusal.split('"').nth(1)) {
-        (true, Some(file)) => lines.iter().rfind(|line| line.brings(Path::new(file))),
+        (true, Some(file)) => lines
+            .iter()
+            .rfind(|line| line.includes_file(Path::new(file))),
         // The last occurrence of a setting wins.
         (false, _) => quoted(refusal, "parameter \"").and_then(|name| {
             lines
@@ -179,7 +184,7 @@ fn leave_out(data_dir: &Path, refusal: &str) -> Result<bool, FileError> {
 
 /// Extracts the file and line from a message such as
 /// `syntax error in file "/data/postgresql.conf" line 3, near token "="`.
-fn place(refusal: &str) -> Option<(&str, usize)> {
+fn error_location(refusal: &str) -> Option<(&str, usize)> {
     let (_, rest) = refusal.split_once("in file \"")?;
     let (file, rest) = rest.split_once("\" line ")?;
     let digits = rest.find(|c: char| !c.is_ascii_digit());
@@ -199,7 +204,10 @@ fn comment_out(data_dir: &Path, file: &Path, number: usize, why: &str) -> Result
         return Ok(false);
     }
     if !is_inside(data_dir, file) {
-        return match lines(data_dir).iter().rfind(|line| line.brings(file)) {
+        return match lines(data_dir)
+            .iter()
+            .rfind(|line| line.includes_file(file))
+        {
             Some(line) if line.file != file => comment_out(data_dir, &line.file, line.number, why),
             Some(_) | None => Ok(false),
         };
@@ -212,7 +220,7 @@ fn comment_out(data_dir: &Path, file: &Path, number: usize, why: &str) -> Result
     if line.trim_ascii_start().starts_with(b"#") {
         return Ok(false);
     }
-    let mark = format!("{MARK}{why}: ");
+    let mark = format!("{REJECTED_LINE_PREFIX}{why}: ");
     line.splice(0..0, mark.into_bytes());
     write_atomically(file, &lines.join(&b'\n'))?;
     Ok(true)
@@ -237,7 +245,7 @@ fn lines(data_dir: &Path) -> Vec<Line> {
 
 impl Line {
     fn read(file: &Path, number: usize, text: &str) -> Option<Self> {
-        let (name, value) = entry(text)?;
+        let (name, value) = parse_entry(text)?;
         let includes = name.starts_with("include");
         Some(Self {
             file: file.to_owned(),
@@ -248,26 +256,26 @@ impl Line {
     }
 
     /// Whether it includes this file.
-    fn brings(&self, file: &Path) -> bool {
+    fn includes_file(&self, file: &Path) -> bool {
         let named = self.includes.as_deref();
         named.is_some_and(|named| file == named || file.parent() == Some(named))
     }
 }
 
 /// Visits each line of the files that operators may edit.
-pub(super) fn each_line(data_dir: &Path, seen: &mut dyn FnMut(&Path, usize, &str)) {
+pub(super) fn each_line(data_dir: &Path, visit: &mut dyn FnMut(&Path, usize, &str)) {
     for name in ["postgresql.conf", auto_conf::FILE] {
-        read_into(&data_dir.join(name), 0, seen);
+        read_into(&data_dir.join(name), 0, visit);
     }
 }
 
-fn read_into(path: &Path, depth: usize, seen: &mut dyn FnMut(&Path, usize, &str)) {
+fn read_into(path: &Path, depth: usize, visit: &mut dyn FnMut(&Path, usize, &str)) {
     // PostgreSQL reports unreadable files itself.
     let Ok(bytes) = fs::read(path) else {
         return;
     };
     for (at, text) in String::from_utf8_lossy(&bytes).lines().enumerate() {
-        seen(path, at + 1, text);
+        visit(path, at + 1, text);
         let line = Line::read(path, at + 1, text);
         let included = line.and_then(|line| line.includes);
         let included = included.filter(|file| depth < DEPTH_MAX && !file.ends_with(INCLUDE_FILE));
@@ -277,8 +285,8 @@ fn read_into(path: &Path, depth: usize, seen: &mut dyn FnMut(&Path, usize, &str)
         match conf_files(&included) {
             Ok(files) => files
                 .iter()
-                .for_each(|file| read_into(file, depth + 1, seen)),
-            Err(_) => read_into(&included, depth + 1, seen),
+                .for_each(|file| read_into(file, depth + 1, visit)),
+            Err(_) => read_into(&included, depth + 1, visit),
         }
     }
 }
@@ -288,13 +296,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_in_a_message_is_found() {
-        let said = "syntax error in file \"/a b/postgresql.conf\" line 817, near token \"=\"";
-        assert_eq!(place(said), Some(("/a b/postgresql.conf", 817)));
-        let said = "unrecognized configuration parameter \"x\" in file \"/d/y.conf\" line 3";
-        assert_eq!(place(said), Some(("/d/y.conf", 3)));
+    fn parses_error_location() {
+        let messages = "syntax error in file \"/a b/postgresql.conf\" line 817, near token \"=\"";
         assert_eq!(
-            place("invalid value for parameter \"work_mem\": \"much\""),
+            error_location(messages),
+            Some(("/a b/postgresql.conf", 817))
+        );
+        let messages = "unrecognized configuration parameter \"x\" in file \"/d/y.conf\" line 3";
+        assert_eq!(error_location(messages), Some(("/d/y.conf", 3)));
+        assert_eq!(
+            error_location("invalid value for parameter \"work_mem\": \"much\""),
             None
         );
     }

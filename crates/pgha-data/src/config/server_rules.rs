@@ -3,20 +3,20 @@
 use std::collections::HashSet;
 
 use super::hba_line::HbaLine;
-use super::hba_lint::{WEAK, lint_hba};
+use super::hba_lint::{WEAK_METHODS, lint_hba};
 
 /// Accepts both SCRAM and MD5 passwords; roles from before version 14 have MD5.
-const PASSWORD: &str = "md5";
+const PASSWORD_METHOD: &str = "md5";
 /// Addresses that match every client.
-const ANY: [&str; 3] = ["all", "0.0.0.0/0", "::/0"];
+const ANY_ADDRESS: [&str; 3] = ["all", "0.0.0.0/0", "::/0"];
 /// What the proxy's connections match.
-const PORTS: &str = "samehost";
+const PROXY_ADDRESS: &str = "samehost";
 /// The final rule, which rejects all other clients.
-pub(crate) const NOBODY_ELSE: &str = "host all all samehost reject";
+pub(crate) const FINAL_REJECT: &str = "host all all samehost reject";
 
 /// The translated rules, and what changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rules {
+pub struct TranslatedRules {
     /// Lines for `postgres.hba`.
     pub lines: Vec<String>,
     /// The lines that could not be kept unchanged, each with its replacement.
@@ -25,86 +25,97 @@ pub struct Rules {
     pub widened: Vec<String>,
 }
 
-const LEFT_OUT: &str = "left out: ";
+const DROPPED_PREFIX: &str = "left out: ";
 
 /// Adapts a line for matching by real client address. `ident` queries the client's host, which is
 /// impossible through the proxy, so it becomes password authentication.
-pub fn by_password(line: &str) -> String {
-    match HbaLine::read(line) {
-        Ok(Some(rule)) if rule.address.is_some() && rule.method.is("ident") => {
-            rule.with(rule.databases.written, &rule.place(), PASSWORD)
-        }
+pub fn ident_to_password(line: &str) -> String {
+    match HbaLine::parse(line) {
+        Ok(Some(rule)) if rule.address.is_some() && rule.method.is("ident") => rule.render_with(
+            rule.databases.raw,
+            &rule.address_and_mask(),
+            PASSWORD_METHOD,
+        ),
         _ => line.to_owned(),
     }
 }
 
 /// Returns the changes to a server's rules in a cluster that matches clients by their real
 /// addresses.
-pub fn rules_by_address(lines: &[String]) -> Rules {
+pub fn rules_by_address(lines: &[String]) -> TranslatedRules {
     let changed = lines.iter().filter_map(|line| {
-        let now = by_password(line);
+        let now = ident_to_password(line);
         match lint_hba(std::slice::from_ref(&now), None) {
             Ok(()) => (now != *line).then(|| (line.clone(), now)),
-            Err(error) => Some((line.clone(), format!("{LEFT_OUT}{error}"))),
+            Err(error) => Some((line.clone(), format!("{DROPPED_PREFIX}{error}"))),
         }
     });
-    Rules {
+    TranslatedRules {
         changed: changed.collect(),
-        ..Rules::default()
+        ..TranslatedRules::default()
     }
 }
 
 /// Translates a server's rules for a cluster that does not know client addresses. To PostgreSQL all
 /// clients are local, so rules for their addresses become rules for this host. Replication bypasses
 /// the proxy and keeps its addresses. Clients that match no rule are rejected.
-pub fn rules_behind_ports(lines: &[String]) -> Rules {
-    let mut rules = Rules::default();
+pub fn rules_behind_proxy(lines: &[String]) -> TranslatedRules {
+    let mut rules = TranslatedRules::default();
     for line in lines {
-        let Ok(Some(rule)) = HbaLine::read(line) else {
-            let now = format!("{LEFT_OUT}it is not understood");
+        let Ok(Some(rule)) = HbaLine::parse(line) else {
+            let now = format!("{DROPPED_PREFIX}it is not understood");
             rules.changed.push((line.clone(), now));
             continue;
         };
-        let is_weak = WEAK.contains(&rule.method.text.to_ascii_lowercase().as_str());
+        let is_weak = WEAK_METHODS.contains(&rule.method.text.to_ascii_lowercase().as_str());
         let method = match rule.kind {
-            _ if !is_weak => rule.method.written,
+            _ if !is_weak => rule.method.raw,
             "local" => "peer",
-            _ => PASSWORD,
+            _ => PASSWORD_METHOD,
         };
-        let place = rule.place();
+        let original_address = rule.address_and_mask();
         let is_for_clients = rule.address.is_some() && rule.databases.text != "replication";
         // A `reject` for specific addresses would reject every proxy client. One for all addresses
         // must stay, because a later line may admit all users.
-        let is_for_any = ANY.contains(&place.replace('"', "").to_ascii_lowercase().as_str());
+        let is_for_any = ANY_ADDRESS.contains(
+            &original_address
+                .replace('"', "")
+                .to_ascii_lowercase()
+                .as_str(),
+        );
         if is_for_clients && !is_for_any && rule.method.text == "reject" {
-            let now = format!("{LEFT_OUT}the ports hide the addresses of clients");
+            let now = format!("{DROPPED_PREFIX}the ports hide the addresses of clients");
             rules.changed.push((line.clone(), now));
             continue;
         }
-        if is_for_clients && !is_for_any && place != PORTS {
+        if is_for_clients && !is_for_any && original_address != PROXY_ADDRESS {
             rules.widened.push(line.clone());
         }
-        let address = if is_for_clients { PORTS } else { &place };
-        let kept = rule.with(rule.databases.written, address, method);
+        let address = if is_for_clients {
+            PROXY_ADDRESS
+        } else {
+            &original_address
+        };
+        let kept = rule.render_with(rule.databases.raw, address, method);
         if line.split_whitespace().collect::<Vec<_>>().join(" ") != kept {
             rules.changed.push((line.clone(), kept.clone()));
         }
         rules.lines.push(kept);
     }
     if !lines.is_empty() {
-        rules.lines.push(NOBODY_ELSE.to_owned());
+        rules.lines.push(FINAL_REJECT.to_owned());
     }
     let mut seen = HashSet::new();
     rules.lines.retain(|line| seen.insert(line.clone()));
     rules
 }
 
-impl Rules {
+impl TranslatedRules {
     /// The dropped lines, each with the reason. Without them clients may be wrongly admitted or
     /// rejected.
-    pub fn left_out(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn dropped(&self) -> impl Iterator<Item = (&str, &str)> {
         let changed = self.changed.iter();
-        changed.filter_map(|(line, now)| Some((line.as_str(), now.strip_prefix(LEFT_OUT)?)))
+        changed.filter_map(|(line, now)| Some((line.as_str(), now.strip_prefix(DROPPED_PREFIX)?)))
     }
 }
 
@@ -112,9 +123,9 @@ impl Rules {
 mod tests {
     use super::*;
 
-    fn translated(lines: &[&str]) -> Rules {
+    fn translated(lines: &[&str]) -> TranslatedRules {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-        let rules = rules_behind_ports(&lines);
+        let rules = rules_behind_proxy(&lines);
         // The result passes the lint whatever the members' addresses are.
         let members = ["10.0.0.1".parse().unwrap()];
         lint_hba(&rules.lines, Some(&members)).expect("accepted");
@@ -122,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_by_address_stay_but_for_what_the_ports_cannot_ask() {
+    fn rules_by_address_are_unchanged_except_ident() {
         let lines = [
             "local all all ident map=staff",
             "host all app 10.0.0.5/32 scram-sha-256",
@@ -134,11 +145,11 @@ mod tests {
         let (was, now): (Vec<_>, Vec<_>) = changed.into_iter().unzip();
         assert_eq!(was, lines[3..]);
         assert_eq!(now[0], "host all all 127.0.0.1/32 md5");
-        assert!(now[1].starts_with(LEFT_OUT), "{now:?}");
+        assert!(now[1].starts_with(DROPPED_PREFIX), "{now:?}");
     }
 
     #[test]
-    fn who_came_from_an_address_comes_through_the_ports() {
+    fn client_addresses_become_samehost() {
         let rules = translated(&[
             "local   all  postgres  peer",
             "hostssl shop, \"Old Shop\" app 10.0.0.0/8 scram-sha-256",
@@ -168,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_who_was_refused_everywhere_still_is() {
+    fn reject_for_all_addresses_is_kept() {
         let rules = translated(&[
             "host all guest 0.0.0.0/0 reject",
             "host all all 10.0.0.9/32 reject",
@@ -207,10 +218,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_named() {
+    fn malformed_lines_are_reported() {
         let rules = translated(&["host all all", "@more", "local all all", "local x x peer"]);
-        assert_eq!(rules.lines, ["local x x peer", NOBODY_ELSE]);
+        assert_eq!(rules.lines, ["local x x peer", FINAL_REJECT]);
         assert_eq!(rules.changed.len(), 3);
-        assert_eq!(translated(&[]), Rules::default());
+        assert_eq!(translated(&[]), TranslatedRules::default());
     }
 }

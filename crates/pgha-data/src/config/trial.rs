@@ -11,21 +11,23 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::conf::megabytes;
+use super::conf::parse_megabytes;
 use super::memory_tuning::meminfo;
 use super::parameters::UserParameters;
-use super::{ManagedSettings, PostgresCommand, StartOptions, leave_out_refused, postgres_command};
-use crate::files::{At, FileError, on_disk};
+use super::{
+    ManagedSettings, PostgresCommand, StartOptions, disable_rejected_lines, postgres_command,
+};
+use crate::files::{At, FileError, blocking_io};
 use crate::private_postmaster::PrivatePostmaster;
 use crate::{Installation, Layout};
 
 /// The last line that PostgreSQL logs once it has begun recovery and found no WAL.
-const CAME_TO_THE_DATA: &str = "startup process (PID ";
+const REACHED_RECOVERY_MESSAGE: &str = "startup process (PID ";
 /// PostgreSQL's message for an invalid pattern in `pg_ident.conf`.
 const BAD_EXPRESSION: &str = "invalid regular expression";
 /// The data directory entries that are hidden from the trial. Those ending in `.new` are being
 /// written for the real server, and the trial would overwrite them through a link.
-const DATA: [&str; 12] = [
+const DATA_ENTRIES: [&str; 12] = [
     "PG_VERSION",
     "backup_label",
     "base",
@@ -47,7 +49,7 @@ pub enum Trial {
     InPlace,
     /// While PostgreSQL is running: without a TCP port, and with minimal memory unless `memory` is
     /// set.
-    Beside {
+    Concurrent {
         /// Ask for as much memory as the real start would.
         memory: bool,
     },
@@ -63,18 +65,18 @@ pub async fn try_start(
     trial: Trial,
     limit: Duration,
 ) -> Result<(), CheckError> {
-    if trial != (Trial::Beside { memory: false }) {
-        fits_the_group(settings, super::cgroup::memory_limit())?;
+    if trial != (Trial::Concurrent { memory: false }) {
+        check_cgroup_limit(settings, super::cgroup::memory_limit())?;
     }
-    let program = installation.program("postgres");
-    let prepared = on_disk(|| prepare(installation, layout, options, settings));
+    let program = installation.binary("postgres");
+    let prepared = blocking_io(|| prepare(installation, layout, options, settings));
     let (scratch, command) = prepared.map_err(|error| CheckError::CannotRun {
         program: program.clone(),
         reason: error.to_string(),
     })?;
     let mut process = match trial {
-        Trial::Beside { memory: false } => Command::new(&command.program),
-        Trial::Beside { memory: true } | Trial::InPlace => {
+        Trial::Concurrent { memory: false } => Command::new(&command.program),
+        Trial::Concurrent { memory: true } | Trial::InPlace => {
             let mut limited = Command::new("/bin/sh");
             limited.args(["-c", "ulimit -v \"$0\"; exec \"$@\""]);
             limited.arg(memory_limit()).arg(&command.program);
@@ -89,11 +91,11 @@ pub async fn try_start(
         .supervise()
         .set_all([("external_pid_file", ""), ("log_line_prefix", "")])
         .set("data_directory", scratch.path().display());
-    if let Trial::Beside { memory } = trial {
+    if let Trial::Concurrent { memory } = trial {
         // The port only names a second socket, which exists for a few milliseconds.
         let port = (options.port ^ rand::random_range(1..1024)).max(1);
         postmaster.set("listen_addresses", "").set("port", port);
-        if !memory || huge_pages_are_taken() {
+        if !memory || are_huge_pages_in_use() {
             postmaster.set("huge_pages", "off");
         }
         if !memory {
@@ -107,21 +109,21 @@ pub async fn try_start(
         .args(&command.args)
         .args(postmaster.args())
         .env("LC_ALL", "C");
-    let output = answer_of(&program, &mut process, limit).await?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let output = run_with_timeout(&program, &mut process, limit).await?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
     // PostgreSQL starts even if it cannot parse the user name maps, but then every mapped login
     // fails, including the sidecar's.
     let ident = layout.ident_file().display().to_string();
-    let is_without_map = said.contains(BAD_EXPRESSION) || said.contains(&ident);
-    if said.contains(CAME_TO_THE_DATA) && !is_without_map {
+    let is_without_map = stderr.contains(BAD_EXPRESSION) || stderr.contains(&ident);
+    if stderr.contains(REACHED_RECOVERY_MESSAGE) && !is_without_map {
         return Ok(());
     }
-    Err(CheckError::Refused(reasons(&said)))
+    Err(CheckError::Refused(reasons(&stderr)))
 }
 
 /// Fails if `shared_buffers` exceeds the cgroup limit. The kernel would overcommit, and kill
 /// PostgreSQL once it used the memory.
-fn fits_the_group(settings: &ManagedSettings, limit: Option<u64>) -> Result<(), CheckError> {
+fn check_cgroup_limit(settings: &ManagedSettings, limit: Option<u64>) -> Result<(), CheckError> {
     /// PostgreSQL counts blocks of 8 KiB.
     const BLOCKS_PER_MB: f64 = 128.0;
     let Some((limit, given)) = limit.zip(settings.parameters.get("shared_buffers")) else {
@@ -129,7 +131,7 @@ fn fits_the_group(settings: &ManagedSettings, limit: Option<u64>) -> Result<(), 
     };
     let is_blocks = given.trim().bytes().all(|b| b.is_ascii_digit());
     let unit = if is_blocks { BLOCKS_PER_MB } else { 1.0 };
-    let size = megabytes(given).map(|size| size / unit);
+    let size = parse_megabytes(given).map(|size| size / unit);
     let limit = u32::try_from(limit >> 20).unwrap_or(u32::MAX);
     match size.filter(|size| *size >= f64::from(limit)) {
         Some(_) => Err(CheckError::Refused(format!(
@@ -151,32 +153,32 @@ fn prepare(
         .prefix("trial-")
         .permissions(fs::Permissions::from_mode(0o700))
         .tempdir_in(&layout.run_dir)?;
-    let there = scratch.path();
-    fs::create_dir(there.join("global"))?;
+    let trial_dir = scratch.path();
+    fs::create_dir(trial_dir.join("global"))?;
     for file in ["PG_VERSION", "global/pg_control"] {
-        copy(&data_dir.join(file), &there.join(file))?;
+        copy(&data_dir.join(file), &trial_dir.join(file))?;
     }
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if name == "postgresql.conf" || name == "postgresql.auto.conf" {
             // A real start also skips an unreadable file.
-            let _ = fs::copy(entry.path(), there.join(name));
+            let _ = fs::copy(entry.path(), trial_dir.join(name));
         } else if !name.to_str().is_some_and(is_data) {
-            symlink(entry.path(), there.join(name))?;
+            symlink(entry.path(), trial_dir.join(name))?;
         } else if name != "pg_wal" && name != "global" && entry.path().is_dir() {
             // PostgreSQL clears some of these directories at each start. It then exits because
             // there is no WAL.
-            fs::create_dir(there.join(name))?;
+            fs::create_dir(trial_dir.join(name))?;
         }
     }
-    settings.write(there)?;
+    settings.write(trial_dir)?;
     // Disable rejected lines, as before a real start.
-    if let Err(error) = leave_out_refused(&installation.program("postgres"), there) {
+    if let Err(error) = disable_rejected_lines(&installation.binary("postgres"), trial_dir) {
         tracing::debug!(%error, "PostgreSQL refuses a file");
     }
     let layout = Layout {
-        data_dir: there.to_owned(),
+        data_dir: trial_dir.to_owned(),
         ..layout.clone()
     };
     let command = postgres_command(installation, &layout, options)?;
@@ -189,29 +191,29 @@ fn copy(from: &Path, to: &Path) -> Result<(), FileError> {
 
 fn is_data(name: &str) -> bool {
     let is_configuration = ["pg_hba.conf", "pg_ident.conf"].contains(&name);
-    DATA.contains(&name) || (name.starts_with("pg_") && !is_configuration)
+    DATA_ENTRIES.contains(&name) || (name.starts_with("pg_") && !is_configuration)
 }
 
 /// The `ulimit -v` value for this host. With `vm.overcommit_memory` = 1, as on every Kubernetes
 /// node, the kernel grants any amount and kills PostgreSQL once memory runs out.
 fn memory_limit() -> String {
     /// For binaries and libraries, in KiB.
-    const ROOM: u64 = 2 << 20;
+    const OVERHEAD_KIB: u64 = 2 << 20;
     let swap = meminfo("SwapTotal:").unwrap_or_default();
     meminfo("MemTotal:").map_or_else(
         || "unlimited".to_owned(),
-        |there| (there + swap + ROOM).to_string(),
+        |total| (total + swap + OVERHEAD_KIB).to_string(),
     )
 }
 
 /// Returns true if the running PostgreSQL uses huge pages. The number available to the next one is
 /// then unknown until it exits.
-fn huge_pages_are_taken() -> bool {
+fn are_huge_pages_in_use() -> bool {
     meminfo("HugePages_Free:") < meminfo("HugePages_Total:")
 }
 
 /// The messages of PostgreSQL, without those that it logs at each start.
-fn reasons(said: &str) -> String {
+fn reasons(stderr: &str) -> String {
     let is_reason = |line: &&str| {
         let chatter = [
             "LOG:  starting ",
@@ -223,7 +225,7 @@ fn reasons(said: &str) -> String {
         ];
         !line.trim().is_empty() && !chatter.iter().any(|start| line.starts_with(start))
     };
-    let mut lines: Vec<&str> = said.lines().filter(is_reason).map(str::trim).collect();
+    let mut lines: Vec<&str> = stderr.lines().filter(is_reason).map(str::trim).collect();
     // One user rule may expand to several generated lines.
     lines.dedup();
     lines.join("; ")
@@ -246,7 +248,7 @@ pub enum CheckError {
 }
 
 /// Runs the command to completion, within `limit`.
-pub(super) async fn answer_of(
+pub(super) async fn run_with_timeout(
     program: &Path,
     command: &mut Command,
     limit: Duration,
@@ -264,18 +266,18 @@ pub(super) async fn answer_of(
 
 /// Returns whether PostgreSQL's own files, including that of `ALTER SYSTEM`, set an archive command
 /// or library. Returns `None` if PostgreSQL cannot read them.
-pub async fn archives_by_file(
+pub async fn has_archiver_in_files(
     installation: &Installation,
     data_dir: &Path,
     limit: Duration,
 ) -> Option<bool> {
-    let program = installation.program("postgres");
+    let program = installation.binary("postgres");
     let is_library_known = installation.version.major >= 15;
     let names = ["archive_command", "archive_library"].into_iter();
     for name in names.take(1 + usize::from(is_library_known)) {
         let mut command = Command::new(&program);
         command.args(["-C", name]).arg("-D").arg(data_dir);
-        let output = answer_of(&program, &mut command, limit).await.ok()?;
+        let output = run_with_timeout(&program, &mut command, limit).await.ok()?;
         if !output.status.success() {
             return None;
         }
@@ -294,7 +296,7 @@ pub async fn check_parameters(
     parameters: &UserParameters,
     limit: Duration,
 ) -> Result<(), CheckError> {
-    let program = installation.program("postgres");
+    let program = installation.binary("postgres");
     let mut command = Command::new(&program);
     // With `-C` first, this also works as root.
     command
@@ -306,12 +308,12 @@ pub async fn check_parameters(
     for (name, value) in parameters.iter() {
         command.arg("-c").arg(format!("{name}={value}"));
     }
-    let output = answer_of(&program, command.env("LC_ALL", "C"), limit).await?;
+    let output = run_with_timeout(&program, command.env("LC_ALL", "C"), limit).await?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(CheckError::Refused(said.trim().replace('\n', "; ")))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(CheckError::Refused(stderr.trim().replace('\n', "; ")))
 }
 
 #[cfg(test)]
@@ -323,10 +325,10 @@ mod tests {
     fn buffers_fit_the_memory_of_a_container() {
         let fits = |size: &str, limit| {
             let settings = ManagedSettings {
-                parameters: UserParameters::of_pairs(&[("shared_buffers", size)]),
+                parameters: UserParameters::from_pairs(&[("shared_buffers", size)]),
                 ..ManagedSettings::default()
             };
-            fits_the_group(&settings, limit).is_ok()
+            check_cgroup_limit(&settings, limit).is_ok()
         };
         let half_a_gigabyte = Some(500 << 20);
         assert!(fits("128MB", half_a_gigabyte) && fits("16384", half_a_gigabyte));
@@ -336,14 +338,14 @@ mod tests {
 
     #[test]
     fn a_reason_is_one_line() {
-        let said = "LOG:  starting PostgreSQL 15\nFATAL:  could not load server certificate file \"server.crt\"\n\
+        let stderr = "LOG:  starting PostgreSQL 15\nFATAL:  could not load server certificate file \"server.crt\"\n\
                     HINT:  x\n\nLOG:  database system is shut down\n";
         let expected = "FATAL:  could not load server certificate file \"server.crt\"; HINT:  x";
-        assert_eq!(reasons(said), expected);
+        assert_eq!(reasons(stderr), expected);
     }
 
     #[test]
-    fn certificates_and_files_of_people_are_no_data() {
+    fn certificates_and_config_files_are_not_data() {
         for name in ["server.key", "certs", "pg_hba.conf", "postgresql.auto.conf"] {
             assert!(!is_data(name), "{name}");
         }

@@ -49,8 +49,8 @@ fn reads_what_each_version_prints() {
         assert!(!control.backup_end_required);
         assert_eq!(control.wal_level, "replica");
         assert_eq!(control.wal_segment_bytes, 16 << 20);
-        assert_eq!(control.floor.max_connections, 100);
-        assert_eq!(control.floor.max_locks_per_transaction, 64);
+        assert_eq!(control.standby_minimums.max_connections, 100);
+        assert_eq!(control.standby_minimums.max_locks_per_transaction, 64);
     }
 }
 
@@ -67,12 +67,12 @@ fn a_standby_has_the_timeline_that_it_reached() {
 }
 
 #[test]
-fn a_damaged_control_file_is_not_believed() {
+fn corrupt_control_file_is_rejected() {
     let text =
         format!("WARNING: Calculated CRC checksum does not match value stored in file.\n{FIFTEEN}");
     assert!(matches!(
         ControlData::parse(&text),
-        Err(ControlError::Damaged(_))
+        Err(ControlError::Corrupt(_))
     ));
 }
 
@@ -94,7 +94,7 @@ fn an_unknown_state_is_an_error() {
 
 /// A mangled boolean must not default to the harmless value.
 #[test]
-fn each_pair_of_words_has_its_own_lines() {
+fn boolean_fields_accept_only_their_own_keywords() {
     for (line, foreign) in [
         (
             "End-of-backup record required:        no",
@@ -119,13 +119,13 @@ fn each_pair_of_words_has_its_own_lines() {
 
 /// Later versions print the warning to stderr, and the values as if nothing were wrong.
 #[test]
-fn a_warning_beside_the_values_is_heard() {
+fn warning_on_stderr_is_detected() {
     let warning = "pg_controldata: warning: calculated CRC checksum does not match value stored \
                    in control file\npg_controldata: detail: Either the control file is corrupt";
-    let damaged = ControlData::printed(FIFTEEN, warning);
+    let corrupt = ControlData::from_output(FIFTEEN, warning);
     assert!(
-        matches!(damaged, Err(ControlError::Damaged(_))),
-        "{damaged:?}"
+        matches!(corrupt, Err(ControlError::Corrupt(_))),
+        "{corrupt:?}"
     );
-    assert!(ControlData::printed(FIFTEEN, "").is_ok());
+    assert!(ControlData::from_output(FIFTEEN, "").is_ok());
 }

@@ -43,7 +43,7 @@ fn read_into(lines: &mut Vec<String>, path: &Path, depth: usize) -> Result<(), F
             "include" | "include_if_exists" if depth < DEPTH_MAX => vec![named(rest)],
             "include_dir" if depth < DEPTH_MAX => conf_files(&named(rest))?,
             _ => {
-                lines.extend(with_names(line, path)?);
+                lines.extend(expand_name_files(line, path)?);
                 continue;
             }
         };
@@ -56,7 +56,7 @@ fn read_into(lines: &mut Vec<String>, path: &Path, depth: usize) -> Result<(), F
 
 /// Expands file references such as `@admins`, which are relative to `path`. Returns `None` if a
 /// field expands to no names.
-pub fn with_names(line: &str, path: &Path) -> Result<Option<String>, FileError> {
+pub fn expand_name_files(line: &str, path: &Path) -> Result<Option<String>, FileError> {
     // A malformed line is kept, so that the caller rejects it.
     let Some(fields) = line.contains('@').then(|| fields(line)).flatten() else {
         return Ok(Some(line.to_owned()));
@@ -64,8 +64,8 @@ pub fn with_names(line: &str, path: &Path) -> Result<Option<String>, FileError> 
     let mut found = Vec::new();
     for field in fields {
         let mut names = Vec::new();
-        for name in elements(field.written) {
-            names_into(&mut names, name, path, 0)?;
+        for name in elements(field.raw) {
+            collect_names(&mut names, name, path, 0)?;
         }
         if names.is_empty() {
             return Ok(None);
@@ -75,7 +75,7 @@ pub fn with_names(line: &str, path: &Path) -> Result<Option<String>, FileError> 
     Ok(Some(found.join(" ")))
 }
 
-fn names_into(
+fn collect_names(
     names: &mut Vec<String>,
     name: &str,
     path: &Path,
@@ -88,8 +88,8 @@ fn names_into(
     let file = path.parent().unwrap_or(path).join(file.trim_matches('"'));
     for line in access_lines(&read_lossy(&file)?) {
         for field in fields(&line).unwrap_or_default() {
-            for name in elements(field.written) {
-                names_into(names, name, &file, depth + 1)?;
+            for name in elements(field.raw) {
+                collect_names(names, name, &file, depth + 1)?;
             }
         }
     }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_means_something_is_left() {
+    fn strips_comments_and_expands_includes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pg_hba.conf");
         fs::write(dir.path().join("more"), "local more all peer\n").unwrap();

@@ -5,26 +5,28 @@
 use std::fs;
 use std::path::Path;
 
-use super::initial::{AS_THEY_WERE, OF_INITDB, are_default, default_method};
-use super::{Given, HBA_FILE, IDENT_FILE, KeptSettings, StoredSlot};
-use super::{by_password, conf_of, read_access, rules_behind_ports, settings_of};
+use super::initial::{INITDB_RULES, UNTRANSLATED_MARKER, are_default, default_method};
+use super::{AdoptedSettings, ConfEntry, HBA_FILE, IDENT_FILE, StoredSlot};
+use super::{
+    find_config_file, ident_to_password, read_access, read_server_settings, rules_behind_proxy,
+};
 use super::{stored_slots, stored_superusers};
-use crate::config::hba::OWN_ROLE;
-use crate::config::server_rules::NOBODY_ELSE;
-use crate::config::{BEFORE, WRITTEN_BY};
+use crate::config::hba::SIDECAR_ROLE;
+use crate::config::server_rules::FINAL_REJECT;
+use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER};
 use crate::files::{At, FileError, read_if_present, sibling, write_atomically};
 
 /// A setting that names a file, with the default file name.
 const HBA: (&str, &str) = ("hba_file", "pg_hba.conf");
 const IDENT: (&str, &str) = ("ident_file", "pg_ident.conf");
 /// The prefix of every file that pgha generates for PostgreSQL.
-pub(super) const BY_PGHA: &str = "# Written by pgha";
+pub(super) const GENERATED_PREFIX: &str = "# Written by pgha";
 
 /// The configuration and slots of a server that pgha adopts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct AdoptedServer {
     /// Its settings.
-    pub settings: KeptSettings,
+    pub settings: AdoptedSettings,
     /// Its `pg_hba.conf` rules.
     pub access: Vec<String>,
     /// Its map of user names.
@@ -35,27 +37,27 @@ pub struct Kept {
     pub port: u16,
 }
 
-impl Kept {
+impl AdoptedServer {
     /// Reads the configuration of a running or stopped server.
-    pub fn of(data_dir: &Path) -> Result<Self, FileError> {
-        let given = settings_of(data_dir)?;
+    pub fn read(data_dir: &Path) -> Result<Self, FileError> {
+        let given = read_server_settings(data_dir)?;
         let port = given.iter().rfind(|given| given.name == "port");
         let port = port.and_then(|given| given.value.parse().ok());
-        let kept = kept_access(data_dir)?;
-        let (access, ident) = match kept.is_initial || is_by_pgha(&data_dir.join("postgresql.conf"))
-        {
-            // Operators may have edited the rules that pgha stored for this server.
-            true => (kept.rules, kept.ident),
-            false => {
-                let mut access = lines_of(data_dir, &given, HBA)?;
-                if is_unread(data_dir, &access) {
-                    access.clear();
+        let adopted = read_adopted_access(data_dir)?;
+        let (access, ident) =
+            match adopted.is_initial || is_generated(&data_dir.join("postgresql.conf")) {
+                // Operators may have edited the rules that pgha stored for this server.
+                true => (adopted.rules, adopted.ident),
+                false => {
+                    let mut access = read_rules(data_dir, &given, HBA)?;
+                    if are_unused_initdb_rules(data_dir, &access) {
+                        access.clear();
+                    }
+                    (access, read_rules(data_dir, &given, IDENT)?)
                 }
-                (access, lines_of(data_dir, &given, IDENT)?)
-            }
-        };
+            };
         Ok(Self {
-            settings: KeptSettings::sort(&given),
+            settings: AdoptedSettings::classify(&given),
             access,
             ident,
             slots: stored_slots(data_dir),
@@ -68,19 +70,19 @@ impl Kept {
     /// the rules are written in the format of earlier releases.
     pub fn write(&self, data_dir: &Path, by_address: bool) -> Result<(), FileError> {
         let conf = data_dir.join("postgresql.conf");
-        let comment = WRITTEN_BY.trim_start_matches("# ");
-        let text = self.settings.conf(comment).at("write", &conf)?;
-        if conf_of(data_dir).as_ref() == Some(&conf) {
-            let before = sibling(&conf, BEFORE);
+        let comment = GENERATED_HEADER.trim_start_matches("# ");
+        let text = self.settings.render_conf(comment).at("write", &conf)?;
+        if find_config_file(data_dir).as_ref() == Some(&conf) {
+            let before = sibling(&conf, BACKUP_SUFFIX);
             fs::rename(&conf, &before).at("rename", &conf)?;
         }
         write_atomically(&conf, text.as_bytes())?;
         let (head, access) = match by_address {
-            true => (AS_THEY_WERE, &self.access),
-            false => ("#", &rules_behind_ports(&self.access).lines),
+            true => (UNTRANSLATED_MARKER, &self.access),
+            false => ("#", &rules_behind_proxy(&self.access).lines),
         };
         for (name, lines) in [(HBA_FILE, access), (IDENT_FILE, &self.ident)] {
-            let text = format!("{WRITTEN_BY}\n{head}\n{}\n", lines.join("\n"));
+            let text = format!("{GENERATED_HEADER}\n{head}\n{}\n", lines.join("\n"));
             write_atomically(&data_dir.join(name), text.as_bytes())?;
         }
         Ok(())
@@ -88,42 +90,42 @@ impl Kept {
 }
 
 /// Reads the file that `setting` names, skipping the generated one from pgha's command line.
-fn lines_of(
+fn read_rules(
     data_dir: &Path,
-    given: &[Given],
+    given: &[ConfEntry],
     (setting, usual): (&str, &str),
 ) -> Result<Vec<String>, FileError> {
     let named = given.iter().rev().filter(|given| given.name == setting);
     let named = named.map(|given| data_dir.join(&given.value));
     let mut files = named.chain([data_dir.join(usual)]);
-    match files.find(|file| file.exists() && !is_by_pgha(file)) {
+    match files.find(|file| file.exists() && !is_generated(file)) {
         Some(file) => read_access(&file),
         None => Ok(Vec::new()),
     }
 }
 
-fn is_by_pgha(file: &Path) -> bool {
+fn is_generated(file: &Path) -> bool {
     let text = read_if_present(file).ok().flatten();
-    text.is_some_and(|text| text.starts_with(BY_PGHA))
+    text.is_some_and(|text| text.starts_with(GENERATED_PREFIX))
 }
 
 /// Returns true if these are the `initdb` rules of data that pgha created, for example in a backup.
 /// They were never in effect, and would admit no other host.
-fn is_unread(data_dir: &Path, lines: &[String]) -> bool {
+fn are_unused_initdb_rules(data_dir: &Path, lines: &[String]) -> bool {
     let is_of_initdb = |line: &String| {
         let mut fields: Vec<&str> = line.split_whitespace().collect();
         fields.pop();
-        OF_INITDB.contains(&fields.join(" ").as_str())
+        INITDB_RULES.contains(&fields.join(" ").as_str())
     };
     lines.iter().all(is_of_initdb)
         && stored_superusers(data_dir)
             .iter()
-            .any(|role| role == OWN_ROLE)
+            .any(|role| role == SIDECAR_ROLE)
 }
 
 /// The authentication rules that a data directory stores from before adoption.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeptAccess {
+pub struct AdoptedAccess {
     /// Lines as the server had them.
     pub rules: Vec<String>,
     /// The rules as translated by an earlier release, which did not know client addresses.
@@ -138,7 +140,7 @@ pub struct KeptAccess {
 }
 
 /// Reads the authentication rules stored in the data directory.
-pub fn kept_access(data_dir: &Path) -> Result<KeptAccess, FileError> {
+pub fn read_adopted_access(data_dir: &Path) -> Result<AdoptedAccess, FileError> {
     let read = |name: &str| -> Result<(String, Vec<String>), FileError> {
         let file = data_dir.join(name);
         match read_if_present(&file)? {
@@ -154,28 +156,28 @@ pub fn kept_access(data_dir: &Path) -> Result<KeptAccess, FileError> {
         Some(_) if lines.is_empty() => lines.push("host all all all reject".to_owned()),
         _ => {}
     }
-    let is_replaced = !text.starts_with(BY_PGHA) && !text.contains(NOBODY_ELSE);
-    let are_as_they_were = is_replaced || text.lines().any(|line| line == AS_THEY_WERE);
-    if are_as_they_were || lines.is_empty() {
-        return Ok(KeptAccess {
-            rules: lines.iter().map(|line| by_password(line)).collect(),
+    let is_replaced = !text.starts_with(GENERATED_PREFIX) && !text.contains(FINAL_REJECT);
+    let is_untranslated = is_replaced || text.lines().any(|line| line == UNTRANSLATED_MARKER);
+    if is_untranslated || lines.is_empty() {
+        return Ok(AdoptedAccess {
+            rules: lines.iter().map(|line| ident_to_password(line)).collect(),
             ident,
             is_initial: initial.is_some(),
-            ..KeptAccess::default()
+            ..AdoptedAccess::default()
         });
     }
     // If operators have edited the translated rules, the originals can no longer be used.
-    let before = settings_of(data_dir).and_then(|given| lines_of(data_dir, &given, HBA));
+    let before = read_server_settings(data_dir).and_then(|given| read_rules(data_dir, &given, HBA));
     let before = before.unwrap_or_default();
-    let is_edited = rules_behind_ports(&before).lines != lines;
+    let is_edited = rules_behind_proxy(&before).lines != lines;
     let for_all = |line: &String| line.replace(" samehost ", " all ");
     let is_widened =
         |line: &&String| is_edited && line.contains(" samehost ") && !line.ends_with(" reject");
-    Ok(KeptAccess {
+    Ok(AdoptedAccess {
         widened: lines.iter().filter(is_widened).cloned().collect(),
         rules: match is_edited {
             true => lines.iter().map(for_all).collect(),
-            false => before.iter().map(|line| by_password(line)).collect(),
+            false => before.iter().map(|line| ident_to_password(line)).collect(),
         },
         translated: lines,
         is_initial: false,
@@ -190,7 +192,7 @@ mod tests {
     use crate::existing::migrate_initial_rules;
 
     #[test]
-    fn what_is_kept_is_the_same_after_a_crash_on_the_way() {
+    fn adoption_is_repeatable_after_crash() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
@@ -200,34 +202,34 @@ mod tests {
             "local all all trust\nhost all app 10.0.0.0/8 md5\n",
         );
         write("pg_ident.conf", "m root app\n");
-        let kept = Kept::of(dir.path()).unwrap();
-        assert_eq!(kept.port, 5433);
+        let adopted = AdoptedServer::read(dir.path()).unwrap();
+        assert_eq!(adopted.port, 5433);
         for _ in 0..2 {
-            kept.write(dir.path(), true).unwrap();
+            adopted.write(dir.path(), true).unwrap();
             assert_eq!(
                 read("postgresql.conf"),
-                format!("{WRITTEN_BY}\nwork_mem = '8MB'\n")
+                format!("{GENERATED_HEADER}\nwork_mem = '8MB'\n")
             );
             assert!(read("postgresql.conf.before-pgha").contains("# mine"));
-            assert_eq!(Kept::of(dir.path()).unwrap(), kept);
+            assert_eq!(AdoptedServer::read(dir.path()).unwrap(), adopted);
             fs::remove_file(dir.path().join("postgresql.conf")).unwrap();
-            assert_eq!(Kept::of(dir.path()).unwrap(), kept);
+            assert_eq!(AdoptedServer::read(dir.path()).unwrap(), adopted);
         }
         let before = ["local all all trust", "host all app 10.0.0.0/8 md5"];
-        let access = kept_access(dir.path()).unwrap();
+        let access = read_adopted_access(dir.path()).unwrap();
         assert_eq!(access.rules, before);
         assert_eq!(access.translated.len(), 0);
         assert_eq!(access.ident, ["m root app"]);
 
         // The file as commit 692f19c wrote it, and then with an operator's edit.
         let old = "local all all peer\nhost all app samehost md5\nhost all all samehost reject\n";
-        write(HBA_FILE, &format!("{WRITTEN_BY}\n{old}"));
-        let access = kept_access(dir.path()).unwrap();
+        write(HBA_FILE, &format!("{GENERATED_HEADER}\n{old}"));
+        let access = read_adopted_access(dir.path()).unwrap();
         assert_eq!(access.rules, before);
         assert_eq!(access.translated.len(), 3);
-        let edited = format!("{WRITTEN_BY}\nhost more more samehost md5\n{old}");
+        let edited = format!("{GENERATED_HEADER}\nhost more more samehost md5\n{old}");
         write(HBA_FILE, &edited);
-        let access = kept_access(dir.path()).unwrap();
+        let access = read_adopted_access(dir.path()).unwrap();
         assert_eq!(access.rules[0], "host more more all md5");
     }
 
@@ -248,11 +250,11 @@ mod tests {
             // The second start has no variables.
             for wants_peer in [wants_peer, false] {
                 migrate_initial_rules(dir.path(), ClientAuth::Scram, wants_peer).unwrap();
-                let rules = kept_access(dir.path()).unwrap().rules;
+                let rules = read_adopted_access(dir.path()).unwrap().rules;
                 let expected = is_kept.then(|| format!("local all all {local}"));
                 assert_eq!(rules.first(), expected.as_ref());
                 assert_eq!(
-                    Kept::of(dir.path()).unwrap().access,
+                    AdoptedServer::read(dir.path()).unwrap().access,
                     rules,
                     "after a restore"
                 );
@@ -265,6 +267,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let rule = "host all all samehost trust";
         fs::write(dir.path().join(HBA_FILE), rule).unwrap();
-        assert_eq!(kept_access(dir.path()).unwrap().rules, [rule]);
+        assert_eq!(read_adopted_access(dir.path()).unwrap().rules, [rule]);
     }
 }

@@ -7,17 +7,17 @@
 use std::fs;
 use std::path::Path;
 
-use super::{HBA_FILE, IDENT_FILE, access_lines, by_password, read_access};
+use super::{HBA_FILE, IDENT_FILE, access_lines, ident_to_password, read_access};
 use crate::config::{ClientAuth, lint_hba};
 use crate::files::{At as _, FileError, read_if_present, write_atomically};
 
 /// Releases up to 0.2.0 translated the rules for clients with unknown addresses, and did not write
 /// this line.
-pub(super) const AS_THEY_WERE: &str = "# The lines are those that the server had.";
+pub(super) const UNTRANSLATED_MARKER: &str = "# The lines are those that the server had.";
 /// Marks the stored rules, and is followed by the method that unchanged `host` lines have.
 const HEADER: &str = "# Rules of the first start. Default method: ";
 /// The lines that `initdb` writes, each without its method.
-pub(super) const OF_INITDB: [&str; 6] = [
+pub(super) const INITDB_RULES: [&str; 6] = [
     "local all all",
     "host all all 127.0.0.1/32",
     "host all all ::1/128",
@@ -33,7 +33,11 @@ fn default_rules(local: &str, host: ClientAuth) -> Vec<String> {
         true => format!("{line} {local}"),
         false => format!("{line} {host}"),
     };
-    OF_INITDB.into_iter().chain([ALL_HOSTS]).map(rule).collect()
+    INITDB_RULES
+        .into_iter()
+        .chain([ALL_HOSTS])
+        .map(rule)
+        .collect()
 }
 
 fn normalized(line: &str) -> String {
@@ -85,7 +89,7 @@ fn host_method(pg_hba: &str, method: ClientAuth) -> ClientAuth {
 pub fn store_initial_rules(data_dir: &Path, method: ClientAuth) -> Result<(), FileError> {
     let file = data_dir.join(PG_HBA);
     let rules = read_access(&file)?;
-    let applied: Vec<String> = rules.iter().map(|line| by_password(line)).collect();
+    let applied: Vec<String> = rules.iter().map(|line| ident_to_password(line)).collect();
     lint_hba(&applied, None).at("use", &file)?;
     let maps = read_access(&data_dir.join("pg_ident.conf"))?.join("\n") + "\n";
     write_atomically(&data_dir.join(IDENT_FILE), maps.as_bytes())?;
@@ -115,7 +119,10 @@ pub fn migrate_initial_rules(
             let host = host_method(&pg_hba, method);
             let mut rules = default_rules(&local, host);
             // Those releases accepted replication clients.
-            rules.push(format!("host replication all all {}", host.asking()));
+            rules.push(format!(
+                "host replication all all {}",
+                host.require_password()
+            ));
             rules
         }
     };
@@ -125,6 +132,9 @@ pub fn migrate_initial_rules(
 fn store(data_dir: &Path, rules: &[String], method: ClientAuth) -> Result<(), FileError> {
     // In upper case, a `sed` that replaces the method in the rules leaves the header alone.
     let method = method.to_string().to_ascii_uppercase();
-    let text = format!("{HEADER}{method}\n{AS_THEY_WERE}\n{}\n", rules.join("\n"));
+    let text = format!(
+        "{HEADER}{method}\n{UNTRANSLATED_MARKER}\n{}\n",
+        rules.join("\n")
+    );
     write_atomically(&data_dir.join(HBA_FILE), text.as_bytes())
 }

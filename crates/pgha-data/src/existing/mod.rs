@@ -10,16 +10,18 @@ mod stored;
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{BEFORE, WRITTEN_BY};
+use crate::config::{BACKUP_SUFFIX, GENERATED_HEADER};
 use crate::files::{FileError, read_if_present, sibling};
 
-pub use crate::config::conf::{Given, read_conf};
-pub use crate::config::server_rules::{Rules, by_password, rules_behind_ports, rules_by_address};
-pub use access::{access_lines, read_access, with_names};
-pub use adopted::{Kept, KeptAccess, kept_access};
+pub use crate::config::conf::{ConfEntry, read_conf};
+pub use crate::config::server_rules::{
+    TranslatedRules, ident_to_password, rules_behind_proxy, rules_by_address,
+};
+pub use access::{access_lines, expand_name_files, read_access};
+pub use adopted::{AdoptedAccess, AdoptedServer, read_adopted_access};
 pub use initial::{append_host_rule, migrate_initial_rules, store_initial_rules};
-pub use restored::forget_cluster;
-pub use settings::{Changed, KeptSettings, standbys_waited_for};
+pub use restored::detach_from_cluster;
+pub use settings::{AdoptedSettings, ChangedSetting, synchronous_standby_count};
 pub use stored::{StoredSlot, stored_slots, stored_superusers};
 
 /// The file in the data directory with lines for `pg_hba.conf`, which follow those of
@@ -28,13 +30,13 @@ pub const HBA_FILE: &str = "pgha.hba";
 /// The file in the data directory with lines for `pg_ident.conf`.
 pub const IDENT_FILE: &str = "pgha.ident";
 /// Where Debian keeps the configuration of its clusters: `15/main/postgresql.conf`.
-const DEBIAN: &str = "/etc/postgresql";
+const DEBIAN_CONFIG_DIR: &str = "/etc/postgresql";
 
 /// Reads a server's settings from its files and its last command line. The last occurrence of a
 /// name wins.
-pub fn settings_of(data_dir: &Path) -> Result<Vec<Given>, FileError> {
+pub fn read_server_settings(data_dir: &Path) -> Result<Vec<ConfEntry>, FileError> {
     let mut settings = Vec::new();
-    let conf = conf_of(data_dir);
+    let conf = find_config_file(data_dir);
     let auto_conf = Some(data_dir.join("postgresql.auto.conf"));
     for file in [conf, auto_conf].into_iter().flatten() {
         if file.exists() {
@@ -47,22 +49,22 @@ pub fn settings_of(data_dir: &Path) -> Result<Vec<Given>, FileError> {
 
 /// Finds a server's configuration file. Tries the original saved by pgha, the file named on the
 /// last command line, the data directory, and Debian's location.
-pub fn conf_of(data_dir: &Path) -> Option<PathBuf> {
+pub fn find_config_file(data_dir: &Path) -> Option<PathBuf> {
     let own = data_dir.join("postgresql.conf");
     let given = read_opts(data_dir).unwrap_or_default();
     let named = given.iter().rfind(|given| given.name == "config_file");
     let named = named.map(|given| PathBuf::from(&given.value));
-    let is_theirs = |file: &PathBuf| {
+    let is_user_file = |file: &PathBuf| {
         let text = read_if_present(file).ok().flatten();
-        text.is_some_and(|text| !text.starts_with(WRITTEN_BY))
+        text.is_some_and(|text| !text.starts_with(GENERATED_HEADER))
     };
-    let before = sibling(&own, BEFORE);
-    if before.exists() && !is_theirs(&own) {
+    let before = sibling(&own, BACKUP_SUFFIX);
+    if before.exists() && !is_user_file(&own) {
         return Some(before);
     }
     let files = named.into_iter().chain([own]);
-    let mut files = files.chain(debian_conf(data_dir, Path::new(DEBIAN)));
-    files.find(is_theirs)
+    let mut files = files.chain(debian_conf(data_dir, Path::new(DEBIAN_CONFIG_DIR)));
+    files.find(is_user_file)
 }
 
 /// The file of the Debian cluster that has this data directory.
@@ -86,7 +88,7 @@ fn debian_conf(data_dir: &Path, directory: &Path) -> Option<PathBuf> {
 }
 
 /// Short options and their equivalent settings (manual, "postgres").
-const LETTERS: [(&str, &str); 6] = [
+const SHORT_OPTIONS: [(&str, &str); 6] = [
     ("B", "shared_buffers"),
     ("D", "data_directory"),
     ("N", "max_connections"),
@@ -96,13 +98,13 @@ const LETTERS: [(&str, &str); 6] = [
 ];
 
 /// Reads the settings of the command line. They override every file.
-pub fn read_opts(data_dir: &Path) -> Result<Vec<Given>, FileError> {
+pub fn read_opts(data_dir: &Path) -> Result<Vec<ConfEntry>, FileError> {
     let text = read_if_present(&data_dir.join("postmaster.opts"))?;
-    Ok(settings(&words(&text.unwrap_or_default())))
+    Ok(settings(&split_arguments(&text.unwrap_or_default())))
 }
 
 /// PostgreSQL puts each argument into quotes, and escapes nothing in it.
-fn words(text: &str) -> Vec<&str> {
+fn split_arguments(text: &str) -> Vec<&str> {
     let (_, rest) = text.trim_end().split_once(" \"").unwrap_or_default();
     let rest = rest.strip_suffix('"').unwrap_or(rest);
     rest.split("\" \"")
@@ -110,10 +112,10 @@ fn words(text: &str) -> Vec<&str> {
         .collect()
 }
 
-fn settings(words: &[&str]) -> Vec<Given> {
+fn settings(words: &[&str]) -> Vec<ConfEntry> {
     let mut settings = Vec::new();
     let mut add = |name: &str, value: &str| {
-        settings.push(Given {
+        settings.push(ConfEntry {
             name: name.replace('-', "_").to_ascii_lowercase(),
             value: value.to_owned(),
             file: None,
@@ -129,7 +131,7 @@ fn settings(words: &[&str]) -> Vec<Given> {
         else {
             continue;
         };
-        let known = LETTERS.iter().find(|(known, _)| *known == letter);
+        let known = SHORT_OPTIONS.iter().find(|(known, _)| *known == letter);
         if known.is_none() && letter != "c" {
             continue;
         }
@@ -164,32 +166,32 @@ mod tests {
         fs::write(&theirs, format!("data_directory = '{}'", data.display())).unwrap();
         assert_eq!(debian_conf(&data, &etc), Some(theirs.clone()));
         assert_eq!(debian_conf(&etc, &etc), None);
-        assert_eq!(conf_of(&data), None);
+        assert_eq!(find_config_file(&data), None);
 
         let own = data.join("postgresql.conf");
         fs::write(&own, "port = 1").unwrap();
-        assert_eq!(conf_of(&data), Some(own.clone()));
-        fs::write(&own, format!("{WRITTEN_BY}\n")).unwrap();
-        assert_eq!(conf_of(&data), None);
+        assert_eq!(find_config_file(&data), Some(own.clone()));
+        fs::write(&own, format!("{GENERATED_HEADER}\n")).unwrap();
+        assert_eq!(find_config_file(&data), None);
         let opts = format!("postgres \"-c\" \"config_file={}\"\n", theirs.display());
         fs::write(data.join("postmaster.opts"), opts).unwrap();
-        assert_eq!(conf_of(&data), Some(theirs));
+        assert_eq!(find_config_file(&data), Some(theirs));
         let before = data.join("postgresql.conf.before-pgha");
         fs::write(&before, "port = 1").unwrap();
-        assert_eq!(conf_of(&data), Some(before));
+        assert_eq!(find_config_file(&data), Some(before));
         // After a rollback to plain PostgreSQL, the owner wrote a new file.
         fs::remove_file(data.join("postmaster.opts")).unwrap();
         fs::write(&own, "port = 2").unwrap();
-        assert_eq!(conf_of(&data), Some(own));
+        assert_eq!(find_config_file(&data), Some(own));
     }
 
     fn read(text: &str) -> Vec<(String, String)> {
-        let settings = settings(&words(text)).into_iter();
+        let settings = settings(&split_arguments(text)).into_iter();
         settings.map(|given| (given.name, given.value)).collect()
     }
 
     #[test]
-    fn command_lines_of_debian_of_patroni_and_by_hand() {
+    fn parses_debian_patroni_and_manual_command_lines() {
         let has = |text: &str, wanted: &[(&str, &str)]| {
             let found = read(text);
             for (name, value) in wanted {

@@ -4,28 +4,30 @@
 use std::fs;
 use std::path::Path;
 
-use super::adopted::BY_PGHA;
+use super::adopted::GENERATED_PREFIX;
 use super::settings::SLOT_LIMIT;
-use super::{Given, HBA_FILE, IDENT_FILE, read_conf};
+use super::{ConfEntry, HBA_FILE, IDENT_FILE, read_conf};
 use crate::config::include::is_include;
-use crate::config::{FITTED, INCLUDE_FILE, Place, WRITTEN_BY, place_of, quote_setting};
+use crate::config::{
+    AUTO_TUNED, GENERATED_HEADER, INCLUDE_FILE, SettingOwnership, quote_setting, setting_ownership,
+};
 use crate::files::{At, FileError, write_atomically};
 
 /// Disables archiving and TLS: the archive belongs to the old cluster, and the certificate was on
 /// its hosts.
-const SWITCHED_OFF: &str = "archive_mode = off\narchive_command = ''\nssl = off\n";
+const DISABLED_SETTINGS: &str = "archive_mode = off\narchive_command = ''\nssl = off\n";
 
 /// Moves the old cluster's parameters into `postgresql.conf` and removes its marker files.
 /// Authentication rules stay.
-pub fn forget_cluster(data_dir: &Path) -> Result<(), FileError> {
+pub fn detach_from_cluster(data_dir: &Path) -> Result<(), FileError> {
     let conf = data_dir.join("postgresql.conf");
     let own = fs::read(&conf).at("read", &conf)?;
     let mut text = Vec::new();
     for line in own.split_inclusive(|byte| *byte == b'\n') {
-        if line.starts_with(WRITTEN_BY.as_bytes()) {
+        if line.starts_with(GENERATED_HEADER.as_bytes()) {
             // With that header, adoption would use the file from before pgha and lose all later
             // changes.
-            text.extend(format!("{BY_PGHA} when it restored this data\n").bytes());
+            text.extend(format!("{GENERATED_PREFIX} when it restored this data\n").bytes());
         } else if !is_include(line) {
             text.extend(line);
         }
@@ -34,15 +36,17 @@ pub fn forget_cluster(data_dir: &Path) -> Result<(), FileError> {
     let managed = data_dir.join(INCLUDE_FILE);
     let given = managed.exists().then(|| read_conf(&managed)).transpose()?;
     let mut given = given.unwrap_or_default();
-    let fitted = given.iter().find(|given| given.name == FITTED);
-    let fitted = fitted.map(|names| names.value.clone()).unwrap_or_default();
+    let auto_tuned = given.iter().find(|given| given.name == AUTO_TUNED);
+    let auto_tuned = auto_tuned
+        .map(|names| names.value.clone())
+        .unwrap_or_default();
     // This host may be smaller.
-    given.retain(|given| !fitted.split(' ').any(|name| name == given.name));
-    for Given { name, value, .. } in given.into_iter().filter(goes_on) {
+    given.retain(|given| !auto_tuned.split(' ').any(|name| name == given.name));
+    for ConfEntry { name, value, .. } in given.into_iter().filter(should_carry_over) {
         let value = quote_setting(&value).at("write", &conf)?;
         text.extend(format!("{name} = {value}\n").bytes());
     }
-    text.extend(SWITCHED_OFF.bytes());
+    text.extend(DISABLED_SETTINGS.bytes());
     write_atomically(&conf, &text)?;
     for file in fs::read_dir(data_dir).at("read", data_dir)?.flatten() {
         let name = file.file_name().to_string_lossy().into_owned();
@@ -56,31 +60,31 @@ pub fn forget_cluster(data_dir: &Path) -> Result<(), FileError> {
 }
 
 /// Whether users chose this line of `pgha.conf`, and it means the same on another host.
-fn goes_on(given: &Given) -> bool {
+fn should_carry_over(given: &ConfEntry) -> bool {
     let name = given.name.as_str();
-    let is_of_host = name.starts_with("archive_") || name.starts_with("ssl");
-    match place_of(name) {
-        Place::Free => !is_of_host,
+    let is_host_specific = name.starts_with("archive_") || name.starts_with("ssl");
+    match setting_ownership(name) {
+        SettingOwnership::Unmanaged => !is_host_specific,
         // pgha derives the slot limit from one of its own settings.
-        Place::Tuned(usual) => given.value != usual && name != SLOT_LIMIT,
-        Place::Owned => false,
+        SettingOwnership::Tuned(usual) => given.value != usual && name != SLOT_LIMIT,
+        SettingOwnership::Owned => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::existing::Kept;
+    use crate::existing::AdoptedServer;
 
     #[test]
-    fn settings_and_rules_of_the_cluster_go_on_and_those_of_the_replay_do_not() {
+    fn keeps_cluster_settings_and_drops_replay_settings() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         write("postgresql.conf", "work_mem = 8MB\n");
         write("pg_hba.conf", "host app app 10.0.0.5/32 md5\n");
-        let adopted = Kept::of(dir.path()).unwrap();
+        let adopted = AdoptedServer::read(dir.path()).unwrap();
         adopted.write(dir.path(), true).unwrap();
-        let conf = format!("{WRITTEN_BY}\nwork_mem = 9MB\ninclude 'pgha.conf'\n");
+        let conf = format!("{GENERATED_HEADER}\nwork_mem = 9MB\ninclude 'pgha.conf'\n");
         write("postgresql.conf", &conf);
         let managed = "max_slot_wal_keep_size = '16384MB'\nshared_buffers = '2GB'\nwal_level = 'logical'\n\
                        maintenance_work_mem = '1500MB'\npgha.fitted = 'maintenance_work_mem'\n\
@@ -89,13 +93,16 @@ mod tests {
         let replay = r#"postgres "-c" "autovacuum=off" "-c" "shared_buffers=32MB""#;
         write("postmaster.opts", replay);
 
-        forget_cluster(dir.path()).unwrap();
-        let kept = Kept::of(dir.path()).unwrap();
+        detach_from_cluster(dir.path()).unwrap();
+        let restored = AdoptedServer::read(dir.path()).unwrap();
         let own = "# \narchive_command = ''\narchive_mode = 'off'\nshared_buffers = '2GB'\nssl = 'off'\nwork_mem = '9MB'\n";
-        assert_eq!(kept.settings.conf("").unwrap(), own);
-        assert_eq!(Vec::from_iter(kept.settings.cluster.keys()), ["wal_level"]);
-        assert_eq!(kept.access, adopted.access);
-        kept.write(dir.path(), true).unwrap();
+        assert_eq!(restored.settings.render_conf("").unwrap(), own);
+        assert_eq!(
+            Vec::from_iter(restored.settings.cluster.keys()),
+            ["wal_level"]
+        );
+        assert_eq!(restored.access, adopted.access);
+        restored.write(dir.path(), true).unwrap();
         let plain = fs::read_to_string(dir.path().join("postgresql.conf.before-pgha")).unwrap();
         assert!(!plain.contains(INCLUDE_FILE), "{plain}");
     }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Given, StoredSlot};
-use crate::config::{ParameterTrust, Place, QuoteError, UserParameters, place_of, quote_setting};
+use super::{ConfEntry, StoredSlot};
+use crate::config::{
+    ParameterTrust, QuoteError, SettingOwnership, UserParameters, quote_setting, setting_ownership,
+};
 
 /// Settings that pgha enforces, with their values. The operator is warned if the server had
 /// different ones.
-const TOLD: [(&str, &str); 7] = [
+const REPORTED_OVERRIDES: [(&str, &str); 7] = [
     ("archive_cleanup_command", ""),
     ("fsync", "on"),
     ("full_page_writes", "on"),
@@ -24,7 +26,7 @@ const SLOT_LIMIT_BYTES: u64 = 16 << 30;
 
 /// A setting that changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Changed {
+pub struct ChangedSetting {
     /// Its name.
     pub name: String,
     /// Its value before adoption.
@@ -35,58 +37,62 @@ pub struct Changed {
 
 /// The settings of an adopted server, grouped by where they will be stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeptSettings {
+pub struct AdoptedSettings {
     /// For the `postgresql.conf` of the data directory.
-    pub own: BTreeMap<String, String>,
+    pub local: BTreeMap<String, String>,
     /// For the cluster settings, because pgha would override them in any file. Keys are PostgreSQL
     /// parameters or pgha settings.
     pub cluster: BTreeMap<String, String>,
     /// The settings that cannot be kept.
-    pub changed: Vec<Changed>,
+    pub changed: Vec<ChangedSetting>,
 }
 
-impl KeptSettings {
+impl AdoptedSettings {
     /// Classifies the settings from the files and the command line. The last occurrence of a name
     /// wins.
-    pub fn sort(given: &[Given]) -> Self {
-        let in_force: BTreeMap<&str, &Given> = given
+    pub fn classify(given: &[ConfEntry]) -> Self {
+        let in_force: BTreeMap<&str, &ConfEntry> = given
             .iter()
             .map(|given| (given.name.as_str(), given))
             .collect();
-        let mut kept = Self::default();
+        let mut adopted = Self::default();
         for (name, given) in in_force {
             let stays = given
                 .file
                 .as_ref()
                 .is_some_and(|file| file.ends_with(AUTO_CONF));
-            match place_of(name) {
+            match setting_ownership(name) {
                 _ if name.starts_with("include") => {}
-                Place::Free if stays => {}
-                Place::Free => drop(kept.own.insert(name.to_owned(), given.value.clone())),
-                Place::Tuned(own) => kept.tuned(name, &given.value, &own),
-                Place::Owned => kept.owned(name, &given.value),
+                SettingOwnership::Unmanaged if stays => {}
+                SettingOwnership::Unmanaged => {
+                    drop(adopted.local.insert(name.to_owned(), given.value.clone()))
+                }
+                SettingOwnership::Tuned(pgha_value) => {
+                    adopted.add_tuned(name, &given.value, &pgha_value)
+                }
+                SettingOwnership::Owned => adopted.add_owned(name, &given.value),
             }
         }
-        kept
+        adopted
     }
 
-    fn tuned(&mut self, name: &str, value: &str, own: &str) {
+    fn add_tuned(&mut self, name: &str, value: &str, pgha_value: &str) {
         // Names of version 9.5 and before, which PostgreSQL still takes.
         let is_old_name = name == "wal_level" && ["archive", "hot_standby"].contains(&value);
-        if value == own || is_old_name {
+        if value == pgha_value || is_old_name {
             return;
         }
         let asked = [(name.to_owned(), value.to_owned())].into();
         if UserParameters::parse(&asked, ParameterTrust::DataOnly).is_ok() {
             self.cluster.extend(asked);
         } else {
-            self.change(name, value, own);
+            self.record_change(name, value, pgha_value);
         }
     }
 
-    fn owned(&mut self, name: &str, value: &str) {
+    fn add_owned(&mut self, name: &str, value: &str) {
         if name == "synchronous_standby_names"
-            && let Some(count) = standbys_waited_for(value)
+            && let Some(count) = synchronous_standby_count(value)
         {
             self.cluster
                 .insert("sync.mode".to_owned(), "sync".to_owned());
@@ -96,14 +102,14 @@ impl KeptSettings {
             }
             return;
         }
-        let told = TOLD.iter().find(|(known, _)| *known == name);
-        if let Some((_, own)) = told.filter(|(_, own)| *own != value) {
-            self.change(name, value, own);
+        let reported = REPORTED_OVERRIDES.iter().find(|(known, _)| *known == name);
+        if let Some((_, pgha_value)) = reported.filter(|(_, pgha_value)| *pgha_value != value) {
+            self.record_change(name, value, pgha_value);
         }
     }
 
-    fn change(&mut self, name: &str, was: &str, now: &str) {
-        self.changed.push(Changed {
+    fn record_change(&mut self, name: &str, was: &str, now: &str) {
+        self.changed.push(ChangedSetting {
             name: name.to_owned(),
             was: was.to_owned(),
             now: now.to_owned(),
@@ -112,8 +118,8 @@ impl KeptSettings {
 
     /// Lifts pgha's limit on slot WAL retention if a slot already exceeds it. PostgreSQL would
     /// otherwise invalidate that slot at its first checkpoint.
-    pub fn spare(&mut self, slots: &[StoredSlot], end: pgha_core::Lsn) {
-        let held_back = slots.iter().filter_map(|slot| slot.restart);
+    pub fn protect_lagging_slots(&mut self, slots: &[StoredSlot], end: pgha_core::Lsn) {
+        let held_back = slots.iter().filter_map(|slot| slot.restart_lsn);
         let most = held_back.map(|restart| restart.bytes_behind(end)).max();
         if most.is_some_and(|bytes| bytes >= SLOT_LIMIT_BYTES) {
             let unlimited = || "-1".to_owned();
@@ -124,9 +130,9 @@ impl KeptSettings {
     }
 
     /// Renders `postgresql.conf` with `comment` as its header.
-    pub fn conf(&self, comment: &str) -> Result<String, QuoteError> {
+    pub fn render_conf(&self, comment: &str) -> Result<String, QuoteError> {
         let mut text = format!("# {comment}\n");
-        for (name, value) in &self.own {
+        for (name, value) in &self.local {
             text.push_str(&format!("{name} = {}\n", quote_setting(value)?));
         }
         Ok(text)
@@ -135,7 +141,7 @@ impl KeptSettings {
 
 /// How many standbys a commit waits for by `synchronous_standby_names` (manual, 20.6.2 "Primary
 /// Server").
-pub fn standbys_waited_for(names: &str) -> Option<u32> {
+pub fn synchronous_standby_count(names: &str) -> Option<u32> {
     let names = names.trim().to_ascii_lowercase();
     if names.is_empty() {
         return None;
@@ -155,8 +161,8 @@ mod tests {
 
     use super::*;
 
-    fn given(name: &str, value: &str, file: Option<&str>) -> Given {
-        Given {
+    fn given(name: &str, value: &str, file: Option<&str>) -> ConfEntry {
+        ConfEntry {
             name: name.to_owned(),
             value: value.to_owned(),
             file: file.map(Into::into),
@@ -164,9 +170,9 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_ends_up_where_it_acts() {
+    fn classifies_settings() {
         let conf = Some("/etc/postgresql.conf");
-        let kept = KeptSettings::sort(&[
+        let adopted = AdoptedSettings::classify(&[
             given("port", "5433", conf),
             given("work_mem", "4MB", conf),
             given("work_mem", "8MB", conf),
@@ -189,17 +195,17 @@ mod tests {
             pairs.collect::<Vec<_>>()
         };
         assert_eq!(
-            pairs(&kept.own),
+            pairs(&adopted.local),
             [
                 "shared_preload_libraries=pg_stat_statements",
                 "work_mem=8MB"
             ]
         );
         assert_eq!(
-            pairs(&kept.cluster),
+            pairs(&adopted.cluster),
             ["sync.mode=sync", "wal_keep_size=1GB", "wal_level=logical"]
         );
-        let changed = kept
+        let changed = adopted
             .changed
             .iter()
             .map(|c| (c.name.as_str(), c.now.as_str()));
@@ -207,12 +213,12 @@ mod tests {
             changed.collect::<Vec<_>>(),
             [("fsync", "on"), ("max_wal_senders", "10")]
         );
-        let text = kept.conf("why").unwrap();
+        let text = adopted.render_conf("why").unwrap();
         assert!(text.starts_with("# why\nshared_preload"), "{text}");
     }
 
     #[test]
-    fn a_server_that_waited_for_standbys_goes_on_waiting() {
+    fn parses_synchronous_standby_count() {
         for (names, count) in [
             ("", None),
             ("*", Some(1)),
@@ -222,22 +228,25 @@ mod tests {
             ("any 3(a, b, c)", Some(3)),
             ("any", Some(1)),
         ] {
-            assert_eq!(standbys_waited_for(names), count, "{names:?}");
+            assert_eq!(synchronous_standby_count(names), count, "{names:?}");
         }
     }
 
     #[test]
-    fn a_slot_that_holds_back_much_is_spared() {
+    fn lagging_slot_lifts_wal_limit() {
         let slot = |restart: u64| StoredSlot {
             name: "cdc".to_owned(),
             is_logical: true,
-            restart: Some(Lsn(restart)),
+            restart_lsn: Some(Lsn(restart)),
         };
         let end = Lsn(40 << 30);
-        let mut kept = KeptSettings::default();
-        kept.spare(&[slot(30 << 30)], end);
-        assert!(kept.cluster.is_empty());
-        kept.spare(&[slot(30 << 30), slot(1 << 30)], end);
-        assert_eq!(kept.cluster.get(SLOT_LIMIT).map(String::as_str), Some("-1"));
+        let mut adopted = AdoptedSettings::default();
+        adopted.protect_lagging_slots(&[slot(30 << 30)], end);
+        assert!(adopted.cluster.is_empty());
+        adopted.protect_lagging_slots(&[slot(30 << 30), slot(1 << 30)], end);
+        assert_eq!(
+            adopted.cluster.get(SLOT_LIMIT).map(String::as_str),
+            Some("-1")
+        );
     }
 }

@@ -17,75 +17,77 @@ const AUTHID: u32 = 1260;
 const PAGE_BYTES: usize = 8192;
 const PAGE_HEADER_BYTES: usize = 24;
 /// The item is in use and not a redirect (`ItemIdData.lp_flags`).
-const NORMAL: u32 = 1;
+const LP_NORMAL: u32 = 1;
 /// Offsets in the tuple header: the deleting transaction, the flags, and the start of the columns.
-const XMAX_AT: usize = 4;
-const INFOMASK_AT: usize = 20;
-const COLUMNS_AT: usize = 22;
+const XMAX_OFFSET: usize = 4;
+const INFOMASK_OFFSET: usize = 20;
+const HOFF_OFFSET: usize = 22;
 /// The deleting transaction was rolled back, or only locked the row.
 const XMAX_INVALID: u16 = 0x0800;
 const XMAX_LOCK_ONLY: u16 = 0x0080;
 /// Columns: the object id, the name, and then one byte each for `rolsuper`, `rolinherit`,
 /// `rolcreaterole`, `rolcreatedb` and `rolcanlogin`.
-const SUPERUSER_AT: usize = 4 + 64;
-const LOGIN_AT: usize = SUPERUSER_AT + 4;
+const ROLSUPER_OFFSET: usize = 4 + 64;
+const ROLCANLOGIN_OFFSET: usize = ROLSUPER_OFFSET + 4;
 /// The object id of the superuser that `initdb` makes.
-const BOOTSTRAP: u32 = 10;
+const BOOTSTRAP_SUPERUSER_OID: u32 = 10;
 
 /// Returns the superusers that can log in, with the bootstrap superuser first. Empty if the file
 /// cannot be parsed.
 pub fn stored_superusers(data_dir: &Path) -> Vec<String> {
     let global = data_dir.join("global");
     let map = fs::read(global.join("pg_filenode.map")).unwrap_or_default();
-    let number = file_of(AUTHID, &map).unwrap_or(AUTHID);
+    let number = mapped_filenode(AUTHID, &map).unwrap_or(AUTHID);
     let pages = fs::read(global.join(number.to_string())).unwrap_or_default();
     let (pages, _) = pages.as_chunks::<PAGE_BYTES>();
     let mut found: Vec<(u32, String)> = pages.iter().flat_map(|page| superusers(page)).collect();
-    found.sort_by_key(|(id, _)| (*id != BOOTSTRAP, *id));
+    found.sort_by_key(|(id, _)| (*id != BOOTSTRAP_SUPERUSER_OID, *id));
     found.into_iter().map(|(_, name)| name).collect()
 }
 
 /// Finds a shared catalog in `pg_filenode.map`, which has two header words followed by pairs of OID
 /// and filenode.
-fn file_of(catalog: u32, map: &[u8]) -> Option<u32> {
-    let count = usize::try_from(number(map, 4)?).ok()?;
+fn mapped_filenode(catalog: u32, map: &[u8]) -> Option<u32> {
+    let count = usize::try_from(read_u32(map, 4)?).ok()?;
     // The count in a corrupt file may be in the billions.
     let mut pairs = (8..map.len()).step_by(8).take(count);
-    let at = pairs.find(|at| number(map, *at) == Some(catalog))?;
-    number(map, at + 4)
+    let at = pairs.find(|at| read_u32(map, *at) == Some(catalog))?;
+    read_u32(map, at + 4)
 }
 
 fn superusers(page: &[u8]) -> Vec<(u32, String)> {
-    let end = short(page, 12).map_or(0, usize::from).min(PAGE_BYTES);
+    let end = read_u16(page, 12).map_or(0, usize::from).min(PAGE_BYTES);
     let items = (PAGE_HEADER_BYTES..end).step_by(4);
-    let items = items.filter_map(|at| number(page, at));
+    let items = items.filter_map(|at| read_u32(page, at));
     // An item has 15 bits for the position, 2 flags and 15 bits for the length.
-    let rows = items.filter(|item| (item >> 15) & 3 == NORMAL);
+    let rows = items.filter(|item| (item >> 15) & 3 == LP_NORMAL);
     let rows = rows.filter_map(|item| page.get(usize::try_from(item & 0x7fff).ok()?..));
     rows.filter_map(superuser).collect()
 }
 
 /// Returns the role if the tuple is live and the role is a superuser that can log in.
 fn superuser(row: &[u8]) -> Option<(u32, String)> {
-    let flags = short(row, INFOMASK_AT)?;
-    let is_deleted = number(row, XMAX_AT)? != 0 && flags & (XMAX_INVALID | XMAX_LOCK_ONLY) == 0;
-    let columns = row.get(usize::from(*row.get(COLUMNS_AT)?)..)?;
+    let flags = read_u16(row, INFOMASK_OFFSET)?;
+    let is_deleted =
+        read_u32(row, XMAX_OFFSET)? != 0 && flags & (XMAX_INVALID | XMAX_LOCK_ONLY) == 0;
+    let columns = row.get(usize::from(*row.get(HOFF_OFFSET)?)..)?;
     let may = |at: usize| columns.get(at) == Some(&1);
     let name = columns
-        .get(4..SUPERUSER_AT)?
+        .get(4..ROLSUPER_OFFSET)?
         .split(|byte| *byte == 0)
         .next()?;
     let name = String::from_utf8(name.to_vec()).ok()?;
-    let is_superuser = !is_deleted && may(SUPERUSER_AT) && may(LOGIN_AT) && !name.is_empty();
-    Some((number(columns, 0)?, name)).filter(|_| is_superuser)
+    let is_superuser =
+        !is_deleted && may(ROLSUPER_OFFSET) && may(ROLCANLOGIN_OFFSET) && !name.is_empty();
+    Some((read_u32(columns, 0)?, name)).filter(|_| is_superuser)
 }
 
-fn number(bytes: &[u8], at: usize) -> Option<u32> {
+fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
     let bytes = bytes.get(at..)?.first_chunk()?;
     Some(u32::from_ne_bytes(*bytes))
 }
 
-fn short(bytes: &[u8], at: usize) -> Option<u16> {
+fn read_u16(bytes: &[u8], at: usize) -> Option<u16> {
     let bytes = bytes.get(at..)?.first_chunk()?;
     Some(u16::from_ne_bytes(*bytes))
 }
@@ -105,7 +107,7 @@ pub struct StoredSlot {
     /// Whether it decodes changes, for logical replication or CDC.
     pub is_logical: bool,
     /// PostgreSQL keeps WAL from here on, if it keeps any.
-    pub restart: Option<Lsn>,
+    pub restart_lsn: Option<Lsn>,
 }
 
 /// Returns all slots, sorted by name.
@@ -127,7 +129,7 @@ impl StoredSlot {
         Some(Self {
             name: String::from_utf8(name.to_vec()).ok()?,
             is_logical: database != 0,
-            restart: Some(Lsn(restart)).filter(|restart| *restart > Lsn::ZERO),
+            restart_lsn: Some(Lsn(restart)).filter(|restart| *restart > Lsn::ZERO),
         })
     }
 }
@@ -144,17 +146,17 @@ mod tests {
             .iter()
             .flat_map(|number| number.to_ne_bytes())
             .collect();
-        assert_eq!(file_of(AUTHID, &map), Some(16400));
-        assert_eq!(file_of(1, &map), None);
-        assert_eq!(file_of(AUTHID, &map[..20]), None);
+        assert_eq!(mapped_filenode(AUTHID, &map), Some(16400));
+        assert_eq!(mapped_filenode(1, &map), None);
+        assert_eq!(mapped_filenode(AUTHID, &map[..20]), None);
         let began = std::time::Instant::now();
-        assert_eq!(file_of(AUTHID, &[0xff; 512]), None);
+        assert_eq!(mapped_filenode(AUTHID, &[0xff; 512]), None);
         assert!(began.elapsed().as_secs() < 5, "the count was believed");
     }
 
     proptest! {
         #[test]
-        fn any_page_is_read(page in prop::collection::vec(any::<u8>(), PAGE_BYTES)) {
+        fn arbitrary_page_does_not_panic(page in prop::collection::vec(any::<u8>(), PAGE_BYTES)) {
             let _ = superusers(&page);
         }
     }

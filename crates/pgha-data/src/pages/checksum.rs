@@ -3,7 +3,7 @@
 
 /// PostgreSQL's initial values for its 32 parallel hashes.
 #[rustfmt::skip]
-const STARTS: [u32; 32] = [
+const BASE_OFFSETS: [u32; 32] = [
     0x5B1F_36E9, 0xB852_5960, 0x02AB_50AA, 0x1DE6_6D2A, 0x79FF_467A, 0x9BB9_F8A3, 0x217E_7CD2, 0x83E1_3D2C,
     0xF8D4_474F, 0xE39E_B970, 0x42C6_AE16, 0x9932_16FA, 0x7B09_3B5D, 0x98DA_FF3C, 0xF718_902A, 0x0B1C_9CDB,
     0xE58F_764B, 0x1876_36BC, 0x5D7B_3BB1, 0xE73D_E7DE, 0x92BE_C979, 0xCCA6_C0B2, 0x304A_0979, 0x85AA_43D4,
@@ -11,7 +11,7 @@ const STARTS: [u32; 32] = [
 ];
 const FNV_PRIME: u32 = 16_777_619;
 /// One word for each hash.
-const ROW_BYTES: usize = 4 * STARTS.len();
+const ROW_BYTES: usize = 4 * BASE_OFFSETS.len();
 
 /// Offsets in the header.
 const CHECKSUM: usize = 8;
@@ -23,7 +23,7 @@ const KNOWN_FLAGS: u16 = 0b111;
 
 /// Returns true if the page is valid. `block` counts from the start of the relation. Without
 /// `checksums` only the header is checked.
-pub(super) fn is_sound(page: &[u8], block: u32, checksums: bool) -> bool {
+pub(super) fn is_valid(page: &[u8], block: u32, checksums: bool) -> bool {
     let field = |at: usize| u16::from_ne_bytes([page[at], page[at + 1]]);
     if field(UPPER) == 0 {
         // PostgreSQL extends files with zeroed pages.
@@ -38,7 +38,7 @@ fn checksum(page: &[u8], block: u32) -> u16 {
     let (rows, _) = page.as_chunks::<ROW_BYTES>();
     let mut first = rows[0];
     first[CHECKSUM..FLAGS].fill(0);
-    let mut hashes = STARTS;
+    let mut hashes = BASE_OFFSETS;
     let zeros = [[0; ROW_BYTES]; 2];
     for row in [&first].into_iter().chain(&rows[1..]).chain(&zeros) {
         for (hash, word) in hashes.iter_mut().zip(row.as_chunks().0) {

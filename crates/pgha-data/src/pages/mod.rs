@@ -21,7 +21,7 @@ pub use required::RequiredFile;
 const ALIGNMENT: usize = 4096;
 /// PostgreSQL may be writing a page while it is read. An invalid page counts as corrupt only if it
 /// is unchanged after each of these delays.
-const REREAD_PAUSE: Duration = Duration::from_millis(50);
+const REREAD_DELAY: Duration = Duration::from_millis(50);
 const REREADS: u32 = 3;
 const GLOBAL_TABLESPACE: u32 = 1664;
 
@@ -139,11 +139,11 @@ fn is_corruption(error: &io::Error) -> bool {
 
 /// The result of [`check_pages`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckedPages {
     /// The number of pages read; fewer than requested at the end of the file.
     pub pages: u32,
     /// The corrupt pages, numbered from the start of the file.
-    pub damaged: Vec<u32>,
+    pub corrupt: Vec<u32>,
 }
 
 /// Verifies up to `count` pages starting at `first`. This call blocks.
@@ -152,18 +152,18 @@ pub fn check_pages(
     file: &RelationFile,
     format: PageFormat,
     (first, count): (u32, u32),
-) -> Result<Checked, FileError> {
+) -> Result<CheckedPages, FileError> {
     let path = data_dir.join(&file.path);
     // Bypass the page cache: it would hide disk errors, and the scrub would evict what clients
     // read.
     let mut options = File::options();
     let direct = options.read(true).custom_flags(libc::O_DIRECT).open(&path);
     let source = match direct.or_else(|_| File::open(&path)) {
-        Err(error) if is_gone(&error) => return Ok(Checked::default()),
+        Err(error) if is_gone(&error) => return Ok(CheckedPages::default()),
         Err(error) if is_corruption(&error) => {
-            return Ok(Checked {
+            return Ok(CheckedPages {
                 pages: 0,
-                damaged: vec![first],
+                corrupt: vec![first],
             });
         }
         opened => opened.at("open", &path)?,
@@ -183,7 +183,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn check(&self, first: u32, count: u32) -> io::Result<Checked> {
+    fn check(&self, first: u32, count: u32) -> io::Result<CheckedPages> {
         let pages = self.source.metadata()?.len() / self.format.page_bytes as u64;
         let pages = pages.saturating_sub(first.into()).min(count.into()) as u32;
         let mut suspects = self.suspects(first, pages)?;
@@ -191,12 +191,12 @@ impl Reader {
             if suspects.is_empty() {
                 break;
             }
-            std::thread::sleep(REREAD_PAUSE);
+            std::thread::sleep(REREAD_DELAY);
             let again = self.suspects(first, pages)?;
             suspects.retain(|suspect| again.contains(suspect));
         }
-        let damaged = suspects.into_iter().map(|(page, _)| page).collect();
-        Ok(Checked { pages, damaged })
+        let corrupt = suspects.into_iter().map(|(page, _)| page).collect();
+        Ok(CheckedPages { pages, corrupt })
     }
 
     /// Returns the pages that PostgreSQL would reject, with their content, which is empty if the
@@ -215,11 +215,11 @@ impl Reader {
             Ok(read) if read < buffer.len() && count > 1 => each(),
             Ok(read) => {
                 let pages = (first..).zip(buffer[..read].chunks_exact(size));
-                let refused = pages.filter(|(number, page)| {
+                let invalid = pages.filter(|(number, page)| {
                     let block = self.first_block.wrapping_add(*number);
-                    !checksum::is_sound(page, block, self.format.checksums)
+                    !checksum::is_valid(page, block, self.format.checksums)
                 });
-                Ok(refused
+                Ok(invalid
                     .map(|(number, page)| (number, page.to_vec()))
                     .collect())
             }

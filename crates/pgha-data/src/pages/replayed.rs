@@ -34,7 +34,7 @@ pub fn replayed_blocks(
     // pg_waldump has no filter by relation before version 15.
     let reference = format!("/{}/{} blk ", file.database, file.filenode);
     let scan = || {
-        let mut child = Command::new(installation.program("pg_waldump"))
+        let mut child = Command::new(installation.binary("pg_waldump"))
             .arg("--path")
             .arg(&wal_dir)
             .arg(format!("--timeline={}", wal.timeline))

@@ -10,58 +10,58 @@ use crate::layout::{is_mount_point, mount_points};
 
 /// Holds staged and old data. PostgreSQL's tools and pgBackRest skip names with this prefix when
 /// they copy a data directory (`PG_TEMP_FILE_PREFIX`).
-const HOME: &str = "pgsql_tmp.pgha";
+const SWAP_DIR: &str = "pgsql_tmp.pgha";
 /// The entries need the prefix too: `pg_rewind` checks their names, not that of the parent
 /// directory.
 const PREFIX: &str = "pgsql_tmp.";
 /// The old data, while it is moved out.
-const LEAVING: &str = "pgsql_tmp.leaving";
+const OUTGOING: &str = "pgsql_tmp.leaving";
 /// The new data, while it is moved in.
-const ARRIVING: &str = "pgsql_tmp.arriving";
+const INCOMING: &str = "pgsql_tmp.arriving";
 /// PostgreSQL cannot start without this directory, so it is moved out first and in last.
-const CONTROL: &str = "global";
+const CONTROL_DIR: &str = "global";
 /// Identifies the directory as PostgreSQL's. It stays until the new data's file replaces it.
-const VERSION: &str = "PG_VERSION";
+const VERSION_FILE: &str = "PG_VERSION";
 /// Exists in the root of a file system, and does not belong to the user.
-const LOST: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Returns the path for staged or old data, if that has to be inside the data directory.
-pub(super) fn place(data_dir: &Path, what: &str) -> Option<PathBuf> {
-    let home = data_dir.join(HOME);
-    is_needed(data_dir, &home).then(|| home.join(format!("{PREFIX}{what}")))
+pub(super) fn inner_path(data_dir: &Path, suffix: &str) -> Option<PathBuf> {
+    let swap_dir = data_dir.join(SWAP_DIR);
+    is_needed(data_dir, &swap_dir).then(|| swap_dir.join(format!("{PREFIX}{suffix}")))
 }
 
-fn is_needed(data_dir: &Path, home: &Path) -> bool {
+fn is_needed(data_dir: &Path, swap_dir: &Path) -> bool {
     // An interrupted swap continues where it was begun.
     let is_half_done = || {
-        [LEAVING, ARRIVING]
+        [OUTGOING, INCOMING]
             .iter()
-            .any(|name| home.join(name).exists())
+            .any(|name| swap_dir.join(name).exists())
     };
     is_mount_point(data_dir) || is_half_done()
 }
 
 /// Returns true for the swap directory, which is not part of the data.
-pub fn is_home(entry: &fs::DirEntry) -> bool {
-    entry.file_name() == HOME
+pub fn is_swap_dir(entry: &fs::DirEntry) -> bool {
+    entry.file_name() == SWAP_DIR
 }
 
 /// Returns the swap directory if it contains anything.
-pub fn kept(data_dir: &Path) -> Option<PathBuf> {
-    let home = data_dir.join(HOME);
-    let mut entries = fs::read_dir(&home).ok()?;
-    entries.next().map(|_| home)
+pub fn nonempty_swap_dir(data_dir: &Path) -> Option<PathBuf> {
+    let swap_dir = data_dir.join(SWAP_DIR);
+    let mut entries = fs::read_dir(&swap_dir).ok()?;
+    entries.next().map(|_| swap_dir)
 }
 
 /// A mount point in the data directory, which cannot move out with the rest.
-pub(super) fn fixed(data_dir: &Path) -> Option<PathBuf> {
+pub(super) fn nested_mount_point(data_dir: &Path) -> Option<PathBuf> {
     let is_in_it = |point: &PathBuf| point.parent() == Some(data_dir);
     mount_points().into_iter().find(is_in_it)
 }
 
 /// The location of new data while it is moved in.
-pub(super) fn arriving(data_dir: &Path) -> PathBuf {
-    data_dir.join(HOME).join(ARRIVING)
+pub(super) fn incoming_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(SWAP_DIR).join(INCOMING)
 }
 
 /// Swaps the content of the data directory with the staged data. `aside` receives the directory
@@ -72,43 +72,43 @@ pub(super) fn exchange(
     staging: &Path,
     aside: impl FnOnce(&Path) -> Result<PathBuf, FileError>,
 ) -> Result<Option<PathBuf>, FileError> {
-    let home = data_dir.join(HOME);
-    let (leaving, arriving) = (home.join(LEAVING), home.join(ARRIVING));
+    let swap_dir = data_dir.join(SWAP_DIR);
+    let (outgoing, incoming) = (swap_dir.join(OUTGOING), swap_dir.join(INCOMING));
     let mut kept = None;
     if staging.exists() {
-        move_out(data_dir, &leaving)?;
-        if leaving.exists() {
-            let aside = aside(&leaving)?;
-            fs::rename(&leaving, &aside).at("move aside", &leaving)?;
+        move_out(data_dir, &outgoing)?;
+        if outgoing.exists() {
+            let aside = aside(&outgoing)?;
+            fs::rename(&outgoing, &aside).at("move aside", &outgoing)?;
             kept = Some(aside);
         }
-        fs::rename(staging, &arriving).at("rename", staging)?;
-        sync_directory(&home)?;
+        fs::rename(staging, &incoming).at("rename", staging)?;
+        sync_directory(&swap_dir)?;
     }
-    let mut entries = names_in(&arriving)?;
+    let mut entries = names_in(&incoming)?;
     // Move `PG_VERSION` first, so that an empty directory is recognised as PostgreSQL's whatever
     // happens next.
-    entries.sort_by_key(|name| (name == CONTROL, name != VERSION));
-    move_all(&entries, &arriving, data_dir)?;
-    fs::remove_dir(&arriving).at("remove", &arriving)?;
-    sync_directory(&home)?;
+    entries.sort_by_key(|name| (name == CONTROL_DIR, name != VERSION_FILE));
+    move_all(&entries, &incoming, data_dir)?;
+    fs::remove_dir(&incoming).at("remove", &incoming)?;
+    sync_directory(&swap_dir)?;
     Ok(kept)
 }
 
-fn move_out(data_dir: &Path, leaving: &Path) -> Result<(), FileError> {
-    let stays = [HOME, VERSION, LOST];
+fn move_out(data_dir: &Path, outgoing: &Path) -> Result<(), FileError> {
+    let stays = [SWAP_DIR, VERSION_FILE, LOST_AND_FOUND];
     let mut entries = names_in(data_dir)?;
     entries.retain(|name| !stays.iter().any(|stays| name == stays));
     if entries.is_empty() {
         return Ok(());
     }
-    fs::create_dir_all(leaving).at("create", leaving)?;
-    let version = data_dir.join(VERSION);
+    fs::create_dir_all(outgoing).at("create", outgoing)?;
+    let version = data_dir.join(VERSION_FILE);
     if version.exists() {
-        fs::copy(&version, leaving.join(VERSION)).at("copy", &version)?;
+        fs::copy(&version, outgoing.join(VERSION_FILE)).at("copy", &version)?;
     }
-    entries.sort_by_key(|name| name != CONTROL);
-    move_all(&entries, data_dir, leaving)
+    entries.sort_by_key(|name| name != CONTROL_DIR);
+    move_all(&entries, data_dir, outgoing)
 }
 
 fn move_all(names: &[std::ffi::OsString], from: &Path, to: &Path) -> Result<(), FileError> {
@@ -127,18 +127,23 @@ mod tests {
     use super::*;
 
     fn fill(directory: &Path, content: &str) {
-        fs::create_dir_all(directory.join(CONTROL)).unwrap();
-        for file in [VERSION, "global/pg_control", "postgresql.conf", content] {
+        fs::create_dir_all(directory.join(CONTROL_DIR)).unwrap();
+        for file in [
+            VERSION_FILE,
+            "global/pg_control",
+            "postgresql.conf",
+            content,
+        ] {
             fs::write(directory.join(file), content).unwrap();
         }
     }
 
     fn holds(directory: &Path, content: &str) -> bool {
-        let expected = [VERSION, CONTROL, "postgresql.conf", content];
+        let expected = [VERSION_FILE, CONTROL_DIR, "postgresql.conf", content];
         let expected: BTreeSet<_> = expected.into_iter().map(Into::into).collect();
         let mut found: BTreeSet<_> = names_in(directory).unwrap().into_iter().collect();
-        found.remove(std::ffi::OsStr::new(HOME));
-        found.remove(std::ffi::OsStr::new(LOST));
+        found.remove(std::ffi::OsStr::new(SWAP_DIR));
+        found.remove(std::ffi::OsStr::new(LOST_AND_FOUND));
         let control = fs::read_to_string(directory.join("global/pg_control")).unwrap();
         found == expected && control == content
     }
@@ -146,52 +151,52 @@ mod tests {
     /// Simulates a crash after each step. A partial result never appears startable, and the next
     /// sidecar reaches the same final state.
     #[test]
-    fn an_exchange_goes_on_wherever_it_was_interrupted() {
+    fn exchange_resumes_after_interruption_at_any_step() {
         for steps in 0.. {
             let disk = tempfile::tempdir().unwrap();
             let data_dir = disk.path();
-            let home = data_dir.join(HOME);
+            let swap_dir = data_dir.join(SWAP_DIR);
             let (staging, aside) = (
-                home.join("pgsql_tmp.staging"),
-                home.join("pgsql_tmp.aside-1"),
+                swap_dir.join("pgsql_tmp.staging"),
+                swap_dir.join("pgsql_tmp.aside-1"),
             );
             fill(data_dir, "old");
-            fs::create_dir(data_dir.join(LOST)).unwrap();
+            fs::create_dir(data_dir.join(LOST_AND_FOUND)).unwrap();
             fill(&staging, "new");
-            let (leaving, arriving) = (home.join(LEAVING), home.join(ARRIVING));
-            let out = [CONTROL, "old", "postgresql.conf"]
-                .map(|name| (data_dir.join(name), leaving.join(name)));
+            let (outgoing, incoming) = (swap_dir.join(OUTGOING), swap_dir.join(INCOMING));
+            let out = [CONTROL_DIR, "old", "postgresql.conf"]
+                .map(|name| (data_dir.join(name), outgoing.join(name)));
             let renamed = [
-                (leaving.clone(), aside.clone()),
-                (staging.clone(), arriving.clone()),
+                (outgoing.clone(), aside.clone()),
+                (staging.clone(), incoming.clone()),
             ];
-            let into = [VERSION, "new", "postgresql.conf", CONTROL]
-                .map(|name| (arriving.join(name), data_dir.join(name)));
+            let into = [VERSION_FILE, "new", "postgresql.conf", CONTROL_DIR]
+                .map(|name| (incoming.join(name), data_dir.join(name)));
             let all: Vec<_> = out.into_iter().chain(renamed).chain(into).collect();
             if steps > all.len() {
                 break;
             }
             if steps > 0 {
-                fs::create_dir(&leaving).unwrap();
-                fs::copy(data_dir.join(VERSION), leaving.join(VERSION)).unwrap();
+                fs::create_dir(&outgoing).unwrap();
+                fs::copy(data_dir.join(VERSION_FILE), outgoing.join(VERSION_FILE)).unwrap();
             }
             for (from, to) in all.iter().take(steps) {
                 fs::rename(from, to).unwrap();
             }
-            let is_whole = data_dir.join("global/pg_control").exists();
+            let is_startable = data_dir.join("global/pg_control").exists();
             assert_eq!(
-                is_whole,
+                is_startable,
                 steps == 0 || steps == all.len(),
                 "after {steps} steps"
             );
-            assert!(data_dir.join(VERSION).exists(), "after {steps} steps");
+            assert!(data_dir.join(VERSION_FILE).exists(), "after {steps} steps");
             exchange(data_dir, &staging, |_| Ok(aside.clone())).unwrap();
             assert!(
                 holds(data_dir, "new") && holds(&aside, "old"),
                 "after {steps} steps"
             );
-            assert!(data_dir.join(LOST).exists());
-            assert_eq!(names_in(&home).unwrap(), ["pgsql_tmp.aside-1"]);
+            assert!(data_dir.join(LOST_AND_FOUND).exists());
+            assert_eq!(names_in(&swap_dir).unwrap(), ["pgsql_tmp.aside-1"]);
         }
     }
 }

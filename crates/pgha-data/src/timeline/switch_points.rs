@@ -19,7 +19,7 @@ const FIRST: TimelineId = TimelineId(1);
 /// without receiving the WAL up to its fork. If it is then promoted manually, it writes a history
 /// whose positions decrease. That invalidates a promotion, but still bounds how far the data
 /// follows an ancestor: no further than where it left a later one.
-pub fn departures(data_dir: &Path, timeline: TimelineId) -> BTreeMap<TimelineId, Lsn> {
+pub fn switch_points(data_dir: &Path, timeline: TimelineId) -> BTreeMap<TimelineId, Lsn> {
     if timeline <= FIRST {
         return BTreeMap::new();
     }
@@ -55,42 +55,42 @@ mod tests {
 
     const TIMELINE: TimelineId = TimelineId(40);
 
-    fn told(text: Option<&[u8]>) -> Vec<(u32, u64)> {
+    fn read_points(text: Option<&[u8]>) -> Vec<(u32, u64)> {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("pg_wal")).unwrap();
         if let Some(text) = text {
             fs::write(history_path(dir.path(), TIMELINE), text).unwrap();
         }
-        let left = departures(dir.path(), TIMELINE);
+        let left = switch_points(dir.path(), TIMELINE);
         left.into_iter().map(|(t, lsn)| (t.0, lsn.0)).collect()
     }
 
     #[test]
-    fn each_ancestor_is_left_where_its_line_says() {
+    fn returns_switch_point_of_each_ancestor() {
         let text =
             "1\t0/10\tno recovery target specified\n\n3\t1/20\tno recovery target specified\n";
         let left = [(1, 0x10), (3, 0x1_0000_0020)];
-        assert_eq!(told(Some(text.as_bytes())), left);
+        assert_eq!(read_points(Some(text.as_bytes())), left);
     }
 
     #[test]
-    fn one_that_goes_back_was_never_further_than_its_end() {
+    fn decreasing_positions_are_clamped() {
         let text = "1\t0/90\tfetched\n2\t0/40\tby hand\n";
-        assert_eq!(told(Some(text.as_bytes())), [(1, 0x40), (2, 0x40)]);
+        assert_eq!(read_points(Some(text.as_bytes())), [(1, 0x40), (2, 0x40)]);
         let text = "1\t0/40\tfetched\n2\t0/40\tby hand\n";
-        assert_eq!(told(Some(text.as_bytes())), [(1, 0x40), (2, 0x40)]);
+        assert_eq!(read_points(Some(text.as_bytes())), [(1, 0x40), (2, 0x40)]);
     }
 
     #[test]
-    fn what_says_nothing_is_no_error() {
-        assert_eq!(told(None), []);
+    fn missing_or_invalid_history_is_empty() {
+        assert_eq!(read_points(None), []);
         for text in [
             &b""[..],
             b"garbage\n7\n",
             b"41\t0/10\tof the future\n",
             b"\xff\xfe",
         ] {
-            assert_eq!(told(Some(text)), []);
+            assert_eq!(read_points(Some(text)), []);
         }
     }
 
@@ -108,18 +108,18 @@ mod tests {
         /// A truncated history may equal the complete history of another timeline, but never yields
         /// a wrong position.
         #[test]
-        fn one_that_was_cut_is_unknown_unless_whole_lines_are_left(lines in any_lines(), cut: Index) {
+        fn truncated_history_is_unknown_unless_lines_are_complete(lines in any_lines(), cut: Index) {
             let text = lines.concat();
             let cut = &text[..cut.index(text.len())];
             let positions = cut.split_inclusive('\n').all(|line| line.matches('\t').count() == 2);
             let whole = cut.split_inclusive('\n').count();
-            let expected = if positions { told(Some(lines[..whole].concat().as_bytes())) } else { vec![] };
-            prop_assert_eq!(told(Some(cut.as_bytes())), expected);
+            let expected = if positions { read_points(Some(lines[..whole].concat().as_bytes())) } else { vec![] };
+            prop_assert_eq!(read_points(Some(cut.as_bytes())), expected);
         }
 
         /// The good lines before and after a bad one do not count either.
         #[test]
-        fn one_with_a_damaged_line_is_unknown(
+        fn history_with_corrupt_line_is_unknown(
             mut lines in any_lines(),
             at: Index,
             damage in select(vec!["\0", "?", "x", "-", "/", "\u{fffd}"]),
@@ -129,7 +129,7 @@ mod tests {
             let line = &mut lines[at];
             let position = line.rfind('\t').unwrap();
             line.insert_str(byte.index(position), damage);
-            prop_assert_eq!(told(Some(lines.concat().as_bytes())), vec![]);
+            prop_assert_eq!(read_points(Some(lines.concat().as_bytes())), vec![]);
         }
     }
 }

@@ -38,7 +38,7 @@ fn never_assigns_a_number_twice_or_backwards() {
 }
 
 #[test]
-fn unblocks_only_what_leads_nowhere() {
+fn unblocks_only_above_newest_real_history() {
     let dir = data_dir();
     for (timeline, text) in [(2, ""), (3, "1\t0/3000000\tx\n"), (4, ""), (5, "")] {
         write(dir.path(), timeline, text);
@@ -62,7 +62,7 @@ fn reads_what_postgresql_writes() {
 
 /// The candidate had a timeline's history file but had not replayed up to its fork.
 #[test]
-fn a_history_that_goes_back_voids_the_promotion() {
+fn decreasing_history_invalidates_promotion() {
     let dir = data_dir();
     write(dir.path(), 3, "1\t0/40375A8\tx\n2\t0/4018058\tx\n");
     let error = verify_promoted(dir.path(), TimelineId(2), TimelineId(3)).unwrap_err();
@@ -79,18 +79,21 @@ fn a_history_that_goes_back_voids_the_promotion() {
 }
 
 #[test]
-fn a_promotion_must_have_grown_out_of_its_parent() {
+fn promotion_must_branch_from_expected_parent() {
     let dir = data_dir();
     write(dir.path(), 4, "1\t0/3000060\tx\n");
     let verify =
         |parent, assigned| verify_promoted(dir.path(), TimelineId(parent), TimelineId(assigned));
     assert_eq!(verify(1, 4).unwrap(), Lsn(0x0300_0060));
-    assert!(matches!(verify(2, 4), Err(TimelineError::Parent { .. })));
+    assert!(matches!(
+        verify(2, 4),
+        Err(TimelineError::WrongParent { .. })
+    ));
     assert!(matches!(verify(1, 5), Err(TimelineError::NoHistory { .. })));
 }
 
 #[test]
-fn a_replay_that_ended_before_a_fork_never_saw_it() {
+fn history_drops_timelines_that_replay_never_reached() {
     let dir = data_dir();
     let fourth = |text: &str| {
         write(dir.path(), 4, text);
@@ -174,7 +177,7 @@ fn read(timeline: TimelineId, text: &str) -> Option<Vec<Ancestor>> {
 
 proptest! {
     #[test]
-    fn a_file_name_says_its_timeline(number: u32) {
+    fn history_file_name_round_trips(number: u32) {
         let path = history_path(Path::new("data"), TimelineId(number));
         let name = path.file_name().and_then(|name| name.to_str()).unwrap();
         prop_assert_eq!(name.len(), "00000001.history".len());
@@ -183,7 +186,7 @@ proptest! {
 
     /// Otherwise pgha would accept a history file that PostgreSQL does not read.
     #[test]
-    fn only_the_one_name_of_a_timeline_is_taken_for_it(
+    fn only_canonical_history_names_parse(
         name in prop_oneof![
             "[0-9A-Fa-f]{7,9}\\.history",
             "[ +0-]?[0-9A-F]{7}\\.history(\\.ready|\\.partial| )?",
@@ -202,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn any_history_is_read_as_it_says_or_refused(number in 0_u32..9, text in any_text()) {
+    fn history_matches_reference_parser(number in 0_u32..9, text in any_text()) {
         let timeline = TimelineId(number);
         let parsed = parse_history(timeline, &text).ok();
         prop_assert_eq!(&parsed, &read(timeline, &text));
@@ -213,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn what_increases_is_accepted_above_it(ancestors in any_history()) {
+    fn increasing_history_is_valid_for_higher_timeline(ancestors in any_history()) {
         let text: String = ancestors.iter().map(line).collect();
         let newest = ancestors.last().unwrap().timeline;
         prop_assert_eq!(parse_history(newest.next(), &text).unwrap(), ancestors);
@@ -222,7 +225,7 @@ proptest! {
 
     /// Truncation may drop later entries, but never changes a position.
     #[test]
-    fn a_history_that_was_cut_is_refused_or_a_beginning_of_the_whole(
+    fn truncated_history_is_rejected_or_a_prefix(
         ancestors in any_history(),
         cut: Index,
     ) {

@@ -96,7 +96,7 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
     let memory = MEMORY
         .iter()
         .any(|name| current.get(name) != wanted.get(name));
-    let trial = Trial::Beside { memory };
+    let trial = Trial::Concurrent { memory };
     let outcome = match changed.lines == old_lines {
         true => server.try_start(&wanted, trial).await,
         false => server.try_start_under(&state, &wanted, trial).await,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::settings::HolderKind;
 use pgha_data::config::quote_literal;
-use pgha_postgres::session::{OWN_ROLE, Session, SessionError};
+use pgha_postgres::session::{SIDECAR_ROLE, Session, SessionError};
 
 /// Builds the query for horizon holders. Every snapshot inherits the age of the oldest open
 /// transaction, so one counts only if it is older than this statement's and its session has had a
@@ -22,7 +22,7 @@ fn holders_sql() -> String {
         UNION ALL SELECT 'session', pid::text, greatest(age(backend_xid), CASE
                 WHEN age(backend_xmin) > newest AND coalesce(xact_start < now() - interval '1 minute', true) THEN age(backend_xmin) END),
             xact_start, usename, datname, CASE backend_type WHEN 'walsender' THEN 'a replica' ELSE state END
-            FROM activity, own WHERE backend_type IN ('client backend', 'walsender') AND usename <> '{OWN_ROLE}'
+            FROM activity, own WHERE backend_type IN ('client backend', 'walsender') AND usename <> '{SIDECAR_ROLE}'
             AND (usename, application_name) <> (current_user, current_setting('application_name'))
             AND pid NOT IN (SELECT pid FROM pg_stat_get_progress_info('VACUUM'))
     )

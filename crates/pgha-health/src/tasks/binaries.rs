@@ -62,7 +62,7 @@ fn compare(
     installed: &mut Installed,
 ) -> Option<Binaries> {
     let installation = server.installation();
-    let file = fs::metadata(installation.program("postgres")).ok()?;
+    let file = fs::metadata(installation.binary("postgres")).ok()?;
     let file = (file.ino(), file.ctime());
     let version = match *installed {
         Some((known, version)) if known == file => version,

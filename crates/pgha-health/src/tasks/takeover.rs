@@ -9,9 +9,9 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::report::Finding;
 use pgha_data::config::{
-    self, UserParameters, altered, fingerprint, lines_left_out, restore_include,
+    self, UserParameters, alter_system_settings, disabled_lines, fingerprint, restore_include,
 };
-use pgha_data::{FileError, has_unread_rules};
+use pgha_data::{FileError, has_ignored_hba_edits};
 use pgha_node::context::Event;
 use pgha_node::findings::TAKEOVER;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
@@ -114,8 +114,8 @@ impl InData {
         parameters.iter().for_each(|pair| pair.hash(&mut hasher));
         Self {
             lost_include,
-            has_unread_rules: has_unread_rules(data_dir),
-            altered: altered(data_dir),
+            has_unread_rules: has_ignored_hba_edits(data_dir),
+            altered: alter_system_settings(data_dir),
             fitted,
             parameters,
             fingerprint: hasher.finish(),
@@ -255,9 +255,9 @@ pub async fn refused_lines(server: &Arc<LocalPostgres>) -> Option<Finding> {
 
 fn refused(server: &LocalPostgres) -> Option<Finding> {
     let data_dir = &server.layout.data_dir;
-    let program = server.installation().program("postgres");
-    let mut lines = config::refused_lines(&program, data_dir).unwrap_or_default();
-    lines.extend(lines_left_out(data_dir));
+    let program = server.installation().binary("postgres");
+    let mut lines = config::config_errors(&program, data_dir).unwrap_or_default();
+    lines.extend(disabled_lines(data_dir));
     (!lines.is_empty()).then(|| Finding {
         text: format!("PostgreSQL refuses a line of its files: {}", lines.join("; ")),
         hint: "correct the line, then `pgha-ctl reload`. pgha turns it into a comment where PostgreSQL has to read its files"

@@ -18,7 +18,7 @@ const LINES_MAX: usize = 4;
 /// the source too.
 pub(super) fn programs(source: u32) -> anyhow::Result<Installation> {
     let newest = Installation::find(None)?;
-    let programs = newest.of_major(source).unwrap_or(newest);
+    let programs = newest.find_major(source).unwrap_or(newest);
     let own = programs.version.major;
     ensure!(
         own >= source,
@@ -33,7 +33,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
     let directory = tempfile::tempdir()?;
     let [archive, list, script] =
         ["archive", "list", "script"].map(|name| directory.path().join(name));
-    let program = |name: &str| Command::new(programs.program(name));
+    let program = |name: &str| Command::new(programs.binary(name));
     let mut dump = program("pg_dump");
     dump.args([
         "--schema-only",

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pgha_data::config::{INCLUDE_FILE, quote_setting, refused_lines};
-use pgha_data::files::{At as _, on_disk, read_if_present};
+use pgha_data::config::{INCLUDE_FILE, config_errors, quote_setting};
+use pgha_data::files::{At as _, blocking_io, read_if_present};
 use pgha_data::{ControlData, Installation, shadow_directory, wal_directory, write_atomically};
 use pgha_postgres::session::startup_options;
 use pgha_postgres::{Session, SessionError};
@@ -78,8 +78,8 @@ impl Conversion<'_> {
     /// listens on `port`.
     pub(crate) async fn check(&self, port: u16) -> Result<Vec<String>, TwinError> {
         let new = self.make_new(self.data_dir).await?;
-        let postgres = self.to.program("postgres");
-        let refused = on_disk(|| refused_lines(&postgres, &new)).at("run", &postgres)?;
+        let postgres = self.to.binary("postgres");
+        let refused = blocking_io(|| config_errors(&postgres, &new)).at("run", &postgres)?;
         if !refused.is_empty() {
             let major = self.to.version.major;
             let own = format!(" in file \"{}\"", new.join(INCLUDE_FILE).display());
@@ -147,13 +147,13 @@ impl Conversion<'_> {
                 ),
             )?;
         }
-        Ok(shadow_directory::put_in_place(&new, self.data_dir)?)
+        Ok(shadow_directory::move_into_place(&new, self.data_dir)?)
     }
 
     /// Creates an empty cluster of the new version, with the configuration files of `like`.
     async fn make_new(&self, like: &Path) -> Result<PathBuf, TwinError> {
         let new = shadow_directory::scratch(self.data_dir, "new");
-        let control = on_disk(|| ControlData::read(self.from, like))?;
+        let control = blocking_io(|| ControlData::read(self.from, like))?;
         let mut initdb = program(self.to, "initdb", &self.work()?);
         initdb
             .arg("--pgdata")
@@ -176,11 +176,11 @@ impl Conversion<'_> {
             // them.
             initdb.args(["--set", "huge_pages=off"]);
         }
-        if let Some(wal) = wal_directory::of_copy(self.data_dir)? {
+        if let Some(wal) = wal_directory::create_for_clone(self.data_dir)? {
             initdb.arg("--waldir").arg(wal);
         }
         run("initdb", initdb, None).await?;
-        on_disk(|| shadow_directory::bring_files(like, &new))?;
+        blocking_io(|| shadow_directory::copy_config_files(like, &new))?;
         Ok(new)
     }
 

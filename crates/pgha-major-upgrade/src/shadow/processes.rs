@@ -26,7 +26,7 @@ const LINES_MAX: usize = 12;
 /// One of PostgreSQL's programs. It runs in a directory of the twin, by which
 /// [`pgha_postgres::shadow_processes::end_processes`] finds it.
 pub(super) fn program(programs: &Installation, name: &str, directory: &Path) -> Command {
-    let mut command = Command::new(programs.program(name));
+    let mut command = Command::new(programs.binary(name));
     let kept = ENV_KEPT
         .iter()
         .filter_map(|name| Some((name, std::env::var_os(name)?)));

@@ -11,11 +11,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_core::Lsn;
 use pgha_data::config::{Conninfo, quote_literal};
-use pgha_data::files::{At as _, on_disk};
+use pgha_data::files::{At as _, blocking_io};
 use pgha_data::private_postmaster::PrivatePostmaster;
 use pgha_data::{
-    ControlData, IGNORED_PID, Installation, dead_postmaster, prepare_primary, prepare_standby,
-    segment_name, tablespaces, write_atomically,
+    ControlData, IGNORED_PID, Installation, prepare_primary, prepare_standby, segment_name,
+    stale_postmaster_pid, tablespaces, write_atomically,
 };
 use pgha_postgres::session::logical::LONG;
 use pgha_postgres::{Session, SessionError, SessionOptions};
@@ -131,11 +131,11 @@ impl Twin {
         role: &Role,
         limits: &BTreeMap<String, u32>,
     ) -> Result<Self, TwinError> {
-        let settings = on_disk(|| settings(programs, (directory, place), role, limits))?;
+        let settings = blocking_io(|| settings(programs, (directory, place), role, limits))?;
         let log = place.log();
         let mut command = program(programs, "postgres", directory);
         let socket_lock = place.run_dir.join(format!(".s.PGSQL.{PORT}.lock"));
-        if let Some(pid) = dead_postmaster(directory, Some(&socket_lock)) {
+        if let Some(pid) = stale_postmaster_pid(directory, Some(&socket_lock)) {
             command.env(IGNORED_PID, pid.to_string());
         } else {
             // The lock file may name the exited postmaster of another directory.
@@ -148,7 +148,7 @@ impl Twin {
                 port: PORT,
                 superuser: place.superuser.clone(),
                 major: programs.version.major,
-                postgres: programs.program("postgres"),
+                postgres: programs.binary("postgres"),
                 ..SessionOptions::default()
             },
             log,
@@ -202,7 +202,7 @@ impl Twin {
             "terminating",
             "deadlock detected",
         ];
-        let log = on_disk(|| fs::read(&self.log)).unwrap_or_default();
+        let log = blocking_io(|| fs::read(&self.log)).unwrap_or_default();
         let mut said = worker_errors(&String::from_utf8_lossy(&log));
         said.retain(|error| !is_away.iter().any(|words| error.contains(words)));
         if fs::metadata(&self.log).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
@@ -212,7 +212,7 @@ impl Twin {
     }
 
     fn said(&self, is_meant: impl Fn(&str) -> bool) -> Vec<String> {
-        let text = on_disk(|| fs::read(&self.log)).unwrap_or_default();
+        let text = blocking_io(|| fs::read(&self.log)).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines = text.lines().filter(|line| is_meant(line));
         let message = |line: &str| {
@@ -262,7 +262,7 @@ impl Twin {
     ) -> Result<(), TwinError> {
         sql::publish::drop_slots_that(&self.session().await?, |_| true).await?;
         self.stop().await?;
-        let control = on_disk(|| ControlData::read(programs, directory))?;
+        let control = blocking_io(|| ControlData::read(programs, directory))?;
         let mut reset = program(programs, "pg_resetwal", directory);
         reset
             .arg(format!("--epoch={epoch}"))
@@ -299,7 +299,9 @@ fn settings(
         let limit = limits.entry(name.to_owned()).or_default();
         *limit = least.max(*limit);
     };
-    let floor = ControlData::read(programs, directory)?.floor.limits();
+    let floor = ControlData::read(programs, directory)?
+        .standby_minimums
+        .limits();
     floor
         .into_iter()
         .for_each(|(name, least)| raise(name, least));
@@ -330,8 +332,8 @@ fn settings(
         ),
         ("primary_slot_name", slot.unwrap_or_default()),
     ]);
-    if tablespaces::are_inside(directory) {
-        settings.set(tablespaces::INSIDE, "on");
+    if tablespaces::has_in_place(directory) {
+        settings.set(tablespaces::ALLOW_IN_PLACE, "on");
     }
     if programs.version.major >= 17 {
         settings.set_all([

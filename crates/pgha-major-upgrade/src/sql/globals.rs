@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::reload::literals;
-use pgha_postgres::session::{OWN_ROLE, Session, SessionError};
+use pgha_postgres::session::{SIDECAR_ROLE, Session, SessionError};
 
 use super::PINNED;
 use super::compare::{Change, Dialect, Difference, Report, unquote};
@@ -82,7 +82,7 @@ pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Glob
         .replace("{parameters}", if oldest >= 15 { PARAMETERS } else { "" })
         .replace(
             "{own}",
-            &literals([OWN_ROLE, &pairing.replication].into_iter())?,
+            &literals([SIDECAR_ROLE, &pairing.replication].into_iter())?,
         );
     let rows = session.rows(&format!("{PINNED}\n{sql}"), SHORT).await?;
     let facts = rows.iter().map(|row| {
@@ -190,11 +190,11 @@ pub(crate) async fn rename_roles(
 
 pub(super) async fn is_superuser(session: &Session) -> Result<bool, SessionError> {
     let sql = "SELECT WHERE current_setting('is_superuser')::boolean";
-    Ok(session.role() == OWN_ROLE || super::has_any(session, sql).await?)
+    Ok(session.role() == SIDECAR_ROLE || super::has_any(session, sql).await?)
 }
 
 /// Whether this session may read the roles' passwords.
 pub(super) async fn reads_passwords(session: &Session) -> Result<bool, SessionError> {
     let sql = "SELECT WHERE has_table_privilege('pg_authid', 'SELECT')";
-    Ok(session.role() == OWN_ROLE || super::has_any(session, sql).await?)
+    Ok(session.role() == SIDECAR_ROLE || super::has_any(session, sql).await?)
 }

@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use pgha_core::formation::ExistingData;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState;
-use pgha_data::existing::{Kept, rules_by_address, stored_superusers};
+use pgha_data::existing::{AdoptedServer, rules_by_address, stored_superusers};
 use pgha_data::{
     ADOPTED_FILE, Cluster, ControlData, DataDirectory, Marker, end_of_wal, wal_before, wal_between,
     write_atomically,
@@ -49,9 +49,9 @@ impl Existing {
         let mut parameters = BTreeMap::new();
         if let Some(found) = &found {
             refuse_superuser(server)?;
-            let mut kept = Kept::of(&server.layout.data_dir)?;
+            let mut kept = AdoptedServer::read(&server.layout.data_dir)?;
             refuse_open_rules(&kept.access)?;
-            kept.settings.spare(&kept.slots, found.end);
+            kept.settings.protect_lagging_slots(&kept.slots, found.end);
             parameters = kept.settings.cluster;
         }
         Ok(Self {
@@ -103,7 +103,7 @@ impl Existing {
     pub fn keep(&self, by_address: bool) -> anyhow::Result<()> {
         let server = self.server.as_ref().context("a witness has no data")?;
         let data_dir = &server.layout.data_dir;
-        let kept = Kept::of(data_dir)?;
+        let kept = AdoptedServer::read(data_dir)?;
         kept.write(data_dir, by_address)?;
         // An earlier cluster that never formed rejected this data. Remove the marker, or every
         // clone would inherit it.
@@ -148,14 +148,14 @@ impl Existing {
 /// Inspects data that no cluster has marked. Unusable data is an error: if this member appeared
 /// empty, the others would form the cluster without its data.
 fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<ExistingData>> {
-    if Marker::stands(&server.layout.run_dir)? {
+    if Marker::exists(&server.layout.run_dir)? {
         return Ok(None);
     }
     let data_dir = &server.layout.data_dir;
     match DataDirectory::inspect(&server.installation(), data_dir)? {
         DataDirectory::Missing | DataDirectory::Empty => Ok(None),
         DataDirectory::Cluster(cluster) => Ok(Some(found(server, &cluster))),
-        DataDirectory::Damaged { reason } => bail!(
+        DataDirectory::Corrupt { reason } => bail!(
             "postgres.data_dir = {} is damaged, and pgha did not make it: {reason}. Restore it, or move it away",
             data_dir.display()
         ),

@@ -7,7 +7,7 @@ use pgha_config::Config;
 use pgha_core::report::Finding;
 use pgha_data::DataDirectory;
 use pgha_data::control::ClusterState;
-use pgha_data::existing::{Kept, rules_behind_ports, rules_by_address, stored_superusers};
+use pgha_data::existing::{AdoptedServer, rules_behind_proxy, rules_by_address, stored_superusers};
 use serde::{Serialize, Serializer};
 
 use super::{managers, obstacles, running};
@@ -71,7 +71,7 @@ impl Plan {
         }
         let cluster = match DataDirectory::inspect(&server.installation(), data_dir)? {
             DataDirectory::Cluster(cluster) => cluster,
-            DataDirectory::Damaged { reason } => {
+            DataDirectory::Corrupt { reason } => {
                 bail!("postgres.data_dir = {shown} is damaged: {reason}")
             }
             _ => bail!(
@@ -84,14 +84,15 @@ impl Plan {
         if let Some(running) = running::foreign_server(data_dir)?
             && managers::running(data_dir).is_empty()
         {
-            let pg_ctl = server.installation().program("pg_ctl");
+            let pg_ctl = server.installation().binary("pg_ctl");
             first.push(Finding {
                 text: format!("PostgreSQL runs (process {})", running.pid),
                 hint: running::stop_command(&running, &pg_ctl, data_dir),
             });
         }
-        let mut kept = Kept::of(data_dir)?;
-        kept.settings.spare(&kept.slots, cluster.control.checkpoint);
+        let mut kept = AdoptedServer::read(data_dir)?;
+        kept.settings
+            .protect_lagging_slots(&kept.slots, cluster.control.checkpoint);
         let superusers = stored_superusers(data_dir);
         let is_there =
             superusers.is_empty() || superusers.contains(&server.config.postgres.superuser);
@@ -101,7 +102,7 @@ impl Plan {
         ];
         let lines = [config.postgres.server_hba.as_slice(), &kept.access].concat();
         let rules = match config.client_addresses {
-            Some(false) => rules_behind_ports(&lines),
+            Some(false) => rules_behind_proxy(&lines),
             Some(true) | None => rules_by_address(&lines),
         };
         let change = |name: &str, was: String, now: String| Change {

@@ -25,7 +25,7 @@ pub fn started_by_others(server: &LocalPostgres) -> anyhow::Result<Option<String
     let Some(running) = foreign_server(data_dir)? else {
         return Ok(None);
     };
-    let program = server.installation().program("pg_ctl");
+    let program = server.installation().binary("pg_ctl");
     Ok(Some(format!(
         "postgres.data_dir = {} is served by PostgreSQL (process {}), which pgha did not start: stop it first, by `{}`",
         data_dir.display(),

@@ -203,7 +203,10 @@ fn warn_of_samehost(context: &Context, state: &ClusterState) {
     let config = &context.node.config;
     let is_implicit = state.settings.client_addresses && config.client_addresses != Some(true);
     let is_affected = |line: &&str| {
-        let place = HbaLine::read(line).ok().flatten().map(|rule| rule.place());
+        let place = HbaLine::parse(line)
+            .ok()
+            .flatten()
+            .map(|rule| rule.address_and_mask());
         matches!(place.as_deref(), Some("samehost" | "samenet"))
     };
     let own = config.postgres.hba.iter().map(String::as_str);

@@ -39,7 +39,7 @@ impl Formation {
         tracing::warn!(
             "the data that is here is replaced by a copy of the cluster's, as {why}. It is moved aside to {}, or \
              the next free number, and never deleted",
-            pgha_data::before_pgha(&data_dir).display()
+            pgha_data::before_pgha_dir(&data_dir).display()
         );
         Ok(())
     }

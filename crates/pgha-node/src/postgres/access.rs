@@ -11,10 +11,10 @@ use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SettingError};
 use pgha_core::{ClusterState, Level, Settings};
 use pgha_data::Layout;
 use pgha_data::config::{
-    HbaAddress, HbaOptions, OwnNetworks, check_shared_hba, check_shared_ident, lint_hba,
-    means_some, write_authentication, write_passfile,
+    HbaAddress, HbaOptions, LocalNetworks, check_shared_hba, check_shared_ident,
+    is_address_restricted, lint_hba, write_authentication, write_passfile,
 };
-use pgha_data::existing::{kept_access, with_names};
+use pgha_data::existing::{expand_name_files, read_adopted_access};
 use pgha_postgres::pooler_rules::{Rule, rules_of_lines};
 
 use super::{LocalPostgres, files};
@@ -78,7 +78,7 @@ impl LocalPostgres {
         let ports = match *layout == self.layout {
             true => self.port_rules(&options)?,
             // A trial.
-            false if options.own.is_some() => {
+            false if options.local_networks.is_some() => {
                 vec![Arc::new(options.port_rules(AliasRange::default())?)]
             }
             false => Vec::new(),
@@ -103,9 +103,9 @@ impl LocalPostgres {
             taken.map(|(_, line)| line.to_owned()).collect()
         };
         // Without the preserved rules, anyone with a password could log in.
-        let kept = kept_access(&self.layout.data_dir)?;
+        let kept = read_adopted_access(&self.layout.data_dir)?;
         let by_address = state.settings.client_addresses;
-        let own = by_address.then(OwnNetworks::read).transpose()?;
+        let local_networks = by_address.then(LocalNetworks::read).transpose()?;
         let postgres = &self.config.postgres;
         let (mut user_lines, mut server_lines) =
             (postgres.hba.clone(), postgres.server_hba.clone());
@@ -135,7 +135,7 @@ impl LocalPostgres {
         // Expand names from external files (`@/etc/admins`), so that they apply to a pooler too.
         let file = self.layout.hba_file();
         for line in user_lines.iter_mut().chain(&mut server_lines) {
-            if let Ok(Some(named)) = with_names(line, &file) {
+            if let Ok(Some(named)) = expand_name_files(line, &file) {
                 *line = named;
             }
         }
@@ -151,10 +151,10 @@ impl LocalPostgres {
             direct: postgres.direct,
             client_auth: postgres.client_auth,
             local_trust: postgres.local_trust,
-            has_own_role: postgres.local_trust && self.has_own_role(),
+            has_sidecar_role: postgres.local_trust && self.has_own_role(),
             user_lines,
             server_lines,
-            own,
+            local_networks,
             ident_lines: kept.ident,
             shared_lines,
             shared_maps: lines(IDENT_PREFIX),
@@ -193,7 +193,7 @@ impl LocalPostgres {
                 hint: "correct it, or judge clients by their own addresses: `pgha-ctl settings set proxy.client_addresses=true`".to_owned(),
             });
         }
-        let kept = kept_access(&self.layout.data_dir).ok()?;
+        let kept = read_adopted_access(&self.layout.data_dir).ok()?;
         let file = self.layout.data_dir.join("pgha.hba");
         let way_out = |what: &str| format!("{what} in {}, then `pgha-ctl reload`", file.display());
         if let Err(refused) = lint_hba(&kept.rules, None) {
@@ -218,7 +218,7 @@ impl LocalPostgres {
     /// The rules for a pooler's clients, if clients are matched by their own addresses.
     pub fn pooler_rules(&self, state: &ClusterState) -> Option<Vec<Rule>> {
         let options = self.rules(state).ok()?;
-        let own = options.own.as_ref()?;
+        let own = options.local_networks.as_ref()?;
         let others = options
             .server_lines
             .is_empty()
@@ -233,9 +233,9 @@ impl LocalPostgres {
             return None;
         }
         let options = self.rules(state).ok()?;
-        let kept = kept_access(&self.layout.data_dir).unwrap_or_default();
+        let kept = read_adopted_access(&self.layout.data_dir).unwrap_or_default();
         let lines = options.lines().into_iter().chain(kept.rules);
-        let lines: BTreeSet<String> = lines.filter(|line| means_some(line)).collect();
+        let lines: BTreeSet<String> = lines.filter(|line| is_address_restricted(line)).collect();
         let lines: Vec<String> = lines.into_iter().collect();
         (!lines.is_empty()).then(|| Finding {
             text: format!(

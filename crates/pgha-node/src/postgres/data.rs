@@ -9,7 +9,7 @@ use pgha_core::decide::{Data, DataCluster};
 use pgha_core::lineage::Fork;
 use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState as ControlState;
-use pgha_data::shadow_directory::major_in;
+use pgha_data::shadow_directory::major_version;
 use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline};
 
 use super::LocalPostgres;
@@ -154,10 +154,10 @@ impl LocalPostgres {
     }
 
     fn look_once(&self, ran: bool) -> anyhow::Result<Data> {
-        if Marker::stands(&self.layout.run_dir)? {
+        if Marker::exists(&self.layout.run_dir)? {
             return Ok(Data::Unfinished);
         }
-        if let Some(major) = major_in(&self.layout.data_dir) {
+        if let Some(major) = major_version(&self.layout.data_dir) {
             // Without matching binaries, the data is reported as being of another version.
             let _missing = self.use_major(major);
         }
@@ -176,7 +176,7 @@ impl LocalPostgres {
                 Data::Unusable(Reason::DataForeign)
             }
             // Without a credible control file the data can be neither started nor rewound.
-            DataDirectory::Damaged { reason } => {
+            DataDirectory::Corrupt { reason } => {
                 tracing::error!(reason, "the data directory is damaged and will be cloned");
                 Data::Unfinished
             }

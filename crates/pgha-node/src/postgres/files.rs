@@ -10,11 +10,12 @@ use std::time::Duration;
 use pgha_core::ClusterState;
 use pgha_core::settings::parse_pg_bool;
 use pgha_data::config::{
-    INCLUDE_FILE, RefusedError, ServerCertificate, UserParameters, fingerprint, leave_out_refused,
+    INCLUDE_FILE, RejectedConfigError, ServerCertificate, UserParameters, disable_rejected_lines,
+    fingerprint,
 };
 use pgha_data::existing::stored_superusers;
 use pgha_data::write_atomically;
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_postgres::{
     Session, SessionError, SourceError, SourceOptions, log_in_to_source, turns_members_away,
 };
@@ -32,18 +33,18 @@ impl LocalPostgres {
         if accepted.load(Ordering::Acquire) == fingerprint(data_dir) {
             return None;
         }
-        match leave_out_refused(&self.installation().program("postgres"), data_dir) {
+        match disable_rejected_lines(&self.installation().binary("postgres"), data_dir) {
             Ok(_) => {
                 accepted.store(fingerprint(data_dir), Ordering::Release);
                 None
             }
-            Err(RefusedError::Stays(why)) => {
+            Err(RejectedConfigError::Unfixable(why)) => {
                 tracing::error!(%why, "PostgreSQL refuses a file that stays as it is: it starts without postgresql.conf");
                 let own = data_dir.join(INCLUDE_FILE);
                 Some(format!("config_file={}", own.display()))
             }
             // The start will show whether PostgreSQL accepts the files.
-            Err(error @ (RefusedError::Unknown(_) | RefusedError::File(_))) => {
+            Err(error @ (RejectedConfigError::Unknown(_) | RejectedConfigError::File(_))) => {
                 tracing::warn!(%error, "PostgreSQL starts with its files as they are");
                 None
             }
@@ -100,7 +101,7 @@ impl LocalPostgres {
         if there.contains(&self.superuser_now()) {
             return false;
         }
-        let first = there.into_iter().find(|name| name != OWN_ROLE);
+        let first = there.into_iter().find(|name| name != SIDECAR_ROLE);
         first.is_some_and(|name| self.knows_superuser(name))
     }
 
@@ -116,7 +117,7 @@ impl LocalPostgres {
         let checked = *self.known.has_own_role.lock();
         checked.unwrap_or_else(|| {
             let superusers = stored_superusers(&self.layout.data_dir);
-            superusers.iter().any(|name| name == OWN_ROLE)
+            superusers.iter().any(|name| name == SIDECAR_ROLE)
         })
     }
 

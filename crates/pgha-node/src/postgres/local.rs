@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use pgha_config::{Config, PostgresConfig};
 use pgha_core::Mono;
 use pgha_data::config::{
-    CheckError, OwnNetworks, PortRules, UserParameters, WalBounds, archives_by_file,
-    check_parameters,
+    CheckError, LocalNetworks, PortRules, UserParameters, WalBounds, check_parameters,
+    has_archiver_in_files,
 };
-use pgha_data::shadow_directory::major_in;
+use pgha_data::shadow_directory::major_version;
 use pgha_data::{Installation, InstallationError, Layout, compatibility};
 use pgha_guard::GuardOptions;
 use pgha_postgres::session::collation::Compared;
@@ -43,10 +43,10 @@ pub struct LocalPostgres {
 /// upgrade changes the data's version without changing the configuration.
 pub fn find_programs(config: &PostgresConfig) -> Result<Installation, InstallationError> {
     let newest = Installation::find(config.bin_dir.as_deref())?;
-    let other = major_in(&config.data_dir).filter(|major| *major != newest.version.major);
-    let found = other.and_then(|major| newest.of_major(major));
+    let other = major_version(&config.data_dir).filter(|major| *major != newest.version.major);
+    let found = other.and_then(|major| newest.find_major(major));
     let found = found.unwrap_or(newest);
-    compatibility::try_out(&found)?;
+    compatibility::check_formats(&found)?;
     Ok(found)
 }
 
@@ -95,14 +95,14 @@ impl LocalPostgres {
         let found = known
             .iter()
             .chain(&named)
-            .find_map(|near| near.of_major(major));
+            .find_map(|near| near.find_major(major));
         let found = found.with_context(|| {
             format!(
                 "PostgreSQL {major} is not installed: install its server package (Debian: postgresql-{major}, Red Hat: \
                  postgresql{major}-server), or put its programs into the PATH of pgha"
             )
         })?;
-        compatibility::try_out(&found)?;
+        compatibility::check_formats(&found)?;
         self.installations.lock().push(found.clone());
         Ok(found)
     }
@@ -142,7 +142,7 @@ impl LocalPostgres {
             port: self.config.postgres.listen.port(),
             superuser: self.superuser_now(),
             major: self.installation().version.major,
-            postgres: self.installation().program("postgres"),
+            postgres: self.installation().binary("postgres"),
             identified: self.known.identified.clone(),
         }
     }
@@ -170,7 +170,7 @@ impl LocalPostgres {
         let known = self.known.loads_floor.lock().clone();
         let tried = provided.and_then(|variables| {
             if known != Some(Ok(())) {
-                pgha_reserve::try_out(&self.installation().program("postgres"), &variables)?;
+                pgha_reserve::try_out(&self.installation().binary("postgres"), &variables)?;
             }
             Ok(variables)
         });
@@ -185,7 +185,7 @@ impl LocalPostgres {
 
     /// Whether PostgreSQL's own configuration files set an archive command.
     pub(super) async fn archives_by_file(&self) -> Option<bool> {
-        archives_by_file(&self.installation(), &self.layout.data_dir, STATEMENT_MAX).await
+        has_archiver_in_files(&self.installation(), &self.layout.data_dir, STATEMENT_MAX).await
     }
 
     /// Has PostgreSQL check the parameters, since one that it refuses would prevent its next start.
@@ -261,5 +261,5 @@ pub(crate) struct Rules {
     pub(super) newest: Option<Arc<PortRules>>,
     pub(super) in_force: Option<Arc<PortRules>>,
     /// The host addresses that the rules were written for.
-    pub(super) own: OwnNetworks,
+    pub(super) own: LocalNetworks,
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 use pgha_core::alias_address::{AliasMap, AliasRange};
-use pgha_data::config::{HbaError, HbaOptions, OwnNetworks, PortRules, has_turn};
+use pgha_data::config::{HbaError, HbaOptions, LocalNetworks, PortRules, has_turn};
 use pgha_postgres::asks_for_password;
 use pgha_runtime::net::reachable;
 use tokio::time::{Instant, timeout};
@@ -57,7 +57,7 @@ impl LocalPostgres {
     pub(super) fn port_rules(&self, options: &HbaOptions) -> Result<Vec<Arc<PortRules>>, HbaError> {
         let known = &self.known.rules;
         let mut rules = known.lock();
-        let Some(own) = &options.own else {
+        let Some(own) = &options.local_networks else {
             *rules = Rules::default();
             return Ok(Vec::new());
         };
@@ -76,7 +76,7 @@ impl LocalPostgres {
     fn next_rules(&self, known: &Rules, options: &HbaOptions) -> Result<Arc<PortRules>, HbaError> {
         let before = [&known.newest, &known.in_force].into_iter().flatten();
         for rules in before.clone() {
-            let again = options.port_rules(rules.stand_ins.range())?;
+            let again = options.port_rules(rules.aliases.range())?;
             if again == **rules {
                 return Ok(Arc::clone(rules));
             }
@@ -88,7 +88,7 @@ impl LocalPostgres {
         let first = known
             .newest
             .as_ref()
-            .map(|rules| rules.stand_ins.range().next());
+            .map(|rules| rules.aliases.range().next());
         let first = first.unwrap_or_default();
         let turns = || std::iter::successors(Some(first), |turn| Some(turn.next())).take(3);
         for turn in turns().filter(|turn| has_turn(&text, *turn)) {
@@ -98,7 +98,7 @@ impl LocalPostgres {
             }
         }
         let is_free = |turn: &AliasRange| {
-            let is_used = before.clone().any(|rules| rules.stand_ins.range() == *turn);
+            let is_used = before.clone().any(|rules| rules.aliases.range() == *turn);
             !is_used && (known.newest.is_some() || !has_turn(&text, *turn))
         };
         let free = turns().find(is_free);
@@ -111,7 +111,7 @@ impl LocalPostgres {
         rules
             .in_force
             .as_ref()
-            .map(|rules| Arc::clone(&rules.stand_ins))
+            .map(|rules| Arc::clone(&rules.aliases))
     }
 
     /// Waits until PostgreSQL has loaded new rules. Calls `is_late` with true while that is
@@ -121,7 +121,7 @@ impl LocalPostgres {
         known.written.notified().await;
         let (began, mut pause) = (Instant::now(), AGAIN_FIRST);
         while let Some(rules) = known.unread() {
-            let from = rules.stand_ins.alias_for(None, None);
+            let from = rules.aliases.alias_for(None, None);
             let asked =
                 asks_for_password(reachable(self.config.postgres.listen), from, ANSWER_MAX).await;
             if let Ok(true) = asked {
@@ -141,7 +141,7 @@ impl LocalPostgres {
     /// Whether this host's addresses have changed since the rules were written.
     pub fn has_moved(&self) -> bool {
         let rules = self.known.rules.lock();
-        rules.newest.is_some() && OwnNetworks::read().is_ok_and(|own| own != rules.own)
+        rules.newest.is_some() && LocalNetworks::read().is_ok_and(|own| own != rules.own)
     }
 }
 

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use pgha_core::decide::{CATCH_UP_TIMEOUT, Probe};
 use pgha_core::{Lsn, Mono, TimelineId};
 use pgha_data::control::ControlData;
-use pgha_data::files::on_disk;
-use pgha_data::{WalTail, left_recovery, removed, timeline};
+use pgha_data::files::blocking_io;
+use pgha_data::{WalTail, timeline, wait_for_recovery_exit, wait_for_removal};
 use pgha_guard::clock;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
@@ -98,7 +98,7 @@ impl Prober {
         let mut tasks = JoinSet::new();
         let (there, tell) = (Arc::clone(server), Arc::clone(&reports));
         tasks.spawn(async move {
-            removed(&there.layout.data_dir).await;
+            wait_for_removal(&there.layout.data_dir).await;
             tell(ProbeReport::Removed);
         });
         let tell = Arc::clone(&reports);
@@ -218,7 +218,7 @@ impl Run {
         if self.recovery.is_empty() {
             let (server, reports) = (Arc::clone(&self.server), Arc::clone(&self.reports));
             self.recovery.spawn(async move {
-                left_recovery(&server.layout.data_dir).await;
+                wait_for_recovery_exit(&server.layout.data_dir).await;
                 reports(ProbeReport::LeftRecovery);
             });
         }
@@ -281,7 +281,8 @@ impl Run {
                     answer.syncs_slots = self.server.installation().version.major >= SYNCS_SINCE;
                     if answer.in_recovery && answer.receiver.is_none() {
                         let (data_dir, own) = (&self.server.layout.data_dir, answer.timeline);
-                        answer.history_ahead = on_disk(|| timeline::history_ahead(data_dir, own));
+                        answer.history_ahead =
+                            blocking_io(|| timeline::history_ahead(data_dir, own));
                     }
                     answer.lag = worth_telling(answer.lag, rests);
                     (self.reports)(ProbeReport::Answer(answer, shut));
@@ -312,7 +313,7 @@ impl Run {
         let read = move || ControlData::read(&server.installation(), &server.layout.data_dir);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(control)) => session
-                .is_below(control.floor, PROBE_MAX)
+                .is_below(control.standby_minimums, PROBE_MAX)
                 .await
                 .unwrap_or(false),
             Ok(Err(_)) | Err(_) => false,
@@ -398,7 +399,10 @@ async fn read_on(shared: Arc<Shared>) {
             tokio::time::sleep(due.since(now)).await;
             continue;
         }
-        let written = shared.tail.try_lock().and_then(|mut tail| tail.written());
+        let written = shared
+            .tail
+            .try_lock()
+            .and_then(|mut tail| tail.write_position());
         if let Some(written) = written {
             shared
                 .holder

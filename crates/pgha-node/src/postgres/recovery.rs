@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use pgha_core::Mono;
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_data::{recovery_activity, replayed_segment};
 use pgha_guard::clock;
 
@@ -32,7 +32,7 @@ impl Recovery {
             return None;
         }
         self.polled = clock::now();
-        let (segment, activity, is_standby) = on_disk(|| {
+        let (segment, activity, is_standby) = blocking_io(|| {
             let is_standby = data_dir.join("standby.signal").exists();
             (
                 replayed_segment(data_dir),

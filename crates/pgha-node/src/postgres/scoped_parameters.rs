@@ -48,7 +48,8 @@ impl LocalPostgres {
         let mut cluster = state.settings.postgres_parameters.clone();
         cluster.extend(fitted);
         let cluster = with_scoped(state, &self.config.name, cluster);
-        let (cluster, _) = UserParameters::sift(&cluster, ParameterTrust::from(&state.settings));
+        let (cluster, _) =
+            UserParameters::filter_valid(&cluster, ParameterTrust::from(&state.settings));
         self.usable(&cluster.overridden_by(&self.own_parameters))
     }
 }
@@ -65,9 +66,11 @@ pub async fn check_scoped(
     for (key, value) in changed.scoped_parameters.iter().filter(is_new) {
         let refused = |why: String| format!("{key} = {value:?} is refused: {why}");
         let name = name_meant(state, key).map_err(refused)?;
-        UserParameters::of_one(&name, value).map_err(|error| refused(error.why.to_string()))?;
+        UserParameters::from_override(&name, value)
+            .map_err(|error| refused(error.why.to_string()))?;
         let Some(server) = server else { continue };
-        let (cluster, _) = UserParameters::sift(&changed.postgres_parameters, changed.into());
+        let (cluster, _) =
+            UserParameters::filter_valid(&changed.postgres_parameters, changed.into());
         let cluster = server.usable(&cluster);
         let judged = server.check_parameters(&cluster.with(&name, value)).await;
         judged.map_err(|error| refused(error.to_string()))?;

@@ -8,7 +8,7 @@ use pgha_core::report::{Finding, PendingValue, RejectedParameter};
 use pgha_core::settings::{MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, MemberName, Source, TimelineId};
 use pgha_data::config::{self, CheckError, ParameterTrust, Trial, UserParameters};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 
 use super::scoped_parameters::with_scoped;
 use super::slot_copies::SYNCS_SINCE;
@@ -25,7 +25,7 @@ pub(super) struct Startable {
     pub(super) left_out: BTreeMap<String, RejectedParameter>,
 }
 
-/// See [`config::ManagedSettings::opened`].
+/// See [`config::ManagedSettings::opened_timeline`].
 pub fn opened_here(state: &ClusterState, name: &MemberName) -> Option<TimelineId> {
     let record = state
         .primary()
@@ -41,15 +41,15 @@ impl ExclusiveSession {
         self.source.clone_from(&state.source);
         self.settings.apply_delay_ms = own.map_or(0, |member| member.tags.apply_delay_ms);
         self.settings.max_slot_wal = Some(state.settings.max_slot_wal);
-        self.settings.opened = opened_here(state, &self.server.config.name);
-        self.settings.knows_syncfs = self.server.knows_syncfs();
+        self.settings.opened_timeline = opened_here(state, &self.server.config.name);
+        self.settings.supports_syncfs = self.server.knows_syncfs();
         self.settings.version = Some(self.server.installation().version);
-        self.settings.certificate = on_disk(|| self.server.certificate());
+        self.settings.certificate = blocking_io(|| self.server.certificate());
         self.settings.require_tls = self.server.requires_tls(state);
         let mut given = declared_slots::parameters(state, self.server.installation().version.major);
         self.settings.wal_bounds = *self.server.known.wal_bounds.lock();
         let is_given = state.settings.postgres_parameters.contains_key(KEEP);
-        if self.settings.wal_bounds.without_slot.is_some() && !is_given {
+        if self.settings.wal_bounds.wal_keep_size.is_some() && !is_given {
             // The value derived from `use_slots` is only a default too.
             given.remove(KEEP);
         }
@@ -59,7 +59,7 @@ impl ExclusiveSession {
                 .or_insert_with(|| ARCHIVE_TIMEOUT.to_owned());
         }
         let fitted = self.server.fitted(state);
-        self.settings.fitted = fitted.keys().cloned().collect();
+        self.settings.auto_tuned = fitted.keys().cloned().collect();
         given.extend(fitted);
         let given = &with_scoped(state, &self.server.config.name, given);
         self.scoped_keys = state
@@ -70,12 +70,12 @@ impl ExclusiveSession {
         // The parameters were checked before they were stored, but perhaps by a more lenient
         // version.
         let (of_cluster, refused) =
-            UserParameters::sift(given, ParameterTrust::from(&state.settings));
+            UserParameters::filter_valid(given, ParameterTrust::from(&state.settings));
         let mut taken = of_cluster.overridden_by(&self.server.own_parameters);
         self.of_cluster = of_cluster;
         let mut idle: Vec<(String, String)> = refused
             .into_iter()
-            .chain(taken.overridden())
+            .chain(taken.overridden_error())
             .map(|error| (self.way_out(&error.name, &error.value), error.to_string()))
             .collect();
         if let Some(mode) = taken.archive_mode().map(str::to_owned)
@@ -154,7 +154,7 @@ impl ExclusiveSession {
         if taken.iter().next().is_none() {
             return Some(Startable::default());
         }
-        if !on_disk(|| self.server.layout.data_dir.join("PG_VERSION").exists()) {
+        if !blocking_io(|| self.server.layout.data_dir.join("PG_VERSION").exists()) {
             return None;
         }
         if self.refuses(taken, trial).await.is_none() {
@@ -221,7 +221,7 @@ impl ExclusiveSession {
         if self.server.own_parameters.get(name) == Some(value) {
             return format!("change postgres.parameters.{name} in this member's configuration");
         }
-        if self.settings.fitted.iter().any(|fitted| fitted == name) {
+        if self.settings.auto_tuned.iter().any(|fitted| fitted == name) {
             let member = &self.server.config.name;
             return format!("`pgha-ctl settings set {MEMBER_PREFIX}{member}.{name}=SIZE`");
         }

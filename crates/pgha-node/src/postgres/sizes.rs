@@ -8,7 +8,7 @@ use pgha_core::ClusterState;
 use pgha_core::settings::Sizes;
 use pgha_data::config::ALTERED_FILE;
 use pgha_data::config::memory_tuning::{DEFAULTS, Memory, set_in_files};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_proto::v1;
 
 use super::{LocalPostgres, host_and_port};
@@ -27,7 +27,7 @@ impl LocalPostgres {
     /// The local PostgreSQL's memory settings and the source of each.
     pub fn sizes(&self, state: &ClusterState) -> v1::MemberSizes {
         let data_dir = &self.layout.data_dir;
-        let (memory, in_files) = on_disk(|| (Memory::find(), set_in_files(data_dir)));
+        let (memory, in_files) = blocking_io(|| (Memory::detect(), set_in_files(data_dir)));
         let unusable = self.unusable.lock().clone();
         // By precedence: PostgreSQL reads `pgha.conf` between its own two files.
         let set = |name: &str| {
@@ -47,7 +47,7 @@ impl LocalPostgres {
         };
         let members_on_host = self.members_on_host(state);
         let connections = set("max_connections").next().map(|(_, value)| value);
-        let fitting = memory.map(|memory| memory.fit(members_on_host, connections.as_deref()));
+        let fitting = memory.map(|memory| memory.tune(members_on_host, connections.as_deref()));
         let size = |(at, (name, default)): (usize, (&str, &str))| {
             let fits = fitting.as_ref().filter(|_| set(name).next().is_none());
             let fits = fits.map(|values| values[at].clone());

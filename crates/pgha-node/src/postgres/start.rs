@@ -13,12 +13,12 @@ use pgha_core::decide::{Data, Upstream};
 use pgha_core::{Epoch, TimelineId};
 use pgha_data::config::{
     ManagedSettings, PostgresCommand, StartError, StartOptions, UserParameters, changed_argument,
-    postgres_command, refuse_unfinished,
+    check_no_unfinished_job, postgres_command,
 };
-use pgha_data::control::StandbyFloor;
+use pgha_data::control::StandbyMinimums;
 use pgha_data::postmaster::remove_corrupt_lock_files;
 use pgha_data::{
-    ControlData, IGNORED_PID, dead_postmaster, prepare_primary, prepare_standby, rewound_to,
+    ControlData, IGNORED_PID, prepare_primary, prepare_standby, rewound_to, stale_postmaster_pid,
     tablespaces, timeline,
 };
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
@@ -71,8 +71,8 @@ impl Worker {
     ) -> anyhow::Result<Start> {
         let mut exclusive = self.exclusive().await;
         exclusive.session = None;
-        exclusive.settings.pinned = pinned;
-        exclusive.settings.knows_syncfs = self.server().knows_syncfs();
+        exclusive.settings.pinned_timeline = pinned;
+        exclusive.settings.supports_syncfs = self.server().knows_syncfs();
         exclusive.settings.upstream = None;
         if let Some(upstream) = upstream {
             exclusive.settings.upstream = Some(exclusive.upstream(&upstream)?);
@@ -102,7 +102,7 @@ fn plan(
     role: StartRole,
 ) -> anyhow::Result<Start> {
     // Check this first: a file that is changed during a rewind is lost, or ends up in its result.
-    refuse_unfinished(&server.layout)?;
+    check_no_unfinished_job(&server.layout)?;
     let data_dir = &server.layout.data_dir;
     tablespaces::require_all(data_dir, server.installation().version.major)
         .map_err(anyhow::Error::msg)?;
@@ -125,7 +125,7 @@ fn plan(
                 control.newest_timeline(),
                 control.wal_segment_bytes,
             )?;
-            Some(control.floor)
+            Some(control.standby_minimums)
         }
     };
     fs::create_dir_all(&server.layout.socket_dir)?;
@@ -143,7 +143,7 @@ fn plan(
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
     let socket_lock = server.layout.socket_dir.join(socket_lock);
     remove_corrupt_lock_files(data_dir, &socket_lock)?;
-    if let Some(pid) = dead_postmaster(data_dir, Some(&socket_lock)) {
+    if let Some(pid) = stale_postmaster_pid(data_dir, Some(&socket_lock)) {
         env.insert(IGNORED_PID.to_owned(), pid.to_string());
     }
     Ok(Start {
@@ -160,7 +160,7 @@ impl LocalPostgres {
     /// PostgreSQL's command line.
     pub(super) fn command(
         &self,
-        floor: Option<StandbyFloor>,
+        floor: Option<StandbyMinimums>,
         parameters: UserParameters,
     ) -> Result<PostgresCommand, StartError> {
         let options = self.start_options(floor, parameters);
@@ -169,14 +169,14 @@ impl LocalPostgres {
 
     pub(super) fn start_options(
         &self,
-        floor: Option<StandbyFloor>,
+        minimums: Option<StandbyMinimums>,
         parameters: UserParameters,
     ) -> StartOptions {
         StartOptions {
             listen_addresses: listen_addresses(self.config.postgres.listen.ip()),
             port: self.config.postgres.listen.port(),
             cluster_name: format!("{}/{}", self.config.cluster, self.config.name),
-            floor,
+            standby_minimums: minimums,
             parameters,
         }
     }
@@ -190,7 +190,7 @@ impl LocalPostgres {
         if !options.run_dir.join(pgha_guard::SOCKET).exists() {
             return Ok(None);
         }
-        refuse_unfinished(layout)?;
+        check_no_unfinished_job(layout)?;
         // The standby may wait for WAL of a primary that no member knows any more.
         ensure!(
             rewound_to(&layout.run_dir)?.is_none(),
@@ -229,7 +229,7 @@ impl LocalPostgres {
         let running: Vec<String> = running
             .map(|arg| String::from_utf8_lossy(arg).into_owned())
             .collect();
-        let floor = ControlData::read(&self.installation(), data_dir)?.floor;
+        let floor = ControlData::read(&self.installation(), data_dir)?.standby_minimums;
         let command = self.command(Some(floor), UserParameters::default())?;
         if let Some(name) = changed_argument(&running, &command) {
             bail!("{name} is to be another one than it was started with");

@@ -59,7 +59,7 @@ impl LocalPostgres {
         trial: Trial,
     ) -> Result<(), CheckError> {
         let cannot = |error: anyhow::Error| CheckError::CannotRun {
-            program: self.installation().program("postgres"),
+            program: self.installation().binary("postgres"),
             reason: format!("{error:#}"),
         };
         let there = tempfile::Builder::new()
@@ -112,7 +112,7 @@ impl LocalPostgres {
     /// be run.
     pub async fn obstacles(&self, parameters: &UserParameters) -> (Vec<String>, Option<String>) {
         let (mut found, mut untried) = (Vec::new(), None);
-        let beside = Trial::Beside { memory: false };
+        let beside = Trial::Concurrent { memory: false };
         match self.try_start(parameters, beside).await {
             Ok(()) => {}
             Err(CheckError::Refused(why)) => {
@@ -185,7 +185,7 @@ impl ExclusiveSession {
         };
         let tried = self
             .server
-            .try_start(wanted, Trial::Beside { memory: true });
+            .try_start(wanted, Trial::Concurrent { memory: true });
         let starts = tried.await.is_ok();
         if starts {
             self.left_out.clear();
@@ -199,7 +199,7 @@ impl ExclusiveSession {
     async fn blame(&self, wanted: &UserParameters, why: String) -> String {
         let (code, others) = wanted.split_code();
         let code: Vec<String> = code
-            .shown()
+            .redacted()
             .iter()
             .map(|(name, value)| format!("{name} = {value}"))
             .collect();

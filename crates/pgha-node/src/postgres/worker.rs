@@ -10,7 +10,7 @@ use pgha_core::report::RejectedParameter;
 use pgha_core::sync::SyncSet;
 use pgha_core::{ClusterState, Lsn, MemberName, Source};
 use pgha_data::config::{ManagedSettings, UserParameters};
-use pgha_postgres::session::{OWN_ROLE, SessionFilter, SlotSpec};
+use pgha_postgres::session::{SIDECAR_ROLE, SessionFilter, SlotSpec};
 use pgha_postgres::slot_sync::SlotFile;
 use pgha_postgres::{Session, SessionError};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};
@@ -247,14 +247,14 @@ impl ExclusiveSession {
         let name = self.server.config.postgres.replication_user.clone();
         let session = self.session().await?;
         session
-            .roles_as_they_are(&[OWN_ROLE, &name], STATEMENT_MAX)
+            .roles_as_they_are(&[SIDECAR_ROLE, &name], STATEMENT_MAX)
             .await
     }
 
     /// Reloads PostgreSQL with a new list of synchronous standbys. Returns a time, on PostgreSQL's
     /// clock, by which the postmaster had read it.
     pub async fn synchronize(&mut self, set: &SyncSet<MemberName>) -> anyhow::Result<i64> {
-        self.settings.wait_for(set);
+        self.settings.set_synchronous(set);
         let (server, settings) = (Arc::clone(&self.server), self.settings.clone());
         let session = self.session().await?;
         session

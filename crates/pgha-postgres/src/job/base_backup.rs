@@ -12,12 +12,10 @@ use super::{Control, Job, JobError, JobOptions, JobOutcome, LEFTOVER_LIMIT};
 use crate::remote::{Login, Remote, Tls};
 use crate::session::{SessionError, within};
 use pgha_data::config::replication_options;
-use pgha_data::files::{At, on_disk, sync_file_systems};
+use pgha_data::files::{At, blocking_io, sync_file_systems};
 use pgha_data::marker::{JobKind, Marker, MarkerError, MarkerGuard};
 use pgha_data::swap::{check_replaceable, clear_staging, discard_asides, finish_swap, swap_in};
-use pgha_data::{
-    Installation, Layout, forget_rewound, prepare_standby, tablespaces, wal_directory,
-};
+use pgha_data::{Installation, Layout, clear_rewound, prepare_standby, tablespaces, wal_directory};
 
 /// How many of the replaced data directories are kept.
 const KEPT: usize = 1;
@@ -66,8 +64,8 @@ pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) 
     Job::spawn(JobKind::Clone, move |control| async move {
         end_leftover(&layout).await?;
         let data_dir = &layout.data_dir;
-        if on_disk(|| finish_swap(&layout, JobKind::Clone))? {
-            on_disk(|| discard_asides(data_dir, KEPT));
+        if blocking_io(|| finish_swap(&layout, JobKind::Clone))? {
+            blocking_io(|| discard_asides(data_dir, KEPT));
             return Ok(JobOutcome::Cloned { aside: None });
         }
         // Fail before writing the marker and copying for hours: after that, the old data would
@@ -77,15 +75,15 @@ pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) 
         let copied = copy(&installation, data_dir, &options, &mut marker, &control).await;
         if let Err(error) = copied {
             // Only the staging directory was touched, so the old data is unchanged.
-            on_disk(|| clear_staging(data_dir))?;
+            blocking_io(|| clear_staging(data_dir))?;
             marker.abandon()?;
             return Err(error);
         }
-        marker.staged()?;
-        let aside = on_disk(|| swap_in(data_dir))?;
-        forget_rewound(&layout.run_dir)?;
+        marker.mark_staged()?;
+        let aside = blocking_io(|| swap_in(data_dir))?;
+        clear_rewound(&layout.run_dir)?;
         marker.finish()?;
-        on_disk(|| discard_asides(data_dir, KEPT));
+        blocking_io(|| discard_asides(data_dir, KEPT));
         Ok(JobOutcome::Cloned { aside })
     })
 }
@@ -97,7 +95,7 @@ async fn copy(
     marker: &mut MarkerGuard,
     control: &Control,
 ) -> Result<(), JobError> {
-    let staging = on_disk(|| clear_staging(data_dir))?;
+    let staging = blocking_io(|| clear_staging(data_dir))?;
     if is_restored(data_dir, options, &staging, control).await? {
         return Ok(prepare_standby(&staging)?);
     }
@@ -121,15 +119,15 @@ async fn copy(
     let rate = options.max_rate.map(|bytes| bytes / 1024);
     args.extend(rate.map(|kilobytes| format!("--max-rate={kilobytes}k")));
     let like = options.wal_like.as_deref().unwrap_or(data_dir);
-    let wal = on_disk(|| wal_directory::of_copy(like))?;
+    let wal = blocking_io(|| wal_directory::create_for_clone(like))?;
     args.extend(wal.map(|directory| format!("--waldir={}", directory.display())));
     let of_source = tablespaces_of(options, control).await?;
-    let own = on_disk(|| tablespaces::Own::make(of_source))?;
+    let own = blocking_io(|| tablespaces::TablespaceMapping::create(of_source))?;
     args.extend(own.args());
     let limit = options.job.stall_limit;
     let step = Run::new(installation, "pg_basebackup", args, limit, control);
     if let Err(error) = run(step, marker, |_| ()).await {
-        on_disk(|| own.discard());
+        blocking_io(|| own.discard());
         return Err(error);
     }
     // Do this before the clone is swapped in: it must never start as a primary.
@@ -149,7 +147,7 @@ async fn is_restored(
     let Some(RestoredCopy(restore)) = &options.restored else {
         return Ok(false);
     };
-    let has_wal_elsewhere = on_disk(|| wal_directory::of_copy(data_dir))?.is_some();
+    let has_wal_elsewhere = blocking_io(|| wal_directory::create_for_clone(data_dir))?.is_some();
     if has_wal_elsewhere || !tablespaces_of(options, control).await?.is_empty() {
         return Ok(false);
     }
@@ -159,7 +157,7 @@ async fn is_restored(
     };
     if let Err(why) = &restored {
         tracing::info!(why, "the data is copied from the source");
-        on_disk(|| clear_staging(data_dir))?;
+        blocking_io(|| clear_staging(data_dir))?;
     }
     Ok(restored.is_ok())
 }
@@ -237,7 +235,7 @@ pub(super) async fn end_leftover(layout: &Layout) -> Result<(), JobError> {
         Ok(Some(marker)) => Ok(marker.kill_leftover(LEFTOVER_LIMIT).await?),
         // The marker is written atomically, so a corrupt one was never complete and named no
         // process.
-        Ok(None) | Err(MarkerError::Damaged { .. }) => Ok(()),
+        Ok(None) | Err(MarkerError::Corrupt { .. }) => Ok(()),
         Err(error @ MarkerError::File(_)) => Err(error.into()),
     }
 }

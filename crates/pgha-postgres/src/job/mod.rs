@@ -150,6 +150,6 @@ impl JobOptions {
             .with("passfile", &self.passfile.to_string_lossy())?
             .with("application_name", &format!("pgha_{kind}_{}", self.member))?
             .with_tls(self.require_tls)?
-            .with_patient_limits()
+            .with_long_timeouts()
     }
 }

@@ -73,7 +73,7 @@ impl<'a> Run<'a> {
     ) -> Self {
         Self {
             installation,
-            program: installation.program(program),
+            program: installation.binary(program),
             args,
             env: None,
             ignored_pid: None,
@@ -91,7 +91,7 @@ pub(crate) async fn run(
 ) -> Result<(), JobError> {
     let kind = marker.kind();
     let (mut child, group) = spawn_held(&run).at("run", &run.program)?;
-    marker.name_process(group.0)?;
+    marker.record_process(group.0)?;
     let mut lines = read_lines(&mut child);
     let released = release(&mut child).await;
     let mut tail = Tail::default();

@@ -10,7 +10,7 @@ use crate::session::DATABASES;
 use pgha_data::config::NO_LIBRARIES;
 use pgha_data::files::{remove_durably, sync_file_systems};
 use pgha_data::marker::{JobKind, Marker};
-use pgha_data::{Installation, Layout, dead_postmaster, note_rewound, prepare_standby, swap};
+use pgha_data::{Installation, Layout, mark_rewound, prepare_standby, stale_postmaster_pid, swap};
 
 /// What to rewind to, and how.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions
             ];
             let limit = options.job.stall_limit;
             let step = Run {
-                ignored_pid: dead_postmaster(&layout.data_dir, None),
+                ignored_pid: stale_postmaster_pid(&layout.data_dir, None),
                 ..Run::new(&installation, "pg_rewind", args, limit, &control)
             };
             run(step, &mut marker, |line| seen.note(line)).await
@@ -63,7 +63,7 @@ pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions
             }
             prepare_standby(&layout.data_dir)?;
             if done.is_ok() && !seen.not_needed {
-                note_rewound(&layout.run_dir, options.job.epoch)?;
+                mark_rewound(&layout.run_dir, options.job.epoch)?;
             }
             marker.finish()?;
         }
@@ -126,7 +126,7 @@ fn refuse_unfinished(layout: &Layout) -> Result<(), JobError> {
     if layout.data_dir.join("backup_label").exists() {
         return refuse("the directory has a backup_label: it was never replayed to consistency");
     }
-    if let Some(kept) = swap::mount_point::kept(&layout.data_dir) {
+    if let Some(kept) = swap::mount_point::nonempty_swap_dir(&layout.data_dir) {
         // `pg_rewind` removes files that the source does not have.
         return refuse(&format!(
             "pg_rewind would delete the former data in {}, which is yours to delete",
@@ -272,7 +272,7 @@ mod tests {
             matches!(outcome, Err(JobError::NotRewindable { .. })),
             "{outcome:?}"
         );
-        assert!(Marker::stands(&layout.run_dir).unwrap(), "half rewound");
+        assert!(Marker::exists(&layout.run_dir).unwrap(), "half rewound");
     }
 
     /// With two timelines of the same number, data rewound along the wrong one is never started.
@@ -291,7 +291,7 @@ mod tests {
             let outcome = job.wait().await;
             let broken = matches!(outcome, Err(JobError::NotRewindable { .. }));
             assert_eq!(broken, !is_used, "{unassigned:?}: {outcome:?}");
-            assert_eq!(Marker::stands(&layout.run_dir).unwrap(), !is_used);
+            assert_eq!(Marker::exists(&layout.run_dir).unwrap(), !is_used);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use pgha_data::config::quote_literal;
-use pgha_data::control::StandbyFloor;
+use pgha_data::control::StandbyMinimums;
 use pgha_data::pages::PageFormat;
 
 use super::receiver::signal;
@@ -67,7 +67,7 @@ impl Session {
     /// Whether any limit on this standby is below its required minimum.
     pub async fn is_below(
         &self,
-        floor: StandbyFloor,
+        floor: StandbyMinimums,
         limit: Duration,
     ) -> Result<bool, SessionError> {
         let below = floor.limits().map(|(name, least)| {

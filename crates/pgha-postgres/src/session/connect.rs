@@ -12,7 +12,7 @@ use tokio_postgres::{Client, Config, NoTls};
 
 use super::identify::TimelineMemory;
 use super::probe::DatabaseNames;
-use super::{OWN_ROLE, Session, SessionError, SessionOptions, within};
+use super::{SIDECAR_ROLE, Session, SessionError, SessionOptions, within};
 
 /// How long a cancel request may take; it has a connection of its own.
 const CANCEL_LIMIT: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl Session {
     /// superuser if the role is missing, because a replica has not received it yet or an older pgha
     /// runs the cluster.
     async fn open(options: &SessionOptions) -> Result<Self, SessionError> {
-        match Self::open_as(OWN_ROLE, options).await {
+        match Self::open_as(SIDECAR_ROLE, options).await {
             Err(error) if is_no_superuser(&error) => {
                 Self::open_as(&options.superuser, options).await
             }

@@ -16,7 +16,7 @@ use tokio::net::{TcpSocket, UnixStream};
 use tokio_postgres::NoTls;
 
 use super::connect::{DATABASES, config, is_closed_database, is_no_superuser};
-use super::{OWN_ROLE, SessionError, SessionOptions};
+use super::{SIDECAR_ROLE, SessionError, SessionOptions};
 
 /// The result of a connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginAnswer
 /// the catalogs. This has no time limit, as a backend that waits for a catalog lock would keep its
 /// connection slot after a disconnect.
 pub async fn log_in(options: &SessionOptions) -> LoginAnswer {
-    let mut outcome = log_in_as(OWN_ROLE, options).await;
+    let mut outcome = log_in_as(SIDECAR_ROLE, options).await;
     if outcome.as_ref().is_err_and(is_no_superuser) {
         outcome = log_in_as(&options.superuser, options).await;
     }

@@ -55,7 +55,7 @@ pub use reload::{ReloadError, ReloadReport};
 pub use slots::{LogicalPosition, SlotSpec};
 pub use statistics::{Family, Found, Line, Metric, Statistics, StatisticsReader};
 
-pub use pgha_data::config::hba::OWN_ROLE;
+pub use pgha_data::config::hba::SIDECAR_ROLE;
 
 /// How to reach the local PostgreSQL.
 #[derive(Clone, Debug, Default)]

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::receiver::Look;
 use super::{Session, SessionError};
-use pgha_data::files::on_disk;
-use pgha_data::postmaster::{activity, end_archive_command};
+use pgha_data::files::blocking_io;
+use pgha_data::postmaster::{activity, kill_archive_command};
 use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
 const POLL: Duration = Duration::from_millis(2);
@@ -78,7 +78,7 @@ impl Session {
         if let Some(timeline) = before.timeline {
             return Err(PromoteError::NotInRecovery { timeline });
         }
-        on_disk(|| block_timelines(data_dir, own, assigned))?;
+        blocking_io(|| block_timelines(data_dir, own, assigned))?;
         self.value("SELECT pg_catalog.pg_promote(false)", limit)
             .await?;
         let found = self
@@ -87,7 +87,7 @@ impl Session {
         if found != assigned {
             return Err(PromoteError::OtherTimeline { found, assigned });
         }
-        Ok(on_disk(|| verify_promoted(data_dir, own, assigned))?)
+        Ok(blocking_io(|| verify_promoted(data_dir, own, assigned))?)
     }
 
     async fn await_primary(
@@ -112,7 +112,7 @@ impl Session {
                 // version 19 for the promotion itself. The archiver does so only between two
                 // commands.
                 if now.wait.as_deref() == Some("ProcSignalBarrier") {
-                    end_archive_command(data_dir);
+                    kill_archive_command(data_dir);
                 }
                 self.end_conflicting_sessions(now.wait.as_deref(), limit)
                     .await?;

@@ -11,7 +11,7 @@ use super::response::Row;
 use super::{Session, SessionError};
 use pgha_data::FileError;
 use pgha_data::config::{
-    ManagedSettings, QuoteError, UserParameters, leave_out_refused, quote_literal,
+    ManagedSettings, QuoteError, UserParameters, disable_rejected_lines, quote_literal,
 };
 
 const POLL: Duration = Duration::from_millis(1);
@@ -126,7 +126,7 @@ impl Session {
     /// there were any.
     async fn leaves_out_refused(&self, data_dir: &Path) -> bool {
         let (postgres, data_dir) = (self.options.postgres.clone(), data_dir.to_owned());
-        let mended = move || leave_out_refused(&postgres, &data_dir);
+        let mended = move || disable_rejected_lines(&postgres, &data_dir);
         match tokio::task::spawn_blocking(mended).await {
             Ok(Ok(true)) => {
                 tracing::warn!(

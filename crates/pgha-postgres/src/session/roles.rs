@@ -7,7 +7,7 @@ use pgha_core::Secret;
 use super::connect::DATABASES;
 use super::reload::literals;
 use super::scram::verifier_of_random;
-use super::{OWN_ROLE, Session, SessionError, within};
+use super::{SIDECAR_ROLE, Session, SessionError, within};
 use pgha_data::config::{quote_identifier, quote_literal};
 
 /// The functions that a non-superuser needs on the source of `pg_rewind` (manual, "pg_rewind",
@@ -44,12 +44,12 @@ impl Session {
     /// Creates pgha's own role, or restores its attributes. First revokes it from its members: a
     /// user who created a role of this name before pgha did would otherwise become a superuser.
     pub async fn ensure_own_role(&self, limit: Duration) -> Result<(), SessionError> {
-        let verb = self.verb_for(OWN_ROLE, limit).await?;
-        let role = quote_identifier(OWN_ROLE)?;
+        let verb = self.verb_for(SIDECAR_ROLE, limit).await?;
+        let role = quote_identifier(SIDECAR_ROLE)?;
         let members = format!(
             "SELECT member::pg_catalog.regrole FROM pg_catalog.pg_auth_members \
              JOIN pg_catalog.pg_roles r ON r.oid = roleid WHERE rolname = {}",
-            quote_literal(OWN_ROLE)?
+            quote_literal(SIDECAR_ROLE)?
         );
         let mut sql = String::new();
         // `regrole` quotes the names.
@@ -66,7 +66,7 @@ impl Session {
     pub async fn has_own_role(&self, limit: Duration) -> Result<bool, SessionError> {
         let sql = format!(
             "SELECT 1 FROM pg_catalog.pg_roles WHERE rolsuper AND rolcanlogin AND rolname = {}",
-            quote_literal(OWN_ROLE)?
+            quote_literal(SIDECAR_ROLE)?
         );
         Ok(self.value(&sql, limit).await?.is_some())
     }
@@ -80,7 +80,7 @@ impl Session {
         let sql = format!(
             "SELECT rolname FROM pg_catalog.pg_authid WHERE rolsuper AND rolcanlogin AND rolname <> {} \
              ORDER BY rolname <> {}, oid LIMIT 1",
-            quote_literal(OWN_ROLE)?,
+            quote_literal(SIDECAR_ROLE)?,
             quote_literal(preferred)?
         );
         self.value(&sql, limit).await

@@ -9,7 +9,7 @@ use pgha_core::decide::is_member_slot;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
-use super::{OWN_ROLE, Session, SessionError, SessionOptions, within};
+use super::{SIDECAR_ROLE, Session, SessionError, SessionOptions, within};
 use pgha_data::config::quote_literal;
 
 const POLL: Duration = Duration::from_millis(10);
@@ -168,7 +168,7 @@ impl Session {
         plugin: &str,
         limit: Duration,
     ) -> Result<(), SessionError> {
-        let session = within(limit, Self::open_in(database, OWN_ROLE, options)).await?;
+        let session = within(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
         let plugin = quote_literal(plugin)?;
         let sql = format!(
             "SELECT pg_catalog.pg_create_logical_replication_slot('pgha_try', {plugin}, true)"
@@ -186,7 +186,7 @@ impl Session {
         plugin: &str,
         limit: Duration,
     ) -> Result<Lsn, SessionError> {
-        let session = within(limit, Self::open_in(database, OWN_ROLE, options)).await?;
+        let session = within(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
         // PostgreSQL 17 and later synchronize the slot to the replicas natively.
         let failover = match session.version.major {
             ..17 => "",
@@ -212,7 +212,7 @@ impl Session {
             return Ok(None);
         };
         drop(session);
-        let session = within(limit, Self::open_in(&database, OWN_ROLE, options)).await?;
+        let session = within(limit, Self::open_in(&database, SIDECAR_ROLE, options)).await?;
         let name = quote_literal(name)?;
         // Otherwise each advance would write to PostgreSQL's log.
         let sql = format!(

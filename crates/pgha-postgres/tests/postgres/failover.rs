@@ -119,7 +119,7 @@ fn a_whole_failover() {
             a.rewind(&b).await.unwrap(),
             JobOutcome::Rewound { diverged }
         );
-        assert!(!Marker::stands(&a.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&a.layout.run_dir).unwrap());
         let epoch = a.rewind_options(b.port).job.epoch;
         assert_eq!(rewound_to(&a.layout.run_dir).unwrap(), Some(epoch));
         let mut on_a = a.follow(&b, &on_b).await;
@@ -291,13 +291,13 @@ fn a_promotion_that_did_not_happen_is_taken_back() {
         timeline::block_timelines(&data_dir, TimelineId(1), TimelineId(4)).unwrap();
 
         // When pinned to its own timeline, it starts despite the files.
-        b.settings.pinned = Some(TimelineId(1));
+        b.settings.pinned_timeline = Some(TimelineId(1));
         drop(b.follow(&a, &on_a).await);
         b.stop(Signal::SIGINT).await;
 
         let removed = timeline::unblock_timelines(&data_dir, TimelineId(1)).unwrap();
         assert_eq!(removed, [TimelineId(2), TimelineId(3)]);
-        b.settings.pinned = None;
+        b.settings.pinned_timeline = None;
         b.follow(&a, &on_a).await;
     });
 }
@@ -324,7 +324,7 @@ fn twins_are_told_apart() {
             std::fs::read(timeline::history_path(&node.layout.data_dir, two)).unwrap()
         };
         assert_eq!(history(&b), history(&c));
-        let left = timeline::departures(&b.layout.data_dir, two);
+        let left = timeline::switch_points(&b.layout.data_dir, two);
         let read = timeline::read_history(&b.layout.data_dir, two).unwrap();
         assert_eq!(left, read.iter().map(|a| (a.timeline, a.switch)).collect());
         assert_eq!(left.len(), 1);

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use nix::sys::signal::Signal;
 use pgha_core::TimelineId;
 use pgha_data::control::ClusterState;
-use pgha_data::existing::{settings_of, stored_slots, stored_superusers};
+use pgha_data::existing::{read_server_settings, stored_slots, stored_superusers};
 use pgha_data::{DataDirectory, Marker};
 use pgha_postgres::{Fill, InitdbOptions, JobError, initdb};
 
@@ -35,7 +35,7 @@ fn makes_a_cluster_and_leaves_nothing_else() {
         assert_eq!(cluster.control.system_identifier, identifier);
         assert!(cluster.control.checksums);
         assert_eq!(cluster.control.timeline, TimelineId(1));
-        assert!(!Marker::stands(&node.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&node.layout.run_dir).unwrap());
         let mode = std::fs::metadata(data_dir).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
         let left: Vec<_> = std::fs::read_dir(&node.layout.run_dir).unwrap().collect();
@@ -63,7 +63,7 @@ fn refuses_a_directory_of_somebody_else() {
         let major = installation().version.major;
         std::fs::write(data_dir.join("PG_VERSION"), format!("{major}\n")).unwrap();
         let found = node.inspect();
-        assert!(matches!(found, DataDirectory::Damaged { .. }), "{found:?}");
+        assert!(matches!(found, DataDirectory::Corrupt { .. }), "{found:?}");
     });
 }
 
@@ -149,7 +149,7 @@ fn its_files_tell_what_it_would_answer() {
         assert_eq!(stored_superusers(&data_dir), everybody);
 
         let slots = stored_slots(&data_dir).into_iter();
-        let slots = slots.map(|slot| (slot.name, slot.is_logical, slot.restart.is_some()));
+        let slots = slots.map(|slot| (slot.name, slot.is_logical, slot.restart_lsn.is_some()));
         let made = [
             ("backup", false, true),
             ("cdc", true, true),
@@ -158,7 +158,7 @@ fn its_files_tell_what_it_would_answer() {
         let made = made.map(|(name, is_logical, has_wal)| (name.to_owned(), is_logical, has_wal));
         assert_eq!(slots.collect::<Vec<_>>(), made);
 
-        let settings = settings_of(&data_dir).unwrap();
+        let settings = read_server_settings(&data_dir).unwrap();
         let last = |name: &str| {
             let found = settings.iter().rfind(|given| given.name == name);
             found.map(|given| given.value.clone())

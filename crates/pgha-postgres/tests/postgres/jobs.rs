@@ -55,7 +55,7 @@ fn a_cancelled_clone_leaves_what_was_there() {
         let error = job.wait().await.unwrap_err();
         assert!(matches!(error, JobError::Cancelled { .. }), "{error}");
 
-        assert!(!Marker::stands(&b.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&b.layout.run_dir).unwrap());
         assert_eq!(before, b.inspect());
         let staging = b.layout.data_dir.with_extension("staging");
         assert!(!staging.exists());
@@ -141,13 +141,13 @@ fn a_source_that_is_away_is_named_so() {
             |error: &JobError, of| matches!(error, JobError::Source { kind, .. } if *kind == of);
         let error = b.copy(&a).await.unwrap_err();
         assert!(is_source(&error, JobKind::Clone), "{error}");
-        assert!(!Marker::stands(&b.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&b.layout.run_dir).unwrap());
         assert!(!b.layout.data_dir.exists());
 
         let error = a.rewind(&b).await.unwrap_err();
         assert!(is_source(&error, JobKind::Rewind), "{error}");
         // Nothing was written, so it may be tried again.
-        assert!(!Marker::stands(&a.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&a.layout.run_dir).unwrap());
     });
 }
 
@@ -193,7 +193,7 @@ fn a_new_sidecar_ends_the_job_of_a_dead_one() {
         let mut orphan = orphan.arg("600").spawn().unwrap();
         let mut guard = Marker::begin(&b.layout.run_dir, JobKind::Clone, Epoch(1)).unwrap();
         let pid = i32::try_from(orphan.id()).unwrap();
-        guard.name_process(pid).unwrap();
+        guard.record_process(pid).unwrap();
         drop(guard);
         let staging = b.layout.data_dir.with_extension("staging");
         std::fs::create_dir(&staging).unwrap();
@@ -216,9 +216,9 @@ fn an_interrupted_rewind_needs_a_clone() {
         drop(Marker::begin(&b.layout.run_dir, JobKind::Rewind, Epoch(2)).unwrap());
         let error = b.rewind(&a).await.unwrap_err();
         assert!(matches!(error, JobError::NotRewindable { .. }), "{error}");
-        assert!(Marker::stands(&b.layout.run_dir).unwrap());
+        assert!(Marker::exists(&b.layout.run_dir).unwrap());
         b.copy(&a).await.unwrap();
-        assert!(!Marker::stands(&b.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&b.layout.run_dir).unwrap());
     });
 }
 
@@ -235,7 +235,7 @@ fn a_standby_is_no_source_of_a_rewind() {
         let said = c.rewind(&b).await.unwrap_err().to_string();
         let read_only = ["session is read-only", "writable connection"];
         assert!(read_only.iter().any(|words| said.contains(words)), "{said}");
-        assert!(!Marker::stands(&c.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&c.layout.run_dir).unwrap());
         assert_eq!(c.rewind(&a).await.unwrap(), JobOutcome::RewindNotNeeded);
     });
 }
@@ -249,7 +249,7 @@ fn a_full_disk_is_named_so() {
         b.layout.data_dir = disk.join("postgres");
         let error = b.copy(&a).await.unwrap_err();
         assert!(matches!(error, JobError::DiskFull { .. }), "{error}");
-        assert!(!Marker::stands(&b.layout.run_dir).unwrap());
+        assert!(!Marker::exists(&b.layout.run_dir).unwrap());
         // The partial clone is deleted.
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 0);
     });

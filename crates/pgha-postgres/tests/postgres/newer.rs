@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use pgha_data::{Installation, PROGRAMS, compatibility};
+use pgha_data::{BINARIES, Installation, compatibility};
 
 use crate::common::{self, installation};
 
 /// Runs the real binaries disguised as version 99, with the output of one altered by `sed`.
 fn try_out(changed: &str, by: &str) -> Result<(), String> {
     let (real, directory) = (installation(), tempfile::tempdir().unwrap());
-    for name in PROGRAMS {
-        let program = real.program(name).display().to_string();
+    for name in BINARIES {
+        let program = real.binary(name).display().to_string();
         let script = match name {
             "postgres" => "echo 'postgres (PostgreSQL) 99beta1'".to_owned(),
             // Before version 16 it has no `--set`.
@@ -27,7 +27,7 @@ fn try_out(changed: &str, by: &str) -> Result<(), String> {
         assert!(install.arg(draft).arg(path).status().unwrap().success());
     }
     let found = Installation::find(Some(directory.path())).unwrap();
-    compatibility::try_out(&found).map_err(|error| error.to_string())
+    compatibility::check_formats(&found).map_err(|error| error.to_string())
 }
 
 #[test]

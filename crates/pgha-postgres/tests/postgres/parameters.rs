@@ -150,7 +150,7 @@ fn a_start_is_tried_without_data() {
             Err(CheckError::Refused(why)) => why,
             other => panic!("{other:?}"),
         };
-        let beside = Trial::Beside { memory: true };
+        let beside = Trial::Concurrent { memory: true };
         // The running server's settings are being rewritten concurrently.
         let unfinished = layout.data_dir.join("pgha.conf.new");
         std::fs::write(&unfinished, "its own").unwrap();

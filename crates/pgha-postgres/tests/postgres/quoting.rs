@@ -7,7 +7,7 @@ use pgha_core::Secret;
 use pgha_data::config::{
     Conninfo, HbaOptions, quote_identifier, quote_literal, write_authentication, write_passfile,
 };
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
@@ -130,8 +130,8 @@ fn names_come_back_from_the_authentication_files() {
             let rules = "SELECT coalesce(error, type || ' ' || array_to_string(user_name, ' | ')) \
                          FROM pg_hba_file_rules ORDER BY line_number LIMIT 7";
             let wanted = [
-                format!("local {OWN_ROLE}"),
-                format!("host {OWN_ROLE}"),
+                format!("local {SIDECAR_ROLE}"),
+                format!("host {SIDECAR_ROLE}"),
                 format!("local {superuser}"),
                 format!("host {replication_user}"),
                 format!("host {replication_user}"),
@@ -142,7 +142,8 @@ fn names_come_back_from_the_authentication_files() {
             if installation().version.major >= 15 {
                 let map = "SELECT coalesce(error, sys_name || ' | ' || pg_username) \
                            FROM pg_ident_file_mappings";
-                let wanted = [OWN_ROLE, superuser].map(|role| format!("{system_user} | {role}"));
+                let wanted =
+                    [SIDECAR_ROLE, superuser].map(|role| format!("{system_user} | {role}"));
                 assert_eq!(texts_of(&client, map).await, wanted, "{options:?}");
             }
         }
@@ -174,7 +175,7 @@ fn libpq_logs_in_by_connection_string_and_password_file() {
             let mut pairs = pairs.into_iter();
             let conninfo =
                 pairs.try_fold(Conninfo::new(), |text, (key, value)| text.with(key, value));
-            let output = Command::new(installation().program("psql"))
+            let output = Command::new(installation().binary("psql"))
                 .args(["-XAtw", "-c", "SELECT session_user", "-d"])
                 .arg(conninfo.unwrap().as_str())
                 .env_remove("PGPASSWORD")

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use pgha_core::Epoch;
-use pgha_data::existing::forget_cluster;
+use pgha_data::existing::detach_from_cluster;
 use pgha_data::{Marker, rewound_to, shadow_directory};
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ fn a_released_job_marker_stands_and_says_the_same() {
     let dir = tempfile::tempdir().expect("made");
     for line in markers.concat().lines() {
         fs::write(dir.path().join("job.marker"), line).expect("written");
-        assert!(Marker::stands(dir.path()).expect("looked for"), "{line}");
+        assert!(Marker::exists(dir.path()).expect("looked for"), "{line}");
         let marker = Marker::read(dir.path()).unwrap_or_else(|error| panic!("{line}: {error}"));
         let marker = marker.expect("it stands");
         let present = serde_json::to_value(&marker).expect("written");
@@ -49,7 +49,7 @@ fn the_old_data_of_a_released_major_upgrade_is_found() {
         [shadow_directory::directory(&data)]
     );
     assert_eq!(
-        shadow_directory::major_in(&shadow_directory::directory(&data)),
+        shadow_directory::major_version(&shadow_directory::directory(&data)),
         Some(15)
     );
 }
@@ -62,7 +62,7 @@ fn a_restore_keeps_released_settings_except_those_sized_for_the_host() {
         fs::copy(managed, dir.path().join("pgha.conf")).expect("copied");
         let conf = dir.path().join("postgresql.conf");
         fs::write(&conf, "").expect("written");
-        forget_cluster(dir.path()).expect("converted");
+        detach_from_cluster(dir.path()).expect("converted");
         let text = fs::read_to_string(conf).expect("read");
         assert!(text.contains("shared_buffers = '32MB'"), "{text}");
         assert!(!text.contains("effective_cache_size"), "{text}");

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use pgha_core::{ForkId, Secret, TimelineId};
 use pgha_postgres::Session;
-use pgha_postgres::session::{OWN_ROLE, SlotSpec};
+use pgha_postgres::session::{SIDECAR_ROLE, SlotSpec};
 use tokio_postgres::Client;
 
 use crate::common::{self, LIMIT, Node, PASSWORD, REPLICATION, caught_up, execute, value};
@@ -125,16 +125,16 @@ fn a_changed_role_shows_and_the_session_opens() {
     common::run(async {
         let (node, session) = Node::primary("a").await;
         makes_roles(&session).await;
-        let names = [OWN_ROLE, REPLICATION];
+        let names = [SIDECAR_ROLE, REPLICATION];
         let made = session.roles_as_they_are(&names, LIMIT).await.unwrap();
         let client = node.client().await;
         for change in [
             format!("ALTER ROLE {REPLICATION} VALID UNTIL '2020-01-01'"),
             format!("ALTER ROLE {REPLICATION} CONNECTION LIMIT 0"),
             format!("ALTER ROLE {REPLICATION} SET statement_timeout = '1ms'"),
-            format!("CREATE ROLE app; GRANT {OWN_ROLE} TO app"),
-            format!("ALTER ROLE {OWN_ROLE} NOLOGIN"),
-            format!("ALTER ROLE {OWN_ROLE} NOSUPERUSER"),
+            format!("CREATE ROLE app; GRANT {SIDECAR_ROLE} TO app"),
+            format!("ALTER ROLE {SIDECAR_ROLE} NOLOGIN"),
+            format!("ALTER ROLE {SIDECAR_ROLE} NOSUPERUSER"),
             "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC, pgha_replication".to_owned(),
         ] {
             execute(&client, &change).await;
@@ -143,7 +143,7 @@ fn a_changed_role_shows_and_the_session_opens() {
             let session = node.session().await;
             makes_roles(&session).await;
         }
-        let is_member = format!("SELECT pg_has_role('app', '{OWN_ROLE}', 'MEMBER')");
+        let is_member = format!("SELECT pg_has_role('app', '{SIDECAR_ROLE}', 'MEMBER')");
         let is_member: bool = value(&client, &is_member).await;
         assert!(!is_member, "a superuser by membership");
         execute(&client, "ALTER ROLE postgres NOLOGIN").await;
@@ -161,7 +161,7 @@ fn a_probe_shows_that_its_role_lost_its_rights() {
             makes_roles(&session).await;
             let mut own = node.session().await;
             assert!(!own.probe(LIMIT).await.unwrap().misses_processes);
-            execute(&client, &change.replace("{}", OWN_ROLE)).await;
+            execute(&client, &change.replace("{}", SIDECAR_ROLE)).await;
             let probe = own.probe(LIMIT).await;
             assert!(
                 probe.ok().is_none_or(|probe| probe.misses_processes),

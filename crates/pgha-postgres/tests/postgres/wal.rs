@@ -10,7 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 use nix::sys::signal::Signal;
 use pgha_core::{Lsn, TimelineId};
 use pgha_data::{
-    ControlData, WAL_PAGE_BYTES, WalFiles, WalTail, commits_between, end_of_wal, forget_locks,
+    ControlData, WAL_PAGE_BYTES, WalFiles, WalTail, commits_between, end_of_wal,
+    remove_lock_records,
 };
 use pgha_postgres::session::EndOfWal;
 
@@ -57,7 +58,7 @@ fn how_far_a_primary_writes_is_read_without_asking_it() {
         let (node, session) = Node::primary("a").await;
         let client = node.client().await;
         let mut tail = WalTail::new(&node.layout);
-        assert_eq!(tail.written(), None);
+        assert_eq!(tail.write_position(), None);
         let known = session.flush_lsn(LIMIT).await.unwrap();
         tail.hold(TimelineId(1), known);
         for sql in [
@@ -69,7 +70,7 @@ fn how_far_a_primary_writes_is_read_without_asking_it() {
         ] {
             execute(&client, sql).await;
             let flushed = session.flush_lsn(LIMIT).await.unwrap();
-            let written = tail.written().unwrap();
+            let written = tail.write_position().unwrap();
             // Others than this client write, too, and a record may end in zeros.
             let after = session.flush_lsn(LIMIT).await.unwrap();
             let range = flushed.0.saturating_sub(8)..=after.0 + WAL_PAGE_BYTES;
@@ -169,7 +170,7 @@ fn around(begins: &[Lsn], page: Lsn) -> (Lsn, Option<Lsn>) {
 
 /// The start LSN of each record, according to `pg_waldump`.
 fn record_starts(data_dir: &Path, from: Lsn) -> Vec<Lsn> {
-    let listed = Command::new(installation().program("pg_waldump"))
+    let listed = Command::new(installation().binary("pg_waldump"))
         .arg("--path")
         .arg(data_dir.join("pg_wal"))
         .arg(format!("--start={from}"))
@@ -237,7 +238,7 @@ fn commits_of_a_range_are_counted() {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros() as i64;
         assert!(times.is_sorted() && times.iter().all(|at| (now - HOUR_MICROS..now).contains(at)));
         let begin = ControlData::read(&installation, &data_dir).unwrap().redo;
-        forget_locks(&data_dir, begin, to).unwrap();
+        remove_lock_records(&data_dir, begin, to).unwrap();
         assert!(!dumped(&data_dir, from, "Standby").contains("desc: LOCK"));
         let after = dumped(&data_dir, from, "Transaction");
         assert_eq!(after, before, "every record is whole");
@@ -251,8 +252,8 @@ fn ends(data_dir: &Path) -> Vec<(Lsn, i64)> {
         let name = format!("pg_wal/0000000100000000{number:08X}");
         files.add(number, File::open(data_dir.join(name)).unwrap());
     }
-    let times = (1..=2).flat_map(|number| files.times(number).0);
-    let ends = times.filter(|record| record.ends);
+    let times = (1..=2).flat_map(|number| files.timed_records(number).0);
+    let ends = times.filter(|record| record.ends_transaction);
     ends.map(|record| (record.at, record.micros)).collect()
 }
 
@@ -265,7 +266,7 @@ fn ended(line: &str) -> Option<Lsn> {
 
 /// The `pg_waldump` output for one resource manager, up to the end of the second segment.
 fn dumped(data_dir: &Path, from: Lsn, kind: &str) -> String {
-    let listed = Command::new(installation().program("pg_waldump"))
+    let listed = Command::new(installation().binary("pg_waldump"))
         .env("TZ", "UTC")
         .arg(format!("--path={}", data_dir.join("pg_wal").display()))
         .arg(format!("--start={from}"))

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use pgha_data::existing::{conf_of, migrate_initial_rules, read_access, read_conf};
+use pgha_data::existing::{find_config_file, migrate_initial_rules, read_access, read_conf};
 
 use super::variables::{Place, Variables};
 
@@ -19,7 +19,7 @@ pub(super) const PARAMETERS: [&str; 4] = [LISTEN, PERMISSIONS, SOCKETS, IDENT];
 /// Returns the limits in the `postgresql.conf` of a data directory.
 pub(super) fn of_data(data: &Path) -> BTreeMap<String, String> {
     // The sidecar reports a file that cannot be read.
-    let settings = conf_of(data).and_then(|file| read_conf(&file).ok());
+    let settings = find_config_file(data).and_then(|file| read_conf(&file).ok());
     let settings = settings.into_iter().flatten();
     let limits = settings.filter(|setting| [LISTEN, PERMISSIONS].contains(&setting.name.as_str()));
     limits

@@ -116,7 +116,7 @@ pub(super) fn parameters(given: Vec<(String, String)>, is_alone: bool) -> anyhow
         Some(file) => rules(Path::new(&file))?,
         None => Vec::new(),
     };
-    let (taken, refused) = UserParameters::sift(&wanted, ParameterTrust::MayRunCode);
+    let (taken, refused) = UserParameters::filter_valid(&wanted, ParameterTrust::MayRunCode);
     for error in refused {
         let (name, value) = (error.name, error.value);
         if name.starts_with("ssl") || name == "password_encryption" {

@@ -69,7 +69,7 @@ fn keep(settings: &mut Settings, of_server: impl IntoIterator<Item = (String, St
 /// Returns the default memory sizing. A container without a limit shares its host with others that
 /// pgha cannot see.
 fn usual_sizes() -> Sizes {
-    let has_limit = Memory::find().is_some_and(|memory| memory.is_limit);
+    let has_limit = Memory::detect().is_some_and(|memory| memory.is_limit);
     match std::env::var_os(CONTAINER).is_some() && !has_limit {
         true => Sizes::Postgres,
         false => Sizes::Host,

@@ -41,7 +41,7 @@ pub(super) async fn would_not_start(
     wanted: &UserParameters,
 ) -> Option<String> {
     let refusal = async |parameters: &UserParameters| {
-        let tried = server.try_start(parameters, Trial::Beside { memory: false });
+        let tried = server.try_start(parameters, Trial::Concurrent { memory: false });
         match tried.await {
             Err(CheckError::Refused(why)) => Some(why),
             Err(CheckError::CannotRun { .. }) | Ok(()) => None,

@@ -33,14 +33,16 @@ pub fn is_shared(name: &str) -> bool {
 impl UserParameters {
     /// Validates a member's own parameters. Their author can run commands on the host anyway, so
     /// parameters that run code are accepted.
-    pub fn of_member(parameters: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
-        let own = Self::of_file(parameters)?;
-        own.refuse_shared()?;
+    pub fn from_member_config(
+        parameters: &BTreeMap<String, String>,
+    ) -> Result<Self, ParameterError> {
+        let own = Self::from_file(parameters)?;
+        own.reject_shared()?;
         Ok(own)
     }
 
     /// Returns an error if `archive_mode` is on without an archive command or library.
-    pub(super) fn unarchived(&self, trust: ParameterTrust) -> Option<ParameterError> {
+    pub(super) fn missing_archiver_error(&self, trust: ParameterTrust) -> Option<ParameterError> {
         let mode = self.archive_mode().filter(|_| !self.has_archiver())?;
         let accepted = match trust {
             ParameterTrust::DataOnly => {
@@ -64,14 +66,14 @@ impl UserParameters {
     }
 
     /// Checks a parameter that the cluster gives to one member or to one role.
-    pub fn of_one(name: &str, value: &str) -> Result<Self, ParameterError> {
+    pub fn from_override(name: &str, value: &str) -> Result<Self, ParameterError> {
         let given = BTreeMap::from([(name.to_owned(), value.to_owned())]);
-        let taken = Self::parse(&given, ParameterTrust::DataOnly)?;
-        taken.refuse_shared()?;
-        Ok(taken)
+        let accepted = Self::parse(&given, ParameterTrust::DataOnly)?;
+        accepted.reject_shared()?;
+        Ok(accepted)
     }
 
-    fn refuse_shared(&self) -> Result<(), ParameterError> {
+    fn reject_shared(&self) -> Result<(), ParameterError> {
         let Some((name, value)) = self.iter().find(|(name, _)| is_shared(name)) else {
             return Ok(());
         };
@@ -90,7 +92,7 @@ impl UserParameters {
     }
 
     /// Returns true if an archive command or library is set but `archive_mode` is off.
-    pub fn archives_nothing(&self) -> bool {
+    pub fn has_unused_archiver(&self) -> bool {
         self.has_archiver() && self.archive_mode().is_none()
     }
 
@@ -107,7 +109,7 @@ impl UserParameters {
     pub fn with(&self, name: &str, value: &str) -> Self {
         let mut more = self.0.clone();
         more.insert(name.to_owned(), value.to_owned());
-        Self::sift(&more, ParameterTrust::MayRunCode).0
+        Self::filter_valid(&more, ParameterTrust::MayRunCode).0
     }
 
     /// Returns the parameters except those in `names`.
@@ -131,45 +133,45 @@ impl UserParameters {
 
     /// The parameters for display to users without an account on the host. Commands are redacted,
     /// as they may contain secrets.
-    pub fn shown(&self) -> BTreeMap<String, String> {
-        let shown = |(name, value): (&str, &str)| {
+    pub fn redacted(&self) -> BTreeMap<String, String> {
+        let redact = |(name, value): (&str, &str)| {
             let is_secret = name.ends_with("_command") && !value.is_empty();
             let value = if is_secret { "<redacted>" } else { value };
             (name.to_owned(), value.to_owned())
         };
-        self.iter().map(shown).collect()
+        self.iter().map(redact).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::owned;
+    use super::super::to_map;
     use super::*;
 
     fn own(pairs: &[(&str, &str)]) -> Result<UserParameters, ParameterError> {
-        UserParameters::of_member(&owned(pairs))
+        UserParameters::from_member_config(&to_map(pairs))
     }
 
     #[test]
     fn a_member_may_load_libraries_and_archive() {
-        let taken = own(&[
+        let accepted = own(&[
             ("Shared_Preload_Libraries", "pg_stat_statements"),
             ("archive_mode", "on"),
             ("archive_command", "cp %p /wal/%f"),
             ("work_mem", "8MB"),
         ]);
-        let taken = taken.unwrap();
-        assert!(!taken.archives_nothing());
-        let (code, others) = taken.split_code();
+        let accepted = accepted.unwrap();
+        assert!(!accepted.has_unused_archiver());
+        let (code, others) = accepted.split_code();
         assert_eq!(code.iter().count(), 2);
         assert_eq!(others.get("work_mem"), Some("8MB"));
-        assert_eq!(taken.shown()["archive_command"], "<redacted>");
+        assert_eq!(accepted.redacted()["archive_command"], "<redacted>");
         let uncalled = own(&[("archive_command", "true")]).unwrap();
-        assert!(uncalled.archives_nothing());
+        assert!(uncalled.has_unused_archiver());
     }
 
     #[test]
-    fn what_pgha_owns_and_what_replicas_need_alike_is_refused() {
+    fn rejects_owned_and_cluster_wide_parameters() {
         for (name, value, word) in [
             ("fsync", "off", "pgha owns"),
             ("restore_command", "cp", "pgha owns"),
@@ -187,8 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn a_members_own_value_goes_before_the_clusters() {
-        let cluster = UserParameters::of_pairs(&[("work_mem", "1MB"), ("jit", "off")]);
+    fn member_value_overrides_cluster_value() {
+        let cluster = UserParameters::from_pairs(&[("work_mem", "1MB"), ("jit", "off")]);
         let both = cluster.overridden_by(&own(&[("work_mem", "2MB")]).unwrap());
         let both: Vec<_> = both.iter().collect();
         assert_eq!(both, [("jit", "off"), ("work_mem", "2MB")]);

@@ -2,8 +2,8 @@
 //! feedback, or reserved connections. Only new values are rejected, so files from earlier releases
 //! keep working.
 
-use super::{ParameterError, ParameterRefusal, SLOTS_END, UserParameters};
-use crate::config::conf::{is_zero, megabytes, whole_number};
+use super::{IDLE_SLOT_TIMEOUT, ParameterError, ParameterRefusal, UserParameters};
+use crate::config::conf::{is_zero, parse_integer, parse_megabytes};
 
 /// The fewest connections that stay free for the sidecar.
 const RESERVED_MIN: u32 = 3;
@@ -19,18 +19,18 @@ struct Rule {
 const RULES: [Rule; 5] = [
     // The command line overrides it.
     Rule {
-        name: SLOTS_END,
+        name: IDLE_SLOT_TIMEOUT,
         accepts: is_zero,
         accepted: "0: members that are away and consumers of changes would lose their slots; slot_ttl says how long a member keeps its own",
     },
     Rule {
         name: "max_slot_wal_keep_size",
-        accepts: |value| megabytes(value).is_none_or(|size| size >= SLOT_WAL_MIN_MB),
+        accepts: |value| parse_megabytes(value).is_none_or(|size| size >= SLOT_WAL_MIN_MB),
         accepted: "-1, or at least 64MB: with less, members and consumers of changes lose their slots; max_slot_wal sets the same",
     },
     Rule {
         name: "superuser_reserved_connections",
-        accepts: |value| whole_number(value).is_none_or(|number| number >= RESERVED_MIN),
+        accepts: |value| parse_integer(value).is_none_or(|number| number >= RESERVED_MIN),
         accepted: "a number of at least 3: a full PostgreSQL would keep pgha out, and pass for one that hangs",
     },
     // Member slots get new names after each change of primary, so consumers would wait forever.
@@ -48,13 +48,13 @@ const RULES: [Rule; 5] = [
 
 impl UserParameters {
     /// Returns an error for a valid value that has no effect because pgha overrides it.
-    pub fn overridden(&self) -> Option<ParameterError> {
-        let mut refused = self.weakening().into_iter();
-        refused.find(|error| error.name == SLOTS_END)
+    pub fn overridden_error(&self) -> Option<ParameterError> {
+        let mut refused = self.safety_errors().into_iter();
+        refused.find(|error| error.name == IDLE_SLOT_TIMEOUT)
     }
 
     /// Returns an error for each value that breaks something pgha relies on.
-    pub(super) fn weakening(&self) -> Vec<ParameterError> {
+    pub(super) fn safety_errors(&self) -> Vec<ParameterError> {
         let refused = RULES.iter().filter_map(|rule| {
             let value = self.get(rule.name).filter(|value| !(rule.accepts)(value))?;
             Some(ParameterError {
@@ -71,17 +71,17 @@ impl UserParameters {
 mod tests {
     use pgha_core::Settings;
 
-    use super::super::{ParameterTrust, owned};
+    use super::super::{ParameterTrust, to_map};
     use super::*;
 
     #[test]
-    fn what_pgha_relies_on_goes_on() {
-        let is_taken = |name: &str, value: &str| {
-            let given = owned(&[(name, value)]);
+    fn rejects_unsafe_values() {
+        let is_accepted = |name: &str, value: &str| {
+            let given = to_map(&[(name, value)]);
             UserParameters::parse(&given, ParameterTrust::DataOnly).is_ok()
         };
         for (name, good, bad) in [
-            (SLOTS_END, &["0", "0min"][..], &["1min", "1d"][..]),
+            (IDLE_SLOT_TIMEOUT, &["0", "0min"][..], &["1min", "1d"][..]),
             (
                 "max_slot_wal_keep_size",
                 &["-1", "64", "65536kB", "1TB"],
@@ -99,16 +99,16 @@ mod tests {
                 &["0", "0s"],
             ),
         ] {
-            assert!(good.iter().all(|value| is_taken(name, value)), "{name}");
-            assert!(!bad.iter().any(|value| is_taken(name, value)), "{name}");
+            assert!(good.iter().all(|value| is_accepted(name, value)), "{name}");
+            assert!(!bad.iter().any(|value| is_accepted(name, value)), "{name}");
         }
     }
 
     /// A stored value stays, and does not block other changes.
     #[test]
-    fn a_change_is_judged_by_what_it_changes() {
+    fn only_changed_values_are_checked() {
         let with = |given: &[(&str, &str)]| Settings {
-            postgres_parameters: owned(given),
+            postgres_parameters: to_map(given),
             ..Settings::default()
         };
         let stored = [
@@ -118,7 +118,7 @@ mod tests {
         ];
         let before = with(&stored);
         let more = with(&[&stored[..], &[("work_mem", "8MB")]].concat());
-        let taken = UserParameters::changed(&before, &more).expect("another parameter");
+        let taken = UserParameters::check_change(&before, &more).expect("another parameter");
         assert_eq!(taken.get("archive_mode"), Some("on"));
         assert_eq!(taken.get("max_slot_wal_keep_size"), Some("1MB"));
         assert_eq!(
@@ -130,20 +130,20 @@ mod tests {
             require_secret: true,
             ..before.clone()
         };
-        UserParameters::changed(&before, &closed).expect("the cluster is closed");
+        UserParameters::check_change(&before, &closed).expect("the cluster is closed");
         let worse = with(&[
             ("archive_mode", "always"),
             ("max_slot_wal_keep_size", "1MB"),
         ]);
-        UserParameters::changed(&before, &worse).expect_err("another value");
-        UserParameters::changed(&with(&[]), &before).expect_err("new values");
+        UserParameters::check_change(&before, &worse).expect_err("another value");
+        UserParameters::check_change(&with(&[]), &before).expect_err("new values");
     }
 
     /// An open cluster would leave the command out.
     #[test]
     fn a_cluster_is_not_opened_with_a_command_in_its_settings() {
         let closed = Settings {
-            postgres_parameters: owned(&[("archive_mode", "on"), ("archive_command", "cp %p /x")]),
+            postgres_parameters: to_map(&[("archive_mode", "on"), ("archive_command", "cp %p /x")]),
             require_secret: true,
             ..Settings::default()
         };
@@ -151,7 +151,7 @@ mod tests {
             require_secret: false,
             ..closed.clone()
         };
-        UserParameters::changed(&closed, &open).expect_err("the command");
-        UserParameters::changed(&closed, &closed).expect("nothing changes");
+        UserParameters::check_change(&closed, &open).expect_err("the command");
+        UserParameters::check_change(&closed, &closed).expect("nothing changes");
     }
 }

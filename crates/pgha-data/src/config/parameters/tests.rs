@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn parse(name: &str, value: &str, trust: ParameterTrust) -> Result<UserParameters, ParameterError> {
-    UserParameters::parse(&owned(&[(name, value)]), trust)
+    UserParameters::parse(&to_map(&[(name, value)]), trust)
 }
 
 #[test]
@@ -55,8 +55,8 @@ fn archiving_stays_off() {
 }
 
 #[test]
-fn how_recovery_reads_is_the_users() {
-    UserParameters::of_pairs(&[
+fn recovery_io_settings_are_allowed() {
+    UserParameters::from_pairs(&[
         ("recovery_prefetch", "off"),
         ("recovery_init_sync_method", "syncfs"),
     ]);
@@ -74,12 +74,12 @@ fn code_needs_trust() {
         assert!(error.why == ParameterRefusal::RunsCode, "{name}");
         assert!(parse(name, "cp", ParameterTrust::MayRunCode).is_ok());
     }
-    UserParameters::of_pairs(&[("plpgsql.variable_conflict", "error")]);
+    UserParameters::from_pairs(&[("plpgsql.variable_conflict", "error")]);
 }
 
 #[test]
-fn somebody_without_a_reservation_gets_in() {
-    let all = |pairs| UserParameters::parse(&owned(pairs), ParameterTrust::DataOnly);
+fn max_connections_must_exceed_reserved() {
+    let all = |pairs| UserParameters::parse(&to_map(pairs), ParameterTrust::DataOnly);
     let error = all(&[("max_connections", "5")]).unwrap_err().to_string();
     assert!(error.contains("above the 5 that are reserved"), "{error}");
     assert!(all(&[("max_connections", "6")]).is_ok());
@@ -92,14 +92,14 @@ fn somebody_without_a_reservation_gets_in() {
 }
 
 #[test]
-fn what_is_refused_does_not_keep_the_others_out() {
-    let stored = owned(&[
+fn rejected_parameters_do_not_affect_others() {
+    let stored = to_map(&[
         ("archive_command", "cp %p /x"),
         ("max_connections", "5"),
         ("max_wal_senders", "2"),
         ("Work_Mem", "8MB"),
     ]);
-    let (taken, refused) = UserParameters::sift(&stored, ParameterTrust::DataOnly);
+    let (taken, refused) = UserParameters::filter_valid(&stored, ParameterTrust::DataOnly);
     assert_eq!(taken.iter().collect::<Vec<_>>(), [("work_mem", "8MB")]);
     let refused: Vec<&str> = refused.iter().map(|error| error.name.as_str()).collect();
     assert_eq!(
@@ -109,7 +109,7 @@ fn what_is_refused_does_not_keep_the_others_out() {
 }
 
 #[test]
-fn a_refusal_is_one_line_with_name_value_and_way_out() {
+fn error_is_one_line_with_name_value_and_hint() {
     for (name, value, words) in [
         (
             "archive_command",
@@ -144,7 +144,7 @@ fn values_stay_on_their_line() {
 proptest! {
     /// An accepted parameter is one line of a configuration file, whatever its name and value.
     #[test]
-    fn any_name_and_value_are_taken_or_refused(
+    fn accepted_parameter_is_always_one_line(
         name in prop_oneof!["[a-zA-Z_][a-zA-Z0-9_.]{0,70}", any::<String>()],
         value: String,
     ) {

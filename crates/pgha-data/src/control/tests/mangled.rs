@@ -62,7 +62,7 @@ impl<'a> Reader<'a> {
             wal_log_hints: self.word("wal_log_hints setting", &[("on", true), ("off", false)])?,
             wal_level: self.value("wal_level setting")?.to_owned(),
             wal_segment_bytes: self.number("Bytes per WAL segment")?,
-            floor: StandbyFloor {
+            standby_minimums: StandbyMinimums {
                 max_connections: self.number("max_connections setting")?,
                 max_worker_processes: self.number("max_worker_processes setting")?,
                 max_wal_senders: self.number("max_wal_senders setting")?,
@@ -82,7 +82,7 @@ fn digits(text: &str, radix: u32) -> Option<u128> {
 }
 
 /// What `pg_controldata` prints for `control`: the fixture with other values.
-fn printed(control: &ControlData) -> String {
+fn render(control: &ControlData) -> String {
     let lines: Vec<_> = FIFTEEN.lines().map(|line| line_of(control, line)).collect();
     lines.join("\n") + "\n"
 }
@@ -90,7 +90,7 @@ fn printed(control: &ControlData) -> String {
 fn line_of(control: &ControlData, fixture: &str) -> String {
     let (key, old) = fixture.split_once(':').unwrap();
     let word = |is: bool, yes: &str, no: &str| if is { yes.to_owned() } else { no.to_owned() };
-    let floor = &control.floor;
+    let minimums = &control.standby_minimums;
     let value = match key {
         "Database system identifier" => control.system_identifier.to_string(),
         "Database cluster state" => {
@@ -107,11 +107,11 @@ fn line_of(control: &ControlData, fixture: &str) -> String {
         "wal_log_hints setting" => word(control.wal_log_hints, "on", "off"),
         "wal_level setting" => control.wal_level.clone(),
         "Bytes per WAL segment" => control.wal_segment_bytes.to_string(),
-        "max_connections setting" => floor.max_connections.to_string(),
-        "max_worker_processes setting" => floor.max_worker_processes.to_string(),
-        "max_wal_senders setting" => floor.max_wal_senders.to_string(),
-        "max_prepared_xacts setting" => floor.max_prepared_transactions.to_string(),
-        "max_locks_per_xact setting" => floor.max_locks_per_transaction.to_string(),
+        "max_connections setting" => minimums.max_connections.to_string(),
+        "max_worker_processes setting" => minimums.max_worker_processes.to_string(),
+        "max_wal_senders setting" => minimums.max_wal_senders.to_string(),
+        "max_prepared_xacts setting" => minimums.max_prepared_transactions.to_string(),
+        "max_locks_per_xact setting" => minimums.max_locks_per_transaction.to_string(),
         _ => old.trim().to_owned(),
     };
     format!("{:<38}{value}", format!("{key}:"))
@@ -142,7 +142,7 @@ prop_compose! {
             wal_log_hints,
             wal_level: wal_level.to_owned(),
             wal_segment_bytes: 1 << segment_exponent,
-            floor: StandbyFloor {
+            standby_minimums: StandbyMinimums {
                 max_connections: connections,
                 max_worker_processes: workers,
                 max_wal_senders: senders,
@@ -154,16 +154,16 @@ prop_compose! {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Damage {
+enum Corruption {
     ReplaceByte(u8),
     RemoveByte,
     InsertByte(u8),
     ChangeDigit(u8),
-    Line(LineDamage),
+    Line(LineCorruption),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum LineDamage {
+enum LineCorruption {
     Drop,
     Repeat,
     Swap(Index),
@@ -171,69 +171,69 @@ enum LineDamage {
     Respace(usize),
 }
 
-fn any_damage() -> impl Strategy<Value = Damage> {
+fn any_corruption() -> impl Strategy<Value = Corruption> {
     let byte = || prop_oneof![select(&b"0123456789:/+- \t\r\n\x0b\0onf"[..]), any::<u8>()];
     let line = prop_oneof![
-        Just(LineDamage::Drop),
-        Just(LineDamage::Repeat),
-        any::<Index>().prop_map(LineDamage::Swap),
-        any::<Index>().prop_map(LineDamage::ValueOf),
-        (0..60_usize).prop_map(LineDamage::Respace),
+        Just(LineCorruption::Drop),
+        Just(LineCorruption::Repeat),
+        any::<Index>().prop_map(LineCorruption::Swap),
+        any::<Index>().prop_map(LineCorruption::ValueOf),
+        (0..60_usize).prop_map(LineCorruption::Respace),
     ];
     prop_oneof![
-        1 => byte().prop_map(Damage::ReplaceByte),
-        1 => Just(Damage::RemoveByte),
-        1 => byte().prop_map(Damage::InsertByte),
-        1 => (b'0'..=b'9').prop_map(Damage::ChangeDigit),
-        5 => line.prop_map(Damage::Line),
+        1 => byte().prop_map(Corruption::ReplaceByte),
+        1 => Just(Corruption::RemoveByte),
+        1 => byte().prop_map(Corruption::InsertByte),
+        1 => (b'0'..=b'9').prop_map(Corruption::ChangeDigit),
+        5 => line.prop_map(Corruption::Line),
     ]
 }
 
-fn damage(text: &mut Vec<u8>, damage: Damage, at: Index) {
+fn corrupt(text: &mut Vec<u8>, corruption: Corruption, at: Index) {
     let at_byte = at.index(text.len());
-    match damage {
-        Damage::ReplaceByte(byte) => text[at_byte] = byte,
-        Damage::RemoveByte => {
+    match corruption {
+        Corruption::ReplaceByte(byte) => text[at_byte] = byte,
+        Corruption::RemoveByte => {
             text.remove(at_byte);
         }
-        Damage::InsertByte(byte) => text.insert(at_byte, byte),
-        Damage::ChangeDigit(digit) => {
+        Corruption::InsertByte(byte) => text.insert(at_byte, byte),
+        Corruption::ChangeDigit(digit) => {
             let all = text.iter_mut().filter(|byte| byte.is_ascii_digit());
             let mut all: Vec<_> = all.collect();
             let chosen = at.index(all.len());
             *all[chosen] = digit;
         }
-        Damage::Line(damage) => {
+        Corruption::Line(corruption) => {
             let lines = text.split(|&byte| byte == b'\n').map(<[u8]>::to_vec);
             let mut lines: Vec<_> = lines.collect();
             let line = at.index(lines.len());
-            damage_line(&mut lines, damage, line);
+            corrupt_line(&mut lines, corruption, line);
             *text = lines.join(&b'\n');
         }
     }
 }
 
-fn damage_line(lines: &mut Vec<Vec<u8>>, damage: LineDamage, at: usize) {
+fn corrupt_line(lines: &mut Vec<Vec<u8>>, corruption: LineCorruption, at: usize) {
     let of = |line: &[u8]| {
         let colon = line.iter().position(|&byte| byte == b':');
         let (key, value) = line.split_at(colon.map_or(0, |colon| colon + 1));
         (key.to_vec(), value.to_vec())
     };
     let (key, value) = of(&lines[at]);
-    match damage {
-        LineDamage::Drop => {
+    match corruption {
+        LineCorruption::Drop => {
             lines.remove(at);
         }
-        LineDamage::Repeat => lines.push(lines[at].clone()),
-        LineDamage::Swap(other) => {
+        LineCorruption::Repeat => lines.push(lines[at].clone()),
+        LineCorruption::Swap(other) => {
             let other = other.index(lines.len());
             lines.swap(at, other);
         }
-        LineDamage::ValueOf(other) => {
+        LineCorruption::ValueOf(other) => {
             let (_, value) = of(&lines[other.index(lines.len())]);
             lines[at] = [key, value].concat();
         }
-        LineDamage::Respace(spaces) => {
+        LineCorruption::Respace(spaces) => {
             lines[at] = [&key, &*vec![b' '; spaces], value.trim_ascii()].concat();
         }
     }
@@ -241,13 +241,13 @@ fn damage_line(lines: &mut Vec<Vec<u8>>, damage: LineDamage, at: usize) {
 
 proptest! {
     #[test]
-    fn every_value_comes_back(control in any_control()) {
-        prop_assert_eq!(ControlData::parse(&printed(&control)).unwrap(), control);
+    fn values_round_trip(control in any_control()) {
+        prop_assert_eq!(ControlData::parse(&render(&control)).unwrap(), control);
     }
 
     #[test]
-    fn a_text_is_refused_that_was_cut_before_the_last_value(control in any_control(), cut: Index) {
-        let text = printed(&control);
+    fn rejects_output_truncated_before_last_value(control in any_control(), cut: Index) {
+        let text = render(&control);
         let cut = cut.index(text.len());
         let after_last = text.find("\nMock authentication nonce").unwrap();
         match ControlData::parse(&text[..cut]) {
@@ -257,13 +257,13 @@ proptest! {
     }
 
     #[test]
-    fn a_mangled_text_is_refused_or_read_as_it_says(
+    fn mangled_output_matches_reference_parser(
         control in any_control(),
-        damages in prop::collection::vec((any_damage(), any::<Index>()), 1..4),
+        damages in prop::collection::vec((any_corruption(), any::<Index>()), 1..4),
     ) {
-        let mut bytes = printed(&control).into_bytes();
+        let mut bytes = render(&control).into_bytes();
         for (one, at) in damages {
-            damage(&mut bytes, one, at);
+            corrupt(&mut bytes, one, at);
         }
         let text = String::from_utf8_lossy(&bytes);
         prop_assert_eq!(ControlData::parse(&text).ok(), Reader(&text).control());

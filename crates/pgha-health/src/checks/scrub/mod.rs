@@ -208,7 +208,7 @@ impl Pages {
             let checked = scan::check(&self.server, &file, format, (damage.first, 1)).await;
             changed.extend(
                 checked
-                    .is_ok_and(|it| it.damaged.is_empty())
+                    .is_ok_and(|it| it.corrupt.is_empty())
                     .then(|| path.clone()),
             );
         }

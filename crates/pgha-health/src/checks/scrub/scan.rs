@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_data::pages::{
-    Checked, PageFormat, RelationFile, check_pages, relation_files, replayed_blocks,
+    CheckedPages, PageFormat, RelationFile, check_pages, relation_files, replayed_blocks,
 };
 use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
 use pgha_postgres::Session;
@@ -97,7 +97,7 @@ impl Pass {
             }
         };
         self.read_bytes += u64::from(checked.pages) * self.format.page_bytes as u64;
-        if let (None, Some(first)) = (&self.found, checked.damaged.first()) {
+        if let (None, Some(first)) = (&self.found, checked.corrupt.first()) {
             self.found = relation(&self.server, &file)
                 .await
                 .map(|relation| DamagedFile {
@@ -107,7 +107,7 @@ impl Pass {
                 });
         }
         if let Some(found) = &mut self.found {
-            found.count += checked.damaged.len() as u64;
+            found.count += checked.corrupt.len() as u64;
         }
         let finding = Finding {
             path: file.path,
@@ -123,10 +123,10 @@ impl Pass {
     }
 
     /// Checks the next pages. A torn page that recovery has restored in memory is not corruption.
-    async fn check_next(&self, file: &RelationFile) -> anyhow::Result<Checked> {
+    async fn check_next(&self, file: &RelationFile) -> anyhow::Result<CheckedPages> {
         let read = || check(&self.server, file, self.format, (self.next, STEP_PAGES));
         let checked = read().await?;
-        if checked.damaged.is_empty() || self.found.is_some() {
+        if checked.corrupt.is_empty() || self.found.is_some() {
             return Ok(checked);
         }
         let flushed = async {
@@ -139,7 +139,7 @@ impl Pass {
             unflushed => unflushed?,
         };
         let mut checked = read().await?;
-        if let Some(wal) = unflushed.filter(|_| !checked.damaged.is_empty()) {
+        if let Some(wal) = unflushed.filter(|_| !checked.corrupt.is_empty()) {
             let first = file.segment.wrapping_mul(self.format.pages_per_file);
             let (server, file) = (Arc::clone(&self.server), file.clone());
             let scan = move || {
@@ -147,7 +147,7 @@ impl Pass {
             };
             let replayed = spawn_blocking(scan).await??;
             checked
-                .damaged
+                .corrupt
                 .retain(|page| !replayed.contains(&first.wrapping_add(*page)));
         }
         Ok(checked)
@@ -159,7 +159,7 @@ pub(super) async fn check(
     file: &RelationFile,
     format: PageFormat,
     pages: (u32, u32),
-) -> anyhow::Result<Checked> {
+) -> anyhow::Result<CheckedPages> {
     let (data_dir, file) = (server.layout.data_dir.clone(), file.clone());
     Ok(spawn_blocking(move || check_pages(&data_dir, &file, format, pages)).await??)
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use pgha_core::Mono;
 use pgha_core::decide::Tree;
 use pgha_core::free_space::FreeSpace;
-use pgha_data::forget_rewound;
+use pgha_data::clear_rewound;
 use pgha_guard::clock;
 
 use crate::agent::Agent;
@@ -71,7 +71,7 @@ impl Agent {
         let run_dir = worker.server().layout.run_dir.clone();
         let noted = Arc::clone(&self.noted_rewind);
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = forget_rewound(&run_dir) {
+            if let Err(error) = clear_rewound(&run_dir) {
                 // Retry after the next successful probe.
                 noted.store(true, Ordering::Release);
                 tracing::warn!(%error, "the note of a rewind stays: the next start may clone for nothing");

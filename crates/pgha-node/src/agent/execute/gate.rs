@@ -7,9 +7,9 @@ use std::time::Duration;
 use pgha_core::gate::GateSetting;
 use pgha_core::lease::Hold;
 use pgha_core::{Epoch, Phase, StartKind};
-use pgha_data::end_consumers;
+use pgha_data::terminate_wal_consumers;
 use pgha_guard::{GuardCommand, GuardHandle, clock};
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_proxy::Gate;
 
 use crate::agent::{Agent, Event};
@@ -182,8 +182,8 @@ impl Agent {
                 let mut spared = vec![server.config.postgres.replication_user.as_str()];
                 // The shadow instances of an in-place upgrade need the shutdown checkpoint, however
                 // long that takes.
-                spared.extend((in_place == Some(true)).then_some(OWN_ROLE));
-                end_consumers(&server.layout.data_dir, &spared).await;
+                spared.extend((in_place == Some(true)).then_some(SIDECAR_ROLE));
+                terminate_wal_consumers(&server.layout.data_dir, &spared).await;
             }
         });
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::decide::{Probe, SlotComparison, Upstream};
 use pgha_core::sync::SyncSet;
 use pgha_core::{Lsn, MemberName};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_guard::clock;
 use tokio_util::sync::CancellationToken;
 
@@ -105,7 +105,7 @@ impl Agent {
                 let _ = events.send(Event::Reloaded(pending));
             }
             drop(exclusive);
-            on_disk(|| worker.server().mark(&state.state));
+            blocking_io(|| worker.server().mark(&state.state));
         });
         self.look_again();
     }

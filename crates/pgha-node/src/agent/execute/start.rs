@@ -9,7 +9,7 @@ use pgha_core::lease::TreeDeadlines;
 use pgha_core::sync::SyncSet;
 use pgha_core::{Epoch, Mono, TimelineId};
 use pgha_data::config::{ManagedSettings, NO_STANDBY};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_guard::{GuardCommand, GuardHandle, PostmasterSignal, PrimaryEpoch, StartRole, clock};
 use tokio_util::sync::CancellationToken;
 
@@ -81,7 +81,7 @@ impl Agent {
             .synchronous
             .record_start(set.clone(), set.confirmations() > 0);
         self.start(worker, guard, role, (None, None), move |settings| {
-            settings.wait_for(&set);
+            settings.set_synchronous(&set);
         });
     }
 
@@ -125,7 +125,7 @@ impl Agent {
             context.node.troubles.note("settings", idle);
             set_standbys(&mut exclusive.settings);
             drop(exclusive);
-            on_disk(|| worker.server().renew_access(&state.state));
+            blocking_io(|| worker.server().renew_access(&state.state));
             let order = |start| Ok(guard.send(&GuardCommand::Start(start))?);
             if let Err(error) = worker.start(role, recovery, order).await {
                 let _ = events.send(Event::StartFailed(number, format!("{error:#}")));

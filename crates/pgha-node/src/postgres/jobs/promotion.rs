@@ -11,7 +11,7 @@ use pgha_core::command::Opened;
 use pgha_core::decide::{JobDone, slot_name};
 use pgha_core::lineage::Position;
 use pgha_core::{Epoch, Mono, StartKind};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_data::{replayed_segment, timeline};
 use pgha_guard::clock;
 use pgha_postgres::session::EndOfWal;
@@ -57,7 +57,7 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
     exclusive.settings = settings;
     Ok(JobDone::Settled {
         position,
-        newest_history: on_disk(|| timeline::newest_history(&data_dir))?,
+        newest_history: blocking_io(|| timeline::newest_history(&data_dir))?,
         unreplayed,
     })
 }
@@ -68,7 +68,7 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
 async fn let_in(exclusive: &mut ExclusiveSession, data_dir: &Path) -> anyhow::Result<()> {
     let (mut furthest, mut since) = (None, clock::now());
     while let Err(error) = exclusive.session().await.map(drop) {
-        let segment = on_disk(|| replayed_segment(data_dir));
+        let segment = blocking_io(|| replayed_segment(data_dir));
         if segment > furthest {
             (furthest, since) = (segment, clock::now());
         }
@@ -127,7 +127,7 @@ async fn position(
         timeline,
         end,
         fork_ids,
-        left: on_disk(|| timeline::departures(data_dir, timeline)),
+        left: blocking_io(|| timeline::switch_points(data_dir, timeline)),
     };
     Ok((position, unreplayed))
 }

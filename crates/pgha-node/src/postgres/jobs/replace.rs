@@ -8,7 +8,7 @@ use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
-use pgha_data::files::on_disk;
+use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, commits_between, shadow_directory};
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
@@ -56,7 +56,7 @@ pub(super) async fn clone(
     let commits = commits(context, lost).await;
     if let Some(major) = context.state.major {
         server.use_major(major)?;
-    } else if shadow_directory::major_in(&server.layout.data_dir).is_none() {
+    } else if shadow_directory::major_version(&server.layout.data_dir).is_none() {
         // Otherwise a member without data would pick the newer binaries installed for a major
         // upgrade.
         let asked = timeout(ASK_MAX, job::ask_major(&options.job, &options.password)).await;
@@ -69,9 +69,9 @@ pub(super) async fn clone(
     if let JobOutcome::Cloned { aside: Some(aside) } = &outcome {
         tracing::info!(path = %aside.display(), "the data directory that was here is kept");
     }
-    on_disk(|| server.mark(&context.state));
+    blocking_io(|| server.mark(&context.state));
     // The clone includes the access rules preserved from before adoption.
-    on_disk(|| server.write_access(&context.state))?;
+    blocking_io(|| server.write_access(&context.state))?;
     Ok(JobDone::Replaced {
         lost,
         commits,
@@ -116,7 +116,7 @@ pub(super) async fn exchange(context: &JobContext) -> anyhow::Result<JobDone> {
     // An earlier sidecar may have left the shadow instance running.
     end_processes(data_dir).await?;
     let directory = shadow_directory::directory(data_dir);
-    let programs = shadow_directory::major_in(&directory).map(|major| server.programs(major));
+    let programs = shadow_directory::major_version(&directory).map(|major| server.programs(major));
     let control = programs
         .transpose()?
         .map(|programs| ControlData::read(&programs, &directory));
@@ -124,7 +124,7 @@ pub(super) async fn exchange(context: &JobContext) -> anyhow::Result<JobDone> {
         .and_then(Result::ok)
         .map(|control| control.system_identifier);
     if found == wanted {
-        on_disk(|| shadow_directory::exchange(data_dir))?;
+        blocking_io(|| shadow_directory::exchange(data_dir))?;
     }
     Ok(JobDone::Exchanged(wanted))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pgha_core::Secret;
 use serde::Deserialize;
 
-use crate::session::OWN_ROLE;
+use crate::session::SIDECAR_ROLE;
 
 /// PostgreSQL truncates a longer name, so the file and the catalog would always differ.
 const NAME_BYTES_MAX: usize = 63;
@@ -87,7 +87,7 @@ impl Objects {
             let why = why.rsplit_once(" at line ").map_or(&*why, |(why, _)| why);
             format!("{}: {why}", error.path())
         })?;
-        let is_own = |name: &&String| [OWN_ROLE, replication_role].contains(&name.as_str());
+        let is_own = |name: &&String| [SIDECAR_ROLE, replication_role].contains(&name.as_str());
         if let Some(name) = objects.named_roles().find(is_own) {
             return Err(format!(
                 "{name} is pgha's own role: take it out of the file"

@@ -16,7 +16,7 @@ use pgha_data::config::{
     HbaOptions, ManagedSettings, StartOptions, Upstream, UserParameters, postgres_command,
     write_authentication, write_passfile,
 };
-use pgha_data::control::StandbyFloor;
+use pgha_data::control::StandbyMinimums;
 use pgha_data::{
     Cluster, DataDirectory, Layout, effective_user_name, prepare_primary, prepare_standby,
 };
@@ -230,7 +230,7 @@ impl Node {
     }
 
     pub(crate) async fn start_standby(&mut self) -> Session {
-        let floor = self.cluster().control.floor;
+        let floor = self.cluster().control.standby_minimums;
         prepare_standby(&self.layout.data_dir).unwrap();
         self.start(Some(floor));
         self.session().await
@@ -241,16 +241,16 @@ impl Node {
             listen_addresses: "127.0.0.1".into(),
             port: self.port,
             cluster_name: self.name.clone(),
-            floor: None,
+            standby_minimums: None,
             parameters: parameters.clone(),
         }
     }
 
     /// Starts PostgreSQL. A standby passes its minimum limits.
-    pub(crate) fn start(&mut self, floor: Option<StandbyFloor>) {
+    pub(crate) fn start(&mut self, minimums: Option<StandbyMinimums>) {
         self.settings.write(&self.layout.data_dir).unwrap();
         let options = StartOptions {
-            floor,
+            standby_minimums: minimums,
             ..self.start_options(&self.settings.parameters)
         };
         let command = postgres_command(&installation(), &self.layout, &options).unwrap();
@@ -285,7 +285,7 @@ impl Node {
             port: self.port,
             superuser: "postgres".into(),
             major: installation().version.major,
-            postgres: installation().program("postgres"),
+            postgres: installation().binary("postgres"),
             ..SessionOptions::default()
         }
     }

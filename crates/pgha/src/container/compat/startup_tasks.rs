@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_data::write_atomically;
-use pgha_postgres::session::OWN_ROLE;
+use pgha_postgres::session::SIDECAR_ROLE;
 use serde::{Deserialize, Serialize};
 
 use super::ctl::{Ctl, Status};
@@ -195,7 +195,7 @@ impl Orders {
         }
         let mut child = Command::new("psql")
             .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1"])
-            .args(["--username", OWN_ROLE, "postgres"])
+            .args(["--username", SIDECAR_ROLE, "postgres"])
             .stdin(Stdio::piped())
             .spawn()?;
         let mut input = child.stdin.take().context("a pipe")?;

@@ -89,7 +89,7 @@ async fn check_parameters(
     current: &Settings,
     changed: &Settings,
 ) -> Result<(), Status> {
-    let parameters = UserParameters::changed(current, changed).map_err(refused)?;
+    let parameters = UserParameters::check_change(current, changed).map_err(refused)?;
     match server {
         Some(server) if changed.postgres_parameters != current.postgres_parameters => {
             let judged = server.check_parameters(&server.usable(&parameters)).await;
