@@ -76,7 +76,7 @@ pub fn start(
     };
     thread.spawn(move || {
         // If the kernel refuses, the thread runs as before.
-        let _ = pgha_guard::run_soon();
+        let _ = pgha_guard::request_low_latency();
         if let Err(error) = runtime.block_on(port) {
             tracing::error!("{error:#}");
             pgha_runtime::restart::exit(1);

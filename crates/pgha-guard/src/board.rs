@@ -40,7 +40,7 @@ struct Words {
     lease: AtomicU64,
     /// Unused. Preserves the next field's offset for guards of earlier versions.
     _sidecar_stamp: AtomicU64,
-    guard_stamp: AtomicU64,
+    guard_heartbeat: AtomicU64,
     suspend_at: AtomicU64,
     /// Zero: the tree is killed at `kill_at` instead of suspended.
     expire_at: AtomicU64,
@@ -49,11 +49,11 @@ struct Words {
 }
 
 /// Adds the failed step to a board error.
-fn failed<E: Into<io::Error>>(step: &str) -> impl Fn(E) -> io::Error {
+fn step_error<E: Into<io::Error>>(step: &str) -> impl Fn(E) -> io::Error {
     move |error| {
         let error = error.into();
-        let words = format!("the lease board cannot be {step}: {error}");
-        io::Error::new(error.kind(), words)
+        let message = format!("the lease board cannot be {step}: {error}");
+        io::Error::new(error.kind(), message)
     }
 }
 
@@ -92,11 +92,12 @@ impl LeaseBoard {
     /// shorten it while the other one uses it.
     pub fn create() -> io::Result<Self> {
         let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
-        let fd = memfd_create("pgha-lease-board", flags).map_err(failed("made"))?;
+        let fd = memfd_create("pgha-lease-board", flags).map_err(step_error("made"))?;
         let file = File::from(fd);
-        file.set_len(BOARD_BYTES as u64).map_err(failed("sized"))?;
+        file.set_len(BOARD_BYTES as u64)
+            .map_err(step_error("sized"))?;
         let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL;
-        fcntl(&file, FcntlArg::F_ADD_SEALS(seals)).map_err(failed("sealed"))?;
+        fcntl(&file, FcntlArg::F_ADD_SEALS(seals)).map_err(step_error("sealed"))?;
         let board = Self::map(OwnedFd::from(file))?;
         board.set_lease(LEASE_DEFAULT);
         Ok(board)
@@ -105,11 +106,11 @@ impl LeaseBoard {
     /// Maps the board of a sidecar that connected to the guard's socket. Refuses a board that could
     /// be truncated: the next read would then crash the guard, and PostgreSQL with it.
     pub(crate) fn map_checked(fd: OwnedFd) -> io::Result<Self> {
-        let seals = fcntl(&fd, FcntlArg::F_GET_SEALS).map_err(failed("recognised"))?;
-        let length = fstat(&fd).map_err(failed("measured"))?.st_size;
+        let seals = fcntl(&fd, FcntlArg::F_GET_SEALS).map_err(step_error("recognised"))?;
+        let length = fstat(&fd).map_err(step_error("measured"))?.st_size;
         let is_sealed = SealFlag::from_bits_truncate(seals).contains(SealFlag::F_SEAL_SHRINK);
         if !is_sealed || usize::try_from(length).is_ok_and(|length| length < BOARD_BYTES_MIN) {
-            return Err(failed("recognised")(nix::Error::EINVAL));
+            return Err(step_error("recognised")(nix::Error::EINVAL));
         }
         Self::map(fd)
     }
@@ -122,7 +123,7 @@ impl LeaseBoard {
         // SAFETY: a new mapping at an address of the kernel's choice touches no memory of ours. It
         // lies in the first page of the file, which was sized before it was sealed.
         let address = unsafe { mmap(None, LENGTH, protection, MapFlags::MAP_SHARED, &fd, 0) }
-            .map_err(failed("mapped"))?;
+            .map_err(step_error("mapped"))?;
         let shared = Arc::new(Shared {
             words: address.cast(),
             fd,
@@ -152,7 +153,7 @@ impl LeaseBoard {
     /// the gate stay open until them (P1): a guard that has killed a suspended tree may be sending
     /// the release right now.
     pub fn set_deadlines(&self, epoch: Epoch, tree: TreeDeadlines) -> bool {
-        let _turn = self.shared.writing.lock();
+        let _lock = self.shared.writing.lock();
         let words = self.words();
         let before = (
             words.epoch.load(Ordering::Relaxed),
@@ -235,16 +236,16 @@ impl LeaseBoard {
         Duration::from_nanos(self.words().lease.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn stamp_guard(&self, now: Mono) {
-        let stamp = &self.words().guard_stamp;
+    pub(crate) fn set_guard_heartbeat(&self, now: Mono) {
+        let stamp = &self.words().guard_heartbeat;
         stamp.store(now.as_nanos(), Ordering::Relaxed);
     }
 
     /// The time of the guard loop's last heartbeat. It is updated every L/10 while a deadline
     /// applies, and rarely otherwise. The guard has to answer a command to hold a tree just as
     /// quickly.
-    pub fn guard_stamp(&self) -> Mono {
-        Mono::from_nanos(self.words().guard_stamp.load(Ordering::Relaxed))
+    pub fn guard_heartbeat(&self) -> Mono {
+        Mono::from_nanos(self.words().guard_heartbeat.load(Ordering::Relaxed))
     }
 }
 
@@ -284,8 +285,8 @@ mod tests {
             tree,
         };
         assert_eq!(guard.deadline(), Some(expected));
-        guard.stamp_guard(Mono::from_millis(9));
-        assert_eq!(sidecar.guard_stamp(), Mono::from_millis(9));
+        guard.set_guard_heartbeat(Mono::from_millis(9));
+        assert_eq!(sidecar.guard_heartbeat(), Mono::from_millis(9));
         assert_eq!(guard.lease(), LEASE_DEFAULT);
     }
 
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lapse_is_final_under_a_guard_that_knows_no_suspension() {
+    fn lapse_is_final_if_the_guard_does_not_support_suspension() {
         let board = LeaseBoard::create().expect("made");
         assert!(board.set_deadlines(Epoch(3), NEVER));
         assert!(board.set_deadlines(Epoch(3), PAST));
@@ -329,14 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_was_stopped_gives_nothing() {
+    fn interrupted_write_yields_no_deadline() {
         let board = LeaseBoard::create().expect("made");
         board.words().sequence.fetch_add(1, Ordering::Relaxed);
         assert_eq!(board.deadline(), None);
     }
 
     #[test]
-    fn a_pair_is_never_torn() {
+    fn epoch_and_deadline_are_never_torn() {
         let board = LeaseBoard::create().expect("made");
         let reader = second_mapping(&board);
         std::thread::scope(|scope| {

@@ -20,10 +20,10 @@ pub fn now() -> Mono {
 }
 
 /// A guard without a heartbeat for the lease time divided by this is treated as dead.
-const SILENT_LEASES: u32 = 3;
+const SILENCE_LEASE_DIVISOR: u32 = 3;
 /// A missed heartbeat is rechecked after the lease time divided by this. Together with the silence
 /// limit, that is half the lease; the gate closes by its own clock at two thirds.
-const SECOND_LOOK_LEASES: u32 = 6;
+const RECHECK_LEASE_DIVISOR: u32 = 6;
 
 /// The state of the guard, as its sidecar sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +31,9 @@ pub enum Health {
     /// The guard's heartbeat is current, or it runs nothing under a deadline.
     Alive,
     /// The guard's heartbeat is late. Check again later.
-    Doubtful {
+    Suspect {
         /// When to check again.
-        look_at: Mono,
+        check_at: Mono,
     },
     /// The guard is frozen or cannot run: kill it, together with its tree.
     Stalled {
@@ -48,21 +48,21 @@ pub enum Health {
 /// sidecar may run before its guard and see it as stalled. The recheck gives the guard time to run:
 /// a pause that the lease survives must not kill PostgreSQL.
 #[derive(Debug, Default)]
-pub(crate) struct Doubt {
+pub(crate) struct StallDetector {
     since: Option<Mono>,
 }
 
-impl Doubt {
+impl StallDetector {
     /// Checks a guard whose last heartbeat was at `last`.
-    pub(crate) fn judge(&mut self, last: Mono, lease: Duration, now: Mono) -> Health {
+    pub(crate) fn check(&mut self, last: Mono, lease: Duration, now: Mono) -> Health {
         let silent = now.since(last);
-        if silent <= lease / SILENT_LEASES {
+        if silent <= lease / SILENCE_LEASE_DIVISOR {
             self.since = None;
             return Health::Alive;
         }
-        let look_at = *self.since.get_or_insert(now) + lease / SECOND_LOOK_LEASES;
-        if now < look_at {
-            Health::Doubtful { look_at }
+        let check_at = *self.since.get_or_insert(now) + lease / RECHECK_LEASE_DIVISOR;
+        if now < check_at {
+            Health::Suspect { check_at }
         } else {
             Health::Stalled { silent }
         }
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goes_forward() {
+    fn is_monotonic() {
         let first = now();
         let second = now();
         assert!(first > Mono::ZERO && second >= first);
@@ -92,35 +92,35 @@ mod tests {
     }
 
     #[test]
-    fn silence_for_a_third_of_the_lease_is_believed_at_the_second_look() {
-        let mut doubt = Doubt::default();
-        assert_eq!(doubt.judge(at(1000), LEASE, at(1500)), Health::Alive);
-        let look_at = at(1751);
-        let doubtful = Health::Doubtful { look_at };
-        assert_eq!(doubt.judge(at(1000), LEASE, at(1501)), doubtful);
-        assert_eq!(doubt.judge(at(1000), LEASE, at(1750)), doubtful);
+    fn silence_for_a_third_of_the_lease_is_a_stall_on_recheck() {
+        let mut detector = StallDetector::default();
+        assert_eq!(detector.check(at(1000), LEASE, at(1500)), Health::Alive);
+        let check_at = at(1751);
+        let suspect = Health::Suspect { check_at };
+        assert_eq!(detector.check(at(1000), LEASE, at(1501)), suspect);
+        assert_eq!(detector.check(at(1000), LEASE, at(1750)), suspect);
         let silent = Duration::from_millis(751);
         assert_eq!(
-            doubt.judge(at(1000), LEASE, look_at),
+            detector.check(at(1000), LEASE, check_at),
             Health::Stalled { silent }
         );
     }
 
     #[test]
-    fn a_pause_of_everything_is_not_taken_for_the_guards_death() {
-        let mut doubt = Doubt::default();
-        assert_eq!(doubt.judge(at(1000), LEASE, at(1100)), Health::Alive);
+    fn host_pause_is_not_mistaken_for_a_stalled_guard() {
+        let mut detector = StallDetector::default();
+        assert_eq!(detector.check(at(1000), LEASE, at(1100)), Health::Alive);
         // No process ran for 0.8 s; the guard runs just after the sidecar.
-        let look_at = at(2150);
+        let check_at = at(2150);
         assert_eq!(
-            doubt.judge(at(1000), LEASE, at(1900)),
-            Health::Doubtful { look_at }
+            detector.check(at(1000), LEASE, at(1900)),
+            Health::Suspect { check_at }
         );
-        assert_eq!(doubt.judge(at(1901), LEASE, look_at), Health::Alive);
+        assert_eq!(detector.check(at(1901), LEASE, check_at), Health::Alive);
         // The next pause gets its own grace period.
         assert!(matches!(
-            doubt.judge(at(2150), LEASE, at(2900)),
-            Health::Doubtful { .. }
+            detector.check(at(2150), LEASE, at(2900)),
+            Health::Suspect { .. }
         ));
     }
 }

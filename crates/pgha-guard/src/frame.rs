@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_survive_any_cut() {
+    fn messages_survive_any_split() {
         let mut bytes = encode(&"first").expect("fits");
         bytes.extend(encode(&"second").expect("fits"));
         for cut in 0..=bytes.len() {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_another_version_is_passed_over_and_the_next_one_read() {
+    fn unknown_message_is_skipped() {
         let mut reader = FrameReader::default();
         let unknown = serde_json::json!({"stand_guard": {"secret": "hidden"}});
         reader.push(&encode(&unknown).expect("fits"));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_too_long_or_no_json() {
+    fn refuses_oversized_or_non_json_frames() {
         let mut reader = FrameReader::default();
         reader.push(&u32::MAX.to_be_bytes());
         assert!(reader.next::<String>().is_err());

@@ -33,7 +33,8 @@ pub use message::{
 };
 pub use process::LivingProcess;
 pub use process_settings::{
-    forbid_core_dumps, ignore_replacement, restore_core_dumps, return_large_blocks, run_soon,
+    forbid_core_dumps, ignore_reexec_signal, request_low_latency, restore_core_dumps,
+    return_large_blocks,
 };
 pub use take_over::{CallError, Retire, SOCKET, TakeOver, TakenOver, take_over};
 pub use tree::{GuardLock, LockError, become_subreaper, lock_path_beside};

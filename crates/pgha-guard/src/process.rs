@@ -172,7 +172,7 @@ pub(crate) fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Poll interval for a process whose exit the kernel does not report.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(crate) enum PidFd {
     /// The process's pidfd.
@@ -185,7 +185,7 @@ pub(crate) enum PidFd {
 impl PidFd {
     pub(crate) fn open(pid: u32) -> io::Result<Self> {
         match Self::descriptor(pid) {
-            Err(error) if is_unknown(&error) => Self::directory(pid),
+            Err(error) if is_unsupported(&error) => Self::directory(pid),
             opened => opened,
         }
     }
@@ -209,7 +209,7 @@ impl PidFd {
     pub(crate) fn kill(&self) -> io::Result<()> {
         let sent = match self {
             Self::Descriptor(fd) => send_kill(fd),
-            Self::Directory(..) if self.has_ended() => Ok(()),
+            Self::Directory(..) if self.has_exited() => Ok(()),
             // The pid could be reused in these microseconds, but the kernel assigns all other pids
             // first.
             Self::Directory(_, pid) => kill(raw(*pid), Signal::SIGKILL).map_err(io::Error::from),
@@ -221,13 +221,13 @@ impl PidFd {
     }
 
     /// Waits until the process has exited, even if another process reaps it.
-    pub(crate) fn await_end(&self) {
-        while !ends(&[self], Duration::from_secs(1))[0] {}
+    pub(crate) fn await_exit(&self) {
+        while !wait_for_any_exit(&[self], Duration::from_secs(1))[0] {}
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_exited(&self) -> bool {
         match self {
-            Self::Descriptor(_) => ends(&[self], Duration::ZERO)[0],
+            Self::Descriptor(_) => wait_for_any_exit(&[self], Duration::ZERO)[0],
             Self::Directory(directory, _) => {
                 state(directory).is_none_or(|state| b"ZX".contains(&state))
             }
@@ -236,13 +236,13 @@ impl PidFd {
 }
 
 /// Waits until one of these processes exits or `limit` passes. Returns which have exited.
-pub(crate) fn ends(held: &[&PidFd], limit: Duration) -> Vec<bool> {
-    let descriptors = held.iter().map(|held| match held {
+pub(crate) fn wait_for_any_exit(handle: &[&PidFd], limit: Duration) -> Vec<bool> {
+    let descriptors = handle.iter().map(|handle| match handle {
         PidFd::Descriptor(fd) => Some(PollFd::new(fd.as_fd(), PollFlags::POLLIN)),
         PidFd::Directory(..) => None,
     });
     let Some(mut ends) = descriptors.collect::<Option<Vec<_>>>() else {
-        return looked_for(held, limit);
+        return poll_for_any_exit(handle, limit);
     };
     let limit = u16::try_from(limit.as_millis()).unwrap_or(u16::MAX);
     // An interrupted wait merely returns early; the caller checks again.
@@ -250,14 +250,14 @@ pub(crate) fn ends(held: &[&PidFd], limit: Duration) -> Vec<bool> {
     ends.iter().map(|end| end.any() == Some(true)).collect()
 }
 
-fn looked_for(held: &[&PidFd], limit: Duration) -> Vec<bool> {
+fn poll_for_any_exit(handle: &[&PidFd], limit: Duration) -> Vec<bool> {
     let begun = Instant::now();
     loop {
-        let ended: Vec<bool> = held.iter().map(|held| held.has_ended()).collect();
+        let ended: Vec<bool> = handle.iter().map(|handle| handle.has_exited()).collect();
         if ended.contains(&true) || begun.elapsed() >= limit {
             return ended;
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -271,7 +271,7 @@ fn send_kill(process: &OwnedFd) -> io::Result<()> {
 }
 
 /// Whether a system call is unavailable. Old container engines forbid those that they do not know.
-fn is_unknown(error: &io::Error) -> bool {
+fn is_unsupported(error: &io::Error) -> bool {
     [Some(libc::ENOSYS), Some(libc::EPERM)].contains(&error.raw_os_error())
 }
 
@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_hold_anything() {
+    fn parses_names_with_spaces_and_parentheses() {
         let line = "7 (a) b (c)) S 3 7 9 0 -1 4194304 91 0 0 0 0 0 0 0 20 0 1 0 3512 2990080 222";
         let stat = parse_stat(line).expect("well formed");
         assert_eq!(
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_is_listed_until_it_is_noticed() {
+    fn child_is_listed_until_reaped() {
         let mut child = Command::new("sleep").arg("600").spawn().expect("started");
         let me = std::process::id();
         assert!(children(me).expect("listed").contains(&child.id()));
@@ -335,27 +335,30 @@ mod tests {
             .spawn()
             .unwrap();
         while !stat(child.id()).unwrap().is_dead() {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         assert!(!is_exiting(child.id()));
         child.kill().unwrap();
-        PidFd::descriptor(child.id()).unwrap().await_end();
+        PidFd::descriptor(child.id()).unwrap().await_exit();
         assert!(is_exiting(child.id()));
         child.wait().unwrap();
     }
 
     #[test]
-    fn without_descriptors_a_process_is_killed_by_its_number() {
+    fn process_is_killed_with_or_without_a_pidfd() {
         for open in [PidFd::descriptor, PidFd::directory] {
             let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-            let held = open(child.id()).unwrap();
-            assert_eq!(ends(&[&held], Duration::from_millis(20)), [false]);
-            held.kill().unwrap();
-            held.await_end();
+            let handle = open(child.id()).unwrap();
+            assert_eq!(
+                wait_for_any_exit(&[&handle], Duration::from_millis(20)),
+                [false]
+            );
+            handle.kill().unwrap();
+            handle.await_exit();
             child.wait().unwrap();
-            assert!(held.has_ended());
+            assert!(handle.has_exited());
             // The process id may belong to another process by now.
-            held.kill().unwrap();
+            handle.kill().unwrap();
         }
     }
 }

@@ -24,18 +24,18 @@ const NO_FLAGS: libc::c_uint = 0;
 /// # Errors
 ///
 /// Returns the kernel's error; scheduling is then unchanged.
-pub fn run_soon() -> io::Result<()> {
-    ask_for(SLICE_NANOS)
+pub fn request_low_latency() -> io::Result<()> {
+    set_time_slice(SLICE_NANOS)
 }
 
-/// Undoes [`run_soon`]. May be called between fork and exec.
-pub(crate) fn run_as_others() -> io::Result<()> {
-    ask_for(0)
+/// Undoes [`request_low_latency`]. May be called between fork and exec.
+pub(crate) fn reset_scheduling() -> io::Result<()> {
+    set_time_slice(0)
 }
 
 /// Sets this thread's time slice. Does nothing unless it has the normal scheduling policy.
 #[allow(unsafe_code)]
-fn ask_for(slice_nanos: u64) -> io::Result<()> {
+fn set_time_slice(slice_nanos: u64) -> io::Result<()> {
     let mut attributes = attributes()?;
     if attributes.sched_policy != libc::SCHED_OTHER as u32 {
         return Ok(());
@@ -77,10 +77,10 @@ pub fn return_large_blocks() {
 ///
 /// In bytes. With 0, the kernel would still pipe the dump to a configured handler such as
 /// systemd-coredump; with 1 it does not.
-const NONE: rlim_t = 1;
+const NO_DUMP_LIMIT: rlim_t = 1;
 
 /// The limit that this process was started with.
-static GIVEN: OnceLock<rlim_t> = OnceLock::new();
+static ORIGINAL_CORE_LIMIT: OnceLock<rlim_t> = OnceLock::new();
 
 /// Disables core dumps for this process and the processes that it starts.
 ///
@@ -89,8 +89,8 @@ static GIVEN: OnceLock<rlim_t> = OnceLock::new();
 /// The kernel's error; dumps are made as before.
 pub fn forbid_core_dumps() -> io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_CORE)?;
-    setrlimit(Resource::RLIMIT_CORE, NONE.min(hard), hard)?;
-    GIVEN.get_or_init(|| soft);
+    setrlimit(Resource::RLIMIT_CORE, NO_DUMP_LIMIT.min(hard), hard)?;
+    ORIGINAL_CORE_LIMIT.get_or_init(|| soft);
     Ok(())
 }
 
@@ -101,7 +101,7 @@ pub fn forbid_core_dumps() -> io::Result<()> {
 ///
 /// The kernel's error.
 pub fn restore_core_dumps() -> io::Result<()> {
-    let Some(soft) = GIVEN.get() else {
+    let Some(soft) = ORIGINAL_CORE_LIMIT.get() else {
         return Ok(());
     };
     let (_, hard) = getrlimit(Resource::RLIMIT_CORE)?;
@@ -111,7 +111,7 @@ pub fn restore_core_dumps() -> io::Result<()> {
 /// Ignores SIGUSR2, also across exec until the new binary installs a handler. Otherwise a second
 /// re-exec request in that window would kill the process.
 #[allow(unsafe_code)]
-pub fn ignore_replacement() -> io::Result<()> {
+pub fn ignore_reexec_signal() -> io::Result<()> {
     // SAFETY: no handler is installed that could run where it must not.
     unsafe { signal(Signal::SIGUSR2, SigHandler::SigIgn) }?;
     Ok(())
@@ -126,13 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_is_taken_back() {
+    fn scheduling_request_can_be_undone() {
         // Use a thread of its own, so that those of the test runner are left alone.
         let asked = std::thread::spawn(|| {
             let before = slice_nanos();
-            run_soon().unwrap();
+            request_low_latency().unwrap();
             let soon = slice_nanos();
-            run_as_others().unwrap();
+            reset_scheduling().unwrap();
             (before, soon, slice_nanos())
         });
         let (before, soon, after) = asked.join().unwrap();

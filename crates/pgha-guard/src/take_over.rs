@@ -24,7 +24,7 @@ pub struct TakeOver {
     /// How the old guard stops its PostgreSQL.
     pub retire: Retire,
     /// How long the killing of leftovers may take.
-    pub empty_within: Duration,
+    pub empty_timeout: Duration,
 }
 
 /// The result of a takeover: no process is left on the data directory.
@@ -40,33 +40,33 @@ pub struct TakenOver {
 
 /// Retires the old guard if there is one, and kills it if it does not exit. Kills whatever else is
 /// left, and returns the proof. Call this before anything else touches the data directory.
-pub fn take_over(order: &TakeOver) -> Result<TakenOver, TreeError> {
+pub fn take_over(options: &TakeOver) -> Result<TakenOver, TreeError> {
     // Go on if this fails: the guard has the lock open, so it is among the processes that are
     // killed next.
-    let retired = retire(&order.run_dir, order.retire);
-    let proof = tree::empty(&order.scope, clock::now() + order.empty_within)?;
+    let retired = retire(&options.run_dir, options.retire);
+    let proof = tree::empty(&options.scope, clock::now() + options.empty_timeout)?;
     Ok(TakenOver { retired, proof })
 }
 
 /// Asks the guard of `run_dir` to stop its PostgreSQL and exit, and waits until it has.
-fn retire(run_dir: &Path, order: Retire) -> Result<(), CallError> {
+fn retire(run_dir: &Path, request: Retire) -> Result<(), CallError> {
     // The guard kills its tree after `fast` and `immediate`; the rest is for its release.
-    const RELEASE: Duration = Duration::from_secs(7);
-    let Some((stream, _)) = knock(run_dir)? else {
+    const RELEASE_TIMEOUT: Duration = Duration::from_secs(7);
+    let Some((stream, _)) = connect(run_dir)? else {
         return Ok(());
     };
-    let deadline = clock::now() + order.fast + order.immediate + RELEASE;
-    ask(&stream, order).map_err(|error| CallError::new(run_dir, error))?;
-    await_end(stream, deadline, run_dir)
+    let deadline = clock::now() + request.fast + request.immediate + RELEASE_TIMEOUT;
+    send_retire(&stream, request).map_err(|error| CallError::new(run_dir, error))?;
+    await_exit(stream, deadline, run_dir)
 }
 
-fn ask(mut stream: &UnixStream, order: Retire) -> io::Result<()> {
+fn send_retire(mut stream: &UnixStream, request: Retire) -> io::Result<()> {
     stream.set_write_timeout(Some(Duration::from_secs(1)))?;
-    stream.write_all(&frame::encode(&order)?)
+    stream.write_all(&frame::encode(&request)?)
 }
 
 /// Waits for the guard to exit, which closes the connection.
-fn await_end(mut stream: UnixStream, deadline: Mono, run_dir: &Path) -> Result<(), CallError> {
+fn await_exit(mut stream: UnixStream, deadline: Mono, run_dir: &Path) -> Result<(), CallError> {
     let failed = |error| CallError::new(run_dir, error);
     loop {
         let left = deadline.since(clock::now());
@@ -95,7 +95,7 @@ pub const SOCKET: &str = "guard.sock";
 /// request that it does not know; release 0.1.0 closes the connection after an unknown one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Knock {
+pub(crate) enum SuccessorRequest {
     Adopt {
         adopt: Adopt,
     },
@@ -154,7 +154,7 @@ impl CallError {
 }
 
 /// Connects to the guard of `run_dir`, and returns its process id too; `None` if there is no guard.
-pub(crate) fn knock(run_dir: &Path) -> Result<Option<(UnixStream, u32)>, CallError> {
+pub(crate) fn connect(run_dir: &Path) -> Result<Option<(UnixStream, u32)>, CallError> {
     use io::ErrorKind::{ConnectionRefused, NotFound};
     let failed = |error| CallError::new(run_dir, error);
     let stream = match UnixStream::connect(path(run_dir)) {
@@ -163,7 +163,7 @@ pub(crate) fn knock(run_dir: &Path) -> Result<Option<(UnixStream, u32)>, CallErr
         Err(error) => return Err(failed(error)),
     };
     let peer = getsockopt(&stream, PeerCredentials).map_err(|error| failed(error.into()))?;
-    if !may_order(&peer) {
+    if !is_authorized(&peer) {
         let why = format!(
             "it belongs to user {}, who is not ours; remove it",
             peer.uid()
@@ -175,6 +175,6 @@ pub(crate) fn knock(run_dir: &Path) -> Result<Option<(UnixStream, u32)>, CallErr
 }
 
 /// Whether the socket's peer is root or our own user, who could kill this process anyway.
-pub(crate) fn may_order(peer: &UnixCredentials) -> bool {
+pub(crate) fn is_authorized(peer: &UnixCredentials) -> bool {
     peer.uid() == geteuid().as_raw() || peer.uid() == 0
 }

@@ -22,9 +22,9 @@ use crate::clock;
 use crate::process::{self, LivingProcess, PidFd};
 
 /// How long to wait after a round of kills before scanning again, even if a process is still alive.
-const ROUND: Duration = Duration::from_millis(100);
+const ROUND_TIMEOUT: Duration = Duration::from_millis(100);
 /// Without a lock as proof, this many consecutive scans must find no process.
-const CLEAN_LOOKS: u32 = 2;
+const CLEAN_SCANS: u32 = 2;
 
 /// Which processes belong to the tree.
 #[derive(Clone, Debug)]
@@ -53,14 +53,14 @@ pub enum TreeError {
     Lock(LockError),
     /// These processes outlived SIGKILL until the deadline; none if only the lock is still held.
     #[error("{} processes of {} outlive SIGKILL: {}; state D is stuck storage",
-        .1.len(), .0.display(), listed(.1))]
+        .1.len(), .0.display(), describe_processes(.1))]
     NotEmpty(PathBuf, Vec<LivingProcess>),
     /// The processes cannot be listed.
     #[error("the processes of {} cannot be listed: {}; is /proc mounted?", .0.display(), .1)]
     Proc(PathBuf, io::Error),
 }
 
-fn listed(processes: &[LivingProcess]) -> String {
+fn describe_processes(processes: &[LivingProcess]) -> String {
     if processes.is_empty() {
         return "no process is seen, but the lock is held".to_owned();
     }
@@ -128,19 +128,19 @@ pub fn find(scope: &Scope) -> Result<Vec<LivingProcess>, TreeError> {
 /// this process.
 pub fn empty(scope: &Scope, deadline: Mono) -> Result<EmptyProof, TreeError> {
     let mut killed = BTreeSet::new();
-    let mut clean_looks = 0;
+    let mut clean_scans = 0;
     loop {
         let members = find(scope)?;
         if members.is_empty() {
-            clean_looks += 1;
+            clean_scans += 1;
             if find::reap_adopted()
-                && let Some(lock) = prove(scope, clean_looks)?
+                && let Some(lock) = prove(scope, clean_scans)?
             {
                 let killed = killed.len();
                 return Ok(EmptyProof { killed, lock });
             }
         } else {
-            clean_looks = 0;
+            clean_scans = 0;
         }
         if clock::now() >= deadline {
             return Err(TreeError::NotEmpty(scope.data_dir.clone(), members));
@@ -151,9 +151,9 @@ pub fn empty(scope: &Scope, deadline: Mono) -> Result<EmptyProof, TreeError> {
 }
 
 /// `Some` once the tree is proven empty, with the lock if the scope has one.
-fn prove(scope: &Scope, clean_looks: u32) -> Result<Option<Option<GuardLock>>, TreeError> {
+fn prove(scope: &Scope, clean_scans: u32) -> Result<Option<Option<GuardLock>>, TreeError> {
     let Some(path) = &scope.lock_path else {
-        return Ok((clean_looks >= CLEAN_LOOKS).then_some(None));
+        return Ok((clean_scans >= CLEAN_SCANS).then_some(None));
     };
     match GuardLock::try_take(path) {
         Ok(lock) => Ok(Some(Some(lock))),
@@ -175,11 +175,11 @@ fn kill_round(scope: &Scope, members: &[LivingProcess], deadline: Mono) {
             dying.push((member.pid, held));
         }
     }
-    let until = deadline.min(clock::now() + ROUND);
-    wait_for_ends(&mut dying, until);
+    let until = deadline.min(clock::now() + ROUND_TIMEOUT);
+    wait_for_exits(&mut dying, until);
 }
 
-fn wait_for_ends(dying: &mut Vec<(u32, PidFd)>, until: Mono) {
+fn wait_for_exits(dying: &mut Vec<(u32, PidFd)>, until: Mono) {
     loop {
         let left = until.since(clock::now());
         // Wait at least a millisecond, even with no process to wait for, so that the next scan can
@@ -191,7 +191,7 @@ fn wait_for_ends(dying: &mut Vec<(u32, PidFd)>, until: Mono) {
             left.max(least)
         };
         let held: Vec<&PidFd> = dying.iter().map(|(_, held)| held).collect();
-        let ended = process::ends(&held, limit);
+        let ended = process::wait_for_any_exit(&held, limit);
         let mut ended = ended.into_iter();
         dying.retain(|(pid, _)| {
             let gone = ended.next().unwrap_or(false);
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_free_again_once_it_is_dropped() {
+    fn lock_is_released_on_drop() {
         let dir = tempfile::tempdir().expect("made");
         let path = lock_path_beside(&dir.path().join("postgres"));
         assert_eq!(path, dir.path().join("postgres.guard.lock"));
@@ -287,9 +287,9 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_missing() {
+    fn lock_error_names_the_path() {
         let refused = GuardLock::try_take(Path::new("/nonexistent/guard.lock"));
-        let words = refused.expect_err("no such directory").to_string();
-        assert!(words.contains("/nonexistent/guard.lock"), "{words}");
+        let message = refused.expect_err("no such directory").to_string();
+        assert!(message.contains("/nonexistent/guard.lock"), "{message}");
     }
 }

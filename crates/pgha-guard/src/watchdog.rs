@@ -100,7 +100,7 @@ fn set_timeout(device: &File) -> io::Result<libc::c_int> {
         // SAFETY: the descriptor is open, and the kernel writes one `int`.
         unsafe { ioctl::set_timeout(fd, &raw mut seconds) }.map(|_| seconds)
     };
-    match shortest(set) {
+    match set_shortest_timeout(set) {
         Ok(seconds) => Ok(seconds),
         // Some drivers have a fixed timeout.
         Err(Errno::EOPNOTSUPP | Errno::EINVAL) => {
@@ -115,7 +115,9 @@ fn set_timeout(device: &File) -> io::Result<libc::c_int> {
 }
 
 /// Sets the shortest timeout that the device accepts.
-fn shortest(set: impl Fn(libc::c_int) -> nix::Result<libc::c_int>) -> nix::Result<libc::c_int> {
+fn set_shortest_timeout(
+    set: impl Fn(libc::c_int) -> nix::Result<libc::c_int>,
+) -> nix::Result<libc::c_int> {
     let mut answer = set(TIMEOUT_SECONDS);
     for seconds in LONGER_SECONDS {
         if answer != Err(Errno::EINVAL) {
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_gets_the_shortest_time_that_it_takes() {
+    fn device_gets_the_shortest_timeout_it_accepts() {
         for (least, wanted) in [
             (1, Ok(10)),
             (15, Ok(15)),
@@ -139,8 +141,11 @@ mod tests {
             (900, Err(Errno::EINVAL)),
         ] {
             let set = |seconds| (seconds >= least).then_some(seconds).ok_or(Errno::EINVAL);
-            assert_eq!(shortest(set), wanted);
+            assert_eq!(set_shortest_timeout(set), wanted);
         }
-        assert_eq!(shortest(|_| Err(Errno::EOPNOTSUPP)), Err(Errno::EOPNOTSUPP));
+        assert_eq!(
+            set_shortest_timeout(|_| Err(Errno::EOPNOTSUPP)),
+            Err(Errno::EOPNOTSUPP)
+        );
     }
 }

@@ -23,7 +23,7 @@ pub fn again() -> ! {
     tracing::info!("the sidecar starts anew");
     logging::end();
     // A failure only matters if a second request arrives at the same time.
-    let _ = pgha_guard::ignore_replacement();
+    let _ = pgha_guard::ignore_reexec_signal();
     // If this fails, PostgreSQL leaves no core dumps either.
     let _ = pgha_guard::restore_core_dumps();
     // If this fails, the new sidecar reports that it runs without the virtual address.

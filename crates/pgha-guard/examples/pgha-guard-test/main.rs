@@ -14,7 +14,7 @@ use std::time::Duration;
 use pgha_core::Epoch;
 use pgha_core::lease::TreeDeadlines;
 use pgha_guard::{Event, GuardCommand, GuardHandle, GuardOptions, Health, Retire, TakeOver, clock};
-use protocol::{Said, Wish};
+use protocol::{Reply, Request};
 
 const RENEW_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -52,15 +52,15 @@ fn release(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-enum News {
+enum Input {
     Event(Event),
-    Wish(Wish),
+    Request(Request),
     End,
 }
 
 struct Sidecar {
     options: GuardOptions,
-    news: Sender<News>,
+    inputs: Sender<Input>,
     guard: GuardHandle,
     ack_empty: bool,
 }
@@ -72,15 +72,15 @@ fn sidecar(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     pgha_guard::become_subreaper().expect("a subreaper");
     let mut options =
         GuardOptions::new(Path::new(&run_dir), Path::new(&data_dir)).expect("a program");
-    options.release_within = Duration::from_millis(1500);
+    options.release_timeout = Duration::from_millis(1500);
     options.watchdog = std::env::var_os("PGHA_TEST_WATCHDOG").map(PathBuf::from);
-    let (news, inbox) = channel();
-    let wishes = news.clone();
-    thread::spawn(move || read_wishes(&wishes));
-    let guard = spawn(&options, &news);
+    let (input, inbox) = channel();
+    let requests = input.clone();
+    thread::spawn(move || read_requests(&requests));
+    let guard = spawn(&options, &input);
     let sidecar = Sidecar {
         options,
-        news,
+        inputs: input,
         guard,
         ack_empty: false,
     };
@@ -88,24 +88,24 @@ fn sidecar(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn read_wishes(news: &Sender<News>) {
+fn read_requests(input: &Sender<Input>) {
     for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-        let wish = serde_json::from_str(&line).expect("a wish");
-        news.send(News::Wish(wish)).expect("a sidecar");
+        let request = serde_json::from_str(&line).expect("a wish");
+        input.send(Input::Request(request)).expect("a sidecar");
     }
-    news.send(News::End).expect("a sidecar");
+    input.send(Input::End).expect("a sidecar");
 }
 
-fn spawn(options: &GuardOptions, news: &Sender<News>) -> GuardHandle {
-    let news = news.clone();
-    let on_event = move |event| drop(news.send(News::Event(event)));
+fn spawn(options: &GuardOptions, input: &Sender<Input>) -> GuardHandle {
+    let input = input.clone();
+    let on_event = move |event| drop(input.send(Input::Event(event)));
     let guard = GuardHandle::spawn(options, on_event).expect("a guard");
-    say(&Said::Guard { pid: guard.pid() });
+    reply(&Reply::Guard { pid: guard.pid() });
     guard
 }
 
-fn say(said: &Said) {
-    let mut line = serde_json::to_vec(said).expect("serializable");
+fn reply(message: &Reply) {
+    let mut line = serde_json::to_vec(message).expect("serializable");
     line.push(b'\n');
     let mut out = std::io::stdout().lock();
     out.write_all(&line)
@@ -114,38 +114,38 @@ fn say(said: &Said) {
 }
 
 impl Sidecar {
-    fn run(mut self, inbox: &Receiver<News>) {
-        for news in inbox {
-            match news {
-                News::Event(event) => self.hear(event),
-                News::Wish(wish) => self.fulfil(wish),
-                News::End => return,
+    fn run(mut self, inbox: &Receiver<Input>) {
+        for input in inbox {
+            match input {
+                Input::Event(event) => self.handle_event(event),
+                Input::Request(request) => self.handle_request(request),
+                Input::End => return,
             }
         }
     }
 
-    fn hear(&self, event: Event) {
+    fn handle_event(&self, event: Event) {
         if let (true, Event::Empty(report)) = (self.ack_empty, &event) {
-            self.order(&GuardCommand::Ack {
+            self.send_command(&GuardCommand::Ack {
                 epoch: report.epoch,
             });
         }
-        say(&Said::Event(event));
+        reply(&Reply::Event(event));
     }
 
-    fn fulfil(&mut self, wish: Wish) {
-        match wish {
-            Wish::AckEmpty => self.ack_empty = true,
-            Wish::Adopt { epoch } => self.adopt(epoch),
-            Wish::AwaitStall => self.await_stall(),
-            Wish::Deadline { epoch, in_ms } => {
+    fn handle_request(&mut self, request: Request) {
+        match request {
+            Request::AckEmpty => self.ack_empty = true,
+            Request::Adopt { epoch } => self.adopt(epoch),
+            Request::AwaitStall => self.await_stall(),
+            Request::Deadline { epoch, in_ms } => {
                 let kill_at = clock::now() + Duration::from_millis(in_ms);
                 self.guard
                     .board()
                     .set_deadlines(epoch, TreeDeadlines::kill_at(kill_at));
-                say(&Said::Set { kill_at });
+                reply(&Reply::Set { kill_at });
             }
-            Wish::Lapse {
+            Request::Lapse {
                 epoch,
                 expires_in_ms,
             } => {
@@ -157,36 +157,36 @@ impl Sidecar {
                 };
                 self.guard.board().set_deadlines(epoch, deadlines);
             }
-            Wish::KillAndEmpty => {
+            Request::KillAndEmpty => {
                 let deadline = clock::now() + Duration::from_secs(10);
                 let proof = self.guard.kill_and_empty(deadline);
-                say_proof(proof);
+                reply_with_proof(proof);
             }
-            Wish::GuardCommand(order) => self.order(&order),
-            Wish::Renew { epoch, for_ms } => self.renew(epoch, Duration::from_millis(for_ms)),
-            Wish::Respawn => self.guard = spawn(&self.options, &self.news),
-            Wish::TakeOver => self.take_over(),
+            Request::GuardCommand(command) => self.send_command(&command),
+            Request::Renew { epoch, for_ms } => self.renew(epoch, Duration::from_millis(for_ms)),
+            Request::Respawn => self.guard = spawn(&self.options, &self.inputs),
+            Request::TakeOver => self.take_over(),
         }
     }
 
     fn adopt(&mut self, epoch: Epoch) {
         let adopted = match pgha_guard::adopt(&self.options, epoch) {
             Ok(adopted) => adopted,
-            Err(error) => return say(&Said::Failed(error.to_string())),
+            Err(error) => return reply(&Reply::Failed(error.to_string())),
         };
         let postmaster = adopted.standby.pid;
-        let news = self.news.clone();
-        let on_event = move |event| drop(news.send(News::Event(event)));
-        self.guard = GuardHandle::of(adopted, &self.options, on_event).expect("a guard");
-        say(&Said::Guard {
+        let input = self.inputs.clone();
+        let on_event = move |event| drop(input.send(Input::Event(event)));
+        self.guard = GuardHandle::from_adopted(adopted, &self.options, on_event).expect("a guard");
+        reply(&Reply::Guard {
             pid: self.guard.pid(),
         });
-        say(&Said::Adopted { postmaster });
+        reply(&Reply::Adopted { postmaster });
     }
 
-    fn order(&self, order: &GuardCommand) {
-        if let Err(error) = self.guard.send(order) {
-            say(&Said::Failed(error.to_string()));
+    fn send_command(&self, command: &GuardCommand) {
+        if let Err(error) = self.guard.send(command) {
+            reply(&Reply::Failed(error.to_string()));
         }
     }
 
@@ -194,7 +194,7 @@ impl Sidecar {
         let board = self.guard.board().clone();
         let kill_at = clock::now() + span;
         board.set_deadlines(epoch, TreeDeadlines::kill_at(kill_at));
-        say(&Said::Set { kill_at });
+        reply(&Reply::Set { kill_at });
         // Until the board is at another epoch.
         thread::spawn(move || {
             while board.deadline().is_some_and(|seen| seen.epoch == epoch) {
@@ -209,27 +209,27 @@ impl Sidecar {
         while clock::now() < deadline {
             let now = clock::now();
             if let Health::Stalled { .. } = self.guard.health(now) {
-                let stamp_age_us = micros(now.since(self.guard.board().guard_stamp()));
-                return say(&Said::Stalled { stamp_age_us });
+                let stamp_age_us = micros(now.since(self.guard.board().guard_heartbeat()));
+                return reply(&Reply::Stalled { stamp_age_us });
             }
             thread::sleep(Duration::from_millis(1));
         }
-        say(&Said::Failed("the guard never stalled".to_owned()));
+        reply(&Reply::Failed("the guard never stalled".to_owned()));
     }
 
     fn take_over(&self) {
-        let order = TakeOver {
+        let options = TakeOver {
             run_dir: self.options.run_dir.clone(),
             scope: self.options.scope().sparing(self.guard.pid()),
             retire: Retire {
                 fast: Duration::from_secs(10),
                 immediate: Duration::from_secs(2),
             },
-            empty_within: Duration::from_secs(10),
+            empty_timeout: Duration::from_secs(10),
         };
-        match pgha_guard::take_over(&order) {
-            Ok(taken) => say_proof(taken.retired.map(|()| taken.proof)),
-            Err(error) => say(&Said::Failed(error.to_string())),
+        match pgha_guard::take_over(&options) {
+            Ok(taken) => reply_with_proof(taken.retired.map(|()| taken.proof)),
+            Err(error) => reply(&Reply::Failed(error.to_string())),
         }
     }
 }
@@ -238,11 +238,11 @@ fn micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).expect("short")
 }
 
-fn say_proof<E: std::fmt::Display>(proof: Result<pgha_guard::tree::EmptyProof, E>) {
+fn reply_with_proof<E: std::fmt::Display>(proof: Result<pgha_guard::tree::EmptyProof, E>) {
     match proof {
-        Ok(proof) => say(&Said::Emptied {
+        Ok(proof) => reply(&Reply::Emptied {
             killed: proof.killed,
         }),
-        Err(error) => say(&Said::Failed(error.to_string())),
+        Err(error) => reply(&Reply::Failed(error.to_string())),
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// What a test wants its sidecar to do.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Wish {
+pub(crate) enum Request {
     /// Acknowledge every empty tree from now on.
     AckEmpty,
     /// Adopt the guard and tree that another sidecar left, replacing the current guard.
@@ -31,7 +31,7 @@ pub(crate) enum Wish {
 
 /// A message from the sidecar to the test.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Said {
+pub(crate) enum Reply {
     /// A guard was taken over, with this postmaster.
     Adopted { postmaster: u32 },
     /// The tree is proven empty.

@@ -31,7 +31,7 @@ pub(super) struct Channel {
     unsent: Vec<u8>,
     closed: bool,
     /// The newest descriptor that came with a message.
-    passed: Option<OwnedFd>,
+    received_fd: Option<OwnedFd>,
 }
 
 impl Channel {
@@ -42,7 +42,7 @@ impl Channel {
             frames: FrameReader::default(),
             unsent: Vec::new(),
             closed: false,
-            passed: None,
+            received_fd: None,
         })
     }
 
@@ -79,7 +79,7 @@ impl Channel {
                 for fd in passed {
                     // SAFETY: the kernel has just made this descriptor for us, and no other code
                     // knows it.
-                    self.passed = Some(unsafe { OwnedFd::from_raw_fd(fd) });
+                    self.received_fd = Some(unsafe { OwnedFd::from_raw_fd(fd) });
                 }
             }
         }
@@ -87,8 +87,8 @@ impl Channel {
     }
 
     /// The newest descriptor that came with a message.
-    pub(super) fn take_passed(&mut self) -> Option<OwnedFd> {
-        self.passed.take()
+    pub(super) fn take_received_fd(&mut self) -> Option<OwnedFd> {
+        self.received_fd.take()
     }
 
     /// The next known message; unknown ones are refused immediately. Malformed bytes close the
@@ -97,8 +97,8 @@ impl Channel {
         loop {
             match self.frames.next() {
                 Ok(Some(Ok(message))) => return Some(message),
-                Ok(Some(Err(order))) => self.send(&Event::Refused {
-                    order,
+                Ok(Some(Err(command))) => self.send(&Event::Refused {
+                    command,
                     why: Refusal::Unknown {
                         version: env!("CARGO_PKG_VERSION").to_owned(),
                     },
@@ -150,7 +150,7 @@ impl AsFd for Channel {
 }
 
 /// Signals that normally terminate a process. The guard treats them at most as a request.
-const STOPPING: [Signal; 4] = [
+const STOP_SIGNALS: [Signal; 4] = [
     Signal::SIGHUP,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -167,7 +167,7 @@ impl Wake {
     /// signalfd.
     pub(super) fn new() -> io::Result<Self> {
         let mut mask = SigSet::empty();
-        STOPPING.into_iter().for_each(|signal| mask.add(signal));
+        STOP_SIGNALS.into_iter().for_each(|signal| mask.add(signal));
         mask.add(Signal::SIGCHLD);
         mask.thread_block()?;
         let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
@@ -179,11 +179,13 @@ impl Wake {
     }
 
     /// Reads all pending signals. Returns whether one of them asked this process to stop.
-    pub(super) fn stop_was_asked(&self) -> bool {
+    pub(super) fn take_stop_request(&self) -> bool {
         let mut asked = false;
         while let Ok(Some(signal)) = self.signals.read_signal() {
             let number = i32::try_from(signal.ssi_signo).unwrap_or_default();
-            asked |= STOPPING.iter().any(|stopping| *stopping as i32 == number);
+            asked |= STOP_SIGNALS
+                .iter()
+                .any(|stopping| *stopping as i32 == number);
         }
         asked
     }
@@ -232,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_sleeps_holds_nobody_up_and_loses_only_the_newest() {
+    fn stalled_reader_does_not_block_the_sender_and_loses_only_the_newest() {
         let (ours, theirs) = UnixStream::pair().expect("made");
         let mut sender = Channel::new(ours).expect("made");
         let mut reader = Channel::new(theirs).expect("made");
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_closes() {
+    fn invalid_frame_closes_the_channel() {
         let (mut ours, theirs) = UnixStream::pair().expect("made");
         let mut reader = Channel::new(theirs).expect("made");
         ours.write_all(&[0, 0, 0, 1, b'?']).expect("sent");

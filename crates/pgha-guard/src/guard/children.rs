@@ -19,7 +19,7 @@ use crate::guard::{Guard, Phase};
 use crate::message::{
     Event, PostmasterSignal, PostmasterStatus, ReleaseNote, ReleaseOutcome, Start,
 };
-use crate::process_settings::run_as_others;
+use crate::process_settings::reset_scheduling;
 use crate::tree::GuardLock;
 use crate::{clock, process};
 
@@ -47,7 +47,7 @@ pub(super) fn spawn(start: &Start, lock: &GuardLock) -> io::Result<u32> {
         command.pre_exec(move || {
             let lock = BorrowedFd::borrow_raw(lock);
             fcntl(lock, FcntlArg::F_SETFD(FdFlag::empty()))?;
-            follow(guard)
+            tie_to_guard(guard)
         });
     }
     Ok(command.spawn()?.id())
@@ -56,10 +56,10 @@ pub(super) fn spawn(start: &Start, lock: &GuardLock) -> io::Result<u32> {
 /// The last line of defence: has the kernel kill the postmaster when the guard's only thread exits.
 /// This does not kill the postmaster's children, which do not inherit `PR_SET_PDEATHSIG`
 /// (prctl(2)).
-fn follow(guard: Pid) -> io::Result<()> {
+fn tie_to_guard(guard: Pid) -> io::Result<()> {
     unblock_signals()?;
     // PostgreSQL needs throughput, not low wake-up latency.
-    let _ = run_as_others();
+    let _ = reset_scheduling();
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     if getppid() != guard {
         // The guard died before the line above took effect.
@@ -90,8 +90,8 @@ fn open_log(start: &Start) -> io::Result<File> {
         .mode(0o600)
         .open(&start.log_path);
     opened.map_err(|error| {
-        let words = format!("its log {}: {error}", start.log_path.display());
-        io::Error::new(error.kind(), words)
+        let message = format!("its log {}: {error}", start.log_path.display());
+        io::Error::new(error.kind(), message)
     })
 }
 
@@ -129,7 +129,7 @@ impl Releasing {
         self.pid
     }
 
-    pub(super) fn next_look(&self) -> Mono {
+    pub(super) fn next_wakeup(&self) -> Mono {
         if self.timed_out {
             Mono::NEVER
         } else {
@@ -171,9 +171,9 @@ impl Guard {
             older.kill();
         }
         let epoch = note.epoch;
-        match self.run_program(note) {
+        match self.spawn_release(note) {
             Ok(pid) => {
-                let until = clock::now() + self.options.release_within;
+                let until = clock::now() + self.options.release_timeout;
                 self.releasing = Some(Releasing {
                     pid,
                     epoch,
@@ -182,16 +182,16 @@ impl Guard {
                 });
             }
             Err(error) => {
-                let words = format!("{}: {error}", self.options.release_program.display());
-                let outcome = ReleaseOutcome::Failed(words);
-                self.say(&Event::ReleaseFinished { epoch, outcome });
+                let message = format!("{}: {error}", self.options.release_program.display());
+                let outcome = ReleaseOutcome::Failed(message);
+                self.send_event(&Event::ReleaseFinished { epoch, outcome });
             }
         }
     }
 
     /// Spawns the release program, because the guard itself has no network code.
     #[allow(unsafe_code)]
-    fn run_program(&self, note: &ReleaseNote) -> io::Result<u32> {
+    fn spawn_release(&self, note: &ReleaseNote) -> io::Result<u32> {
         let note = serde_json::to_vec(note)?;
         if note.len() > NOTE_BYTES_MAX {
             return Err(io::Error::other(format!(
@@ -217,7 +217,7 @@ impl Guard {
     /// its gate is still open by its clock (P1). So nothing is released before that tree's
     /// deadline, which is after the gate closes. A dead sidecar forwards nothing, and the guard
     /// sees its exit immediately.
-    fn judge_ack(&mut self, now: Mono) {
+    fn check_ack_timeout(&mut self, now: Mono) {
         let deadline = self.board.deadline();
         let Phase::AwaitingAck { note, until } = &mut self.phase else {
             return;
@@ -231,16 +231,16 @@ impl Guard {
     }
 
     pub(super) fn advance_releasing(&mut self, now: Mono) {
-        self.judge_ack(now);
+        self.check_ack_timeout(now);
         if let Some(releasing) = &mut self.releasing
-            && now >= releasing.next_look()
+            && now >= releasing.next_wakeup()
         {
             releasing.timed_out = true;
             releasing.kill();
         }
     }
 
-    pub(super) fn notice_release_end(&mut self, pid: u32, status: PostmasterStatus) {
+    pub(super) fn handle_release_exit(&mut self, pid: u32, status: PostmasterStatus) {
         let Some(releasing) = self.releasing.take_if(|releasing| releasing.pid == pid) else {
             return;
         };
@@ -251,6 +251,6 @@ impl Guard {
             PostmasterStatus::Killed(signal) => ReleaseOutcome::Failed(format!("signal {signal}")),
         };
         let epoch = releasing.epoch;
-        self.say(&Event::ReleaseFinished { epoch, outcome });
+        self.send_event(&Event::ReleaseFinished { epoch, outcome });
     }
 }

@@ -13,26 +13,26 @@ use crate::message::{
 use crate::tree::GuardLock;
 
 impl Guard {
-    pub(super) fn take_orders(&mut self) {
+    pub(super) fn handle_commands(&mut self) {
         if let Some(control) = &mut self.control {
             control.flush();
             control.fill();
         }
-        while let Some(order) = self.control.as_mut().and_then(|control| control.next()) {
-            self.obey(order);
+        while let Some(command) = self.control.as_mut().and_then(|control| control.next()) {
+            self.handle_command(command);
         }
         if self
             .control
             .take_if(|control| control.is_closed())
             .is_some()
         {
-            self.lose_sidecar();
+            self.handle_sidecar_gone();
         }
     }
 
     /// Without its sidecar a primary has no gate and no lease, so its tree is killed immediately. A
     /// standby keeps running until the next sidecar connects.
-    fn lose_sidecar(&mut self) {
+    fn handle_sidecar_gone(&mut self) {
         match (&self.phase, &self.role) {
             (Phase::Running, Role::Primary(_)) => {
                 self.begin_emptying(EmptyCause::SidecarGone, clock::now());
@@ -42,103 +42,103 @@ impl Guard {
         }
     }
 
-    fn obey(&mut self, order: GuardCommand) {
-        let name = order.name();
-        let done = match order {
+    fn handle_command(&mut self, command: GuardCommand) {
+        let name = command.name();
+        let done = match command {
             GuardCommand::Ack { epoch } => {
                 self.acknowledge(epoch);
                 Ok(())
             }
-            GuardCommand::Assume(of) => self.assume(of),
-            GuardCommand::Empty { epoch } => self.empty_as_ordered(epoch),
+            GuardCommand::Assume(tenure) => self.assume(tenure),
+            GuardCommand::Empty { epoch } => self.empty_on_request(epoch),
             GuardCommand::Quit => self.quit(),
             GuardCommand::Route { epoch, route } => self.reroute(epoch, route),
             GuardCommand::Signal { epoch, signal } => self
-                .admit(epoch)
-                .and_then(|()| self.running())
+                .admit_epoch(epoch)
+                .and_then(|()| self.require_running())
                 .map(|()| self.signal_postmaster(signal)),
             GuardCommand::StandDown { epoch } => self.stand_down(epoch),
             GuardCommand::Start(start) => self.start(&start),
         };
         if let Err(why) = done {
-            let order = name.to_owned();
-            self.say(&Event::Refused { order, why });
+            let command = name.to_owned();
+            self.send_event(&Event::Refused { command, why });
         }
     }
 
     /// Refuses a command if one for a later epoch came before it. Otherwise records the epoch.
-    fn admit(&mut self, epoch: Epoch) -> Result<(), Refusal> {
-        let seen = self.seen;
+    fn admit_epoch(&mut self, epoch: Epoch) -> Result<(), Refusal> {
+        let seen = self.highest_epoch;
         if epoch < seen {
             return Err(Refusal::Stale { epoch, seen });
         }
-        self.seen = epoch;
+        self.highest_epoch = epoch;
         Ok(())
     }
 
-    fn running(&self) -> Result<(), Refusal> {
+    fn require_running(&self) -> Result<(), Refusal> {
         self.is_running().then_some(()).ok_or(Refusal::NotRunning)
     }
 
     /// The deadlines under which a primary of `epoch` may run.
-    fn permit(&self, epoch: Epoch) -> Result<TreeDeadlines, Refusal> {
-        if epoch <= self.ended {
+    fn primary_deadlines(&self, epoch: Epoch) -> Result<TreeDeadlines, Refusal> {
+        if epoch <= self.ended_epoch {
             return Err(Refusal::Used { epoch });
         }
-        self.lease_of(epoch)
+        self.lease_deadlines(epoch)
     }
 
-    fn assume(&mut self, of: PrimaryEpoch) -> Result<(), Refusal> {
-        let epoch = of.epoch;
-        self.admit(epoch)?;
-        self.running()?;
-        self.permit(epoch)?;
+    fn assume(&mut self, tenure: PrimaryEpoch) -> Result<(), Refusal> {
+        let epoch = tenure.epoch;
+        self.admit_epoch(epoch)?;
+        self.require_running()?;
+        self.primary_deadlines(epoch)?;
         self.arm_watchdog()?;
-        let deadlines = self.permit(epoch)?;
+        let deadlines = self.primary_deadlines(epoch)?;
         let was_standby = match &self.role {
-            Role::Primary(primary) => primary.was_standby && primary.of.epoch == epoch,
+            Role::Primary(primary) => primary.was_standby && primary.tenure.epoch == epoch,
             Role::Standby(_) => true,
         };
         self.role = Role::Primary(Primary {
-            of,
+            tenure,
             deadlines,
             was_standby,
         });
-        self.judge_deadline();
-        self.stamp();
-        self.say(&Event::Assumed { epoch });
+        self.enforce_deadlines();
+        self.heartbeat();
+        self.send_event(&Event::Assumed { epoch });
         Ok(())
     }
 
     fn stand_down(&mut self, epoch: Epoch) -> Result<(), Refusal> {
-        self.admit(epoch)?;
-        self.running()?;
+        self.admit_epoch(epoch)?;
+        self.require_running()?;
         match &self.role {
-            Role::Primary(primary) if primary.of.epoch == epoch && primary.was_standby => {}
+            Role::Primary(primary) if primary.tenure.epoch == epoch && primary.was_standby => {}
             Role::Primary(_) | Role::Standby(_) => return Err(Refusal::NotThatPrimary { epoch }),
         }
-        self.ended = epoch;
+        self.ended_epoch = epoch;
         self.role = Role::Standby(epoch);
         self.resume();
-        self.say(&Event::StoodDown { epoch });
+        self.send_event(&Event::StoodDown { epoch });
         Ok(())
     }
 
     fn reroute(&mut self, epoch: Epoch, new: ReleaseRoute) -> Result<(), Refusal> {
-        self.admit(epoch)?;
+        self.admit_epoch(epoch)?;
         match &mut self.role {
-            Role::Primary(primary) if primary.of.epoch == epoch => {
-                primary.of.route = new;
+            Role::Primary(primary) if primary.tenure.epoch == epoch => {
+                primary.tenure.route = new;
                 Ok(())
             }
             Role::Primary(_) | Role::Standby(_) => Err(Refusal::NotThatPrimary { epoch }),
         }
     }
 
-    fn empty_as_ordered(&mut self, epoch: Epoch) -> Result<(), Refusal> {
-        self.admit(epoch)?;
-        self.running()?;
-        self.begin_emptying(EmptyCause::Ordered, clock::now());
+    fn empty_on_request(&mut self, epoch: Epoch) -> Result<(), Refusal> {
+        self.admit_epoch(epoch)?;
+        self.require_running()?;
+        self.begin_emptying(EmptyCause::Requested, clock::now());
         Ok(())
     }
 
@@ -148,14 +148,14 @@ impl Guard {
             Phase::AwaitingAck { .. } => self.release_unacknowledged(),
             Phase::Idle => {}
         }
-        self.leaving = true;
+        self.exiting = true;
         Ok(())
     }
 
     fn start(&mut self, start: &Start) -> Result<(), Refusal> {
         let epoch = start.role.epoch();
-        self.admit(epoch)?;
-        if self.leaving {
+        self.admit_epoch(epoch)?;
+        if self.exiting {
             return Err(Refusal::Leaving);
         }
         match &self.phase {
@@ -186,9 +186,9 @@ impl Guard {
         self.childless = false;
         self.role = role;
         self.phase = Phase::Running;
-        self.stamp();
+        self.heartbeat();
         let primary = matches!(self.role, Role::Primary(_));
-        self.say(&Event::Started {
+        self.send_event(&Event::Started {
             pid,
             epoch,
             primary,
@@ -198,9 +198,9 @@ impl Guard {
 
     fn role_of(&self, role: &StartRole) -> Result<Role, Refusal> {
         match role {
-            StartRole::Primary(of) => Ok(Role::Primary(Primary {
-                of: of.clone(),
-                deadlines: self.permit(of.epoch)?,
+            StartRole::Primary(tenure) => Ok(Role::Primary(Primary {
+                tenure: tenure.clone(),
+                deadlines: self.primary_deadlines(tenure.epoch)?,
                 was_standby: false,
             })),
             StartRole::Standby { epoch } => Ok(Role::Standby(*epoch)),
@@ -210,14 +210,14 @@ impl Guard {
     fn take_lock(&mut self) -> Result<GuardLock, Refusal> {
         let lock = GuardLock::try_take(&self.options.lock_path)
             .map_err(|error| Refusal::Locked(error.to_string()))?;
-        if self.door.is_none() {
+        if self.successor_socket.is_none() {
             let run_dir = &self.options.run_dir;
-            let door = SuccessorSocket::open(run_dir).map_err(|error| {
+            let socket = SuccessorSocket::open(run_dir).map_err(|error| {
                 Refusal::Files(format!(
                     "no guard.pid and guard.sock in {run_dir:?}: {error}"
                 ))
             })?;
-            self.door = Some(door);
+            self.successor_socket = Some(socket);
         }
         Ok(lock)
     }

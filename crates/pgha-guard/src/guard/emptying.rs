@@ -16,11 +16,11 @@ use crate::process::{self, LivingProcess};
 
 /// Bounds of the poll interval, which grows with the wait. SIGCHLD alone is not enough: a process
 /// whose parent dies becomes a child of the guard without any signal.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// SIGKILL takes milliseconds; a process that lives longer is reported.
-const COMPLAIN_AFTER: Duration = Duration::from_millis(400);
-const COMPLAIN_EVERY: Duration = Duration::from_secs(5);
+const STUCK_REPORT_DELAY: Duration = Duration::from_millis(400);
+const STUCK_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A tree being emptied.
 pub(super) struct Emptying {
@@ -30,13 +30,13 @@ pub(super) struct Emptying {
     fenced_at: Mono,
     /// Processes that were killed and are not reaped yet.
     killed: BTreeSet<u32>,
-    look_at: Mono,
-    complain_at: Mono,
+    poll_at: Mono,
+    report_stuck_at: Mono,
 }
 
 impl Emptying {
-    pub(super) fn next_look(&self) -> Mono {
-        self.look_at.min(self.complain_at)
+    pub(super) fn next_wakeup(&self) -> Mono {
+        self.poll_at.min(self.report_stuck_at)
     }
 
     /// Sends SIGKILL to every process of the tree that has not got it yet.
@@ -46,20 +46,21 @@ impl Emptying {
     /// on the list cannot have passed to others. Orphans become children of the guard, and the next
     /// round kills them.
     fn kill_round(&mut self, postmaster: Option<u32>, spared: Option<u32>) {
-        let mut met: Vec<u32> = postmaster.into_iter().collect();
-        let mut met_anybody = self.kill_down(&mut met);
-        met = process::children(std::process::id()).unwrap_or_default();
-        met.retain(|pid| Some(*pid) != spared);
-        met_anybody |= self.kill_down(&mut met);
+        let mut pending: Vec<u32> = postmaster.into_iter().collect();
+        let mut killed_any = self.kill_with_descendants(&mut pending);
+        pending = process::children(std::process::id()).unwrap_or_default();
+        pending.retain(|pid| Some(*pid) != spared);
+        killed_any |= self.kill_with_descendants(&mut pending);
         let now = clock::now();
-        if met_anybody {
+        if killed_any {
             self.fenced_at = now;
         }
-        self.look_at = now + (now.since(self.fenced_at) / 4).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.poll_at =
+            now + (now.since(self.fenced_at) / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
     }
 
     /// Kills every process again, since a pid may have been reused by one that was never killed.
-    fn kill_anew(&mut self, postmaster: Option<u32>, spared: Option<u32>) {
+    fn kill_again(&mut self, postmaster: Option<u32>, spared: Option<u32>) {
         let fenced_at = self.fenced_at;
         let before = std::mem::take(&mut self.killed);
         self.kill_round(postmaster, spared);
@@ -68,22 +69,22 @@ impl Emptying {
         }
     }
 
-    fn kill_down(&mut self, met: &mut Vec<u32>) -> bool {
-        let mut met_anybody = false;
-        while let Some(pid) = met.pop() {
+    fn kill_with_descendants(&mut self, pending: &mut Vec<u32>) -> bool {
+        let mut killed_any = false;
+        while let Some(pid) = pending.pop() {
             if self.killed.insert(pid) {
-                met_anybody = true;
+                killed_any = true;
                 let _ = kill(process::raw(pid), Signal::SIGKILL);
-                met.extend(process::children(pid).unwrap_or_default());
+                pending.extend(process::children(pid).unwrap_or_default());
             }
         }
-        met_anybody
+        killed_any
     }
 
     fn report(&self, role: &Role, now: Mono) -> EmptyReport {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let secret = match role {
-            Role::Primary(primary) => Some(primary.of.secret.clone()),
+            Role::Primary(primary) => Some(primary.tenure.secret.clone()),
             Role::Standby(_) => None,
         };
         EmptyReport {
@@ -105,8 +106,8 @@ impl Guard {
             seen_at,
             fenced_at: clock::now(),
             killed: BTreeSet::new(),
-            look_at: seen_at,
-            complain_at: seen_at + COMPLAIN_AFTER,
+            poll_at: seen_at,
+            report_stuck_at: seen_at + STUCK_REPORT_DELAY,
         };
         self.retiring = None;
         self.suspended = None;
@@ -116,10 +117,10 @@ impl Guard {
     }
 
     /// Reaps every child that has exited, and records whether any is left.
-    pub(super) fn notice_ends(&mut self) {
+    pub(super) fn reap_children(&mut self) {
         loop {
             match reap() {
-                Reaped::Ended(pid, status) => self.notice_end(pid, status),
+                Reaped::Exited(pid, status) => self.handle_child_exit(pid, status),
                 Reaped::AllAlive => {
                     self.childless = false;
                     return;
@@ -132,7 +133,7 @@ impl Guard {
         }
     }
 
-    fn notice_end(&mut self, pid: u32, status: PostmasterStatus) {
+    fn handle_child_exit(&mut self, pid: u32, status: PostmasterStatus) {
         let at = clock::now();
         if let Phase::Emptying(emptying) = &mut self.phase {
             // From here on the process id may belong to another process.
@@ -140,12 +141,12 @@ impl Guard {
         }
         if self.postmaster == Some(pid) {
             self.postmaster = None;
-            self.say(&Event::PostmasterExited { pid, status, at });
+            self.send_event(&Event::PostmasterExited { pid, status, at });
             if self.is_running() {
                 self.begin_emptying(EmptyCause::PostmasterExited, at);
             }
         } else {
-            self.notice_release_end(pid, status);
+            self.handle_release_exit(pid, status);
         }
     }
 
@@ -163,8 +164,8 @@ impl Guard {
             return;
         }
         emptying.kill_round(postmaster, spared);
-        if now >= emptying.complain_at {
-            emptying.complain_at = now + COMPLAIN_EVERY;
+        if now >= emptying.report_stuck_at {
+            emptying.report_stuck_at = now + STUCK_REPORT_INTERVAL;
             let event = Event::Stuck {
                 since_us: report.seen_to_empty_us,
                 processes: emptying
@@ -174,8 +175,8 @@ impl Guard {
                     .filter_map(LivingProcess::of)
                     .collect(),
             };
-            emptying.kill_anew(postmaster, spared);
-            self.say(&event);
+            emptying.kill_again(postmaster, spared);
+            self.send_event(&event);
         }
         // The last process takes a second to free a few gigabytes of buffers. A sidecar has to wait
         // for its exit to reuse the data directory; the next primary does not.
@@ -204,7 +205,7 @@ impl Guard {
     fn finish_emptying(&mut self, report: EmptyReport) {
         self.lock = None;
         self.phase = Phase::Idle;
-        self.say(&Event::Empty(report.clone()));
+        self.send_event(&Event::Empty(report.clone()));
         if let Some((note, kill_at)) = self.end_epoch(&report) {
             let until = (clock::now() + self.options.ack_wait).max(kill_at);
             self.phase = Phase::AwaitingAck { note, until };
@@ -220,12 +221,12 @@ impl Guard {
         let Role::Primary(primary) = role else {
             return None;
         };
-        self.ended = primary.of.epoch;
-        self.board.mark_ended(self.ended);
+        self.ended_epoch = primary.tenure.epoch;
+        self.board.mark_ended(self.ended_epoch);
         let note = ReleaseNote {
-            route: primary.of.route,
-            epoch: primary.of.epoch,
-            secret: primary.of.secret,
+            route: primary.tenure.route,
+            epoch: primary.tenure.epoch,
+            secret: primary.tenure.secret,
             seen_to_fenced_us: report.seen_to_fenced_us,
             seen_to_empty_us: report.seen_to_empty_us,
             cause: report.cause,
@@ -237,7 +238,7 @@ impl Guard {
 enum Reaped {
     AllAlive,
     Childless,
-    Ended(u32, PostmasterStatus),
+    Exited(u32, PostmasterStatus),
 }
 
 /// Calls waitpid(2) directly: nix turns termination by a real-time signal into an error, and loses
@@ -251,10 +252,10 @@ fn reap() -> Reaped {
         match (u32::try_from(pid), Errno::last()) {
             (Ok(0), _) => return Reaped::AllAlive,
             (Ok(pid), _) if libc::WIFEXITED(status) => {
-                return Reaped::Ended(pid, PostmasterStatus::Exited(libc::WEXITSTATUS(status)));
+                return Reaped::Exited(pid, PostmasterStatus::Exited(libc::WEXITSTATUS(status)));
             }
             (Ok(pid), _) => {
-                return Reaped::Ended(pid, PostmasterStatus::Killed(libc::WTERMSIG(status)));
+                return Reaped::Exited(pid, PostmasterStatus::Killed(libc::WTERMSIG(status)));
             }
             (Err(_), Errno::ECHILD) => return Reaped::Childless,
             // EINTR: with WNOHANG and no other options there is no other error.

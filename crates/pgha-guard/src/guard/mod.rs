@@ -63,16 +63,16 @@ fn fail(error: &str, code: ExitCode) -> ExitCode {
 
 fn run(mut guard: Guard) -> ExitCode {
     loop {
-        guard.judge_deadline();
-        guard.notice_signals();
-        guard.notice_ends();
-        guard.take_orders();
-        guard.answer_door();
+        guard.enforce_deadlines();
+        guard.handle_signals();
+        guard.reap_children();
+        guard.handle_commands();
+        guard.serve_successors();
         guard.advance();
-        guard.tend_watchdog();
-        guard.stamp();
+        guard.update_watchdog();
+        guard.heartbeat();
         if guard.is_done() {
-            guard.leave();
+            guard.remove_files();
             return ExitCode::SUCCESS;
         }
         guard.wait();
@@ -80,13 +80,13 @@ fn run(mut guard: Guard) -> ExitCode {
 }
 
 /// Heartbeat interval while no deadline applies, when the sidecar does not check the heartbeat.
-const STAMP_INTERVAL_IDLE: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL_IDLE: Duration = Duration::from_secs(10);
 /// Heartbeats per lease period while a deadline applies.
-const STAMPS_PER_LEASE: u32 = 10;
+const HEARTBEATS_PER_LEASE: u32 = 10;
 /// The longest heartbeat interval, however long the lease is. Nothing wakes the guard when the
 /// lease is shortened, yet the sidecar checks it against the new lease immediately. This is less
 /// than a third of any lease.
-const STAMP_INTERVAL_MAX: Duration = Duration::from_millis(200);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 struct Guard {
     options: Options,
@@ -95,7 +95,7 @@ struct Guard {
     control: Option<Channel>,
     wake: Wake,
     /// Open from the first start on.
-    door: Option<SuccessorSocket>,
+    successor_socket: Option<SuccessorSocket>,
     /// Held while there may be a tree.
     lock: Option<GuardLock>,
     postmaster: Option<u32>,
@@ -108,16 +108,16 @@ struct Guard {
     releasing: Option<Releasing>,
     retiring: Option<Retiring>,
     /// The highest epoch seen in any command.
-    seen: Epoch,
+    highest_epoch: Epoch,
     /// The highest epoch in which a primary's tree has ended here.
-    ended: Epoch,
+    ended_epoch: Epoch,
     /// The guard is exiting and starts no more trees.
-    leaving: bool,
+    exiting: bool,
     /// The last check found no children.
     childless: bool,
     /// Armed while a primary's tree may be there.
     watchdog: Option<Watchdog>,
-    stamped_at: Mono,
+    heartbeat_at: Mono,
 }
 
 /// The role of the tree.
@@ -130,7 +130,7 @@ enum Role {
 
 /// The tree of a primary.
 struct Primary {
-    of: PrimaryEpoch,
+    tenure: PrimaryEpoch,
     /// The last deadlines that the board had for this very epoch.
     deadlines: TreeDeadlines,
     /// Started as a standby, and perhaps still one.
@@ -140,7 +140,7 @@ struct Primary {
 impl Role {
     fn epoch(&self) -> Epoch {
         match self {
-            Self::Primary(primary) => primary.of.epoch,
+            Self::Primary(primary) => primary.tenure.epoch,
             Self::Standby(epoch) => *epoch,
         }
     }
@@ -165,7 +165,7 @@ impl Guard {
             board,
             control: Some(control),
             wake,
-            door: None,
+            successor_socket: None,
             lock: None,
             postmaster: None,
             started: (PathBuf::new(), Mono::ZERO),
@@ -174,17 +174,17 @@ impl Guard {
             suspended: None,
             releasing: None,
             retiring: None,
-            seen: Epoch::NONE,
-            ended: Epoch::NONE,
-            leaving: false,
+            highest_epoch: Epoch::NONE,
+            ended_epoch: Epoch::NONE,
+            exiting: false,
             childless: true,
             watchdog: None,
-            stamped_at: Mono::ZERO,
+            heartbeat_at: Mono::ZERO,
         }
     }
 
     /// Reports to the sidecar, if there is one.
-    fn say(&mut self, event: &Event) {
+    fn send_event(&mut self, event: &Event) {
         if let Some(control) = &mut self.control {
             control.send(event);
         }
@@ -197,7 +197,7 @@ impl Guard {
     /// Whether the guard has nothing to guard, and either has to exit or has no sidecar.
     fn is_done(&self) -> bool {
         let idle = matches!(self.phase, Phase::Idle) && self.releasing.is_none();
-        idle && (self.leaving || self.control.is_none())
+        idle && (self.exiting || self.control.is_none())
     }
 
     /// Does what is due by now, whether or not anything happened.
@@ -209,11 +209,11 @@ impl Guard {
     }
 
     /// Updates the heartbeat that shows that the guard is running.
-    fn stamp(&mut self) {
-        self.stamped_at = clock::now();
+    fn heartbeat(&mut self) {
+        self.heartbeat_at = clock::now();
         // Repeat this every time, as a sidecar that adopts the guard brings a new board.
-        self.board.mark_ended(self.ended);
-        self.board.stamp_guard(self.stamped_at);
+        self.board.mark_ended(self.ended_epoch);
+        self.board.set_guard_heartbeat(self.heartbeat_at);
     }
 
     fn wait(&self) {
@@ -221,42 +221,45 @@ impl Guard {
         if let Some(control) = &self.control {
             others.push((control.as_fd(), control.has_unsent()));
         }
-        if let Some(door) = &self.door {
-            others.extend(door.fds().map(|fd| (fd, false)));
+        if let Some(socket) = &self.successor_socket {
+            others.extend(socket.fds().map(|fd| (fd, false)));
         }
-        self.wake.wait(self.next_look(), &others);
+        self.wake.wait(self.next_wakeup(), &others);
     }
 
-    fn next_look(&self) -> Mono {
-        let (stamp_interval, deadline) = match &self.role {
+    fn next_wakeup(&self) -> Mono {
+        let (heartbeat_interval, deadline) = match &self.role {
             Role::Primary(primary) if self.is_running() => {
-                let interval = self.board.lease() / STAMPS_PER_LEASE;
+                let interval = self.board.lease() / HEARTBEATS_PER_LEASE;
                 let poll_at = self.suspended.as_ref().map(SuspendedTree::next_poll);
                 let deadline = poll_at.unwrap_or(primary.deadlines.suspend);
-                (interval.min(STAMP_INTERVAL_MAX), deadline)
+                (interval.min(HEARTBEAT_INTERVAL_MAX), deadline)
             }
-            Role::Primary(_) | Role::Standby(_) => (STAMP_INTERVAL_IDLE, Mono::NEVER),
+            Role::Primary(_) | Role::Standby(_) => (HEARTBEAT_INTERVAL_IDLE, Mono::NEVER),
         };
         let phase = match &self.phase {
             Phase::AwaitingAck { until, .. } => Some(*until),
-            Phase::Emptying(emptying) => Some(emptying.next_look()),
+            Phase::Emptying(emptying) => Some(emptying.next_wakeup()),
             Phase::Idle | Phase::Running => None,
         };
-        let releasing = self.releasing.as_ref().map(Releasing::next_look);
-        let retiring = self.retiring.as_ref().map(Retiring::next_look);
+        let releasing = self.releasing.as_ref().map(Releasing::next_wakeup);
+        let retiring = self.retiring.as_ref().map(Retiring::next_wakeup);
         let others = [phase, releasing, retiring].into_iter().flatten();
-        others.fold(deadline.min(self.stamped_at + stamp_interval), Mono::min)
+        others.fold(
+            deadline.min(self.heartbeat_at + heartbeat_interval),
+            Mono::min,
+        )
     }
 
     /// Removes the guard's files, unless they belong to another guard by now.
-    fn leave(&mut self) {
-        if let Some(door) = self.door.take() {
-            door.close(&self.options.run_dir);
+    fn remove_files(&mut self) {
+        if let Some(socket) = self.successor_socket.take() {
+            socket.close(&self.options.run_dir);
         }
     }
 
     /// Fences a primary according to its lease deadlines: suspends, resumes or kills its tree.
-    fn judge_deadline(&mut self) {
+    fn enforce_deadlines(&mut self) {
         if !self.is_running() {
             return;
         }
@@ -266,19 +269,19 @@ impl Guard {
         // Another epoch's deadline does not apply to this tree, so keep the last one for its own
         // epoch.
         if let Some(deadline) = self.board.deadline()
-            && deadline.epoch == primary.of.epoch
+            && deadline.epoch == primary.tenure.epoch
         {
             primary.deadlines = deadline.tree;
         }
         let deadlines = primary.deadlines;
-        let judge = |guard: &Self| {
+        let verdict = |guard: &Self| {
             let suspension = guard.suspended.as_ref().map(SuspendedTree::state);
             deadlines.verdict(clock::now(), suspension)
         };
-        if judge(self) == TreeVerdict::Suspend {
+        if verdict(self) == TreeVerdict::Suspend {
             self.suspend();
         }
-        match judge(self) {
+        match verdict(self) {
             TreeVerdict::Run => self.resume(),
             TreeVerdict::Suspend => {}
             TreeVerdict::Expired => self.begin_emptying(EmptyCause::Deadline, clock::now()),
@@ -287,7 +290,7 @@ impl Guard {
     }
 
     /// The deadlines of the lease, if it is held for this epoch.
-    fn lease_of(&self, epoch: Epoch) -> Result<TreeDeadlines, Refusal> {
+    fn lease_deadlines(&self, epoch: Epoch) -> Result<TreeDeadlines, Refusal> {
         let (board_epoch, deadlines) = match self.board.deadline() {
             Some(deadline) => (deadline.epoch, deadline.tree),
             None => (Epoch::NONE, TreeDeadlines::kill_at(Mono::ZERO)),
@@ -321,7 +324,7 @@ impl Guard {
     /// Feeds or stops the watchdog. It is not fed while the tree is being killed: if the kernel
     /// cannot terminate the processes, the host has to be reset. The deadline has already been
     /// checked, so a running primary holds its lease or is suspended.
-    fn tend_watchdog(&mut self) {
+    fn update_watchdog(&mut self) {
         match (&self.phase, &self.role) {
             (Phase::Running, Role::Primary(_)) => {
                 if let Some(watchdog) = &mut self.watchdog {

@@ -19,14 +19,14 @@ use crate::board::LeaseBoard;
 use crate::guard::Guard;
 use crate::guard::channel::{Channel, Wake};
 use crate::message::Event;
-use crate::process_settings::run_soon;
+use crate::process_settings::request_low_latency;
 use crate::tree;
 
 pub(super) fn prepare(options: Options) -> Result<Guard, String> {
     let at = |step| move |error: io::Error| format!("{step}: {error}");
-    die_whole();
-    let control = adopt(options.control_fd)?;
-    let board = LeaseBoard::map(adopt(options.board_fd)?).map_err(|error| error.to_string())?;
+    abort_on_panic();
+    let control = adopt_fd(options.control_fd)?;
+    let board = LeaseBoard::map(adopt_fd(options.board_fd)?).map_err(|error| error.to_string())?;
     // If the sidecar has done this already, it fails with EPERM, which is no problem.
     let _ = setsid();
     // The guard must keep no file system busy, and must not count as a process of the data
@@ -37,9 +37,9 @@ pub(super) fn prepare(options: Options) -> Result<Guard, String> {
     let control = Channel::new(UnixStream::from(control)).map_err(at("preparing the socket"))?;
     let memory_lock = lock_memory();
     // If the kernel refuses, the guard is scheduled like any other process.
-    let _ = run_soon();
+    let _ = request_low_latency();
     let mut guard = Guard::new(options, board, control, wake);
-    guard.say(&Event::Ready {
+    guard.send_event(&Event::Ready {
         pid: std::process::id(),
         memory_lock,
     });
@@ -48,7 +48,7 @@ pub(super) fn prepare(options: Options) -> Result<Guard, String> {
 
 /// A guard that panics must not unwind: dropping the lock would release it while the tree lives. An
 /// abort leaves the lock to the processes that inherited it.
-fn die_whole() {
+fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         report(info);
@@ -59,11 +59,12 @@ fn die_whole() {
 /// Takes over an inherited descriptor, and keeps it from the postmaster: if the postmaster had the
 /// control socket, the sidecar would not notice the guard's death.
 #[allow(unsafe_code)]
-fn adopt(fd: RawFd) -> Result<OwnedFd, String> {
+fn adopt_fd(fd: RawFd) -> Result<OwnedFd, String> {
     // SAFETY: only borrowed for the call, which fails cleanly on a number that is not open.
     let borrowed = unsafe { BorrowedFd::borrow_raw(fd) };
-    fcntl(borrowed, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))
-        .map_err(|error| format!("descriptor {fd} was not inherited: {error}; {BY_HAND}"))?;
+    fcntl(borrowed, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map_err(|error| {
+        format!("descriptor {fd} was not inherited: {error}; {MANUAL_START_HINT}")
+    })?;
     // SAFETY: open, as just seen, left to us by the sidecar for this purpose, and adopted once.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
@@ -92,11 +93,11 @@ pub(super) struct Options {
     pub(super) lock_path: PathBuf,
     pub(super) release_program: PathBuf,
     pub(super) ack_wait: Duration,
-    pub(super) release_within: Duration,
+    pub(super) release_timeout: Duration,
     pub(super) watchdog: Option<PathBuf>,
 }
 
-const BY_HAND: &str = "the guard is started by the sidecar, not by hand";
+const MANUAL_START_HINT: &str = "the guard is started by the sidecar, not by hand";
 const CONTROL: &str = "--control-fd";
 const BOARD: &str = "--board-fd";
 const RUN_DIR: &str = "--run-dir";
@@ -116,11 +117,11 @@ const NAMES: [&str; 8] = [
     WATCHDOG,
 ];
 
-type Given = BTreeMap<&'static str, OsString>;
+type RawOptions = BTreeMap<&'static str, OsString>;
 
 impl Options {
     pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Self, String> {
-        let mut given = Given::new();
+        let mut given = RawOptions::new();
         let mut args = args.into_iter();
         while let Some(name) = args.next() {
             let text = name.to_string_lossy();
@@ -128,7 +129,7 @@ impl Options {
             let known = known.ok_or_else(|| format!("{text} is no option of the guard"))?;
             let value = args
                 .next()
-                .ok_or_else(|| format!("{text} needs a value; {BY_HAND}"))?;
+                .ok_or_else(|| format!("{text} needs a value; {MANUAL_START_HINT}"))?;
             given.insert(known, value);
         }
         Ok(Self {
@@ -138,18 +139,18 @@ impl Options {
             lock_path: take(&mut given, LOCK)?.into(),
             release_program: take(&mut given, RELEASE)?.into(),
             ack_wait: Duration::from_millis(number(&mut given, ACK_WAIT)?),
-            release_within: Duration::from_millis(number(&mut given, RELEASE_WITHIN)?),
+            release_timeout: Duration::from_millis(number(&mut given, RELEASE_WITHIN)?),
             watchdog: given.remove(WATCHDOG).map(PathBuf::from),
         })
     }
 }
 
-fn take(given: &mut Given, name: &'static str) -> Result<OsString, String> {
+fn take(given: &mut RawOptions, name: &'static str) -> Result<OsString, String> {
     let value = given.remove(name);
-    value.ok_or_else(|| format!("{name} is missing; {BY_HAND}"))
+    value.ok_or_else(|| format!("{name} is missing; {MANUAL_START_HINT}"))
 }
 
-fn number<T: FromStr>(given: &mut Given, name: &'static str) -> Result<T, String> {
+fn number<T: FromStr>(given: &mut RawOptions, name: &'static str) -> Result<T, String> {
     let value = take(given, name)?;
     let parsed = value.to_str().and_then(|text| text.parse().ok());
     parsed.ok_or_else(|| format!("{name} {value:?} is not accepted, a number is"))
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_all_in_any_order() {
+    fn parses_all_options() {
         let options = parse(GOOD).expect("complete");
         assert_eq!((options.control_fd, options.board_fd), (3, 4));
         assert_eq!(options.ack_wait, Duration::from_millis(50));
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong() {
+    fn errors_name_the_bad_option() {
         for (line, why) in [
             (String::new(), "--control-fd is missing"),
             ("--control-fd".to_owned(), "--control-fd needs a value"),

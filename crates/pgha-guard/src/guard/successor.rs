@@ -17,7 +17,7 @@ use crate::clock;
 use crate::guard::channel::Channel;
 use crate::guard::{Guard, Phase, Role};
 use crate::message::{EmptyCause, Event, PostmasterSignal, Refusal, RunningStandby};
-use crate::take_over::{self, Adopt, Knock, Retire};
+use crate::take_over::{self, Adopt, Retire, SuccessorRequest};
 
 /// One sidecar connects at a time. More are a mistake, and must not use up the guard's descriptors.
 const CALLERS_MAX: usize = 4;
@@ -63,10 +63,10 @@ impl SuccessorSocket {
         std::iter::once(self.listener.as_fd()).chain(callers)
     }
 
-    fn let_in(&mut self) {
+    fn accept_callers(&mut self) {
         while let Ok((stream, _)) = self.listener.accept() {
             let peer = getsockopt(&stream, PeerCredentials);
-            let is_ours = peer.is_ok_and(|peer| take_over::may_order(&peer));
+            let is_ours = peer.is_ok_and(|peer| take_over::is_authorized(&peer));
             if self.callers.len() < CALLERS_MAX && is_ours {
                 self.callers.extend(Channel::new(stream));
             }
@@ -74,19 +74,19 @@ impl SuccessorSocket {
     }
 
     /// The callers' requests, each with its connection.
-    fn hear(&mut self) -> Vec<(Channel, Knock)> {
-        let mut heard = Vec::new();
+    fn receive_requests(&mut self) -> Vec<(Channel, SuccessorRequest)> {
+        let mut requests = Vec::new();
         for mut caller in std::mem::take(&mut self.callers) {
             caller.flush();
             caller.fill();
             match caller.next() {
                 // A sidecar that has disconnected meanwhile cannot take over the guard.
-                Some(Knock::Adopt { .. }) | None if caller.is_closed() => {}
-                Some(knock) => heard.push((caller, knock)),
+                Some(SuccessorRequest::Adopt { .. }) | None if caller.is_closed() => {}
+                Some(request) => requests.push((caller, request)),
                 None => self.callers.push(caller),
             }
         }
-        heard
+        requests
     }
 }
 
@@ -98,30 +98,30 @@ fn write_pid(run_dir: &Path) -> io::Result<()> {
 }
 
 impl Guard {
-    pub(super) fn answer_door(&mut self) {
-        let Some(door) = &mut self.door else {
+    pub(super) fn serve_successors(&mut self) {
+        let Some(socket) = &mut self.successor_socket else {
             return;
         };
-        door.let_in();
-        for (caller, knock) in door.hear() {
-            let stays = match knock {
-                Knock::Adopt { adopt } => self.be_adopted(caller, &adopt),
-                Knock::Retire(order) => {
+        socket.accept_callers();
+        for (caller, request) in socket.receive_requests() {
+            let kept_open = match request {
+                SuccessorRequest::Adopt { adopt } => self.handle_adoption(caller, &adopt),
+                SuccessorRequest::Retire(timeouts) => {
                     if self.retiring.is_none() {
-                        self.retire(order);
+                        self.retire(timeouts);
                     }
                     Some(caller)
                 }
             };
-            if let Some(door) = &mut self.door {
-                door.callers.extend(stays);
+            if let Some(socket) = &mut self.successor_socket {
+                socket.callers.extend(kept_open);
             }
         }
     }
 }
 
 /// Timeouts for a stop requested by the service manager after the sidecar's death.
-const BY_SIGNAL: Retire = Retire {
+const SIGNAL_STOP_TIMEOUTS: Retire = Retire {
     fast: Duration::from_secs(20),
     immediate: Duration::from_secs(5),
 };
@@ -134,7 +134,7 @@ pub(super) struct Retiring {
 }
 
 impl Retiring {
-    pub(super) fn next_look(&self) -> Mono {
+    pub(super) fn next_wakeup(&self) -> Mono {
         if self.immediate_sent {
             self.kill_at
         } else {
@@ -146,23 +146,23 @@ impl Retiring {
 impl Guard {
     /// Retires on a stop signal, unless there is a sidecar to stop PostgreSQL. The guard never
     /// leaves a tree behind.
-    pub(super) fn notice_signals(&mut self) {
-        if self.wake.stop_was_asked() && self.control.is_none() && self.retiring.is_none() {
-            self.retire(BY_SIGNAL);
+    pub(super) fn handle_signals(&mut self) {
+        if self.wake.take_stop_request() && self.control.is_none() && self.retiring.is_none() {
+            self.retire(SIGNAL_STOP_TIMEOUTS);
         }
     }
 
     /// Stops PostgreSQL, then the guard exits. A deadline still applies meanwhile.
-    pub(super) fn retire(&mut self, order: Retire) {
-        self.leaving = true;
+    pub(super) fn retire(&mut self, timeouts: Retire) {
+        self.exiting = true;
         match &self.phase {
             Phase::AwaitingAck { .. } => self.release_unacknowledged(),
             Phase::Emptying(_) | Phase::Idle => {}
             Phase::Running => {
-                let immediate_at = clock::now() + order.fast;
+                let immediate_at = clock::now() + timeouts.fast;
                 self.retiring = Some(Retiring {
                     immediate_at,
-                    kill_at: immediate_at + order.immediate,
+                    kill_at: immediate_at + timeouts.immediate,
                     immediate_sent: false,
                 });
                 self.signal_postmaster(PostmasterSignal::Fast);
@@ -174,7 +174,7 @@ impl Guard {
         let Some(retiring) = self
             .retiring
             .as_mut()
-            .filter(|retiring| now >= retiring.next_look())
+            .filter(|retiring| now >= retiring.next_wakeup())
         else {
             return;
         };
@@ -188,33 +188,37 @@ impl Guard {
 
     /// Accepts commands from `caller` from now on, or sends a refusal and returns the connection. A
     /// refused sidecar retires the guard and restarts PostgreSQL, so refuse when in doubt.
-    pub(super) fn be_adopted(&mut self, mut caller: Channel, order: &Adopt) -> Option<Channel> {
-        match self.judge_adoption(&mut caller, order) {
+    pub(super) fn handle_adoption(
+        &mut self,
+        mut caller: Channel,
+        command: &Adopt,
+    ) -> Option<Channel> {
+        match self.check_adoption(&mut caller, command) {
             Ok((standby, board)) => {
-                self.seen = order.epoch;
+                self.highest_epoch = command.epoch;
                 self.board = board;
                 self.control = Some(caller);
-                self.stamp();
-                self.say(&Event::Adopted(standby));
+                self.heartbeat();
+                self.send_event(&Event::Adopted(standby));
                 None
             }
             Err(why) => {
-                let order = "adopt".to_owned();
-                caller.send(&Event::Refused { order, why });
+                let command = "adopt".to_owned();
+                caller.send(&Event::Refused { command, why });
                 Some(caller)
             }
         }
     }
 
-    fn judge_adoption(
+    fn check_adoption(
         &self,
         caller: &mut Channel,
-        order: &Adopt,
+        request: &Adopt,
     ) -> Result<(RunningStandby, LeaseBoard), Refusal> {
         if self.control.is_some() {
             return Err(Refusal::SidecarLives);
         }
-        if self.leaving || self.retiring.is_some() {
+        if self.exiting || self.retiring.is_some() {
             return Err(Refusal::Leaving);
         }
         match self.phase {
@@ -225,19 +229,19 @@ impl Guard {
         let epoch = self.epoch_of_standby()?;
         let pid = self.postmaster.ok_or(Refusal::NotRunning)?;
         let runs_in = &self.started.0;
-        if *runs_in != order.data_dir {
+        if *runs_in != request.data_dir {
             let runs_in = runs_in.clone();
             return Err(Refusal::AnotherDirectory { runs_in });
         }
-        if self.options.watchdog != order.watchdog {
+        if self.options.watchdog != request.watchdog {
             return Err(Refusal::WatchdogChanged);
         }
-        if order.epoch < self.seen {
+        if request.epoch < self.highest_epoch {
             // This sidecar has lost its store. The guard would refuse all its commands as stale.
-            let (epoch, seen) = (order.epoch, self.seen);
+            let (epoch, seen) = (request.epoch, self.highest_epoch);
             return Err(Refusal::Stale { epoch, seen });
         }
-        let passed = caller.take_passed();
+        let passed = caller.take_received_fd();
         let passed = passed.ok_or_else(|| Refusal::NoBoard("no lease board came along".into()))?;
         let board = LeaseBoard::map_checked(passed);
         let board = board.map_err(|error| Refusal::NoBoard(error.to_string()))?;
@@ -255,10 +259,14 @@ impl Guard {
     fn epoch_of_standby(&self) -> Result<Epoch, Refusal> {
         match &self.role {
             Role::Primary(primary) => Err(Refusal::WasPrimary {
-                epoch: primary.of.epoch,
+                epoch: primary.tenure.epoch,
             }),
-            Role::Standby(epoch) if self.ended > Epoch::NONE && *epoch <= self.ended => {
-                Err(Refusal::WasPrimary { epoch: self.ended })
+            Role::Standby(epoch)
+                if self.ended_epoch > Epoch::NONE && *epoch <= self.ended_epoch =>
+            {
+                Err(Refusal::WasPrimary {
+                    epoch: self.ended_epoch,
+                })
             }
             Role::Standby(epoch) => Ok(*epoch),
         }

@@ -86,7 +86,7 @@ impl Guard {
         tree.poll(spared);
         if is_new {
             let epoch = self.role.epoch();
-            self.say(&Event::Suspended { epoch });
+            self.send_event(&Event::Suspended { epoch });
         }
     }
 
@@ -101,7 +101,7 @@ impl Guard {
         let epoch = self.role.epoch();
         let suspended_ms = clock::now().since(tree.state.since).as_millis();
         let suspended_ms = u64::try_from(suspended_ms).unwrap_or(u64::MAX);
-        self.say(&Event::Resumed {
+        self.send_event(&Event::Resumed {
             epoch,
             suspended_ms,
         });

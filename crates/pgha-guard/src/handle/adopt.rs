@@ -14,10 +14,10 @@ use crate::clock;
 use crate::frame::{self, FrameReader};
 use crate::message::{Event, Refusal, RunningStandby};
 use crate::process::PidFd;
-use crate::take_over::{self, CallError, Knock};
+use crate::take_over::{self, CallError, SuccessorRequest};
 
 /// A guard answers within milliseconds, and a sidecar must not adopt a stalled one.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why no guard was adopted. A live guard then has to be retired ([`crate::take_over`]).
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum AdoptError {
     Call(#[from] CallError),
     /// The guard closed the connection, as release 0.1.0 does after an unknown request.
     #[error("the guard does not know how to change its sidecar")]
-    Hung,
+    HungUp,
     /// There is no guard.
     #[error("there is no guard")]
     NoGuard,
@@ -35,8 +35,8 @@ pub enum AdoptError {
     #[error("the guard refused: {0}")]
     Refused(Refusal),
     /// The guard has not answered in time.
-    #[error("the guard has not answered within {ANSWER_MAX:?}")]
-    Silent,
+    #[error("the guard has not answered within {REPLY_TIMEOUT:?}")]
+    TimedOut,
 }
 
 /// A guard that now accepts commands from this process, and the standby that it runs. The guard
@@ -46,7 +46,7 @@ pub struct Adopted {
     /// The running standby.
     pub standby: RunningStandby,
     pub(super) guard: u32,
-    pub(super) held: PidFd,
+    pub(super) pidfd: PidFd,
     pub(super) control: UnixStream,
     /// Bytes that the guard sent after its reply.
     pub(super) frames: FrameReader,
@@ -56,21 +56,21 @@ pub struct Adopted {
 /// Takes over the guard at the socket of `options`, if it runs the standby of that data directory
 /// and has no sidecar. `epoch` is the highest epoch that this member has adopted.
 pub fn adopt(options: &GuardOptions, epoch: Epoch) -> Result<Adopted, AdoptError> {
-    let Some((stream, guard)) = take_over::knock(&options.run_dir)? else {
+    let Some((stream, guard)) = take_over::connect(&options.run_dir)? else {
         return Err(AdoptError::NoGuard);
     };
     let failed = |error| CallError::new(&options.run_dir, error);
     // Open this before the guard answers: the answer then proves that the process id was still the
     // guard's.
-    let held = PidFd::open(guard).map_err(failed)?;
+    let pidfd = PidFd::open(guard).map_err(failed)?;
     let board = LeaseBoard::create().map_err(failed)?;
-    board.stamp_guard(clock::now());
-    let order = take_over::Adopt {
+    board.set_guard_heartbeat(clock::now());
+    let request = take_over::Adopt {
         data_dir: options.data_dir.clone(),
         epoch,
         watchdog: options.watchdog.clone(),
     };
-    ask(&stream, &Knock::Adopt { adopt: order }, &board).map_err(failed)?;
+    send_request(&stream, &SuccessorRequest::Adopt { adopt: request }, &board).map_err(failed)?;
     let mut frames = FrameReader::default();
     match await_answer(&stream, &mut frames, failed)? {
         Event::Adopted(standby) => {
@@ -78,7 +78,7 @@ pub fn adopt(options: &GuardOptions, epoch: Epoch) -> Result<Adopted, AdoptError
             Ok(Adopted {
                 standby,
                 guard,
-                held,
+                pidfd,
                 control: stream,
                 frames,
                 board,
@@ -86,14 +86,18 @@ pub fn adopt(options: &GuardOptions, epoch: Epoch) -> Result<Adopted, AdoptError
         }
         Event::Refused { why, .. } => Err(AdoptError::Refused(why)),
         // No other event is a valid reply.
-        _ => Err(AdoptError::Hung),
+        _ => Err(AdoptError::HungUp),
     }
 }
 
 /// Sends the request, with the board's descriptor attached to the first bytes.
-fn ask(mut stream: &UnixStream, knock: &Knock, board: &LeaseBoard) -> io::Result<()> {
-    stream.set_write_timeout(Some(ANSWER_MAX))?;
-    let frame = frame::encode(knock)?;
+fn send_request(
+    mut stream: &UnixStream,
+    request: &SuccessorRequest,
+    board: &LeaseBoard,
+) -> io::Result<()> {
+    stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
+    let frame = frame::encode(request)?;
     let fds = [board.fd().as_raw_fd()];
     let passed = [ControlMessage::ScmRights(&fds)];
     let flags = MsgFlags::MSG_NOSIGNAL;
@@ -107,22 +111,22 @@ fn await_answer(
     frames: &mut FrameReader,
     failed: impl Fn(io::Error) -> CallError,
 ) -> Result<Event, AdoptError> {
-    let deadline = clock::now() + ANSWER_MAX;
+    let deadline = clock::now() + REPLY_TIMEOUT;
     let mut bytes = [0; 4096];
     loop {
         if let Some(answer) = frames.next().map_err(&failed)? {
-            return answer.map_err(|_| AdoptError::Hung);
+            return answer.map_err(|_| AdoptError::HungUp);
         }
         let left = deadline.since(clock::now());
         if left.is_zero() {
-            return Err(AdoptError::Silent);
+            return Err(AdoptError::TimedOut);
         }
         stream.set_read_timeout(Some(left)).map_err(&failed)?;
         match stream.read(&mut bytes) {
-            Ok(0) => return Err(AdoptError::Hung),
+            Ok(0) => return Err(AdoptError::HungUp),
             Ok(count) => frames.push(bytes.get(..count).unwrap_or_default()),
             Err(error) => match error.kind() {
-                io::ErrorKind::ConnectionReset => return Err(AdoptError::Hung),
+                io::ErrorKind::ConnectionReset => return Err(AdoptError::HungUp),
                 io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => {}
                 _ => return Err(failed(error).into()),
             },

@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use pgha_core::Mono;
 
 use crate::board::LeaseBoard;
-use crate::clock::{self, Doubt, Health};
+use crate::clock::{self, Health, StallDetector};
 use crate::frame::{self, FrameReader};
-use crate::handle::spawn::{closed_first, start};
+use crate::handle::spawn::{dup_to_high_fd, start};
 use crate::message::{Event, GuardCommand};
 use crate::process::{self, PidFd};
 use crate::tree::{self, EmptyProof, Scope, TreeError};
@@ -47,7 +47,7 @@ pub struct SendError {
 pub struct GuardHandle {
     pid: u32,
     /// Set if an earlier sidecar has started the guard.
-    held: Option<Arc<PidFd>>,
+    pidfd: Option<Arc<PidFd>>,
     board: LeaseBoard,
     control: UnixStream,
     /// Keeps the bytes of two commands from interleaving.
@@ -70,7 +70,7 @@ impl GuardHandle {
             error,
         };
         let board = LeaseBoard::create().map_err(failed)?;
-        board.stamp_guard(clock::now());
+        board.set_guard_heartbeat(clock::now());
         let (control, guards_end) = UnixStream::pair().map_err(failed)?;
         let child = start(options, guards_end, &board).map_err(failed)?;
         let frames = FrameReader::default();
@@ -80,12 +80,12 @@ impl GuardHandle {
 
     /// Creates a handle to a guard adopted from an earlier sidecar. `on_event` is as for
     /// [`Self::spawn`].
-    pub fn of(
+    pub fn from_adopted(
         adopted: Adopted,
         options: &GuardOptions,
         on_event: impl Fn(Event) + Send + 'static,
     ) -> io::Result<Self> {
-        let process = Process::Held(adopted.guard, Arc::new(adopted.held));
+        let process = Process::Adopted(adopted.guard, Arc::new(adopted.pidfd));
         let connection = (adopted.control, adopted.frames);
         Self::listen(process, connection, adopted.board, options, on_event)
     }
@@ -98,13 +98,13 @@ impl GuardHandle {
         options: &GuardOptions,
         on_event: impl Fn(Event) + Send + 'static,
     ) -> io::Result<Self> {
-        let (pid, held) = match &process {
+        let (pid, pidfd) = match &process {
             Process::Child(child) => (child.id(), None),
-            Process::Held(pid, held) => (*pid, Some(Arc::clone(held))),
+            Process::Adopted(pid, pidfd) => (*pid, Some(Arc::clone(pidfd))),
         };
         let state = Arc::<Mutex<State>>::default();
         let listener = Listener {
-            control: closed_first(&control).or_else(|_| control.try_clone())?,
+            control: dup_to_high_fd(&control).or_else(|_| control.try_clone())?,
             frames,
             process,
             state: Arc::clone(&state),
@@ -112,7 +112,7 @@ impl GuardHandle {
         listener.start(on_event)?;
         Ok(Self {
             pid,
-            held,
+            pidfd,
             board,
             control,
             sending: Mutex::new(()),
@@ -124,7 +124,7 @@ impl GuardHandle {
 
     /// Whether an earlier sidecar started the guard, perhaps one of another version.
     pub fn is_adopted(&self) -> bool {
-        self.held.is_some()
+        self.pidfd.is_some()
     }
 
     /// The guard's process id.
@@ -138,15 +138,15 @@ impl GuardHandle {
     }
 
     /// Sends a command without blocking. The reply arrives as an event.
-    pub fn send(&self, order: &GuardCommand) -> Result<(), SendError> {
+    pub fn send(&self, command: &GuardCommand) -> Result<(), SendError> {
         let failed = |error| SendError {
             pid: self.pid,
             error,
         };
-        let frame = frame::encode(order).map_err(failed)?;
-        let _turn = self.sending.lock();
-        if matches!(order, GuardCommand::Assume(_)) {
-            self.state.lock().asked_since = Some(clock::now());
+        let frame = frame::encode(command).map_err(failed)?;
+        let _sending = self.sending.lock();
+        if matches!(command, GuardCommand::Assume(_)) {
+            self.state.lock().assume_sent_at = Some(clock::now());
         }
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let sent = send(self.control.as_raw_fd(), &frame, flags).map_err(|e| failed(e.into()))?;
@@ -162,20 +162,20 @@ impl GuardHandle {
     /// second check reports a stall.
     pub fn health(&self, now: Mono) -> Health {
         let mut state = self.state.lock();
-        let Some(since) = state.deadline_since.or(state.asked_since) else {
-            state.doubt.clear();
+        let Some(since) = state.deadline_since.or(state.assume_sent_at) else {
+            state.stall_detector.clear();
             return Health::Alive;
         };
-        let last = since.max(self.board.guard_stamp());
-        state.doubt.judge(last, self.board.lease(), now)
+        let last = since.max(self.board.guard_heartbeat());
+        state.stall_detector.check(last, self.board.lease(), now)
     }
 
     /// Kills the guard, and then whatever is left of its tree. For a guard that stalls or is gone.
     pub fn kill_and_empty(&self, deadline: Mono) -> Result<EmptyProof, TreeError> {
-        if let Some(held) = &self.held {
+        if let Some(pidfd) = &self.pidfd {
             // If this does not kill the guard, `tree::empty` finds it by the lock, which it has
             // open.
-            let _ = held.kill();
+            let _ = pidfd.kill();
         } else {
             let state = self.state.lock();
             if !state.reaped {
@@ -208,15 +208,15 @@ struct State {
     /// Since when the guard runs a tree under a deadline.
     deadline_since: Option<Mono>,
     /// When the guard was asked to assume a running tree, if it has not answered yet.
-    asked_since: Option<Mono>,
-    doubt: Doubt,
+    assume_sent_at: Option<Mono>,
+    stall_detector: StallDetector,
 }
 
 impl State {
     /// Records that nothing depends on the guard any more.
-    fn ask_nothing(&mut self) {
+    fn clear_deadlines(&mut self) {
         self.deadline_since = None;
-        self.asked_since = None;
+        self.assume_sent_at = None;
     }
 }
 
@@ -225,7 +225,7 @@ enum Process {
     /// This process has started the guard.
     Child(Child),
     /// An earlier sidecar has started the guard with this process id, and another process reaps it.
-    Held(u32, Arc<PidFd>),
+    Adopted(u32, Arc<PidFd>),
 }
 
 /// Reads the guard's events until the guard is gone.
@@ -248,8 +248,8 @@ impl Listener {
         // Stop sending commands to a guard that sends invalid data. The guard treats this as the
         // death of its sidecar.
         let _ = self.control.shutdown(Shutdown::Both);
-        let status = self.await_end();
-        self.state.lock().ask_nothing();
+        let status = self.await_exit();
+        self.state.lock().clear_deadlines();
         let status = match (status, broken) {
             (Ok(status), None) => status,
             (Ok(status), Some(error)) => format!("{status}, after {error}"),
@@ -263,7 +263,7 @@ impl Listener {
         loop {
             while let Some(event) = self.frames.next()? {
                 let event = event.unwrap_or_else(|name| Event::Unread { name });
-                self.note(&event);
+                self.update_state(&event);
                 on_event(event);
             }
             match self.control.read(&mut bytes) {
@@ -275,18 +275,18 @@ impl Listener {
         }
     }
 
-    fn note(&self, event: &Event) {
+    fn update_state(&self, event: &Event) {
         let mut state = self.state.lock();
         match event {
             Event::Started { primary: true, .. } | Event::Assumed { .. } => {
                 state.deadline_since = Some(clock::now());
-                state.asked_since = None;
+                state.assume_sent_at = None;
             }
             Event::Started { primary: false, .. }
             | Event::StoodDown { .. }
             | Event::Empty(_)
-            | Event::GuardGone { .. } => state.ask_nothing(),
-            Event::Refused { order, .. } if order == "assume" => state.asked_since = None,
+            | Event::GuardGone { .. } => state.clear_deadlines(),
+            Event::Refused { command, .. } if command == "assume" => state.assume_sent_at = None,
             Event::Adopted { .. }
             | Event::PostmasterExited { .. }
             | Event::Ready { .. }
@@ -301,11 +301,11 @@ impl Listener {
 
     /// Waits for the guard to exit, then reaps it under the lock. Until then, its process id cannot
     /// be reused.
-    fn await_end(&mut self) -> io::Result<String> {
+    fn await_exit(&mut self) -> io::Result<String> {
         let child = match &mut self.process {
             Process::Child(child) => child,
-            Process::Held(_, held) => {
-                held.await_end();
+            Process::Adopted(_, pidfd) => {
+                pidfd.await_exit();
                 return Ok("it ended".to_owned());
             }
         };

@@ -55,18 +55,18 @@ const HIGH_DESCRIPTOR: RawFd = 1000;
 /// the guard fences immediately. Linux closes a dead process's files from the highest number down,
 /// and takes 15 ms for an inotify watch.
 #[allow(unsafe_code)]
-pub(super) fn closed_first(control: &UnixStream) -> io::Result<UnixStream> {
+pub(super) fn dup_to_high_fd(control: &UnixStream) -> io::Result<UnixStream> {
     let copy = fcntl(control, FcntlArg::F_DUPFD_CLOEXEC(HIGH_DESCRIPTOR))?;
     // SAFETY: the descriptor is new, and has no other owner.
     Ok(unsafe { UnixStream::from_raw_fd(copy) })
 }
 
 const ACK_WAIT_DEFAULT: Duration = Duration::from_millis(50);
-const RELEASE_WITHIN_DEFAULT: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
 /// A path to the running binary, even if an upgrade has replaced its file. The sidecar and the
 /// guard that it starts have to be the same version.
-fn still_there(running: PathBuf) -> PathBuf {
+fn running_binary(running: PathBuf) -> PathBuf {
     if running.exists() {
         running
     } else {
@@ -94,7 +94,7 @@ pub struct GuardOptions {
     /// before it runs the release program. The tree's deadline must have passed as well.
     pub ack_wait: Duration,
     /// How long the release program may take.
-    pub release_within: Duration,
+    pub release_timeout: Duration,
     /// The host's watchdog device. No primary runs unless it is armed.
     pub watchdog: Option<PathBuf>,
 }
@@ -103,7 +103,7 @@ impl GuardOptions {
     /// Options that run the current binary as `guard` and as `release`, with the lock beside the
     /// data directory.
     pub fn new(run_dir: &Path, data_dir: &Path) -> io::Result<Self> {
-        let program = still_there(std::env::current_exe()?);
+        let program = running_binary(std::env::current_exe()?);
         Ok(Self {
             release_program: program.clone(),
             program,
@@ -112,7 +112,7 @@ impl GuardOptions {
             data_dir: data_dir.to_owned(),
             lock_path: lock_path_beside(data_dir),
             ack_wait: ACK_WAIT_DEFAULT,
-            release_within: RELEASE_WITHIN_DEFAULT,
+            release_timeout: RELEASE_TIMEOUT_DEFAULT,
             watchdog: None,
         })
     }
@@ -135,7 +135,7 @@ impl GuardOptions {
         command.arg("--ack-wait-ms").arg(millis(self.ack_wait));
         command
             .arg("--release-within-ms")
-            .arg(millis(self.release_within));
+            .arg(millis(self.release_timeout));
         if let Some(device) = &self.watchdog {
             command.arg("--watchdog").arg(device);
         }
@@ -149,9 +149,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_copy_that_is_closed_first_is_above_later_files_and_not_inherited() {
+    fn high_fd_is_above_later_files_and_not_inherited() {
         let (control, _guards_end) = UnixStream::pair().unwrap();
-        let copy = closed_first(&control).unwrap();
+        let copy = dup_to_high_fd(&control).unwrap();
         let later = tempfile::tempfile().unwrap();
         assert!(copy.as_raw_fd() > later.as_raw_fd());
         // A child with the copy would hide the sidecar's death from the guard.
@@ -160,13 +160,13 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_was_replaced_is_run_all_the_same() {
+    fn replaced_binary_is_still_found() {
         let running = std::env::current_exe().unwrap();
-        assert_eq!(still_there(running.clone()), running);
+        assert_eq!(running_binary(running.clone()), running);
         // The kernel reports this path for a file that was replaced.
         let mut replaced = running.into_os_string();
         replaced.push(" (deleted)");
-        let found = still_there(replaced.into());
+        let found = running_binary(replaced.into());
         assert_eq!(
             std::fs::canonicalize(found).unwrap(),
             std::env::current_exe().unwrap()

@@ -46,7 +46,8 @@ pub enum Event {
     /// A command was not executed.
     Refused {
         /// The command's name.
-        order: String,
+        #[serde(rename = "order")]
+        command: String,
         /// The reason for the refusal.
         #[serde(deserialize_with = "Refusal::of_any_version")]
         why: Refusal,
@@ -284,7 +285,8 @@ pub enum EmptyCause {
     /// A process of the suspended tree did not stop, or was continued from outside.
     Escaped,
     /// The sidecar requested it.
-    Ordered,
+    #[serde(rename = "ordered")]
+    Requested,
     /// A cause that this version does not know. The tree is empty regardless.
     Other,
     /// The postmaster exited: on its own, by a signal or on a requested stop.
@@ -306,7 +308,7 @@ impl EmptyCause {
         match self {
             Self::Deadline => "deadline",
             Self::Escaped => "escaped",
-            Self::Ordered => "ordered",
+            Self::Requested => "ordered",
             Self::Other => "other",
             Self::PostmasterExited => "postmaster_exited",
             Self::Retired => "retired",
@@ -380,7 +382,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn survives_text_and_is_never_printed() {
+    fn secret_round_trips_and_is_never_printed() {
         let secret = Secret::new(std::array::from_fn(|index| index as u8 * 8));
         let text = String::from(secret.clone());
         assert_eq!(text.len(), 64);
@@ -389,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_other_texts() {
+    fn refuses_malformed_secrets() {
         for text in [
             String::new(),
             "0".repeat(63),

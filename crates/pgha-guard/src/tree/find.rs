@@ -14,15 +14,15 @@ type Inode = (u64, u64);
 
 /// PostgreSQL's server binaries. Other processes in the data directory, such as an administrator's
 /// shell, do not belong to the tree.
-const SERVER_PROGRAMS: [&str; 2] = ["postgres", "postmaster"];
+const SERVER_BINARIES: [&str; 2] = ["postgres", "postmaster"];
 
 /// The inodes that identify the tree's processes, read once per scan.
-struct Marks {
+struct TreeMatcher {
     data_dir: Option<Inode>,
     lock: Option<Inode>,
 }
 
-impl Marks {
+impl TreeMatcher {
     fn of(scope: &Scope) -> Self {
         Self {
             data_dir: inode(&scope.data_dir),
@@ -30,11 +30,11 @@ impl Marks {
         }
     }
 
-    fn fit(&self, pid: u32) -> bool {
-        self.serves_from(pid) || self.has_lock_open(pid)
+    fn matches(&self, pid: u32) -> bool {
+        self.is_server_in_data_dir(pid) || self.has_lock_open(pid)
     }
 
-    fn serves_from(&self, pid: u32) -> bool {
+    fn is_server_in_data_dir(&self, pid: u32) -> bool {
         self.data_dir.is_some()
             && inode(Path::new(&format!("/proc/{pid}/cwd"))) == self.data_dir
             && is_server(pid)
@@ -62,13 +62,13 @@ fn is_server(pid: u32) -> bool {
     let name = program.file_name().unwrap_or_default().to_string_lossy();
     // The kernel appends this suffix if an upgrade replaced a running server's binary.
     let name = name.strip_suffix(" (deleted)").unwrap_or(&name);
-    SERVER_PROGRAMS.contains(&name)
+    SERVER_BINARIES.contains(&name)
 }
 
 pub(super) fn members(scope: &Scope) -> io::Result<Vec<LivingProcess>> {
-    let marks = Marks::of(scope);
+    let matcher = TreeMatcher::of(scope);
     let members = process::all()?.into_iter().filter_map(|pid| {
-        let belongs = !is_spared(scope, pid) && marks.fit(pid);
+        let belongs = !is_spared(scope, pid) && matcher.matches(pid);
         belongs.then(|| LivingProcess::of(pid)).flatten()
     });
     Ok(members.collect())
@@ -76,7 +76,7 @@ pub(super) fn members(scope: &Scope) -> io::Result<Vec<LivingProcess>> {
 
 /// Whether `pid` currently belongs to the tree.
 pub(super) fn is_member(scope: &Scope, pid: u32) -> bool {
-    !is_spared(scope, pid) && Marks::of(scope).fit(pid)
+    !is_spared(scope, pid) && TreeMatcher::of(scope).matches(pid)
 }
 
 fn is_spared(scope: &Scope, pid: u32) -> bool {
@@ -97,7 +97,7 @@ pub(super) fn reap_adopted() -> bool {
     let children = process::children(me).unwrap_or_default();
     let adopted = children.into_iter().filter(|child| {
         process::stat(*child).is_some_and(|stat| {
-            stat.session != session && SERVER_PROGRAMS.contains(&stat.name.as_str())
+            stat.session != session && SERVER_BINARIES.contains(&stat.name.as_str())
         })
     });
     let reap = |child| waitpid(process::raw(child), Some(WaitPidFlag::WNOHANG));

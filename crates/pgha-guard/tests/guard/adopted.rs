@@ -9,14 +9,14 @@ use pgha_guard::{AdoptError, EmptyCause, GuardCommand, GuardOptions, PostmasterS
 
 use crate::postgres::with_postgres;
 use crate::proc::{self, await_that};
-use crate::protocol::Wish;
+use crate::protocol::Request;
 use crate::sidecar::Sidecar;
 use crate::world::{World, primary, secret, standby};
 
 const SCRIPT: &str = "sleep 600 & wait";
 
 /// A shell that runs as a standby without a sidecar.
-fn left_alone(world: &World) -> (Sidecar, u32) {
+fn orphaned_standby(world: &World) -> (Sidecar, u32) {
     let mut sidecar = world.sidecar();
     let postmaster = sidecar.start(world.shell(SCRIPT, standby(4)));
     sidecar.kill();
@@ -24,7 +24,7 @@ fn left_alone(world: &World) -> (Sidecar, u32) {
 }
 
 #[test]
-fn goes_on_under_the_next_sidecars_and_takes_their_orders() {
+fn survives_successive_sidecars_and_accepts_their_commands() {
     let (world, mut first, postmaster) = with_postgres(standby(4));
     first.kill();
     let guard = first.guard;
@@ -42,15 +42,15 @@ fn goes_on_under_the_next_sidecars_and_takes_their_orders() {
     assert_eq!(world.cluster_state(), "shut down in recovery");
     next.start(world.postgres(standby(5)));
     next.empty(5);
-    next.order(GuardCommand::Quit);
+    next.send_command(GuardCommand::Quit);
     next.await_gone();
     await_that("the guard to leave", || !proc::is_alive(guard));
 }
 
 #[test]
-fn keeps_to_the_deadlines_of_its_new_sidecar() {
+fn enforces_the_deadlines_of_its_new_sidecar() {
     let world = World::new();
-    let (_first, postmaster) = left_alone(&world);
+    let (_first, postmaster) = orphaned_standby(&world);
     let mut next = world.sidecar();
     assert_eq!(next.adopt(4), Ok(postmaster));
     let deadline = next.set_deadline(5, 800);
@@ -63,17 +63,17 @@ fn keeps_to_the_deadlines_of_its_new_sidecar() {
 }
 
 #[test]
-fn its_end_is_seen_by_a_sidecar_that_is_not_its_parent() {
+fn exit_is_seen_by_a_sidecar_that_is_not_its_parent() {
     let world = World::new();
-    let (first, postmaster) = left_alone(&world);
+    let (first, postmaster) = orphaned_standby(&world);
     let mut next = world.sidecar();
     assert_eq!(next.adopt(4), Ok(postmaster));
     proc::signal(first.guard, Signal::SIGKILL);
     next.await_gone();
-    next.wish(&Wish::KillAndEmpty);
+    next.request(&Request::KillAndEmpty);
     next.await_emptied();
     assert_eq!(world.living(), [0; 0]);
-    next.wish(&Wish::Respawn);
+    next.request(&Request::Respawn);
     let mut next = next.await_ready();
     next.start(world.shell(SCRIPT, standby(4)));
     // A stalled guard is killed too.
@@ -81,13 +81,13 @@ fn its_end_is_seen_by_a_sidecar_that_is_not_its_parent() {
     let mut last = world.sidecar();
     last.adopt(4).expect("adopted");
     proc::signal(last.guard, Signal::SIGSTOP);
-    last.wish(&Wish::KillAndEmpty);
+    last.request(&Request::KillAndEmpty);
     last.await_emptied();
     assert_eq!(world.living(), [0; 0]);
 }
 
 #[test]
-fn a_refused_sidecar_retires_it_as_ever() {
+fn refused_sidecar_can_still_retire_the_guard() {
     let world = World::new();
     let mut first = world.sidecar();
     let postmaster = first.start(world.shell(SCRIPT, standby(4)));
@@ -98,7 +98,7 @@ fn a_refused_sidecar_retires_it_as_ever() {
     let why = next.adopt(3).expect_err("it lost its store");
     assert!(why.contains("epoch 3 is over"), "{why}");
     assert!(proc::is_alive(postmaster));
-    next.wish(&Wish::TakeOver);
+    next.request(&Request::TakeOver);
     next.await_emptied();
     assert_eq!(world.living(), [0; 0]);
     let why = next.adopt(4).expect_err("nothing is left");
@@ -121,29 +121,29 @@ fn a_primary_is_not_adopted() {
 
 /// Release 0.1.0 hangs up on every unknown request.
 #[test]
-fn a_guard_that_hangs_up_is_found_out_at_once() {
+fn guard_that_hangs_up_is_detected_immediately() {
     let world = World::new();
-    let door = UnixListener::bind(world.run_dir().join(pgha_guard::SOCKET)).expect("free");
+    let listener = UnixListener::bind(world.run_dir().join(pgha_guard::SOCKET)).expect("free");
     let guard = std::thread::spawn(move || {
-        let (mut caller, _) = door.accept().expect("a caller");
+        let (mut caller, _) = listener.accept().expect("a caller");
         let _ = caller.read(&mut [0; 16]);
     });
     let options = GuardOptions::new(&world.run_dir(), &world.data_dir()).expect("a program");
     let began = std::time::Instant::now();
     let refused = pgha_guard::adopt(&options, Epoch(4)).err();
-    assert!(matches!(refused, Some(AdoptError::Hung)), "{refused:?}");
+    assert!(matches!(refused, Some(AdoptError::HungUp)), "{refused:?}");
     assert!(began.elapsed() < std::time::Duration::from_millis(500));
     guard.join().expect("no panic");
 }
 
 /// A request from a later version gets a refusal, and the connection stays usable.
 #[test]
-fn a_question_of_another_version_is_answered() {
+fn unknown_request_is_answered() {
     let world = World::new();
-    let (first, _) = left_alone(&world);
+    let (first, _) = orphaned_standby(&world);
     let mut caller = UnixStream::connect(world.run_dir().join(pgha_guard::SOCKET)).expect("there");
-    say(&mut caller, r#"{"lend": {"for_ms": 3}}"#);
-    let answer = hear(&mut caller);
+    send(&mut caller, r#"{"lend": {"for_ms": 3}}"#);
+    let answer = receive(&mut caller);
     assert!(answer.contains(r#""order":"lend""#), "{answer}");
     assert!(answer.contains("unknown"), "{answer}");
     // With a field that this version does not know.
@@ -153,19 +153,19 @@ fn a_question_of_another_version_is_answered() {
     };
     let mut retire = serde_json::to_value(retire).expect("serializable");
     retire["politely"] = true.into();
-    say(&mut caller, &retire.to_string());
+    send(&mut caller, &retire.to_string());
     await_that("the guard to leave", || !proc::is_alive(first.guard));
     assert_eq!(world.living(), [0; 0]);
 }
 
-fn say(to: &mut UnixStream, text: &str) {
+fn send(to: &mut UnixStream, text: &str) {
     use std::io::Write as _;
     let length = u32::try_from(text.len()).expect("short").to_be_bytes();
     to.write_all(&[&length, text.as_bytes()].concat())
         .expect("heard");
 }
 
-fn hear(from: &mut UnixStream) -> String {
+fn receive(from: &mut UnixStream) -> String {
     let mut length = [0; 4];
     from.read_exact(&mut length).expect("an answer");
     let mut text = vec![0; u32::from_be_bytes(length) as usize];

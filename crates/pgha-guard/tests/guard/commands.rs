@@ -9,7 +9,7 @@ use pgha_guard::{GuardCommand, GuardLock, PostmasterSignal, Refusal, StartRole, 
 
 use crate::postgres::with_postgres;
 use crate::proc::{self, await_that};
-use crate::protocol::Wish;
+use crate::protocol::Request;
 use crate::world::{World, primary, standby};
 
 fn start(world: &World, role: StartRole) -> GuardCommand {
@@ -17,7 +17,7 @@ fn start(world: &World, role: StartRole) -> GuardCommand {
 }
 
 #[test]
-fn a_primary_needs_a_lease_of_its_own_epoch_in_the_future() {
+fn primary_needs_an_unexpired_lease_for_its_epoch() {
     let world = World::new();
     let mut sidecar = world.sidecar();
     let refused = |refusal: Refusal, board: u64| match refusal {
@@ -44,10 +44,10 @@ fn a_primary_needs_a_lease_of_its_own_epoch_in_the_future() {
 }
 
 #[test]
-fn the_past_is_refused() {
+fn stale_epochs_are_refused() {
     let world = World::new();
     let mut sidecar = world.sidecar();
-    sidecar.wish(&Wish::AckEmpty);
+    sidecar.request(&Request::AckEmpty);
     sidecar.renew(5, 2000);
     let shell = sidecar.start(start(&world, primary(5)));
     let stale = Refusal::Stale {
@@ -87,20 +87,20 @@ fn the_past_is_refused() {
 }
 
 #[test]
-fn what_cannot_be_started_is_refused_and_leaves_nothing() {
+fn failed_start_is_refused_and_frees_the_lock() {
     let world = World::new();
     let mut sidecar = world.sidecar();
     let held = world.hold_lock();
     match sidecar.refusal_of(start(&world, standby(1))) {
-        Refusal::Locked(words) => assert!(words.contains("guard.lock"), "{words}"),
+        Refusal::Locked(message) => assert!(message.contains("guard.lock"), "{message}"),
         other => panic!("{other}"),
     }
     drop(held);
-    let mut order = start(&world, standby(1));
-    if let GuardCommand::Start(start) = &mut order {
+    let mut command = start(&world, standby(1));
+    if let GuardCommand::Start(start) = &mut command {
         start.program = "/nonexistent/postgres".into();
     }
-    match sidecar.refusal_of(order) {
+    match sidecar.refusal_of(command) {
         Refusal::Spawn { program, error } => {
             assert!(
                 program.ends_with("postgres") && error.contains("No such file"),

@@ -14,7 +14,7 @@ use pgha_guard::{EmptyCause, EmptyReport, Event, PostmasterStatus, Refusal, cloc
 
 use crate::postgres::busy_primary;
 use crate::proc::{self, Watch, await_that, living_in};
-use crate::protocol::{Said, Wish};
+use crate::protocol::{Reply, Request};
 use crate::world::{World, primary, secret, standby};
 
 /// From the fault until nothing is left (M5 measured 40 ms).
@@ -26,7 +26,7 @@ fn empty_at(report: &EmptyReport) -> Mono {
 
 /// Asserts that the guard reported an empty tree promptly, and that no process was alive
 /// afterwards.
-fn check_truth(world: &World, watch: Watch, killed_at: Mono, report: &EmptyReport) {
+fn assert_report_accurate(world: &World, watch: Watch, killed_at: Mono, report: &EmptyReport) {
     assert_eq!(world.living(), [0; 0], "alive after Empty");
     let last_seen = watch.last_seen();
     println!(
@@ -49,7 +49,7 @@ fn check_truth(world: &World, watch: Watch, killed_at: Mono, report: &EmptyRepor
 }
 
 #[test]
-fn a_killed_postmaster_takes_its_busy_backend_along() {
+fn busy_backend_dies_with_its_postmaster() {
     let (world, sidecar, postmaster, mut clients) = busy_primary(1);
     let watch = Watch::over(world.data_dir());
     let killed_at = clock::now();
@@ -61,10 +61,10 @@ fn a_killed_postmaster_takes_its_busy_backend_along() {
     });
     assert_eq!(status, (postmaster, PostmasterStatus::Killed(9)));
     let report = sidecar.await_empty();
-    check_truth(&world, watch, killed_at, &report);
+    assert_report_accurate(&world, watch, killed_at, &report);
     assert_eq!(report.cause, EmptyCause::PostmasterExited);
     assert_eq!((report.epoch, report.secret), (Epoch(1), Some(secret(1))));
-    clients.await_end();
+    clients.await_exit();
     sidecar.quit();
     assert!(!world.was_released(), "the sidecar took the release over");
 }
@@ -81,21 +81,21 @@ fn a_stopped_backend_dies_too() {
     let killed_at = clock::now();
     proc::signal(postmaster, Signal::SIGKILL);
     let report = sidecar.await_empty();
-    check_truth(&world, watch, killed_at, &report);
-    clients.await_end();
+    assert_report_accurate(&world, watch, killed_at, &report);
+    clients.await_exit();
     sidecar.quit();
 }
 
 #[test]
-fn sixteen_busy_backends_die_when_ordered() {
+fn sixteen_busy_backends_die_on_request() {
     let (world, mut sidecar, _, mut clients) = busy_primary(16);
     assert_eq!(world.busy_backends().len(), 16);
     let watch = Watch::over(world.data_dir());
     let killed_at = clock::now();
     let report = sidecar.empty(1);
-    check_truth(&world, watch, killed_at, &report);
-    assert_eq!(report.cause, EmptyCause::Ordered);
-    clients.await_end();
+    assert_report_accurate(&world, watch, killed_at, &report);
+    assert_eq!(report.cause, EmptyCause::Requested);
+    clients.await_exit();
     sidecar.quit();
 }
 
@@ -120,13 +120,13 @@ fn a_frozen_sidecar_does_not_outlive_its_lease() {
     let report = sidecar.await_empty();
     assert_eq!(report.cause, EmptyCause::Deadline);
     let deadline = frozen_at + Duration::from_millis(500);
-    check_truth(&world, watch, deadline, &report);
+    assert_report_accurate(&world, watch, deadline, &report);
     // The last renewal was sent some milliseconds before the freeze.
     assert!(
         report.seen_at + Duration::from_millis(200) > deadline,
         "killed before its time"
     );
-    clients.await_end();
+    clients.await_exit();
 }
 
 #[test]
@@ -141,15 +141,15 @@ fn a_guard_that_was_frozen_past_the_deadline_kills_at_once() {
     proc::signal(sidecar.guard, Signal::SIGCONT);
     let report = sidecar.await_empty();
     assert_eq!(report.cause, EmptyCause::Deadline);
-    check_truth(&world, watch, resumed_at, &report);
-    clients.await_end();
+    assert_report_accurate(&world, watch, resumed_at, &report);
+    clients.await_exit();
     sidecar.quit();
 }
 
 /// Tries every way to escape: a new session, an orphan, another directory, ignored signals, being
 /// stopped and deep nesting.
 #[test]
-fn nobody_gets_away() {
+fn no_process_escapes() {
     let world = World::new();
     let mut sidecar = world.sidecar();
     let script = "
@@ -187,78 +187,84 @@ fn nobody_gets_away() {
 fn a_stalled_guard_is_seen_and_replaced_by_force() {
     let (world, mut sidecar, _, mut clients) = busy_primary(4);
     let guard = sidecar.guard;
-    sidecar.wish(&Wish::AwaitStall);
+    sidecar.request(&Request::AwaitStall);
     proc::signal(guard, Signal::SIGSTOP);
-    let age = sidecar.hear("a stall", |said| match said {
-        Said::Stalled { stamp_age_us } => Some(stamp_age_us),
-        Said::Failed(words) => panic!("{words}"),
+    let age = sidecar.receive("a stall", |reply| match reply {
+        Reply::Stalled { stamp_age_us } => Some(stamp_age_us),
+        Reply::Failed(message) => panic!("{message}"),
         _ => None,
     });
     assert!(
         (500_000..1_500_000).contains(&age),
         "L/3 is 500 ms, judged after {age} us"
     );
-    sidecar.wish(&Wish::KillAndEmpty);
+    sidecar.request(&Request::KillAndEmpty);
     sidecar.await_emptied();
     assert_eq!(world.living(), [0; 0]);
     assert!(!proc::is_alive(guard));
-    clients.await_end();
+    clients.await_exit();
 }
 
 /// The bytes written to the watchdog since the last call.
-pub(crate) fn given(pipe: &mut File) -> String {
+pub(crate) fn read_watchdog(pipe: &mut File) -> String {
     let mut bytes = [0; 64];
     let count = pipe.read(&mut bytes).unwrap_or_default();
     String::from_utf8_lossy(&bytes[..count]).into_owned()
 }
 
-pub(crate) fn watched() -> (World, File) {
+pub(crate) fn with_watchdog() -> (World, File) {
     let world = World::new();
     nix::unistd::mkfifo(&world.watchdog(), Mode::S_IRWXU).expect("a pipe");
     let mut options = OpenOptions::new();
     let options = options.read(true).custom_flags(O_NONBLOCK);
     let pipe = options.open(world.watchdog()).expect("open");
-    world.own(&world.watchdog());
+    world.chown_to_postgres(&world.watchdog());
     (world, pipe)
 }
 
 #[test]
-fn it_is_armed_for_a_primary_and_stopped_once_nothing_is_left() {
-    let (world, mut pipe) = watched();
+fn watchdog_is_armed_for_a_primary_and_stopped_once_empty() {
+    let (world, mut pipe) = with_watchdog();
     let mut sidecar = world.sidecar();
-    sidecar.wish(&Wish::AckEmpty);
+    sidecar.request(&Request::AckEmpty);
     let pid = sidecar.start(world.shell("exec sleep 600", standby(1)));
-    assert_eq!(given(&mut pipe), "", "a standby is not watched");
+    assert_eq!(read_watchdog(&mut pipe), "", "a standby is not watched");
     proc::signal(pid, Signal::SIGKILL);
     sidecar.await_empty();
 
     sidecar.renew(2, 1200);
     let pid = sidecar.start(world.shell("exec sleep 600", primary(2)));
-    assert_eq!(given(&mut pipe), ".");
+    assert_eq!(read_watchdog(&mut pipe), ".");
     proc::signal(pid, Signal::SIGKILL);
     sidecar.await_empty();
-    await_that("a device that is stopped", || given(&mut pipe) == "V");
+    await_that("a device that is stopped", || {
+        read_watchdog(&mut pipe) == "V"
+    });
     sidecar.quit();
 }
 
 #[test]
-fn what_a_dead_guard_left_armed_is_stopped_after_the_proof() {
-    let (world, mut pipe) = watched();
+fn watchdog_of_a_dead_guard_is_stopped_once_proven_empty() {
+    let (world, mut pipe) = with_watchdog();
     let mut sidecar = world.sidecar();
     sidecar.renew(1, 1200);
     sidecar.start(world.shell("exec sleep 600", primary(1)));
-    assert_eq!(given(&mut pipe), ".");
+    assert_eq!(read_watchdog(&mut pipe), ".");
     proc::signal(sidecar.guard, Signal::SIGKILL);
     sidecar.await_gone();
-    assert_eq!(given(&mut pipe), "", "a guard that dies stops nothing");
-    sidecar.wish(&Wish::KillAndEmpty);
+    assert_eq!(
+        read_watchdog(&mut pipe),
+        "",
+        "a guard that dies stops nothing"
+    );
+    sidecar.request(&Request::KillAndEmpty);
     sidecar.await_emptied();
-    assert_eq!(given(&mut pipe), "V");
+    assert_eq!(read_watchdog(&mut pipe), "V");
 }
 
 #[test]
-fn no_primary_runs_unwatched() {
-    let (world, pipe) = watched();
+fn no_primary_starts_if_the_watchdog_cannot_be_armed() {
+    let (world, pipe) = with_watchdog();
     // A pipe without a reader cannot be opened.
     drop(pipe);
     let mut sidecar = world.sidecar();

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use pgha_guard::{GuardCommand, Start, StartRole};
 
 use crate::proc::{self, await_that, eventually};
-use crate::protocol::Wish;
+use crate::protocol::Request;
 use crate::sidecar::Sidecar;
 use crate::world::{World, primary};
 
@@ -35,7 +35,7 @@ pub(crate) fn with_postgres(role: StartRole) -> (World, Sidecar, u32) {
     world.initdb();
     let mut sidecar = world.sidecar();
     if matches!(role, StartRole::Primary(_)) {
-        sidecar.wish(&Wish::AckEmpty);
+        sidecar.request(&Request::AckEmpty);
         sidecar.renew(role.epoch().0, 1200);
     }
     let postmaster = sidecar.start(world.postgres(role));
@@ -45,7 +45,7 @@ pub(crate) fn with_postgres(role: StartRole) -> (World, Sidecar, u32) {
 
 pub(crate) fn busy_primary(clients: usize) -> (World, Sidecar, u32, Clients) {
     let (world, sidecar, postmaster) = with_postgres(primary(1));
-    let clients = world.commit_busily(clients);
+    let clients = world.start_busy_clients(clients);
     (world, sidecar, postmaster, clients)
 }
 
@@ -113,7 +113,7 @@ impl World {
     }
 
     /// Starts clients that commit without a pause, and waits until all of them have.
-    pub(crate) fn commit_busily(&self, count: usize) -> Clients {
+    pub(crate) fn start_busy_clients(&self, count: usize) -> Clients {
         self.psql(BUSY).status().expect("psql");
         let client = || {
             let mut client = self.psql("CALL busy()");
@@ -169,7 +169,7 @@ pub(crate) struct Clients(Vec<Child>);
 
 impl Clients {
     /// Waits until every client has failed on losing its connection.
-    pub(crate) fn await_end(&mut self) {
+    pub(crate) fn await_exit(&mut self) {
         for client in &mut self.0 {
             await_that("a client's end", || {
                 client.try_wait().expect("our child").is_some()

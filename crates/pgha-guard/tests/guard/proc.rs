@@ -14,7 +14,7 @@ use pgha_core::Mono;
 use pgha_guard::clock;
 
 /// Far beyond what anything here takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn signal(pid: u32, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(pid).expect("a process id"));
@@ -28,7 +28,7 @@ pub(crate) fn await_that(what: &str, holds: impl FnMut() -> bool) {
 
 /// Whether the condition becomes true before the timeout.
 pub(crate) fn eventually(mut holds: impl FnMut() -> bool) -> bool {
-    let deadline = clock::now() + PATIENCE;
+    let deadline = clock::now() + TEST_TIMEOUT;
     while clock::now() < deadline {
         if holds() {
             return true;
@@ -64,9 +64,9 @@ pub(crate) fn living_in(dir: &Path) -> BTreeMap<u32, Mono> {
             .to_str()
             .and_then(|name| name.parse().ok());
         let Some(pid) = pid else { continue };
-        let looked_at = clock::now();
+        let checked_at = clock::now();
         if fs::read_link(entry.path().join("cwd")).is_ok_and(|cwd| cwd == dir) && is_alive(pid) {
-            living.insert(pid, looked_at);
+            living.insert(pid, checked_at);
         }
     }
     living
@@ -83,11 +83,11 @@ impl Watch {
     pub(crate) fn over(dir: PathBuf) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
-        let look = move || living_in(&dir).into_values().max();
-        let mut last_seen = look().expect("somebody to watch");
+        let scan = move || living_in(&dir).into_values().max();
+        let mut last_seen = scan().expect("somebody to watch");
         let thread = thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
-                last_seen = look().unwrap_or(last_seen);
+                last_seen = scan().unwrap_or(last_seen);
                 thread::sleep(Duration::from_millis(1));
             }
             last_seen

@@ -12,7 +12,7 @@ use pgha_guard::{EmptyCause, Event, GuardCommand, GuardLock, ReleaseOutcome};
 
 use crate::postgres::busy_primary;
 use crate::proc::{self, await_that};
-use crate::protocol::Wish;
+use crate::protocol::Request;
 use crate::sidecar::Sidecar;
 use crate::world::{World, primary, route, secret, standby};
 
@@ -24,14 +24,14 @@ fn await_outcome(sidecar: &Sidecar) -> (Epoch, ReleaseOutcome) {
 }
 
 #[test]
-fn the_guard_releases_what_the_sidecar_leaves_to_whom_it_named_last() {
+fn guard_sends_an_unacknowledged_release_to_the_latest_route() {
     let world = World::new();
     let mut sidecar = world.sidecar();
     sidecar.set_deadline(1, 2000);
     sidecar.start(world.shell("sleep 600", primary(1)));
     let mut new = route();
     new.peers.pop();
-    sidecar.order(GuardCommand::Route {
+    sidecar.send_command(GuardCommand::Route {
         epoch: Epoch(1),
         route: new,
     });
@@ -46,7 +46,7 @@ fn the_guard_releases_what_the_sidecar_leaves_to_whom_it_named_last() {
 /// A stalled sidecar may have a commit acknowledgement in a socket, and its gate is still open by
 /// its clock when it resumes.
 #[test]
-fn what_a_sidecar_that_stands_still_has_not_taken_over_is_released_at_the_deadline() {
+fn epoch_of_a_stalled_sidecar_is_released_at_the_deadline() {
     let world = World::new();
     let mut sidecar = world.sidecar();
     sidecar.set_deadline(1, 1500);
@@ -142,7 +142,7 @@ fn the_sidecar_of_a_primary_is_killed() {
     assert!(!world.run_dir().join("guard.pid").exists());
     assert!(!world.run_dir().join("guard.sock").exists());
     GuardLock::try_take(&world.lock_path()).expect("free");
-    clients.await_end();
+    clients.await_exit();
 }
 
 /// Starts a primary's tree of two processes, and traces the child. Its parent learns of its exit
@@ -159,11 +159,11 @@ fn traced_child(world: &World, sidecar: &mut Sidecar, options: ptrace::Options) 
 }
 
 #[test]
-fn beside_a_sidecar_the_secret_waits_for_an_empty_tree() {
+fn live_sidecar_gets_the_secret_only_once_the_tree_is_empty() {
     let world = World::new();
     let mut sidecar = world.sidecar();
     let (_, traced) = traced_child(&world, &mut sidecar, ptrace::Options::empty());
-    sidecar.order(GuardCommand::Empty { epoch: Epoch(1) });
+    sidecar.send_command(GuardCommand::Empty { epoch: Epoch(1) });
     sidecar.event("Stuck", |event| {
         matches!(event, Event::Stuck { .. }).then_some(())
     });
@@ -211,7 +211,7 @@ fn the_guard_is_killed_and_the_sidecar_empties_what_it_left() {
     });
     assert!(proc::is_alive(backends[0]));
     GuardLock::try_take(&world.lock_path()).expect_err("the leftover holds the lock");
-    sidecar.wish(&Wish::KillAndEmpty);
+    sidecar.request(&Request::KillAndEmpty);
     assert!(sidecar.await_emptied() >= 1);
     assert_eq!(world.living(), [0; 0]);
     assert_eq!(
@@ -219,9 +219,9 @@ fn the_guard_is_killed_and_the_sidecar_empties_what_it_left() {
         None,
         "adopted, killed and reaped by the sidecar"
     );
-    clients.await_end();
+    clients.await_exit();
     // And a new guard can start where the old one ended, for a new epoch.
-    sidecar.wish(&Wish::Respawn);
+    sidecar.request(&Request::Respawn);
     let mut sidecar = sidecar.await_ready();
     sidecar.renew(2, 1200);
     sidecar.start(world.postgres(primary(2)));
@@ -243,10 +243,10 @@ fn both_are_killed_and_the_next_sidecar_empties() {
     sidecar.kill();
     assert!(proc::is_alive(backends[0]));
     let mut next = world.sidecar();
-    next.wish(&Wish::TakeOver);
+    next.request(&Request::TakeOver);
     assert!(next.await_emptied() >= 1);
     assert_eq!(world.living(), [0; 0]);
-    clients.await_end();
+    clients.await_exit();
     assert!(!world.was_released(), "nobody could prove anything in time");
     next.quit();
 }

@@ -9,14 +9,14 @@ use nix::sys::signal::Signal;
 use pgha_core::{Epoch, Mono};
 use pgha_guard::{EmptyReport, Event, GuardCommand, PostmasterSignal, Refusal, clock};
 
-use crate::proc::{self, PATIENCE};
-use crate::protocol::{Said, Wish};
+use crate::proc::{self, TEST_TIMEOUT};
+use crate::protocol::{Reply, Request};
 use crate::world::assume;
 
 pub(crate) struct Sidecar {
     process: Child,
     stdin: Option<ChildStdin>,
-    inbox: Receiver<Said>,
+    inbox: Receiver<Reply>,
     pub(crate) guard: u32,
     pub(crate) memory_lock: Result<(), String>,
 }
@@ -30,8 +30,8 @@ impl Sidecar {
         let (outbox, inbox) = channel();
         thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                let said = serde_json::from_str(&line).expect("a word of the protocol");
-                if outbox.send(said).is_err() {
+                let reply = serde_json::from_str(&line).expect("a word of the protocol");
+                if outbox.send(reply).is_err() {
                     return;
                 }
             }
@@ -46,8 +46,8 @@ impl Sidecar {
     }
 
     pub(crate) fn await_ready(mut self) -> Self {
-        self.guard = self.hear("a guard", |said| match said {
-            Said::Guard { pid } => Some(pid),
+        self.guard = self.receive("a guard", |reply| match reply {
+            Reply::Guard { pid } => Some(pid),
             _ => None,
         });
         self.memory_lock = self.event("Ready", |event| match event {
@@ -61,36 +61,36 @@ impl Sidecar {
         self.process.id()
     }
 
-    pub(crate) fn wish(&mut self, wish: &Wish) {
-        let mut line = serde_json::to_vec(wish).expect("serializable");
+    pub(crate) fn request(&mut self, request: &Request) {
+        let mut line = serde_json::to_vec(request).expect("serializable");
         line.push(b'\n');
         let stdin = self.stdin.as_mut().expect("a sidecar that listens");
         stdin.write_all(&line).expect("a sidecar that listens");
     }
 
-    pub(crate) fn order(&mut self, order: GuardCommand) {
-        self.wish(&Wish::GuardCommand(Box::new(order)));
+    pub(crate) fn send_command(&mut self, command: GuardCommand) {
+        self.request(&Request::GuardCommand(Box::new(command)));
     }
 
     /// Sends a start command, and returns the postmaster's process id.
-    pub(crate) fn start(&mut self, order: GuardCommand) -> u32 {
-        self.order(order);
+    pub(crate) fn start(&mut self, command: GuardCommand) -> u32 {
+        self.send_command(command);
         self.event("Started", |event| match event {
             Event::Started { pid, .. } => Some(pid),
-            Event::Refused { order, why } => panic!("{order} was refused: {why}"),
+            Event::Refused { command, why } => panic!("{command} was refused: {why}"),
             _ => None,
         })
     }
 
     pub(crate) fn empty(&mut self, epoch: u64) -> EmptyReport {
         let epoch = Epoch(epoch);
-        self.order(GuardCommand::Empty { epoch });
+        self.send_command(GuardCommand::Empty { epoch });
         self.await_empty()
     }
 
     /// Makes the running tree this epoch's primary.
     pub(crate) fn assume(&mut self, epoch: u64) {
-        self.order(assume(epoch));
+        self.send_command(assume(epoch));
         self.event("Assumed", |event| {
             matches!(event, Event::Assumed { .. }).then_some(())
         });
@@ -98,19 +98,19 @@ impl Sidecar {
 
     pub(crate) fn signal_postmaster(&mut self, epoch: u64, signal: PostmasterSignal) {
         let epoch = Epoch(epoch);
-        self.order(GuardCommand::Signal { epoch, signal });
+        self.send_command(GuardCommand::Signal { epoch, signal });
     }
 
     /// The first reply that `pick` accepts.
-    pub(crate) fn hear<T>(&self, what: &str, mut pick: impl FnMut(Said) -> Option<T>) -> T {
-        let deadline = clock::now() + PATIENCE;
+    pub(crate) fn receive<T>(&self, what: &str, mut pick: impl FnMut(Reply) -> Option<T>) -> T {
+        let deadline = clock::now() + TEST_TIMEOUT;
         let mut others = Vec::new();
         loop {
             let left = deadline.since(clock::now());
             match self.inbox.recv_timeout(left) {
-                Ok(said) => {
-                    others.push(format!("{said:?}"));
-                    if let Some(picked) = pick(said) {
+                Ok(reply) => {
+                    others.push(format!("{reply:?}"));
+                    if let Some(picked) = pick(reply) {
                         return picked;
                     }
                 }
@@ -121,9 +121,9 @@ impl Sidecar {
     }
 
     pub(crate) fn event<T>(&self, what: &str, mut pick: impl FnMut(Event) -> Option<T>) -> T {
-        self.hear(what, |said| match said {
-            Said::Event(event) => pick(event),
-            Said::Failed(words) => panic!("no {what}: {words}"),
+        self.receive(what, |reply| match reply {
+            Reply::Event(event) => pick(event),
+            Reply::Failed(message) => panic!("no {what}: {message}"),
             _ => None,
         })
     }
@@ -135,8 +135,8 @@ impl Sidecar {
         })
     }
 
-    pub(crate) fn refusal_of(&mut self, order: GuardCommand) -> Refusal {
-        self.order(order);
+    pub(crate) fn refusal_of(&mut self, command: GuardCommand) -> Refusal {
+        self.send_command(command);
         self.await_refusal()
     }
 
@@ -157,15 +157,15 @@ impl Sidecar {
     /// Adopts the guard that another sidecar left, and returns its postmaster's pid.
     pub(crate) fn adopt(&mut self, epoch: u64) -> Result<u32, String> {
         let epoch = Epoch(epoch);
-        self.wish(&Wish::Adopt { epoch });
+        self.request(&Request::Adopt { epoch });
         let mut guard = self.guard;
-        let outcome = self.hear("Adopted", |said| match said {
-            Said::Guard { pid } => {
+        let outcome = self.receive("Adopted", |reply| match reply {
+            Reply::Guard { pid } => {
                 guard = pid;
                 None
             }
-            Said::Adopted { postmaster } => Some(Ok(postmaster)),
-            Said::Failed(words) => Some(Err(words)),
+            Reply::Adopted { postmaster } => Some(Ok(postmaster)),
+            Reply::Failed(message) => Some(Err(message)),
             _ => None,
         });
         self.guard = guard;
@@ -173,9 +173,9 @@ impl Sidecar {
     }
 
     pub(crate) fn await_emptied(&self) -> usize {
-        self.hear("Emptied", |said| match said {
-            Said::Emptied { killed } => Some(killed),
-            Said::Failed(words) => panic!("not emptied: {words}"),
+        self.receive("Emptied", |reply| match reply {
+            Reply::Emptied { killed } => Some(killed),
+            Reply::Failed(message) => panic!("not emptied: {message}"),
             _ => None,
         })
     }
@@ -183,19 +183,19 @@ impl Sidecar {
     /// Keeps the deadline this far away, for as long as the sidecar runs.
     pub(crate) fn renew(&mut self, epoch: u64, for_ms: u64) -> Mono {
         let epoch = Epoch(epoch);
-        self.wish(&Wish::Renew { epoch, for_ms });
+        self.request(&Request::Renew { epoch, for_ms });
         self.await_set()
     }
 
     pub(crate) fn set_deadline(&mut self, epoch: u64, in_ms: u64) -> Mono {
         let epoch = Epoch(epoch);
-        self.wish(&Wish::Deadline { epoch, in_ms });
+        self.request(&Request::Deadline { epoch, in_ms });
         self.await_set()
     }
 
     fn await_set(&self) -> Mono {
-        self.hear("a deadline", |said| match said {
-            Said::Set { kill_at } => Some(kill_at),
+        self.receive("a deadline", |reply| match reply {
+            Reply::Set { kill_at } => Some(kill_at),
             _ => None,
         })
     }
@@ -207,7 +207,7 @@ impl Sidecar {
 
     /// Makes the guard exit, as a sidecar does after stopping PostgreSQL.
     pub(crate) fn quit(mut self) {
-        self.order(GuardCommand::Quit);
+        self.send_command(GuardCommand::Quit);
         let status = self.await_gone();
         assert_eq!(status, "exit status: 0");
     }

@@ -8,11 +8,11 @@ use pgha_guard::{EmptyCause, Event, GuardCommand, PostmasterSignal, Refusal};
 
 use crate::postgres::with_postgres;
 use crate::proc::{self, await_that};
-use crate::protocol::Wish;
+use crate::protocol::Request;
 use crate::world::{World, assume, primary, secret, standby};
 
 #[test]
-fn goes_on_without_its_sidecar_and_retires_for_the_next() {
+fn survives_its_sidecar_and_retires_for_the_next() {
     let (world, mut sidecar, postmaster) = with_postgres(standby(4));
     let guard = sidecar.guard;
     sidecar.kill();
@@ -23,12 +23,12 @@ fn goes_on_without_its_sidecar_and_retires_for_the_next() {
     assert_eq!(pid.trim(), guard.to_string());
 
     let mut next = world.sidecar();
-    next.order(world.postgres(standby(4)));
+    next.send_command(world.postgres(standby(4)));
     assert!(
         matches!(next.await_refusal(), Refusal::Locked(_)),
         "the old tree has the lock"
     );
-    next.wish(&Wish::TakeOver);
+    next.request(&Request::TakeOver);
     assert_eq!(next.await_emptied(), 0, "it stopped by itself");
     // The guard's lock is freed just before its process exits.
     let deadline = std::time::Instant::now() + Duration::from_secs(2);
@@ -116,13 +116,13 @@ fn becomes_a_primary_with_a_deadline_without_a_restart() {
 }
 
 #[test]
-fn stands_down_where_no_promotion_came_and_lives_on() {
+fn stands_down_without_a_promotion_and_keeps_running() {
     let world = World::new();
     let mut sidecar = world.sidecar();
     let shell = sidecar.start(world.shell("sleep 600", standby(4)));
     sidecar.set_deadline(5, 800);
     sidecar.assume(5);
-    sidecar.order(GuardCommand::StandDown { epoch: Epoch(5) });
+    sidecar.send_command(GuardCommand::StandDown { epoch: Epoch(5) });
     sidecar.event("StoodDown", |event| {
         matches!(event, Event::StoodDown { .. }).then_some(())
     });

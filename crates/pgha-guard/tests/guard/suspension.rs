@@ -7,10 +7,10 @@ use nix::sys::signal::Signal;
 use pgha_core::Epoch;
 use pgha_guard::{EmptyCause, Event, clock};
 
-use crate::fencing::{given, watched};
+use crate::fencing::{read_watchdog, with_watchdog};
 use crate::postgres::{Clients, busy_primary};
 use crate::proc::{self, await_that};
-use crate::protocol::Wish;
+use crate::protocol::Request;
 use crate::sidecar::Sidecar;
 use crate::world::{World, primary};
 
@@ -24,7 +24,7 @@ fn is_stopped(world: &World) -> bool {
 
 fn lapse(world: &World, sidecar: &mut Sidecar, epoch: u64, expires_in_ms: u64) {
     let epoch = Epoch(epoch);
-    sidecar.wish(&Wish::Lapse {
+    sidecar.request(&Request::Lapse {
         epoch,
         expires_in_ms,
     });
@@ -48,7 +48,7 @@ fn a_renewal_or_a_later_epoch_resumes_the_same_sessions() {
     let (world, mut sidecar, _, _clients) = suspended(LONG_MS);
     let stopped = world.living();
     let resumed = |event| matches!(event, Event::Resumed { .. }).then_some(());
-    sidecar.wish(&Wish::Deadline {
+    sidecar.request(&Request::Deadline {
         epoch: Epoch(2),
         in_ms: LONG_MS,
     });
@@ -74,7 +74,7 @@ fn a_suspended_tree_is_killed_at_its_limit() {
     let (world, sidecar, _, mut clients) = suspended(3000);
     assert_eq!(sidecar.await_empty().cause, EmptyCause::Deadline);
     assert_eq!(world.living(), [0; 0]);
-    clients.await_end();
+    clients.await_exit();
 }
 
 #[test]
@@ -86,33 +86,33 @@ fn a_process_that_is_continued_from_outside_kills_the_tree() {
     proc::signal(child.expect("a child"), Signal::SIGCONT);
     assert_eq!(sidecar.await_empty().cause, EmptyCause::Escaped);
     assert_eq!(world.living(), [0; 0]);
-    clients.await_end();
+    clients.await_exit();
 }
 
 #[test]
-fn the_end_of_the_sidecar_kills_and_releases_a_suspended_tree() {
+fn sidecar_death_kills_and_releases_a_suspended_tree() {
     let (world, mut sidecar, _, mut clients) = suspended(LONG_MS);
     sidecar.kill();
     assert_eq!(world.await_released().cause, EmptyCause::SidecarGone);
-    clients.await_end();
+    clients.await_exit();
 }
 
 #[test]
-fn the_end_of_the_guard_continues_no_process() {
+fn guard_death_resumes_no_process() {
     let (world, mut sidecar, postmaster, mut clients) = suspended(LONG_MS);
     proc::signal(sidecar.guard, Signal::SIGKILL);
     sidecar.await_gone();
     await_that("the postmaster's end", || !proc::is_alive(postmaster));
     assert!(is_stopped(&world));
-    sidecar.wish(&Wish::KillAndEmpty);
+    sidecar.request(&Request::KillAndEmpty);
     sidecar.await_emptied();
-    clients.await_end();
+    clients.await_exit();
 }
 
 /// Simulates an `archive_command` that uploads with several threads.
 #[test]
 fn every_thread_of_a_child_is_stopped_and_the_watchdog_is_fed() {
-    let (world, mut pipe) = watched();
+    let (world, mut pipe) = with_watchdog();
     let mut sidecar = world.sidecar();
     sidecar.set_deadline(1, LONG_MS);
     let writes = "import threading, time\n\
@@ -123,9 +123,9 @@ fn every_thread_of_a_child_is_stopped_and_the_watchdog_is_fed() {
     let written = || std::fs::read(world.data_dir().join("written")).map_or(0, |it| it.len());
     await_that("a write", || written() > 0);
     lapse(&world, &mut sidecar, 1, LONG_MS);
-    given(&mut pipe);
+    read_watchdog(&mut pipe);
     let before = written();
-    await_that("a fed device", || given(&mut pipe) == ".");
+    await_that("a fed device", || read_watchdog(&mut pipe) == ".");
     assert_eq!(written(), before);
     sidecar.empty(1);
 }

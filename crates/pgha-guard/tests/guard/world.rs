@@ -38,11 +38,11 @@ impl World {
         });
         let world = Self { dir, user };
         fs::set_permissions(world.dir.path(), fs::Permissions::from_mode(0o700)).expect("ours");
-        world.own(world.dir.path());
+        world.chown_to_postgres(world.dir.path());
         for dir in [world.run_dir(), world.data_dir()] {
             fs::create_dir(&dir).expect("made");
             fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).expect("ours");
-            world.own(&dir);
+            world.chown_to_postgres(&dir);
         }
         // Copy with `cp`: a binary cannot be run while a fork of this process has it open for
         // writing.
@@ -54,7 +54,7 @@ impl World {
         world
     }
 
-    pub(crate) fn own(&self, path: &Path) {
+    pub(crate) fn chown_to_postgres(&self, path: &Path) {
         if let Some(user) = &self.user {
             chown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw())).expect("root may");
         }
@@ -63,7 +63,7 @@ impl World {
     /// Creates an empty file owned by PostgreSQL's user.
     pub(crate) fn write(&self, name: &str) {
         fs::write(self.path(name), "").expect("written");
-        self.own(&self.path(name));
+        self.chown_to_postgres(&self.path(name));
     }
 
     fn program(&self) -> PathBuf {

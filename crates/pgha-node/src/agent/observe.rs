@@ -91,7 +91,7 @@ impl Agent {
             None | Some(Health::Alive) => {}
             // Without a deadline, a guard starved of CPU on a busy host is harmless.
             Some(Health::Stalled { .. }) if self.joined.grants.has_no_end() => {}
-            Some(Health::Doubtful { look_at }) => self.guard_look = self.guard_look.min(look_at),
+            Some(Health::Suspect { check_at }) => self.guard_look = self.guard_look.min(check_at),
             Some(Health::Stalled { silent }) => {
                 if !self.busy.guard {
                     let silent_ms = silent.as_millis();

@@ -113,7 +113,7 @@ fn end(config: &Config, server: &LocalPostgres, votes: bool) -> anyhow::Result<(
         run_dir: server.layout.run_dir.clone(),
         scope: options.scope(),
         retire: RETIRE,
-        empty_within: EMPTY_MAX,
+        empty_timeout: EMPTY_MAX,
     };
     let taken = loop {
         match pgha_guard::take_over(&order) {

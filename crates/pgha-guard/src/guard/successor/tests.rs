@@ -21,7 +21,7 @@ const EPOCH: Epoch = Epoch(4);
 const WATCHDOG: &str = "/nowhere/watchdog";
 
 /// The guard of a standby whose sidecar is gone. No process belongs to it.
-fn left_alone() -> Guard {
+fn orphaned_guard() -> Guard {
     let options = Options {
         control_fd: 0,
         board_fd: 0,
@@ -29,7 +29,7 @@ fn left_alone() -> Guard {
         lock_path: "/nowhere/lock".into(),
         release_program: "/nowhere/pgha".into(),
         ack_wait: Duration::ZERO,
-        release_within: Duration::ZERO,
+        release_timeout: Duration::ZERO,
         watchdog: Some(WATCHDOG.into()),
     };
     let (control, _) = UnixStream::pair().expect("made");
@@ -39,14 +39,14 @@ fn left_alone() -> Guard {
     guard.control = None;
     guard.phase = Phase::Running;
     guard.role = Role::Standby(EPOCH);
-    guard.seen = EPOCH;
+    guard.highest_epoch = EPOCH;
     // No signal is sent in these tests, and none would find a process.
     guard.postmaster = Some(u32::MAX);
     guard.started = ("/data".into(), Mono::from_millis(7));
     guard
 }
 
-fn order() -> Adopt {
+fn adopt_request() -> Adopt {
     Adopt {
         data_dir: "/data".into(),
         epoch: EPOCH,
@@ -70,7 +70,7 @@ fn caller() -> (Channel, UnixStream) {
     (channel, theirs)
 }
 
-fn hear(theirs: &mut UnixStream) -> Event {
+fn receive(theirs: &mut UnixStream) -> Event {
     let mut frames = FrameReader::default();
     let mut bytes = [0; 4096];
     let count = theirs.read(&mut bytes).expect("an answer");
@@ -80,25 +80,25 @@ fn hear(theirs: &mut UnixStream) -> Event {
 }
 
 /// The refusal of an otherwise adoptable guard after one fault is applied.
-fn refusal(doubt: impl FnOnce(&mut Guard)) -> Refusal {
-    let mut guard = left_alone();
-    doubt(&mut guard);
+fn refusal(fault: impl FnOnce(&mut Guard)) -> Refusal {
+    let mut guard = orphaned_guard();
+    fault(&mut guard);
     let (channel, mut theirs) = caller();
     let before = guard.control.is_some();
-    assert!(guard.be_adopted(channel, &order()).is_some());
+    assert!(guard.handle_adoption(channel, &adopt_request()).is_some());
     assert_eq!(guard.control.is_some(), before, "nothing has changed");
-    match hear(&mut theirs) {
-        Event::Refused { order, why } if order == "adopt" => why,
+    match receive(&mut theirs) {
+        Event::Refused { command, why } if command == "adopt" => why,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_standby_that_was_left_alone_is_adopted() {
-    let mut guard = left_alone();
+fn orphaned_standby_is_adopted() {
+    let mut guard = orphaned_guard();
     let (channel, mut theirs) = caller();
-    assert!(guard.be_adopted(channel, &order()).is_none());
-    let Event::Adopted(standby) = hear(&mut theirs) else {
+    assert!(guard.handle_adoption(channel, &adopt_request()).is_none());
+    let Event::Adopted(standby) = receive(&mut theirs) else {
         panic!("refused");
     };
     assert_eq!((standby.pid, standby.epoch), (u32::MAX, EPOCH));
@@ -107,20 +107,20 @@ fn a_standby_that_was_left_alone_is_adopted() {
     // tree.
     let frame = frame::encode(&serde_json::json!({"lend": {"epoch": 4}}));
     theirs.write_all(&frame.expect("fits")).expect("sent");
-    guard.take_orders();
-    let Event::Refused { order, why } = hear(&mut theirs) else {
+    guard.handle_commands();
+    let Event::Refused { command, why } = receive(&mut theirs) else {
         panic!("not answered");
     };
-    assert_eq!(order, "lend");
+    assert_eq!(command, "lend");
     assert!(matches!(why, Refusal::Unknown { .. }), "{why}");
     assert!(guard.control.is_some());
 }
 
-type Doubt = fn(&mut Guard);
+type Fault = fn(&mut Guard);
 
 #[test]
-fn each_doubt_is_a_refusal() {
-    let doubts: [(Doubt, Refusal); 10] = [
+fn each_unmet_precondition_refuses_adoption() {
+    let faults: [(Fault, Refusal); 10] = [
         (
             |guard| guard.control = Some(caller().0),
             Refusal::SidecarLives,
@@ -147,7 +147,7 @@ fn each_doubt_is_a_refusal() {
         (
             |guard| {
                 guard.role = Role::Primary(Primary {
-                    of: PrimaryEpoch {
+                    tenure: PrimaryEpoch {
                         epoch: EPOCH,
                         secret: Secret::new([0; 32]),
                         route: note().route,
@@ -159,7 +159,7 @@ fn each_doubt_is_a_refusal() {
             Refusal::WasPrimary { epoch: EPOCH },
         ),
         (
-            |guard| guard.ended = EPOCH,
+            |guard| guard.ended_epoch = EPOCH,
             Refusal::WasPrimary { epoch: EPOCH },
         ),
         (
@@ -170,7 +170,7 @@ fn each_doubt_is_a_refusal() {
         ),
         // The sidecar has lost its store.
         (
-            |guard| guard.seen = Epoch(5),
+            |guard| guard.highest_epoch = Epoch(5),
             Refusal::Stale {
                 epoch: EPOCH,
                 seen: Epoch(5),
@@ -181,8 +181,8 @@ fn each_doubt_is_a_refusal() {
             Refusal::WatchdogChanged,
         ),
     ];
-    for (doubt, why) in doubts {
-        assert_eq!(refusal(doubt), why);
+    for (fault, why) in faults {
+        assert_eq!(refusal(fault), why);
     }
 }
 
@@ -198,17 +198,17 @@ fn note() -> ReleaseNote {
         secret: Secret::new([0; 32]),
         seen_to_fenced_us: 0,
         seen_to_empty_us: 0,
-        cause: EmptyCause::Ordered,
+        cause: EmptyCause::Requested,
     }
 }
 
 #[test]
-fn not_without_a_board() {
-    let mut guard = left_alone();
+fn adoption_requires_a_board() {
+    let mut guard = orphaned_guard();
     let (ours, mut theirs) = UnixStream::pair().expect("made");
     let channel = Channel::new(ours).expect("made");
-    assert!(guard.be_adopted(channel, &order()).is_some());
-    let event = hear(&mut theirs);
+    assert!(guard.handle_adoption(channel, &adopt_request()).is_some());
+    let event = receive(&mut theirs);
     assert!(
         matches!(
             &event,
@@ -222,7 +222,7 @@ fn not_without_a_board() {
 }
 
 #[test]
-fn a_reason_of_a_later_version_is_a_refusal_all_the_same() {
+fn unknown_reason_still_decodes_as_a_refusal() {
     let text = r#"{"refused": {"order": "adopt", "why": {"too_late": {"by_ms": 3}}}}"#;
     let event: Event = serde_json::from_str(text).expect("an event");
     assert!(

@@ -61,9 +61,9 @@ impl Agent {
                     );
                 }
             }
-            guard::Event::Refused { order, why } => {
-                tracing::error!(order, %why, "the guard refused an order");
-                if order == "assume" && self.busy.assuming.take().is_some() {
+            guard::Event::Refused { command, why } => {
+                tracing::error!(order = command, %why, "the guard refused an order");
+                if command == "assume" && self.busy.assuming.take().is_some() {
                     // The epoch's secret went to the guard with the command, so the sidecar cannot
                     // release the epoch. Without renewals the lease expires, which is sooner than
                     // the promotion would time out.
@@ -71,7 +71,7 @@ impl Agent {
                 }
                 // Only a refused start counts as a failed start: the guard may refuse another
                 // command because the start has not reached it yet.
-                if self.local.starting && order == "start" {
+                if self.local.starting && command == "start" {
                     self.count_start_failure(why.to_string());
                     self.tree_is_empty();
                 }
@@ -131,21 +131,21 @@ impl Agent {
             .deadlines
             .filter(|at| at.close <= report.seen_at);
         match (report.cause, self.local.stopping) {
-            (guard::EmptyCause::Ordered, Some(_)) if self.local.hung => {
+            (guard::EmptyCause::Requested, Some(_)) if self.local.hung => {
                 "PostgreSQL did not answer any more".to_owned()
             }
             (guard::EmptyCause::Escaped, _) => {
                 "it could not renew the lease, and a process of PostgreSQL did not stay suspended"
                     .to_owned()
             }
-            (guard::EmptyCause::Deadline | guard::EmptyCause::Ordered, _) if lease.is_some() => {
+            (guard::EmptyCause::Deadline | guard::EmptyCause::Requested, _) if lease.is_some() => {
                 let timing = self.state.borrow().state.settings.lease();
                 let renewed = lease.map_or(report.seen_at, |at| at.close - timing.close_after());
                 let seconds = report.seen_at.since(renewed).as_secs_f64();
                 format!("it lost contact for {seconds:.1} s, and could not renew the lease")
             }
             (guard::EmptyCause::PostmasterExited, None) => "PostgreSQL ended by itself".to_owned(),
-            (guard::EmptyCause::PostmasterExited | guard::EmptyCause::Ordered, Some(_)) => {
+            (guard::EmptyCause::PostmasterExited | guard::EmptyCause::Requested, Some(_)) => {
                 "PostgreSQL was stopped".to_owned()
             }
             (cause, _) => cause.to_string(),

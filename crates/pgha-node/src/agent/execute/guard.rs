@@ -68,7 +68,7 @@ impl Agent {
             "PostgreSQL runs on as an earlier sidecar left it"
         );
         let since = adopted.standby.since;
-        let guard = GuardHandle::of(adopted, &options, self.on_guard_event())?;
+        let guard = GuardHandle::from_adopted(adopted, &options, self.on_guard_event())?;
         self.has_guard(guard);
         self.local.adopt_standby(since);
         self.local.set_data(data);

@@ -76,7 +76,7 @@ impl Rig {
     /// Has the guard refuse the named command.
     pub(super) fn refuses(&mut self, order: &str) {
         self.says(guard::Event::Refused {
-            order: order.to_owned(),
+            command: order.to_owned(),
             why: Refusal::NotRunning,
         });
     }

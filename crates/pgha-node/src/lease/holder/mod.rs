@@ -103,7 +103,7 @@ impl HolderThread {
             .name("lease-holder".to_owned())
             .spawn(move || {
                 // If the kernel refuses, the thread is scheduled like any other.
-                let _ = pgha_guard::run_soon();
+                let _ = pgha_guard::request_low_latency();
                 runtime.block_on(run.run(inbox));
             })?;
         Ok(HolderHandle { orders, view })
