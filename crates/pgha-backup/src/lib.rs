@@ -312,7 +312,7 @@ fn conf(config: &Config, own: &BackupConfig) -> Conf {
         stanza: config.cluster.clone(),
         member: config.name.to_string(),
         repository: own.repository.clone(),
-        keep: own.keep,
+        keep: own.retention,
         options: own.options.clone(),
         credentials: own.credentials.clone(),
         server: (!config.witness).then(server),

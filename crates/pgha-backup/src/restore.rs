@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use pgha_config::{Config, ConfigArgs, Surroundings, refuse_root};
+use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::TimelineId;
 use pgha_data::Installation;
 use pgha_data::existing::detach_from_cluster;
@@ -45,7 +45,7 @@ pub fn main(args: &RestoreArgs) -> ExitCode {
 
 async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     refuse_root(nix::unistd::geteuid())?;
-    let config = Config::load(&args.config, &Surroundings::of_this_process()?)?;
+    let config = Config::load(&args.config, &ProcessEnv::current()?)?;
     let own = config.backup.as_ref();
     let own =
         own.context("no repository is given: set backup.repository, or give --backup-repository")?;

@@ -34,7 +34,7 @@ pub(crate) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberRepor
     let Some(since) = last.or_else(|| Some(kept.first()?.ended)) else {
         return false;
     };
-    let next = backups.config.proof.next_after(since);
+    let next = backups.config.restore_test.next_after(since);
     next.is_some_and(|next| next <= now())
 }
 

@@ -17,7 +17,7 @@ const IP_PORT: &str =
 
 impl HostPort {
     /// Returns the same host with another port.
-    pub fn at(&self, port: u16) -> Self {
+    pub fn with_port(&self, port: u16) -> Self {
         Self {
             host: self.host.clone(),
             port,
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_nobody_can_dial() {
+    fn rejects_undialable_addresses() {
         let names = ": db1 db1: :7400 db1:0 db1:65536 db1:+1 db1:x -db:1 u@db1:1 http://db1:1";
         let numbers =
             "2001:db8::1:7400 [2001:db8::1] [db1]:1 1.2.3:1 256.0.0.1:1 0.0.0.0:7400 [::]:7400";

@@ -20,11 +20,12 @@ const CREDENTIALS: &str = "backup.credentials_file";
 const OPTIONS: &str = "backup.options";
 const WAL_MAX: &str = "backup.wal_max";
 /// Section names that pgBackRest reserves, so no cluster can use them as its stanza.
-const NO_STANZAS: [&str; 2] = ["global", "lock"];
+const RESERVED_STANZAS: [&str; 2] = ["global", "lock"];
 /// The archive queue must hold at least a few WAL files.
 const WAL_BYTES_MIN: u64 = 64 << 20;
 /// Parameters with which a user would set up their own WAL archiving.
-pub(crate) const ARCHIVERS: [&str; 3] = ["archive_mode", "archive_command", "archive_library"];
+pub(crate) const ARCHIVE_PARAMETERS: [&str; 3] =
+    ["archive_mode", "archive_command", "archive_library"];
 
 /// The backups of this member's cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,9 +35,9 @@ pub struct BackupConfig {
     pub credentials: Options,
     pub credentials_file: Option<PathBuf>,
     pub schedule: Schedule,
-    pub keep: Keep,
+    pub retention: Keep,
     /// The schedule of restore tests.
-    pub proof: Times,
+    pub restore_test: Times,
     /// Maximum bytes of WAL waiting to be archived.
     pub wal_max: u64,
     /// Whether `wal_max` was set explicitly, in which case a small disk does not lower it.
@@ -63,25 +64,28 @@ pub(crate) fn parse(
         differential: resolver.required("backup.differential", str::parse)?,
         incremental: resolver.required("backup.incremental", str::parse)?,
     };
-    let keep = resolver.required("backup.keep", str::parse)?;
-    let proof = resolver.required("backup.proof", str::parse)?;
+    let retention = resolver.required("backup.keep", str::parse)?;
+    let restore_test = resolver.required("backup.proof", str::parse)?;
     let wal_max = size(resolver, WAL_MAX, WAL_BYTES_MIN)?;
     let clone_min = size(resolver, "backup.clone_min", 0)?;
     let Some(repository) = repository else {
         return Ok(None);
     };
     let refused = |what: String| Err(resolver.refusal(REPOSITORY, what));
-    if NO_STANZAS.contains(&cluster) {
+    if RESERVED_STANZAS.contains(&cluster) {
         return refused(format!(
             "pgBackRest cannot keep backups of a cluster named {cluster}: give it another name"
         ));
     }
-    if let Some((name, _)) = own.iter().find(|(name, _)| ARCHIVERS.contains(name)) {
+    if let Some((name, _)) = own
+        .iter()
+        .find(|(name, _)| ARCHIVE_PARAMETERS.contains(name))
+    {
         let key = PARAMETERS;
         return refused(format!("pgha archives WAL there: take {name} out of {key}"));
     }
     let directory = data_dir.join("pgbackrest");
-    let parameters = archiving(&directory, cluster, wal_max);
+    let parameters = archive_parameters(&directory, cluster, wal_max);
     let parameters = UserParameters::from_member_config(&parameters);
     Ok(Some(BackupConfig {
         repository,
@@ -89,8 +93,8 @@ pub(crate) fn parse(
         credentials,
         credentials_file,
         schedule,
-        keep,
-        proof,
+        retention,
+        restore_test,
         wal_max,
         is_wal_max_given: resolver.is_given(WAL_MAX),
         clone_min,
@@ -101,7 +105,7 @@ pub(crate) fn parse(
 
 /// The parameters for WAL archiving. pgBackRest requires its name in `archive_command`; the
 /// directory path provides it.
-fn archiving(directory: &Path, cluster: &str, wal_max: u64) -> BTreeMap<String, String> {
+fn archive_parameters(directory: &Path, cluster: &str, wal_max: u64) -> BTreeMap<String, String> {
     let quoted = |path: &Path| {
         let text = path.display().to_string().replace('\'', r"'\''");
         // PostgreSQL treats a single % as a placeholder.
@@ -145,7 +149,7 @@ fn options(resolver: &mut Resolver) -> Result<Options, ConfigError> {
         }
         add_option(&mut options, name, value);
     }
-    resolver.note(OPTIONS, resolver.items(OPTIONS).join(";"));
+    resolver.record(OPTIONS, resolver.items(OPTIONS).join(";"));
     Ok(options)
 }
 

@@ -6,22 +6,22 @@ use pgha_input::yaml::{self, Node};
 use pgha_input::{CONFIG_BYTES_MAX, pair, read_text};
 
 use crate::error::ConfigError;
-use crate::ignored::Weight;
+use crate::ignored::Severity;
 use crate::keys::{FileValues, KEYS, Key, Kind, closest, find};
-use crate::patroni::{self, Before, Content, LeftOut};
+use crate::patroni::{self, Content, Overrides, UnsupportedKey};
 
 /// Reads the file. The overrides apply only if it is a Patroni file.
-pub(crate) fn read(path: &Path, before: Before<'_>) -> Result<Content, ConfigError> {
+pub(crate) fn read(path: &Path, overrides: Overrides<'_>) -> Result<Content, ConfigError> {
     let text = read_text(path, CONFIG_BYTES_MAX).map_err(|error| ConfigError::Unreadable {
         key: "config",
         path: path.to_owned(),
         error,
     })?;
-    parse(path, &text, before)
+    parse(path, &text, overrides)
 }
 
 /// Reads the text of a file that was found at `path`.
-fn parse(path: &Path, text: &str, before: Before<'_>) -> Result<Content, ConfigError> {
+fn parse(path: &Path, text: &str, overrides: Overrides<'_>) -> Result<Content, ConfigError> {
     let syntax = |what: String| ConfigError::File {
         path: path.to_owned(),
         what: format!("{what}; expected YAML such as `cluster: main`"),
@@ -30,8 +30,8 @@ fn parse(path: &Path, text: &str, before: Before<'_>) -> Result<Content, ConfigE
     let mut values = FileValues::new();
     match root {
         Node::Null => {}
-        Node::Map(entries) if patroni::is_theirs(&entries) => {
-            return Ok(mixed(path, entries, before));
+        Node::Map(entries) if patroni::is_patroni(&entries) => {
+            return Ok(parse_patroni(path, entries, overrides));
         }
         Node::Map(entries) => collect(path, "", entries, &mut values)?,
         Node::Text(_) | Node::Plain { .. } | Node::List(_) => {
@@ -46,13 +46,13 @@ fn parse(path: &Path, text: &str, before: Before<'_>) -> Result<Content, ConfigE
 }
 
 /// Reads a file of Patroni, to which pgha's own keys may have been added.
-fn mixed(path: &Path, entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
+fn parse_patroni(path: &Path, entries: Vec<(String, Node)>, overrides: Overrides<'_>) -> Content {
     let is_own = |(name, _): &(String, Node)| {
-        let is_key = find(name).is_some() || within_pairs(name).is_some();
-        let is_section = KEYS.iter().any(|key| within(key, name));
+        let is_key = find(name).is_some() || split_pair_key(name).is_some();
+        let is_section = KEYS.iter().any(|key| is_in_section(key, name));
         (is_key || is_section) && !patroni::SHARED.contains(&name.as_str())
     };
-    let (own, theirs): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_own);
+    let (own, patroni_entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_own);
     let (mut values, mut invalid) = (FileValues::new(), Vec::new());
     for (key, node) in own.into_iter().flat_map(split_section) {
         // Earlier releases ignored these keys, so a wrong one is not an error for every member.
@@ -61,19 +61,19 @@ fn mixed(path: &Path, entries: Vec<(String, Node)>, before: Before<'_>) -> Conte
                 ConfigError::File { what, .. } => what,
                 other => other.to_string(),
             };
-            let weight = match Weight::of_unknown(&key) {
-                Weight::Slight => Weight::Vital,
-                weight => weight,
+            let severity = match Severity::of_unknown(&key) {
+                Severity::Minor => Severity::Critical,
+                severity => severity,
             };
-            invalid.push(LeftOut {
+            invalid.push(UnsupportedKey {
                 key,
                 instead,
-                weight,
+                severity,
             });
         }
     }
-    let mut content = patroni::translate(theirs, values, before);
-    content.left_out.extend(invalid);
+    let mut content = patroni::translate(patroni_entries, values, overrides);
+    content.unsupported.extend(invalid);
     content
 }
 
@@ -82,7 +82,7 @@ fn split_section((name, node): (String, Node)) -> Vec<(String, Node)> {
     match node {
         Node::Map(keys) if find(&name).is_none() => keys
             .into_iter()
-            .map(|(key, node)| (below(&name, key), node))
+            .map(|(key, node)| (qualify(&name, key), node))
             .collect(),
         node => vec![(name, node)],
     }
@@ -95,13 +95,13 @@ fn collect(
     values: &mut FileValues,
 ) -> Result<(), ConfigError> {
     for (name, node) in entries {
-        let name = below(section, name);
-        if let Some((key, rest)) = within_pairs(&name) {
+        let name = qualify(section, name);
+        if let Some((key, rest)) = split_pair_key(&name) {
             let more = pairs(key, vec![(rest.to_owned(), node)])?;
             values.entry(key.name).or_default().extend(more);
             continue;
         }
-        let is_section = KEYS.iter().any(|key| within(key, &name));
+        let is_section = KEYS.iter().any(|key| is_in_section(key, &name));
         match (find(&name), node) {
             // A key without a value parses as null, which counts as absent.
             (Some(_), Node::Null) => {}
@@ -125,7 +125,7 @@ fn collect(
     Ok(())
 }
 
-fn below(section: &str, name: String) -> String {
+fn qualify(section: &str, name: String) -> String {
     match section {
         "" => name,
         section => format!("{section}.{name}"),
@@ -133,12 +133,12 @@ fn below(section: &str, name: String) -> String {
 }
 
 /// `postgres.parameters.work_mem` is one item of `postgres.parameters`.
-fn within_pairs(name: &str) -> Option<(&'static Key, &str)> {
+fn split_pair_key(name: &str) -> Option<(&'static Key, &str)> {
     let mut pairs = KEYS.iter().filter(|key| key.kind == Kind::Pairs);
     pairs.find_map(|key| Some((key, name.strip_prefix(key.name)?.strip_prefix('.')?)))
 }
 
-fn within(key: &Key, section: &str) -> bool {
+fn is_in_section(key: &Key, section: &str) -> bool {
     key.name
         .strip_prefix(section)
         .is_some_and(|rest| rest.starts_with('.'))
@@ -146,7 +146,7 @@ fn within(key: &Key, section: &str) -> bool {
 
 fn unknown(path: &Path, section: &str, name: String) -> ConfigError {
     let siblings = KEYS.iter();
-    let siblings = siblings.filter(|key| section.is_empty() || within(key, section));
+    let siblings = siblings.filter(|key| section.is_empty() || is_in_section(key, section));
     let siblings: Vec<&str> = siblings.map(|key| key.name).collect();
     // The user may have written the name of the flag or of the variable.
     let as_flag = name.replace('_', "-");

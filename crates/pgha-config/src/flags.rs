@@ -22,7 +22,7 @@ pub struct ConfigArgs {
 impl ConfigArgs {
     /// Returns these arguments with a default for `advertise`, which a check of the local host does
     /// not need.
-    pub fn for_a_look(&self) -> Self {
+    pub fn for_local_check(&self) -> Self {
         let mut args = self.clone();
         let here = || vec!["127.0.0.1:7400".to_owned()];
         args.given.entry("advertise").or_insert_with(here);
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_read_as_the_flags_were() {
+    fn flags_round_trip_through_file() {
         let mut flags = ConfigArgs::default();
         for (key, items) in [
             ("name", vec!["1.50"]),
@@ -165,7 +165,7 @@ mod tests {
         }
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), flags.as_file()).expect("written");
-        let nothing = super::super::patroni::Before {
+        let nothing = super::super::patroni::Overrides {
             variables: &BTreeMap::new(),
             initial: &[],
         };

@@ -85,12 +85,12 @@ pub fn read_tokens(path: &Path) -> io::Result<Vec<Secret>> {
             "it has {count} lines; expected one token, or a new and an old one on two lines"
         )));
     }
-    let is_sound = |token: &Secret| {
+    let is_valid = |token: &Secret| {
         let token = token.expose();
         let good = |c: char| c.is_ascii_alphanumeric() || "-._~+/=".contains(c);
         (CHARS_MIN..=CHARS_MAX).contains(&token.len()) && token.chars().all(good)
     };
-    if !tokens.iter().all(is_sound) {
+    if !tokens.iter().all(is_valid) {
         return Err(refused(format!(
             "a token has {CHARS_MIN} to {CHARS_MAX} letters, digits or `-._~+/=`; `openssl rand -hex 32` prints one"
         )));

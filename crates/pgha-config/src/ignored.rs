@@ -54,47 +54,47 @@ const ACCESS_WORDS: [&str; 24] = [
     "whitelist",
 ];
 /// Any of these closes the cluster to unauthenticated hosts.
-pub(crate) const CLOSED_BY: &[&str] = &["secret", "secret_file", "tls.ca_file"];
+pub(crate) const CLUSTER_AUTH_KEYS: &[&str] = &["secret", "secret_file", "tls.ca_file"];
 
 /// What ignoring a key means for a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Weight {
+pub(crate) enum Severity {
     /// The member only warns.
-    Slight,
+    Minor,
     /// A new member refuses to start. An existing one warns, because it must survive a rollout.
-    Vital,
-    /// Like `Vital`, unless one of these keys is given and takes its place.
-    VitalWithout(&'static [&'static str]),
+    Critical,
+    /// Like `Critical`, unless one of these keys is given and takes its place.
+    CriticalUnless(&'static [&'static str]),
     /// Every member is refused, unless the key that was meant is given too.
     Misspelt(&'static str),
 }
 
-impl Weight {
+impl Severity {
     /// Rates a name that pgha does not know.
     pub(crate) fn of_unknown(name: &str) -> Self {
         misspelt_key(name).map_or_else(|| Self::of_name(name), |key| Self::Misspelt(key.name))
     }
 
-    /// `Vital` if a word of the name suggests that it affects access.
+    /// `Critical` if a word of the name suggests that it affects access.
     pub(crate) fn of_name(name: &str) -> Self {
         let name = name.to_ascii_lowercase();
         let mut words = name.split(|c: char| !c.is_ascii_alphabetic());
         match words.any(|word| ACCESS_WORDS.iter().any(|known| is_typo(word, known))) {
-            true => Self::Vital,
-            false => Self::Slight,
+            true => Self::Critical,
+            false => Self::Minor,
         }
     }
 
     /// Returns true if one of the `given` keys makes the ignored one unnecessary.
     pub(crate) fn is_replaced(self, given: &BTreeSet<&str>) -> bool {
-        matches!(self, Self::VitalWithout(keys) if keys.iter().any(|key| given.contains(key)))
+        matches!(self, Self::CriticalUnless(keys) if keys.iter().any(|key| given.contains(key)))
     }
 
     /// Returns true if the member must not start.
-    pub(crate) fn refuses(self, given: &BTreeSet<&str>, is_new: bool) -> bool {
+    pub(crate) fn blocks_start(self, given: &BTreeSet<&str>, is_new: bool) -> bool {
         match self {
-            Self::Slight => false,
-            Self::Vital | Self::VitalWithout(_) => is_new && !self.is_replaced(given),
+            Self::Minor => false,
+            Self::Critical | Self::CriticalUnless(_) => is_new && !self.is_replaced(given),
             Self::Misspelt(key) => !given.contains(key),
         }
     }

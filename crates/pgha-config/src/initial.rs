@@ -17,7 +17,7 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
     // Apply them one by one to the same settings, as a cluster does.
     let mut shown = resolver.items(KEY).to_vec();
     shown.sort();
-    resolver.note(KEY, shown.join(";"));
+    resolver.record(KEY, shown.join(";"));
     let mut settings = Settings::default();
     let mut given = BTreeMap::new();
     for item in resolver.items(KEY) {
@@ -48,7 +48,7 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
 
 /// Returns the settings if they set `key` explicitly. Some keys have a different default in a new
 /// cluster than in an older one.
-pub(crate) fn giving<'a>(
+pub(crate) fn if_given<'a>(
     resolver: &Resolver,
     initial: &'a Result<Settings, ConfigError>,
     key: &str,
@@ -61,7 +61,7 @@ pub(crate) fn giving<'a>(
 /// Tolerates invalid initial settings if the member already has a store: an earlier release may
 /// have accepted the file, and an existing cluster ignores them. Returns the error text in that
 /// case. No new cluster is formed with them.
-pub(crate) fn unless_formed(
+pub(crate) fn ignore_error_if_formed(
     checked: Result<Settings, ConfigError>,
     store: &Path,
 ) -> Result<(Settings, Option<String>), ConfigError> {

@@ -51,7 +51,7 @@ pub use error::ConfigError;
 pub use flags::ConfigArgs;
 pub use http::{HttpConfig, read_tokens};
 pub use keys::DATA_DIR;
-pub use layers::Surroundings;
+pub use layers::ProcessEnv;
 pub use listeners::{Advertised, Listeners};
 pub use names::{is_stored_as, parse_member};
 
@@ -110,7 +110,7 @@ pub struct Config {
     /// How a new cluster's memory settings are sized, if set explicitly.
     pub sizes: Option<Sizes>,
     /// Why the initial settings are invalid. Irrelevant once the cluster exists.
-    pub refused_initial: Option<String>,
+    pub initial_error: Option<String>,
     /// The lease is no longer renewed once the agent loop has stalled for this long.
     pub agent_stall: Duration,
     /// PostgreSQL counts as hung once its probe has failed, or new logins have (which takes seven
@@ -124,63 +124,65 @@ pub struct Config {
 
 impl Config {
     /// Reads the file, if one is named, and parses all sources. Nothing else is touched.
-    pub fn load(args: &ConfigArgs, around: &Surroundings) -> Result<Self, ConfigError> {
-        let named = around.variables.get(layers::CONFIG_VARIABLE);
+    pub fn load(args: &ConfigArgs, env: &ProcessEnv) -> Result<Self, ConfigError> {
+        let named = env.variables.get(layers::CONFIG_VARIABLE);
         let path = args.file.clone().or_else(|| named.map(PathBuf::from));
-        let flags = layers::merge(args, around, BTreeMap::new(), &BTreeSet::new());
-        let before = patroni::Before {
-            variables: &around.of_patroni,
+        let flags = layers::merge(args, env, BTreeMap::new(), &BTreeSet::new());
+        let before = patroni::Overrides {
+            variables: &env.patroni_variables,
             initial: flags.get("initial").map_or(&[], |given| &given.items),
         };
         let read = |path: &PathBuf| file::read(path, before);
         let mut content = path.as_ref().map(read).transpose()?.unwrap_or_default();
         let mut explicit: BTreeSet<&str> = flags.keys().copied().collect();
         explicit.extend(&content.own_keys);
-        if content.is_theirs {
+        if content.is_patroni {
             content.yield_to(&explicit);
         }
         let together = content.values.get("initial").cloned();
-        let mut given = layers::merge(args, around, content.values, &content.of_variables);
-        if content.is_theirs {
+        let mut given = layers::merge(args, env, content.values, &content.from_variables);
+        if content.is_patroni {
             if let Some((given, together)) = given.get_mut("initial").zip(together) {
                 given.items = together;
             }
-            patroni::keep_wal_of_members(&mut given);
+            patroni::translate_member_slots(&mut given);
         }
-        let mut config = parse::parse(given, around, path.as_deref())?;
+        let mut config = parse::parse(given, env, path.as_deref())?;
         content.overridden.retain(|key, _| !flags.contains_key(key));
         patroni::refuse_moved_data(&config, &content.overridden)?;
-        if !content.meaningless.is_empty() {
-            let keys = content.meaningless.join(", ");
-            config.warnings.push(Warning::Meaningless(keys));
+        if !content.irrelevant.is_empty() {
+            let keys = content.irrelevant.join(", ");
+            config.warnings.push(Warning::IrrelevantKeys(keys));
         }
         let is_new = !config.raft_dir().exists();
         config.warnings.extend(warning::unknown_variables(
-            around,
+            env,
             &explicit,
             is_new,
             path.is_some(),
         )?);
-        for patroni::LeftOut {
+        for patroni::UnsupportedKey {
             key,
             instead,
-            weight,
-        } in content.left_out
+            severity,
+        } in content.unsupported
         {
-            if weight.refuses(&explicit, is_new) {
+            if severity.blocks_start(&explicit, is_new) {
                 let path = path.unwrap_or_default();
                 let what = format!("`{key}` is not taken over: {instead}");
                 return Err(ConfigError::File { path, what });
             }
-            if !weight.is_replaced(&explicit) {
-                config.warnings.push(Warning::NotTakenOver { key, instead });
+            if !severity.is_replaced(&explicit) {
+                config
+                    .warnings
+                    .push(Warning::UnsupportedKey { key, instead });
             }
         }
         Ok(config)
     }
 
     /// Whether this member can authenticate other members.
-    pub const fn proves_members(&self) -> bool {
+    pub const fn authenticates_members(&self) -> bool {
         self.secrets.is_some() || self.tls.is_some()
     }
 
@@ -190,8 +192,8 @@ impl Config {
     }
 
     /// How long the agent must be silent to count as stalled.
-    pub fn standstill(&self) -> Duration {
-        self.agent_stall.max(STALL_MIN)
+    pub fn stall_timeout(&self) -> Duration {
+        self.agent_stall.max(STALL_TIMEOUT_MIN)
     }
 
     /// The name under which this host sends mail.
@@ -212,7 +214,7 @@ impl Config {
 }
 
 /// An idle agent loops once a second, which is not a stall however short `agent_stall_ms` is.
-const STALL_MIN: Duration = Duration::from_secs(3);
+const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The file in `data_dir` with the name that this member had at its last start.
 pub const NAME_FILE: &str = "member-name";
 /// The file in `data_dir` with the name of the cluster, where 0.2.0 stored it as a number.

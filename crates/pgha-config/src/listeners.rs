@@ -89,7 +89,7 @@ fn parse_trusted(resolver: &mut Resolver) -> Result<Vec<IpNet>, ConfigError> {
     let networks: Option<Vec<IpNet>> = resolver.items(KEY).iter().map(read).collect();
     let expected = "addresses or networks: 10.0.0.9, 10.1.0.0/24";
     let networks = networks.ok_or_else(|| resolver.refusal(KEY, expected))?;
-    resolver.note(KEY, resolver.items(KEY).join(","));
+    resolver.record(KEY, resolver.items(KEY).join(","));
     Ok(networks)
 }
 
@@ -103,7 +103,7 @@ fn parse_grpc(resolver: &mut Resolver, own: Option<&HostPort>) -> Result<SocketA
     };
     let ip = own.ip().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     let listen = SocketAddr::new(ip, own.port());
-    resolver.note(KEY, listen);
+    resolver.record(KEY, listen);
     Ok(listen)
 }
 
@@ -122,7 +122,7 @@ fn parse_read_only(
         let what = format!("the port of proxy.read_write + {OFFSET} is above 65535; give IP:PORT");
         ConfigError::refused(KEY, what)
     })?;
-    resolver.note(KEY, address);
+    resolver.record(KEY, address);
     Ok(address)
 }
 
@@ -134,18 +134,18 @@ pub(crate) fn parse_advertised(
     peers: &PeerList,
     listeners: &Listeners,
     postgres: SocketAddr,
-    door: Option<&HostPort>,
+    seed: Option<&HostPort>,
     routed: impl FnOnce(&HostPort) -> Option<IpAddr>,
 ) -> Result<Advertised, ConfigError> {
-    let raft = parse_raft(resolver, name, peers, listeners.grpc, door, routed)?;
+    let raft = parse_raft(resolver, name, peers, listeners.grpc, seed, routed)?;
     let given = resolver.given("postgres.advertise", str::parse)?;
-    let postgres = given.unwrap_or_else(|| seen_by_others(&raft, postgres));
-    resolver.note("postgres.advertise", &postgres);
+    let postgres = given.unwrap_or_else(|| advertised_address(&raft, postgres));
+    resolver.record("postgres.advertise", &postgres);
     Ok(Advertised {
         postgres,
-        http: seen_by_others(&raft, listeners.http),
-        proxy_read_write: seen_by_others(&raft, listeners.proxy_read_write),
-        proxy_read_only: seen_by_others(&raft, listeners.proxy_read_only),
+        http: advertised_address(&raft, listeners.http),
+        proxy_read_write: advertised_address(&raft, listeners.proxy_read_write),
+        proxy_read_only: advertised_address(&raft, listeners.proxy_read_only),
         raft,
     })
 }
@@ -155,7 +155,7 @@ fn parse_raft(
     name: &MemberName,
     peers: &PeerList,
     grpc: SocketAddr,
-    door: Option<&HostPort>,
+    seed: Option<&HostPort>,
     routed: impl FnOnce(&HostPort) -> Option<IpAddr>,
 ) -> Result<HostPort, ConfigError> {
     const KEY: &str = "advertise";
@@ -168,11 +168,11 @@ fn parse_raft(
         return Err(resolver.refusal(KEY, what));
     }
     let bound = || (!grpc.ip().is_unspecified()).then(|| HostPort::from(grpc));
-    let routed = || Some(HostPort::from(SocketAddr::new(routed(door?)?, grpc.port())));
+    let routed = || Some(HostPort::from(SocketAddr::new(routed(seed?)?, grpc.port())));
     let raft = given.or(listed).or_else(bound).or_else(routed).ok_or_else(|| {
-        let what = match door {
-            Some(door) => format!(
-                "the host of {door} cannot be resolved or has no route, and this host's own address is found by it; correct it, or give advertise (--advertise HOST:PORT)"
+        let what = match seed {
+            Some(seed) => format!(
+                "the host of {seed} cannot be resolved or has no route, and this host's own address is found by it; correct it, or give advertise (--advertise HOST:PORT)"
             ),
             None => format!(
                 "listen is {grpc}, which other members cannot dial; give advertise (--advertise HOST:PORT), or peers with this member in it"
@@ -180,13 +180,13 @@ fn parse_raft(
         };
         ConfigError::refused(KEY, what)
     })?;
-    resolver.note(KEY, &raft);
+    resolver.record(KEY, &raft);
     Ok(raft)
 }
 
-fn seen_by_others(raft: &HostPort, bound: SocketAddr) -> HostPort {
+fn advertised_address(raft: &HostPort, bound: SocketAddr) -> HostPort {
     if bound.ip().is_unspecified() {
-        raft.at(bound.port())
+        raft.with_port(bound.port())
     } else {
         bound.into()
     }

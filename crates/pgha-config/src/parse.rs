@@ -11,7 +11,7 @@ use pgha_tls::{CertificateFiles, OwnCertificate, OwnFiles};
 
 use crate::address::HostPort;
 use crate::error::ConfigError;
-use crate::layers::Surroundings;
+use crate::layers::ProcessEnv;
 use crate::names::{is_stored_as, parse_cluster, parse_member};
 use crate::peers::PeerList;
 use crate::resolver::{GivenItems, Resolver, parse_bool, parse_path};
@@ -22,23 +22,23 @@ use crate::{
 
 pub(crate) fn parse(
     given: BTreeMap<&'static str, GivenItems>,
-    around: &Surroundings,
+    env: &ProcessEnv,
     file: Option<&Path>,
 ) -> Result<Config, ConfigError> {
     let mut resolver = Resolver::new(given);
     let resolver = &mut resolver;
-    let stored = noted(resolver, CLUSTER_FILE);
+    let stored = read_stored_name(resolver, CLUSTER_FILE);
     let cluster = resolver.required("cluster", |typed| {
         parse_cluster(as_stored(typed, stored.as_deref()))
     })?;
-    let name = parse_name(resolver, around)?;
+    let name = parse_name(resolver, env)?;
     let data_dir = resolver.path("data_dir", Path::new(keys::DATA_DIR))?;
     paths::refuse_misplaced(resolver, "data_dir", &data_dir, RAFT_DIR, file)?;
     let is_new = !data_dir.join(RAFT_DIR).exists();
     let peers = parse_peers(resolver, &name)?;
     let join = parse_join(resolver)?;
     let (discover, expect) = parse_discover(resolver)?;
-    let door = discover.as_ref().or_else(|| join.first());
+    let seed = discover.as_ref().or_else(|| join.first());
     let listeners = listeners::parse(resolver, peers.address(&name))?;
     let witness = resolver.required("witness", parse_bool)?;
     if !witness {
@@ -61,21 +61,22 @@ pub(crate) fn parse(
         &peers,
         &listeners,
         postgres.listen,
-        door,
-        |door| around.address_towards(door, listeners.grpc.ip()),
+        seed,
+        |seed| env.address_towards(seed, listeners.grpc.ip()),
     )?;
     let virtual_ip = virtual_ip::parse(resolver, &peers, &join, &advertised, &listeners, witness)?;
     let members = postgres::members(&peers, &advertised)?;
     let initial = initial::parse(resolver);
-    let giving = |key| initial::giving(resolver, &initial, key);
-    let client_addresses = giving("proxy.client_addresses").map(|it| it.client_addresses);
-    let sizes = giving("sizes").map(|it| it.sizes);
+    let if_given = |key| initial::if_given(resolver, &initial, key);
+    let client_addresses = if_given("proxy.client_addresses").map(|it| it.client_addresses);
+    let sizes = if_given("sizes").map(|it| it.sizes);
     let by_address = client_addresses != Some(false);
     let members = (is_new && !by_address).then_some(members.as_slice());
-    postgres::check(&postgres, members, is_new)?;
+    postgres::check_hba(&postgres, members, is_new)?;
     let initial = initial.and_then(|new| postgres::check_initial(&new, members).map(|()| new));
-    let (initial, refused_initial) = initial::unless_formed(initial, &data_dir.join(RAFT_DIR))?;
-    let (secrets, secret_file) = secret::of_cluster(resolver)?;
+    let (initial, initial_error) =
+        initial::ignore_error_if_formed(initial, &data_dir.join(RAFT_DIR))?;
+    let (secrets, secret_file) = secret::cluster_secrets(resolver)?;
     let tls = parse_certificate(resolver, &name)?;
     let mut config = Config {
         cluster,
@@ -103,7 +104,7 @@ pub(crate) fn parse(
         initial,
         client_addresses,
         sizes,
-        refused_initial,
+        initial_error,
         agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,
         primary_hang: resolver.millis("primary_hang_ms", 1000..=600_000)?,
         log: parse_log(resolver)?,
@@ -135,32 +136,32 @@ fn parse_join(resolver: &mut Resolver) -> Result<Vec<HostPort>, ConfigError> {
     let parsed: Result<Vec<HostPort>, String> = items.iter().map(|item| item.parse()).collect();
     let join = parsed.map_err(|what| resolver.refusal(KEY, what))?;
     let shown: Vec<String> = join.iter().map(ToString::to_string).collect();
-    resolver.note(KEY, shown.join(","));
+    resolver.record(KEY, shown.join(","));
     Ok(join)
 }
 
-fn parse_name(resolver: &mut Resolver, around: &Surroundings) -> Result<MemberName, ConfigError> {
+fn parse_name(resolver: &mut Resolver, env: &ProcessEnv) -> Result<MemberName, ConfigError> {
     const KEY: &str = "name";
     let of_host = || {
-        let host = around.host_name.as_deref().unwrap_or_default();
+        let host = env.host_name.as_deref().unwrap_or_default();
         parse_member(host).map_err(|accepted| {
             let what = "cannot be the member's";
             let what = format!("the host's name {host:?} {what}: {accepted}; give --name");
             ConfigError::refused(KEY, what)
         })
     };
-    let stored = noted(resolver, NAME_FILE);
+    let stored = read_stored_name(resolver, NAME_FILE);
     let given = resolver.given(KEY, |typed| {
         parse_member(as_stored(typed, stored.as_deref()))
     })?;
     let known = given.or_else(|| parse_member(&stored?).ok());
     let name = known.map_or_else(of_host, Ok)?;
-    resolver.note(KEY, &name);
+    resolver.record(KEY, &name);
     Ok(name)
 }
 
 /// Reads a name that an earlier start saved in `data_dir`.
-fn noted(resolver: &Resolver, file: &str) -> Option<String> {
+fn read_stored_name(resolver: &Resolver, file: &str) -> Option<String> {
     let data_dir = resolver.text("data_dir").unwrap_or(keys::DATA_DIR);
     std::fs::read_to_string(parse_path(data_dir).ok()?.join(file)).ok()
 }
@@ -183,7 +184,7 @@ fn parse_peers(resolver: &mut Resolver, name: &MemberName) -> Result<PeerList, C
             format!("this member, {name}, is not in it; add {name}=HOST:PORT, or give --name");
         return Err(resolver.refusal(KEY, what));
     }
-    resolver.note(KEY, &peers);
+    resolver.record(KEY, &peers);
     Ok(peers)
 }
 
@@ -254,7 +255,7 @@ fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
     let callback_max = if resolver.is_given(CALLBACK_MAX) {
         resolver.millis(CALLBACK_MAX, 100..=86_400_000)?
     } else {
-        resolver.note(CALLBACK_MAX, max.as_millis());
+        resolver.record(CALLBACK_MAX, max.as_millis());
         max
     };
     Ok(Scripts {

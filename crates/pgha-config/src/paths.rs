@@ -28,7 +28,7 @@ pub(crate) fn refuse_misplaced(
         file.and_then(Path::parent)
             .and_then(|parent| std::path::absolute(parent).ok()),
     ];
-    match elsewhere(text, directory, mark, folders.into_iter().flatten()) {
+    match find_previous_location(text, directory, mark, folders.into_iter().flatten()) {
         Some(there) => {
             let what = format!(
                 "it is {} now, where nothing is, and {} has the data from before: give that path, or move the data",
@@ -43,7 +43,7 @@ pub(crate) fn refuse_misplaced(
 
 /// Finds existing data by resolving `text` against each of `folders`. Release 0.1.0 treated `~` as
 /// a plain directory name.
-fn elsewhere(
+fn find_previous_location(
     text: &str,
     directory: &Path,
     mark: &str,
@@ -103,13 +103,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_that_the_same_words_named_before_is_found() {
+    fn finds_data_at_previous_resolution_of_relative_path() {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
         fs::create_dir_all(path("work/~/n1/raft")).unwrap();
         fs::create_dir_all(path("home/n2/raft")).unwrap();
         let folders = || [path("work"), path("home")].into_iter();
-        let found = |text: &str, now: &str| elsewhere(text, &path(now), "raft", folders());
+        let found =
+            |text: &str, now: &str| find_previous_location(text, &path(now), "raft", folders());
         assert_eq!(found("~/n1", "home/n1"), Some(path("work/~/n1")));
         assert_eq!(found("n2", "work/n2"), Some(path("home/n2")));
         assert_eq!(found("n2", "home/n2"), None);

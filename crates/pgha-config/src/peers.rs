@@ -23,7 +23,7 @@ impl PeerList {
         let mut peers = BTreeMap::new();
         for item in items {
             let (name, address) = parse_item(item)?;
-            refuse_twins(&peers, &name, &address)?;
+            refuse_duplicates(&peers, &name, &address)?;
             peers.insert(name, address);
         }
         if peers.len() > PEERS_MAX {
@@ -67,7 +67,7 @@ fn parse_item(item: &str) -> Result<(MemberName, HostPort), String> {
     Ok((name, address))
 }
 
-fn refuse_twins(
+fn refuse_duplicates(
     peers: &BTreeMap<MemberName, HostPort>,
     name: &MemberName,
     address: &HostPort,
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_the_item_that_is_wrong() {
+    fn error_names_the_invalid_item() {
         for (text, word) in [
             ("n1", "NAME=HOST:PORT"),
             ("n1=a:1,n2=b", "\"n2=b\""),

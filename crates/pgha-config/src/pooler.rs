@@ -58,8 +58,8 @@ pub(crate) fn parse(
     let size = resolver.number("pooler.size", 1..=10_000)?;
     let clients = resolver.number("pooler.clients", 1..=100_000)?;
     let parameters = parameters(resolver)?;
-    let is_there = read_write.is_some() || read_only.is_some();
-    Ok(is_there.then_some(PoolerConfig {
+    let is_enabled = read_write.is_some() || read_only.is_some();
+    Ok(is_enabled.then_some(PoolerConfig {
         read_write,
         read_only,
         mode,
@@ -70,7 +70,7 @@ pub(crate) fn parse(
 }
 
 fn parameters(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, ConfigError> {
-    resolver.note(PARAMETERS, resolver.items(PARAMETERS).join("; "));
+    resolver.record(PARAMETERS, resolver.items(PARAMETERS).join("; "));
     let mut parameters = BTreeMap::new();
     for item in resolver.items(PARAMETERS) {
         let refused = |accepted: &str| resolver.refusal(PARAMETERS, accepted);
@@ -82,7 +82,7 @@ fn parameters(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, Confi
         {
             return Err(refused("expected KEY=VALUE, as in pgbouncer.ini"));
         }
-        if OWNED.contains(&key.as_str()) {
+        if MANAGED_SETTINGS.contains(&key.as_str()) {
             let what = format!("pgha sets {key} itself; leave it out");
             return Err(resolver.refusal(PARAMETERS, what));
         }
@@ -124,7 +124,7 @@ impl FromStr for PoolMode {
 }
 
 /// Settings that pgha manages and users may not set.
-const OWNED: [&str; 14] = [
+const MANAGED_SETTINGS: [&str; 14] = [
     "auth_file",
     "auth_query",
     "auth_type",

@@ -62,7 +62,7 @@ pub(crate) fn parse(
         let what = "it is the superuser too; replicas need a role of their own";
         return Err(resolver.refusal("postgres.replication_user", what));
     }
-    let server_hba = own_rules(resolver, OF_SERVER)?;
+    let server_hba = parse_hba_lines(resolver, SERVER_HBA_KEY)?;
     Ok(PostgresConfig {
         listen,
         direct,
@@ -72,7 +72,7 @@ pub(crate) fn parse(
         superuser,
         superuser_password: secret::password(resolver)?,
         replication_user,
-        hba: own_rules(resolver, OWN)?,
+        hba: parse_hba_lines(resolver, HBA_KEY)?,
         server_hba: server_hba
             .iter()
             .map(|line| ident_to_password(line))
@@ -135,7 +135,7 @@ fn parse_bin_dir(resolver: &mut Resolver) -> Result<Option<PathBuf>, ConfigError
     let path = resolver.given("postgres.bin_dir", parse_path)?;
     let shown = path.as_ref().map(|path| path.display().to_string());
     let shown = shown.unwrap_or_else(|| "<found at start>".to_owned());
-    resolver.note("postgres.bin_dir", shown);
+    resolver.record("postgres.bin_dir", shown);
     Ok(path)
 }
 
@@ -170,14 +170,14 @@ pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters
     })?;
     let pair = |(name, value)| format!("{name}={value}");
     let shown: Vec<String> = parameters.redacted().into_iter().map(pair).collect();
-    resolver.note(PARAMETERS, shown.join(";"));
+    resolver.record(PARAMETERS, shown.join(";"));
     Ok(parameters)
 }
 
 /// `NAMEDATALEN` - 1 (manual, 4.1.1 "Identifiers and Key Words").
 const DATABASE_LENGTH_MAX: usize = 63;
 /// Arguments that pgha sets itself, to this member's data directory and superuser.
-const OWN_ARGS: [&str; 5] = ["-D", "--pgdata", "-U", "--username", "--pwfile"];
+const RESERVED_INITDB_ARGS: [&str; 5] = ["-D", "--pgdata", "-U", "--username", "--pwfile"];
 
 /// What `initdb` and the users' scripts are given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -193,7 +193,7 @@ pub struct InitdbConfig {
 pub(crate) fn parse_initdb(resolver: &mut Resolver) -> Result<InitdbConfig, ConfigError> {
     const ARGS: &str = "initdb.args";
     let args = resolver.given(ARGS, parse_args)?;
-    resolver.note(ARGS, resolver.items(ARGS).concat());
+    resolver.record(ARGS, resolver.items(ARGS).concat());
     Ok(InitdbConfig {
         args: args.unwrap_or_default(),
         database: resolver.optional("initdb.database", parse_database)?,
@@ -206,7 +206,7 @@ pub(crate) fn parse_args(text: &str) -> Result<Vec<String>, String> {
     let args = shlex::split(text).ok_or("a quote is not closed")?;
     let is_own = |arg: &&String| {
         let name = arg.split('=').next().unwrap_or_default();
-        OWN_ARGS.contains(&name) || name.starts_with("-D") || name.starts_with("-U")
+        RESERVED_INITDB_ARGS.contains(&name) || name.starts_with("-D") || name.starts_with("-U")
     };
     match args.iter().find(is_own) {
         Some(own) => Err(format!(
@@ -226,11 +226,11 @@ fn parse_database(text: &str) -> Result<String, String> {
     ))
 }
 
-const OWN: &str = "postgres.hba";
-const OF_SERVER: &str = "postgres.server_hba";
+const HBA_KEY: &str = "postgres.hba";
+const SERVER_HBA_KEY: &str = "postgres.server_hba";
 
 /// The lines as they were given.
-fn own_rules(resolver: &mut Resolver, key: &'static str) -> Result<Vec<String>, ConfigError> {
+fn parse_hba_lines(resolver: &mut Resolver, key: &'static str) -> Result<Vec<String>, ConfigError> {
     let lines = resolver.items(key).to_vec();
     // A line break inside an item would smuggle in an unchecked line.
     let bad = |line: &&String| line.chars().any(|c| c.is_control() && c != '\t');
@@ -238,14 +238,14 @@ fn own_rules(resolver: &mut Resolver, key: &'static str) -> Result<Vec<String>, 
         let what = format!("the item {line:?} has control characters; give one line an item");
         return Err(ConfigError::refused(key, what));
     }
-    resolver.note(key, lines.join(" | "));
+    resolver.record(key, lines.join(" | "));
     Ok(lines)
 }
 
 /// Validates the HBA lines. If the cluster matches clients by their real addresses, any line that
 /// PostgreSQL accepts is valid. Otherwise `members` is given: proxied clients then appear at a
 /// member's address, so no line may trust one.
-pub(crate) fn check(
+pub(crate) fn check_hba(
     config: &PostgresConfig,
     members: Option<&[HbaAddress]>,
     is_new: bool,
@@ -259,7 +259,10 @@ pub(crate) fn check(
             .map(|line| ident_to_password(line))
             .collect(),
     };
-    for (key, lines, members) in [(OWN, &own, members), (OF_SERVER, &config.server_hba, None)] {
+    for (key, lines, members) in [
+        (HBA_KEY, &own, members),
+        (SERVER_HBA_KEY, &config.server_hba, None),
+    ] {
         let refused = |error: HbaError| ConfigError::refused(key, error.to_string());
         lint_hba(lines, members).map_err(refused)?;
         for line in access_lines(&lines.join("\n")).iter().filter(|_| is_new) {
@@ -295,7 +298,7 @@ pub(crate) fn members(
     let members = peers.iter().map(|(_, address)| address).chain(own);
     let members = members.map(|address| address.host().parse::<HbaAddress>());
     let members: Result<_, _> = members.collect();
-    members.map_err(|error: HbaAddressError| ConfigError::refused(OWN, error.to_string()))
+    members.map_err(|error: HbaAddressError| ConfigError::refused(HBA_KEY, error.to_string()))
 }
 
 #[cfg(test)]

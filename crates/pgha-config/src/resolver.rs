@@ -62,7 +62,7 @@ impl Resolver {
     }
 
     /// Records a key's effective value.
-    pub(crate) fn note(&mut self, key: &'static str, value: impl Display) {
+    pub(crate) fn record(&mut self, key: &'static str, value: impl Display) {
         let source = self.source(key);
         self.effective.push(Effective {
             key,
@@ -119,7 +119,7 @@ impl Resolver {
     ) -> Result<Option<T>, ConfigError> {
         let value = self.given(key, parse)?;
         let shown = value.as_ref().map(ToString::to_string);
-        self.note(key, shown.unwrap_or_default());
+        self.record(key, shown.unwrap_or_default());
         Ok(value)
     }
 
@@ -132,7 +132,7 @@ impl Resolver {
         let text = self.text(key).or_else(|| find(key).map(|key| key.default));
         let parsed = parse(text.unwrap_or_default());
         let value = parsed.map_err(|accepted| self.refusal(key, accepted))?;
-        self.note(key, &value);
+        self.record(key, &value);
         Ok(value)
     }
 
@@ -143,7 +143,7 @@ impl Resolver {
     ) -> Result<Option<PathBuf>, ConfigError> {
         let path = self.given(key, parse_path)?;
         let shown = path.as_ref().map(|path| path.display().to_string());
-        self.note(key, shown.unwrap_or_default());
+        self.record(key, shown.unwrap_or_default());
         Ok(path)
     }
 
@@ -155,7 +155,7 @@ impl Resolver {
     ) -> Result<PathBuf, ConfigError> {
         let path = self.given(key, parse_path)?;
         let path = path.unwrap_or_else(|| default.to_owned());
-        self.note(key, path.display());
+        self.record(key, path.display());
         Ok(path)
     }
 
@@ -198,7 +198,7 @@ pub(crate) fn parse_path(text: &str) -> Result<PathBuf, String> {
         return Ok(home.join(rest.trim_start_matches('/')));
     }
     let path = std::path::absolute(text).map_err(|error| format!("{error}; {accepted}"))?;
-    match left_by_a_shell(text) {
+    match unexpanded_shell_syntax(text) {
         // Accept the odd path if it already exists.
         Some(_) if path.exists() => Ok(path),
         Some(why) => Err(why.to_owned()),
@@ -208,7 +208,7 @@ pub(crate) fn parse_path(text: &str) -> Result<PathBuf, String> {
 
 /// Detects quotes, spaces or variables that a shell would have processed, but that would become
 /// part of the name here.
-fn left_by_a_shell(text: &str) -> Option<&'static str> {
+fn unexpanded_shell_syntax(text: &str) -> Option<&'static str> {
     let is_variable = |part: &str| {
         let name = part
             .strip_prefix('$')
@@ -265,7 +265,7 @@ fn table(config: &Config) -> String {
 
 fn object(config: &Config) -> Value {
     let entry = |entry: &Effective| {
-        let shown = json!({"value": entry.value, "source": entry.source.word()});
+        let shown = json!({"value": entry.value, "source": entry.source.as_str()});
         (entry.key.to_owned(), shown)
     };
     let keys: serde_json::Map<String, Value> = config.effective.iter().map(entry).collect();
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_a_shells_is_named() {
+    fn detects_unexpanded_shell_syntax() {
         for text in [
             "$HOME/n1",
             "/srv/${NAME}",
@@ -287,10 +287,10 @@ mod tests {
             "/srv ",
             " n1",
         ] {
-            assert!(left_by_a_shell(text).is_some(), "{text}");
+            assert!(unexpanded_shell_syntax(text).is_some(), "{text}");
         }
         for text in ["/srv/a b", "/srv/a$b", "/srv/$", "~/n1", "/srv/it's"] {
-            assert!(left_by_a_shell(text).is_none(), "{text}");
+            assert!(unexpanded_shell_syntax(text).is_none(), "{text}");
         }
     }
 }

@@ -16,7 +16,7 @@ const PASSWORD: &str = "postgres.superuser_password";
 pub(crate) const PASSWORD_FILE: &str = "postgres.superuser_password_file";
 
 /// The cluster's secrets, and the file that they are from.
-pub(crate) fn of_cluster(
+pub(crate) fn cluster_secrets(
     resolver: &mut Resolver,
 ) -> Result<(Option<Secrets>, Option<PathBuf>), ConfigError> {
     // Reject it here, as every later message about the file would print the secret.
@@ -29,16 +29,16 @@ pub(crate) fn of_cluster(
         secrets.map_err(|error: pgha_tls::SecretError| error.to_string())
     };
     let read = |path: &Path| parse(read_private(path)?.trim_end()).map_err(io::Error::other);
-    let (secrets, file) = one_of(resolver, [CLUSTER, CLUSTER_FILE], parse, read)?;
+    let (secrets, file) = inline_or_file(resolver, [CLUSTER, CLUSTER_FILE], parse, read)?;
     let is_given = secrets.is_some() && file.is_none();
-    resolver.note(CLUSTER, if is_given { "<redacted>" } else { "" });
+    resolver.record(CLUSTER, if is_given { "<redacted>" } else { "" });
     Ok((secrets, file))
 }
 
 /// The superuser's password.
 pub(crate) fn password(resolver: &mut Resolver) -> Result<Option<Secret>, ConfigError> {
     let keys = [PASSWORD, PASSWORD_FILE];
-    let (password, file) = one_of(
+    let (password, file) = inline_or_file(
         resolver,
         keys,
         pgha_input::password,
@@ -49,12 +49,12 @@ pub(crate) fn password(resolver: &mut Resolver) -> Result<Option<Secret>, Config
         (Some(_), None) => "<redacted>",
         (None, None) => "<drawn at first start>",
     };
-    resolver.note(PASSWORD, shown);
+    resolver.record(PASSWORD, shown);
     Ok(password)
 }
 
 /// Reads a secret from `key`, or from the file named by `file_key`. Errors never show the secret.
-fn one_of<T>(
+fn inline_or_file<T>(
     resolver: &mut Resolver,
     [key, file_key]: [&'static str; 2],
     parse: impl Fn(&str) -> Result<T, String>,

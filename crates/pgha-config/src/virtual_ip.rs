@@ -65,7 +65,7 @@ pub(crate) fn parse(
             if other.is_some_and(|other| other.addr() == address.addr()) {
                 return Err(format!("{PRIMARY} is the same; give each its own address"));
             }
-            refuse_deaf(address.addr(), port_key, port)?;
+            check_listens_on(address.addr(), port_key, port)?;
             Ok(address)
         })
     };
@@ -98,7 +98,7 @@ fn parse_address(text: &str) -> Result<IpNet, String> {
 }
 
 /// Refuses an address at which the port for applications does not listen.
-fn refuse_deaf(ip: IpAddr, key: &str, port: SocketAddr) -> Result<(), String> {
+fn check_listens_on(ip: IpAddr, key: &str, port: SocketAddr) -> Result<(), String> {
     let every = if ip.is_ipv4() { "0.0.0.0" } else { "[::]" };
     if port.ip().is_unspecified() && (ip.is_ipv4() || port.is_ipv6()) {
         return Ok(());

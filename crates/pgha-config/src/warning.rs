@@ -7,9 +7,9 @@ use pgha_data::existing::ident_to_password;
 
 use crate::address::HostPort;
 use crate::error::{ConfigError, Source};
-use crate::ignored::Weight;
+use crate::ignored::Severity;
 use crate::keys::{KEYS, Key, Kind, VARIABLE_PREFIX, closest, find};
-use crate::layers::{CONFIG_VARIABLE, Surroundings};
+use crate::layers::{CONFIG_VARIABLE, ProcessEnv};
 use crate::paths::watchdog_obstacle;
 use crate::resolver::Resolver;
 use crate::{Config, secret};
@@ -63,9 +63,9 @@ pub enum Warning {
     #[error(
         "the configuration file is another program's, and these keys of it mean nothing here: {0}"
     )]
-    Meaningless(String),
+    IrrelevantKeys(String),
     #[error("`{key}` of the configuration file is not taken over: {instead}")]
-    NotTakenOver { key: String, instead: String },
+    UnsupportedKey { key: String, instead: String },
     #[error("watchdog.device: {0}; this member does not become primary until it is there")]
     NoWatchdog(String),
     /// The member serves without notifications.
@@ -75,7 +75,7 @@ pub enum Warning {
     #[error(
         "virtual_ip: this member never holds the address, as pgha lacks CAP_NET_ADMIN and CAP_NET_RAW; docs/connect.md says how the service gets them"
     )]
-    NoRights,
+    MissingCapabilities,
     #[error(
         "{key} is {stored}, because pgha 0.2 stored the configured name as a number; write {stored} in the configuration"
     )]
@@ -113,7 +113,7 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
     if config.postgres.direct {
         warnings.push(Warning::Direct);
     }
-    warnings.extend(config.refused_initial.clone().map(Warning::RefusedInitial));
+    warnings.extend(config.initial_error.clone().map(Warning::RefusedInitial));
     if config.postgres.parameters.has_unused_archiver() {
         warnings.push(Warning::ArchivesNothing);
     }
@@ -130,7 +130,7 @@ pub(crate) fn collect(config: &Config, resolver: &Resolver, file: Option<&Path>)
 
 /// Warns of unknown variables with pgha's prefix, and refuses those that seem to affect access.
 pub(crate) fn unknown_variables(
-    around: &Surroundings,
+    env: &ProcessEnv,
     given: &BTreeSet<&str>,
     is_new: bool,
     has_file: bool,
@@ -138,30 +138,30 @@ pub(crate) fn unknown_variables(
     let mut known: Vec<String> = KEYS.iter().flat_map(Key::variables).collect();
     known.push(CONFIG_VARIABLE.to_owned());
     let mut warnings = Vec::new();
-    for variable in around.variables.keys().cloned() {
+    for variable in env.variables.keys().cloned() {
         if known.contains(&variable) || FOREIGN_VARIABLES.contains(&variable.as_str()) {
             continue;
         }
         let similar = closest(&variable, known.iter().map(String::as_str));
         let name = variable.trim_start_matches(VARIABLE_PREFIX);
-        let weight = match similar {
+        let severity = match similar {
             // Kubernetes sets these for every service whose name starts with pgha.
             _ if name
                 .split('_')
                 .any(|word| ["SERVICE", "PORT"].contains(&word)) =>
             {
-                Weight::Slight
+                Severity::Minor
             }
             // The whole file would be ignored.
-            Some(CONFIG_VARIABLE) if !has_file && name.starts_with("CONF") => Weight::Vital,
-            _ => Weight::of_unknown(name),
+            Some(CONFIG_VARIABLE) if !has_file && name.starts_with("CONF") => Severity::Critical,
+            _ => Severity::of_unknown(name),
         };
-        let meant = match weight {
-            Weight::Misspelt(key) => find(key).map(Key::variable),
+        let meant = match severity {
+            Severity::Misspelt(key) => find(key).map(Key::variable),
             _ => similar.map(str::to_owned),
         };
         let hint = meant.map_or_else(String::new, |meant| format!(", did you mean {meant}?"));
-        if weight.refuses(given, is_new) {
+        if severity.blocks_start(given, is_new) {
             return Err(ConfigError::UnknownVariable { variable, hint });
         }
         warnings.push(Warning::UnknownVariable { variable, hint });

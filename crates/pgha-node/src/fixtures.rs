@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_config::{Config, ConfigArgs, Surroundings};
+use pgha_config::{Config, ConfigArgs, ProcessEnv};
 use pgha_core::state::PrimaryRecord;
 use pgha_core::{Epoch, Generation, Lsn, Mono, Nonce, Phase, RaftId, StartKind, TimelineId};
 use pgha_proxy::Gate;
@@ -19,7 +19,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// The default configuration, for member n1.
 pub(crate) fn config() -> Config {
     let address = ("PGHA_ADVERTISE".into(), "127.0.0.1:1".into());
-    let around = Surroundings::new([address], Some("n1".to_owned())).expect("text");
+    let around = ProcessEnv::new([address], Some("n1".to_owned())).expect("text");
     Config::load(&ConfigArgs::default(), &around).expect("the defaults")
 }
 

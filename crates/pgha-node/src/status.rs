@@ -44,7 +44,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
     }
     let role = joined.raft.role().borrow().clone();
     let mut seen = joined.latest();
-    if context.holder.agent_age(clock::now()) > context.node.config.standstill() {
+    if context.holder.agent_age(clock::now()) > context.node.config.stall_timeout() {
         // The agent is stalled, so the other members receive no reports from it either.
         seen.forget_own();
     }

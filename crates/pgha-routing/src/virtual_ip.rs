@@ -28,8 +28,8 @@ pub fn restrict_capabilities(mut config: Config) -> Config {
         tracing::warn!(%error, "PostgreSQL and scripts inherit CAP_NET_ADMIN and CAP_NET_RAW");
     }
     if config.virtual_ip.is_given() && !has_capabilities {
-        tracing::warn!("{}", Warning::NoRights);
-        config.warnings.push(Warning::NoRights);
+        tracing::warn!("{}", Warning::MissingCapabilities);
+        config.warnings.push(Warning::MissingCapabilities);
     }
     config
 }

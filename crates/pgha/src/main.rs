@@ -12,7 +12,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use pgha_config::{Config, ConfigArgs, ConfigError, ReportFormat, Surroundings};
+use pgha_config::{Config, ConfigArgs, ConfigError, ProcessEnv, ReportFormat};
 use pgha_core::Level;
 use pgha_node::{adopt, postgres, release};
 use pgha_runtime::{environment, logging};
@@ -202,7 +202,7 @@ fn refused(error: ConfigError) -> ExitCode {
 }
 
 fn load(args: &ConfigArgs) -> Result<Config, ConfigError> {
-    Config::load(args, &Surroundings::of_this_process()?)
+    Config::load(args, &ProcessEnv::current()?)
 }
 
 /// Writes to stdout. Errors are ignored, because the reader may have closed the pipe.
@@ -234,7 +234,7 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
 fn take_over(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
     pgha_config::refuse_root(nix::unistd::geteuid())?;
     let config = load(&args.config).or_else(|error| match args.dry_run {
-        true => load(&args.config.for_a_look()).map_err(|_| error),
+        true => load(&args.config.for_local_check()).map_err(|_| error),
         false => Err(error),
     })?;
     match args.told(&config) {

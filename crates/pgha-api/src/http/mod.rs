@@ -132,7 +132,7 @@ impl HttpState {
     /// Whether the agent's loop is stuck, which makes its published state stale.
     fn stands_still(&self) -> bool {
         let age = self.holder.agent_age(clock::now());
-        age >= self.node.config.standstill()
+        age >= self.node.config.stall_timeout()
     }
 
     fn is_healthy(&self) -> bool {

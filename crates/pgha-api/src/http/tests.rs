@@ -10,7 +10,7 @@ use axum::http::response::Parts;
 use axum::http::{Method, Request, StatusCode, request};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use pgha_config::{Config, ConfigArgs, Surroundings};
+use pgha_config::{Config, ConfigArgs, ProcessEnv};
 use pgha_core::{Generation, Mono, Reason};
 use pgha_node::access::Access;
 use pgha_node::context::Context;
@@ -34,7 +34,7 @@ fn member(dir: &TempDir, tokens: Option<Arc<Tokens>>) -> Router {
 /// A member that waits for others.
 pub(super) fn context(dir: &TempDir) -> Arc<Context> {
     let address = ("PGHA_ADVERTISE".into(), "127.0.0.1:1".into());
-    let around = Surroundings::new([address], Some("n1".to_owned())).expect("text");
+    let around = ProcessEnv::new([address], Some("n1".to_owned())).expect("text");
     let config = Config::load(&ConfigArgs::default(), &around).expect("the defaults");
     let config = Arc::new(config);
     let store = Store::open(&dir.path().join("raft")).expect("a store");

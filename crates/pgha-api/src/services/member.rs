@@ -166,7 +166,7 @@ impl Member for MemberService {
         let mut published = joined.published.clone();
         let (holder, stall) = (
             Arc::clone(&self.context.holder),
-            self.context.node.config.standstill(),
+            self.context.node.config.stall_timeout(),
         );
         let state = joined.raft.state();
         let (reports, receiver) = mpsc::channel(REPORTS_MAX);

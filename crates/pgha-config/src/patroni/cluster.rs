@@ -4,54 +4,54 @@ use pgha_core::settings::SLOT_PREFIX;
 use pgha_data::existing::synchronous_standby_count;
 use pgha_input::yaml::Node;
 
-use super::translator::{Theirs, take};
+use super::translator::{Translator, take};
 use crate::resolver::parse_bool;
 
 const SLOTS: &str = "bootstrap.dcs.slots";
 /// Patroni's default, in seconds.
 const TTL: u64 = 30;
 
-pub(super) fn translate(file: &mut Theirs) {
+pub(super) fn translate(file: &mut Translator) {
     for key in [
         "bootstrap.dcs.maximum_lag_on_failover",
         "postgresql.maximum_lag_on_failover",
     ] {
         if let Some(bytes) = file.number(key) {
-            file.set(key, "max_lag_on_failover", &bytes);
+            file.set_initial(key, "max_lag_on_failover", &bytes);
         }
     }
-    if let Some(false) = file.switch("postgresql.use_slots") {
-        file.set("postgresql.use_slots", "use_slots", "false");
+    if let Some(false) = file.boolean("postgresql.use_slots") {
+        file.set_initial("postgresql.use_slots", "use_slots", "false");
     }
     synchronous(file);
     slots(file);
-    times(file);
-    source(file);
+    timeouts(file);
+    refuse_unsupported_topology(file);
 }
 
-fn synchronous(file: &mut Theirs) {
+fn synchronous(file: &mut Translator) {
     const MODE: &str = "bootstrap.dcs.synchronous_mode";
     const COUNT: &str = "bootstrap.dcs.synchronous_node_count";
     let mode = file.number(MODE).unwrap_or_default().to_ascii_lowercase();
-    let is_strict = file.switch("bootstrap.dcs.synchronous_mode_strict") == Some(true);
+    let is_strict = file.boolean("bootstrap.dcs.synchronous_mode_strict") == Some(true);
     let count = file.number(COUNT);
     // Without that mode Patroni leaves it to the parameter.
     let names = file.text("postgresql.parameters.synchronous_standby_names");
     if mode == "quorum" || parse_bool(&mode) == Ok(true) {
-        file.set(MODE, "sync.mode", if is_strict { "strict" } else { "sync" });
+        file.set_initial(MODE, "sync.mode", if is_strict { "strict" } else { "sync" });
         if let Some(count) = count.filter(|count| count != "1") {
-            file.set(COUNT, "sync.count", &count);
+            file.set_initial(COUNT, "sync.count", &count);
         }
     } else if let Some(count) = names.as_deref().and_then(synchronous_standby_count) {
         const NAMES: &str = "postgresql.parameters.synchronous_standby_names";
-        file.set(NAMES, "sync.mode", "sync");
+        file.set_initial(NAMES, "sync.mode", "sync");
         if count != 1 {
-            file.set(NAMES, "sync.count", &count.to_string());
+            file.set_initial(NAMES, "sync.count", &count.to_string());
         }
     }
 }
 
-fn slots(file: &mut Theirs) {
+fn slots(file: &mut Translator) {
     let Some(Node::Map(slots)) = file.take(SLOTS) else {
         return;
     };
@@ -69,17 +69,17 @@ fn slots(file: &mut Theirs) {
             _ => "physical".to_owned(),
         };
         let ours = format!("{SLOT_PREFIX}{name}");
-        file.set(&format!("{SLOTS}.{name}"), &ours, &value);
+        file.set_initial(&format!("{SLOTS}.{name}"), &ours, &value);
     }
 }
 
-fn times(file: &mut Theirs) {
+fn timeouts(file: &mut Translator) {
     for key in [
         "bootstrap.dcs.primary_start_timeout",
         "bootstrap.dcs.master_start_timeout",
     ] {
         if file.number(key).as_deref() == Some("0") {
-            file.set(key, "on_primary_crash", "failover");
+            file.set_initial(key, "on_primary_crash", "failover");
         }
     }
     const SLOTS: &str = "bootstrap.dcs.member_slots_ttl";
@@ -89,22 +89,22 @@ fn times(file: &mut Theirs) {
             Ok(seconds) => format!("{}s", seconds.max(60)),
             Err(_) => ttl,
         };
-        file.set(SLOTS, "slot_ttl", &ttl);
+        file.set_initial(SLOTS, "slot_ttl", &ttl);
     }
     const LEASE: &str = "bootstrap.dcs.ttl";
     let ttl = file.number(LEASE);
     match ttl.and_then(|seconds| seconds.parse::<u64>().ok()) {
-        Some(seconds) if seconds > TTL => file.leave_out(
+        Some(seconds) if seconds > TTL => file.warn_unsupported(
             LEASE,
             "lease_ms is how long a host or the network may stand still, 1.5 s unless it is set",
         ),
-        Some(_) => file.means_nothing(LEASE),
+        Some(_) => file.mark_irrelevant(LEASE),
         None => {}
     }
 }
 
 /// Rejects standby cluster and Citus configurations.
-fn source(file: &mut Theirs) {
+fn refuse_unsupported_topology(file: &mut Translator) {
     const SOURCE: &str = "bootstrap.dcs.standby_cluster";
     let given = file.take(SOURCE);
     let is_set = |node: &Node| match node {

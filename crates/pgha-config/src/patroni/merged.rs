@@ -12,12 +12,12 @@ use crate::resolver::parse_path;
 
 /// Patroni's copy of its dynamic configuration in the data directory. `bootstrap.dcs` holds only
 /// the initial values.
-pub(super) const AGREED: &str = "patroni.dynamic.json";
+pub(super) const DYNAMIC_CONFIG_FILE: &str = "patroni.dynamic.json";
 /// Sections whose variables are named after them.
 const SECTIONS: [&str; 4] = ["restapi", "ctl", "postgresql", "log"];
 /// PostgreSQL parameters that must be equal on all members. Patroni takes them from the dynamic
 /// configuration.
-const ALIKE: [&str; 8] = [
+const CLUSTER_WIDE_PARAMETERS: [&str; 8] = [
     "max_connections",
     "max_locks_per_transaction",
     "max_prepared_transactions",
@@ -29,10 +29,10 @@ const ALIKE: [&str; 8] = [
 ];
 /// Sections with this prefix are merged key by key. Elsewhere the file's value replaces the
 /// cluster's.
-const BY_NAME: &str = "parameters";
+const MERGED_SECTION_PREFIX: &str = "parameters";
 
 /// Merges the variables and the dynamic configuration into the file; the dynamic `postgresql`
-/// section ends up in the top-level one. Also returns why [`AGREED`] could not be read.
+/// section ends up in the top-level one. Also returns why [`DYNAMIC_CONFIG_FILE`] could not be read.
 pub(super) fn merged(
     mut file: Node,
     variables: &BTreeMap<String, String>,
@@ -43,29 +43,32 @@ pub(super) fn merged(
         }
     }
     let mut bootstrap = take(&mut file, "bootstrap").unwrap_or(Node::Map(Vec::new()));
-    let began = take(&mut bootstrap, "dcs").unwrap_or(Node::Map(Vec::new()));
-    let (mut agreed, unreadable) = match agreed(&mut file) {
-        Some(Ok(agreed)) => (agreed, None),
-        other => (began, other.and_then(Result::err)),
+    let bootstrap_dcs = take(&mut bootstrap, "dcs").unwrap_or(Node::Map(Vec::new()));
+    let (mut dynamic, unreadable) = match read_dynamic_config(&mut file) {
+        Some(Ok(dynamic)) => (dynamic, None),
+        other => (bootstrap_dcs, other.and_then(Result::err)),
     };
     let own = take(&mut file, "postgresql").unwrap_or(Node::Map(Vec::new()));
-    let shared = take(&mut agreed, "postgresql").unwrap_or(Node::Map(Vec::new()));
-    put(&mut file, "postgresql", over(own, shared));
-    put(&mut bootstrap, "dcs", agreed);
+    let shared = take(&mut dynamic, "postgresql").unwrap_or(Node::Map(Vec::new()));
+    put(&mut file, "postgresql", overlay(own, shared));
+    put(&mut bootstrap, "dcs", dynamic);
     put(&mut file, "bootstrap", bootstrap);
     (file, unreadable)
 }
 
 /// Reads the last dynamic configuration, if Patroni managed this data directory.
-fn agreed(file: &mut Node) -> Option<Result<Node, String>> {
+fn read_dynamic_config(file: &mut Node) -> Option<Result<Node, String>> {
     let data_dir = take(file, "postgresql.data_dir")?.typed()?;
     put(file, "postgresql.data_dir", Node::Text(data_dir.clone()));
-    let agreed = match read_text(&parse_path(&data_dir).ok()?.join(AGREED), CONFIG_BYTES_MAX) {
+    let dynamic = match read_text(
+        &parse_path(&data_dir).ok()?.join(DYNAMIC_CONFIG_FILE),
+        CONFIG_BYTES_MAX,
+    ) {
         Ok(text) => yaml::parse(&text),
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => Err(error.to_string()),
     };
-    Some(agreed.and_then(|node| match node {
+    Some(dynamic.and_then(|node| match node {
         Node::Map(_) => Ok(node),
         _ => Err("it is not a JSON object".to_owned()),
     }))
@@ -90,8 +93,8 @@ fn key_of(variable: &str) -> Option<String> {
         return None;
     }
     Some(match key.strip_prefix("bin_") {
-        Some(program) if section == "postgresql" && program != "dir" => {
-            format!("postgresql.bin_name.{program}")
+        Some(binary) if section == "postgresql" && binary != "dir" => {
+            format!("postgresql.bin_name.{binary}")
         }
         _ if is_login => format!("{section}.authentication.{key}"),
         _ => format!("{section}.{key}"),
@@ -119,7 +122,7 @@ fn put(node: &mut Node, key: &str, value: Node) {
 }
 
 /// Merges two mappings. `own` wins if both have an entry.
-fn over(own: Node, shared: Node) -> Node {
+fn overlay(own: Node, shared: Node) -> Node {
     let (own, mut all) = match (own, shared) {
         (Node::Map(own), Node::Map(shared)) => (own, BTreeMap::from_iter(shared)),
         // The malformed one is reported later.
@@ -127,13 +130,15 @@ fn over(own: Node, shared: Node) -> Node {
     };
     for (name, value) in own {
         let value = match all.remove(&name) {
-            Some(shared @ Node::Map(_)) if name.starts_with(BY_NAME) => {
+            Some(shared @ Node::Map(_)) if name.starts_with(MERGED_SECTION_PREFIX) => {
                 let own = Node::Map(Vec::new());
-                over(if value == Node::Null { own } else { value }, shared)
+                overlay(if value == Node::Null { own } else { value }, shared)
             }
             // Slots are used by all members or by none.
             Some(shared)
-                if name == "use_slots" || ALIKE.contains(&name.as_str()) || value == Node::Null =>
+                if name == "use_slots"
+                    || CLUSTER_WIDE_PARAMETERS.contains(&name.as_str())
+                    || value == Node::Null =>
             {
                 shared
             }

@@ -19,23 +19,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_input::yaml::Node;
 
-use crate::backup::ARCHIVERS;
-use crate::ignored::Weight;
+use crate::backup::ARCHIVE_PARAMETERS;
+use crate::ignored::Severity;
 use crate::keys::FileValues;
 use crate::names::slot_form;
 use crate::resolver::GivenItems;
-use translator::Theirs;
+use translator::Translator;
 
 pub(super) use own_keys::refuse_moved_data;
 
 /// The section that every Patroni or Governor file has, and no pgha file.
-const MARK: &str = "postgresql";
+const MARKER_SECTION: &str = "postgresql";
 /// Top-level keys of both Patroni and pgha.
 pub(crate) const SHARED: [&str; 2] = ["name", "watchdog"];
 
 /// Values that take precedence over a Patroni file.
 #[derive(Clone, Copy)]
-pub(crate) struct Before<'a> {
+pub(crate) struct Overrides<'a> {
     /// Patroni's environment variables, without their prefix.
     pub(crate) variables: &'a BTreeMap<String, String>,
     /// Initial settings from flags or variables. The file's are merged in, so that one flag cannot
@@ -52,22 +52,22 @@ pub(crate) struct Content {
     /// The values, possibly empty, that Patroni's part of the file gives to the keys in `own_keys`.
     pub(crate) overridden: FileValues,
     /// The keys whose values come from Patroni's variables, which override the file.
-    pub(crate) of_variables: BTreeSet<&'static str>,
+    pub(crate) from_variables: BTreeSet<&'static str>,
     /// Whether this is a Patroni or Governor file.
-    pub(crate) is_theirs: bool,
+    pub(crate) is_patroni: bool,
     /// Patroni keys that are irrelevant to pgha.
-    pub(crate) meaningless: Vec<String>,
+    pub(crate) irrelevant: Vec<String>,
     /// Keys that matter but are not translated.
-    pub(crate) left_out: Vec<LeftOut>,
+    pub(crate) unsupported: Vec<UnsupportedKey>,
 }
 
 /// A key that matters but is not translated.
 #[derive(Debug)]
-pub(crate) struct LeftOut {
+pub(crate) struct UnsupportedKey {
     pub(crate) key: String,
     /// How to get the same effect in pgha.
     pub(crate) instead: String,
-    pub(crate) weight: Weight,
+    pub(crate) severity: Severity,
 }
 
 impl Content {
@@ -87,58 +87,64 @@ impl Content {
         let parameters = self.values.get_mut("postgres.parameters");
         if let Some(items) = parameters.filter(|_| given.contains("backup.repository")) {
             let archives =
-                |item: &mut String| ARCHIVERS.contains(&own_keys::name_of(item).as_str());
-            let removed = items.extract_if(.., archives).map(|item| LeftOut {
+                |item: &mut String| ARCHIVE_PARAMETERS.contains(&own_keys::name_of(item).as_str());
+            let removed = items.extract_if(.., archives).map(|item| UnsupportedKey {
                 key: format!("postgresql.parameters.{}", own_keys::name_of(&item)),
                 instead: "pgha archives WAL to backup.repository".to_owned(),
-                weight: Weight::Slight,
+                severity: Severity::Minor,
             });
-            self.left_out.extend(removed);
+            self.unsupported.extend(removed);
         }
     }
 }
 
 /// Whether the file was made for Patroni or Governor.
-pub(crate) fn is_theirs(entries: &[(String, Node)]) -> bool {
-    entries.iter().any(|(name, _)| name == MARK)
+pub(crate) fn is_patroni(entries: &[(String, Node)]) -> bool {
+    entries.iter().any(|(name, _)| name == MARKER_SECTION)
 }
 
 /// Translates Patroni's `entries`. The keys of pgha in the same file, `own`, take precedence.
 pub(crate) fn translate(
     entries: Vec<(String, Node)>,
     mut own: FileValues,
-    before: Before<'_>,
+    overrides: Overrides<'_>,
 ) -> Content {
-    let is_ambiguous = |(name, _): &(String, Node)| name == MARK || SHARED.contains(&name.as_str());
+    let is_ambiguous =
+        |(name, _): &(String, Node)| name == MARKER_SECTION || SHARED.contains(&name.as_str());
     let is_typo =
-        !own.is_empty() && before.variables.is_empty() && entries.iter().all(is_ambiguous);
-    let initial =
-        &own_keys::merge_pairs(before.initial, &own.remove("initial").unwrap_or_default());
-    let before = Before { initial, ..before };
-    let mut content = translate_with(entries.clone(), before);
+        !own.is_empty() && overrides.variables.is_empty() && entries.iter().all(is_ambiguous);
+    let initial = &own_keys::merge_pairs(
+        overrides.initial,
+        &own.remove("initial").unwrap_or_default(),
+    );
+    let overrides = Overrides {
+        initial,
+        ..overrides
+    };
+    let mut content = translate_with(entries.clone(), overrides);
     if is_typo {
-        let left_out = LeftOut {
-            key: MARK.to_owned(),
+        let unsupported = UnsupportedKey {
+            key: MARKER_SECTION.to_owned(),
             instead: "pgha's section is `postgres`; a file of Patroni also has `scope`".to_owned(),
-            weight: Weight::Vital,
+            severity: Severity::Critical,
         };
-        content.left_out.insert(0, left_out);
+        content.unsupported.insert(0, unsupported);
     }
-    if !before.variables.is_empty() {
+    if !overrides.variables.is_empty() {
         // A value that is also in the file is attributed to the file, since its readers can see it
         // there.
         let variables = &BTreeMap::new();
         let of_file = translate_with(
             entries,
-            Before {
+            Overrides {
                 variables,
-                ..before
+                ..overrides
             },
         )
         .values;
         let values = content.values.iter();
         let others = values.filter(|(key, items)| of_file.get(*key) != Some(*items));
-        content.of_variables = others.map(|(key, _)| *key).collect();
+        content.from_variables = others.map(|(key, _)| *key).collect();
     }
     for (key, mut items) in own {
         let translated = content.values.remove(key).unwrap_or_default();
@@ -146,20 +152,20 @@ pub(crate) fn translate(
             items = own_keys::merge_pairs(&items, &translated);
         }
         content.values.insert(key, items);
-        content.of_variables.remove(key);
+        content.from_variables.remove(key);
         content.own_keys.insert(key);
         content.overridden.insert(key, translated);
     }
     content
 }
 
-fn translate_with(entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
-    let (file, unreadable) = merged::merged(Node::Map(entries), before.variables);
-    let mut file = Theirs::new(file, before.initial.to_vec());
+fn translate_with(entries: Vec<(String, Node)>, overrides: Overrides<'_>) -> Content {
+    let (file, unreadable) = merged::merged(Node::Map(entries), overrides.variables);
+    let mut file = Translator::new(file, overrides.initial.to_vec());
     if let Some(why) = unreadable {
         let why =
             format!("it has the cluster's current rules and settings, but cannot be read: {why}");
-        file.refuse(merged::AGREED, why);
+        file.refuse(merged::DYNAMIC_CONFIG_FILE, why);
     }
     node::translate(&mut file);
     rules::translate(&mut file);
@@ -171,7 +177,7 @@ fn translate_with(entries: Vec<(String, Node)>, before: Before<'_>) -> Content {
 
 /// Replaces permanent slots named after members with `slot_ttl=0`. In Patroni they retain WAL for
 /// absent members; pgha's members have their own slots, so these would never be read.
-pub(crate) fn keep_wal_of_members(given: &mut BTreeMap<&'static str, GivenItems>) {
+pub(crate) fn translate_member_slots(given: &mut BTreeMap<&'static str, GivenItems>) {
     let peers = given
         .get("peers")
         .into_iter()

@@ -5,15 +5,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use pgha_input::yaml::Node;
 use pgha_runtime::scripts;
 
-use super::translator::Theirs;
+use super::translator::Translator;
 use crate::NAME_FILE;
-use crate::ignored::{CLOSED_BY, Weight};
+use crate::ignored::{CLUSTER_AUTH_KEYS, Severity};
 use crate::keys::DATA_DIR;
 use crate::paths::watchdog_obstacle;
 use crate::resolver::parse_path;
 
 /// Patroni keys and their pgha equivalents.
-const SAME: [(&str, &str); 12] = [
+const EQUIVALENT_KEYS: [(&str, &str); 12] = [
     ("scope", "cluster"),
     ("etcd.scope", "cluster"),
     ("name", "name"),
@@ -48,30 +48,33 @@ const LEVELS: [(&str, &str); 7] = [
 const POSTGRES_PORT: u16 = 5432;
 const HTTP_PORT: u16 = 8008;
 
-pub(super) fn translate(file: &mut Theirs) {
-    for (theirs, ours) in SAME {
-        let Some(value) = file.text(theirs) else {
+pub(super) fn translate(file: &mut Translator) {
+    for (patroni_name, pgha_name) in EQUIVALENT_KEYS {
+        let Some(value) = file.text(patroni_name) else {
             continue;
         };
-        if ours.starts_with("scripts.")
+        if pgha_name.starts_with("scripts.")
             && let Err(why) = parse_path(&value).and_then(|path| scripts::check(&path))
         {
             // Patroni's scripts may have arguments.
-            let way = "a program without arguments: put the command into a script";
-            file.refuse(theirs, format!("{ours} is {way} ({value:?}: {why})"));
+            let hint = "a program without arguments: put the command into a script";
+            file.refuse(
+                patroni_name,
+                format!("{pgha_name} is {hint} ({value:?}: {why})"),
+            );
             continue;
         }
-        file.give(ours, value);
+        file.set_key(pgha_name, value);
     }
     // A relative directory, as in Patroni's and Governor's examples, means a trial with several
     // nodes on one host.
-    let data_dir = file.given("postgres.data_dir");
+    let data_dir = file.key_value("postgres.data_dir");
     let relative = data_dir.filter(|path| !path.starts_with(['/', '~']));
     if let Some(beside) = &relative
-        && !is_known(file.given("name").as_deref())
+        && !has_store_in_default_dir(file.key_value("name").as_deref())
     {
         let beside = beside.trim_end_matches('/');
-        file.give("data_dir", format!("{beside}.pgha"));
+        file.set_key("data_dir", format!("{beside}.pgha"));
     }
     ports(file, relative.is_some());
     https(file);
@@ -81,56 +84,63 @@ pub(super) fn translate(file: &mut Theirs) {
 }
 
 /// Whether the default `data_dir` already holds this member's store.
-fn is_known(name: Option<&str>) -> bool {
-    let noted = std::fs::read_to_string(format!("{DATA_DIR}/{NAME_FILE}")).ok();
-    noted.is_some_and(|noted| Some(noted.trim()) == name)
+fn has_store_in_default_dir(name: Option<&str>) -> bool {
+    let stored = std::fs::read_to_string(format!("{DATA_DIR}/{NAME_FILE}")).ok();
+    stored.is_some_and(|stored| Some(stored.trim()) == name)
 }
 
 /// Translates the ports. Applications keep the port they know, which now routes to the primary.
 /// PostgreSQL moves to the next port, or further away if several nodes share the host and that port
 /// belongs to another.
-fn ports(file: &mut Theirs, is_trial: bool) {
+fn ports(file: &mut Translator, is_trial: bool) {
     const KEY: &str = "postgresql.listen";
     let next = if is_trial { 100 } else { 1 };
     if let Some(text) = file.text(KEY) {
         let (listen, is_exact) = listen(&text, POSTGRES_PORT);
         let port = listen.port().checked_add(next);
-        file.give("proxy.read_write", listen.to_string());
+        file.set_key("proxy.read_write", listen.to_string());
         if let Some(port) = port {
             let listen = SocketAddr::new(listen.ip(), port);
-            file.give("postgres.listen", listen.to_string());
+            file.set_key("postgres.listen", listen.to_string());
         }
         if !is_exact {
-            needs_address(file, KEY, &text, &["proxy.read_write"]);
-            needs_address(file, KEY, &text, &["postgres.listen"]);
+            require_address(file, KEY, &text, &["proxy.read_write"]);
+            require_address(file, KEY, &text, &["postgres.listen"]);
         }
-        let told = file.text("postgresql.connect_address");
-        let host = told.as_deref().map(|told| split(told).0.to_owned());
+        let address = file.text("postgresql.connect_address");
+        let host = address
+            .as_deref()
+            .map(|address| split_host_port(address).0.to_owned());
         if let (Some(host), Some(port)) = (host, port) {
-            file.give("postgres.advertise", format!("{host}:{port}"));
+            file.set_key("postgres.advertise", format!("{host}:{port}"));
         }
     }
     for key in ["restapi.listen", "haproxy_status.listen"] {
         if let Some(text) = file.text(key) {
             let (listen, is_exact) = listen(&text, HTTP_PORT);
-            file.give("http.listen", listen.to_string());
+            file.set_key("http.listen", listen.to_string());
             if !is_exact {
-                needs_address(file, key, &text, &["http.listen"]);
+                require_address(file, key, &text, &["http.listen"]);
             }
         }
     }
 }
 
-fn needs_address(file: &mut Theirs, key: &str, text: &str, ours: &'static [&'static str; 1]) {
+fn require_address(
+    file: &mut Translator,
+    key: &str,
+    text: &str,
+    pgha_name: &'static [&'static str; 1],
+) {
     let why = format!(
         "{text:?} is not a single IP address, and pgha then listens on all addresses; add `{}: IP:PORT`",
-        ours[0]
+        pgha_name[0]
     );
-    file.not_taken(key, why, Weight::VitalWithout(ours));
+    file.report_unsupported(key, why, Severity::CriticalUnless(pgha_name));
 }
 
 /// Splits an address into its host and optional port.
-fn split(text: &str) -> (&str, Option<&str>) {
+fn split_host_port(text: &str) -> (&str, Option<&str>) {
     match text.trim().rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
         // Several colons mean an IPv6 address.
@@ -142,7 +152,7 @@ fn split(text: &str) -> (&str, Option<&str>) {
 /// Returns a listen address and whether it is an exact translation: Patroni also accepts a host
 /// name or a list.
 fn listen(text: &str, port: u16) -> (SocketAddr, bool) {
-    let (host, given) = split(text);
+    let (host, given) = split_host_port(text);
     let given = given.and_then(|port| port.trim().parse().ok());
     let port = given.unwrap_or(port);
     let any = Ipv4Addr::UNSPECIFIED.into();
@@ -162,24 +172,24 @@ fn listen(text: &str, port: u16) -> (SocketAddr, bool) {
 }
 
 /// Patroni's REST API uses TLS if it has a certificate. The key may be in the same file.
-fn https(file: &mut Theirs) {
+fn https(file: &mut Translator) {
     let key = file.text("restapi.keyfile");
     let password = file.text("restapi.keyfile_password");
     if let Some(certificate) = file.text("restapi.certfile") {
-        file.give("http.tls", "true");
+        file.set_key("http.tls", "true");
         let key = key.unwrap_or_else(|| certificate.clone());
-        file.give("http.key_file", key);
-        file.give("http.cert_file", certificate);
+        file.set_key("http.key_file", key);
+        file.set_key("http.cert_file", certificate);
         if password.is_some() {
-            let way = "pgha reads keys without a password: write it anew by `openssl pkey`";
-            file.refuse("restapi.keyfile_password", way);
+            let hint = "pgha reads keys without a password: write it anew by `openssl pkey`";
+            file.refuse("restapi.keyfile_password", hint);
         }
     }
 }
 
 /// Patroni's keys protect commands such as a failover. pgha takes those on its gRPC port, which
 /// only a closed cluster protects.
-fn api_access(file: &mut Theirs) {
+fn api_access(file: &mut Translator) {
     const VERIFY: &str = "restapi.verify_client";
     const MEMBERS: &str = "restapi.allowlist_include_members";
     let mut protections = vec![
@@ -188,7 +198,7 @@ fn api_access(file: &mut Theirs) {
         "restapi.allowlist",
     ];
     protections.retain(|key| file.take(key).is_some_and(has_value));
-    protections.extend((file.switch(MEMBERS) == Some(true)).then_some(MEMBERS));
+    protections.extend((file.boolean(MEMBERS) == Some(true)).then_some(MEMBERS));
     match file
         .text(VERIFY)
         .map(|mode| mode.to_ascii_lowercase())
@@ -197,13 +207,13 @@ fn api_access(file: &mut Theirs) {
         None | Some("none") => {}
         Some("optional") => protections.push(VERIFY),
         Some(_) => {
-            let way = "the port asks for no certificates: http.token_file guards all but its health checks";
-            file.refuse(VERIFY, way);
+            let hint = "the port asks for no certificates: http.token_file guards all but its health checks";
+            file.refuse(VERIFY, hint);
         }
     }
     for key in protections {
         let why = "without a cluster secret any host can order a failover; run `pgha secret new > FILE` and add `secret_file: FILE`";
-        file.not_taken(key, why, Weight::VitalWithout(CLOSED_BY));
+        file.report_unsupported(key, why, Severity::CriticalUnless(CLUSTER_AUTH_KEYS));
     }
 }
 
@@ -215,37 +225,39 @@ fn has_value(node: Node) -> bool {
     }
 }
 
-fn log(file: &mut Theirs) {
+fn log(file: &mut Translator) {
     let level = file.text("log.level").unwrap_or_default();
     let mut levels = LEVELS.iter();
-    if let Some((_, ours)) = levels.find(|(theirs, _)| level.eq_ignore_ascii_case(theirs)) {
-        file.give("log_level", *ours);
+    if let Some((_, pgha_name)) =
+        levels.find(|(patroni_name, _)| level.eq_ignore_ascii_case(patroni_name))
+    {
+        file.set_key("log_level", *pgha_name);
     }
     if file.text("log.type").as_deref() == Some("json") {
-        file.give("log_format", "json");
+        file.set_key("log_format", "json");
     }
     if file.text("log.dir").is_some() {
-        let way = "pgha logs to its standard error, which the service keeps";
-        file.leave_out("log.dir", way);
+        let hint = "pgha logs to its standard error, which the service keeps";
+        file.warn_unsupported("log.dir", hint);
     }
 }
 
 /// Translates the watchdog settings. `automatic` uses the device if it is available.
-fn watchdog(file: &mut Theirs) {
+fn watchdog(file: &mut Translator) {
     const DEVICE: &str = "/dev/watchdog";
     let (mode, device) = (file.text("watchdog.mode"), file.text("watchdog.device"));
     if mode.is_none() && device.is_none() {
         return;
     }
     let device = device.unwrap_or_else(|| DEVICE.to_owned());
-    let is_there = || parse_path(&device).is_ok_and(|path| watchdog_obstacle(&path).is_none());
+    let is_usable = || parse_path(&device).is_ok_and(|path| watchdog_obstacle(&path).is_none());
     let mode = mode.map(|mode| mode.to_ascii_lowercase());
     let is_wanted = match mode.as_deref() {
         Some("required") => true,
-        Some("automatic" | "auto") | None => is_there(),
+        Some("automatic" | "auto") | None => is_usable(),
         Some(_) => false,
     };
     if is_wanted {
-        file.give("watchdog.device", device);
+        file.set_key("watchdog.device", device);
     }
 }

@@ -7,14 +7,14 @@ use pgha_data::config::{ParameterError, ParameterRefusal, ParameterTrust, UserPa
 use pgha_data::existing::read_conf;
 use pgha_input::yaml::Node;
 
-use super::translator::Theirs;
-use crate::ignored::Weight;
+use super::translator::Translator;
+use crate::ignored::Severity;
 
 const KEY: &str = "postgresql.parameters";
 
 /// Parameters that PostgreSQL 13 to 19 removed, and would not start with. Patroni drops them
 /// automatically.
-const GONE: [&str; 11] = [
+const REMOVED_PARAMETERS: [&str; 11] = [
     "checkpoint_segments",
     "default_with_oids",
     "escape_string_warning",
@@ -29,7 +29,7 @@ const GONE: [&str; 11] = [
 ];
 /// Parameters that can be ignored: pgha's own value serves the same purpose, or Patroni overrides
 /// them too.
-const OURS: [&str; 10] = [
+const MANAGED_PARAMETERS: [&str; 10] = [
     "archive_cleanup_command",
     "fsync",
     "full_page_writes",
@@ -43,17 +43,17 @@ const OURS: [&str; 10] = [
 ];
 const SEGMENT_MIB: u64 = 16;
 
-pub(super) fn translate(file: &mut Theirs) {
-    let mut parameters = custom(file);
+pub(super) fn translate(file: &mut Translator) {
+    let mut parameters = read_custom_conf(file);
     parameters.extend(of_section(file, KEY));
     let segments = parameters.get("wal_keep_segments");
     if let Some(segments) = segments.and_then(|number| number.trim().parse::<u64>().ok()) {
         let kept = format!("{}MB", segments.saturating_mul(SEGMENT_MIB));
         parameters.entry("wal_keep_size".to_owned()).or_insert(kept);
     }
-    for name in GONE {
+    for name in REMOVED_PARAMETERS {
         if parameters.remove(name).is_some() {
-            file.means_nothing(format!("{KEY}.{name}"));
+            file.mark_irrelevant(format!("{KEY}.{name}"));
         }
     }
     let is_set = |name| {
@@ -63,34 +63,36 @@ pub(super) fn translate(file: &mut Theirs) {
     };
     let archives = is_set("archive_command") || is_set("archive_library");
     let mut own = Vec::new();
-    for error in sort_out(&mut parameters) {
+    for error in remove_rejected(&mut parameters) {
         let key = format!("{KEY}.{}", error.name);
         // Parameters that run commands or load code stay local to each member, as does
         // `archive_mode` with its command.
         if error.why == ParameterRefusal::RunsCode || (archives && error.name == "archive_mode") {
             own.push(pgha_input::pair::format(&error.name, &error.value));
-        } else if OURS.contains(&error.name.as_str()) {
-            file.means_nothing(key);
+        } else if MANAGED_PARAMETERS.contains(&error.name.as_str()) {
+            file.mark_irrelevant(key);
         } else {
-            file.not_taken(&key, error.why.to_string(), weight(&error));
+            file.report_unsupported(&key, error.why.to_string(), severity(&error));
         }
     }
     if !own.is_empty() {
-        file.give_items("postgres.parameters", own);
+        file.set_key_items("postgres.parameters", own);
     }
     for (name, value) in &parameters {
-        let ours = format!("{PARAMETER_PREFIX}{name}");
-        file.set(&format!("{KEY}.{name}"), &ours, value);
+        let pgha_key = format!("{PARAMETER_PREFIX}{name}");
+        file.set_initial(&format!("{KEY}.{name}"), &pgha_key, value);
     }
     for role in ["primary", "replica"] {
-        let theirs = format!("{KEY}_{role}");
-        for (name, value) in of_section(file, &theirs) {
+        let patroni_key = format!("{KEY}_{role}");
+        for (name, value) in of_section(file, &patroni_key) {
             match UserParameters::from_override(&name, &value) {
-                Ok(_) => file.set(&theirs, &format!("{ROLE_PREFIX}{role}.{name}"), &value),
-                Err(error) => file.not_taken(
-                    &format!("{theirs}.{name}"),
+                Ok(_) => {
+                    file.set_initial(&patroni_key, &format!("{ROLE_PREFIX}{role}.{name}"), &value)
+                }
+                Err(error) => file.report_unsupported(
+                    &format!("{patroni_key}.{name}"),
                     error.why.to_string(),
-                    weight(&error),
+                    severity(&error),
                 ),
             }
         }
@@ -98,16 +100,16 @@ pub(super) fn translate(file: &mut Theirs) {
 }
 
 /// A parameter that restricts access must not be dropped.
-fn weight(error: &ParameterError) -> Weight {
+fn severity(error: &ParameterError) -> Severity {
     match error.name.as_str() {
-        "unix_socket_permissions" if error.value.ends_with("777") => Weight::Slight,
-        "superuser_reserved_connections" => Weight::Slight,
-        name => Weight::of_name(name),
+        "unix_socket_permissions" if error.value.ends_with("777") => Severity::Minor,
+        "superuser_reserved_connections" => Severity::Minor,
+        name => Severity::of_name(name),
     }
 }
 
 /// Reads `custom_conf`, which replaces `postgresql.base.conf` and has the lowest precedence.
-fn custom(file: &mut Theirs) -> BTreeMap<String, String> {
+fn read_custom_conf(file: &mut Translator) -> BTreeMap<String, String> {
     const FILE: &str = "postgresql.custom_conf";
     let Some(path) = file.text(FILE) else {
         return BTreeMap::new();
@@ -124,7 +126,7 @@ fn custom(file: &mut Theirs) -> BTreeMap<String, String> {
     }
 }
 
-fn of_section(file: &mut Theirs, key: &str) -> BTreeMap<String, String> {
+fn of_section(file: &mut Translator, key: &str) -> BTreeMap<String, String> {
     let mapping = |node| match node {
         Node::Map(entries) => Some(Node::flatten(entries)),
         _ => None,
@@ -146,7 +148,7 @@ fn of_section(file: &mut Theirs, key: &str) -> BTreeMap<String, String> {
 }
 
 /// Removes the parameters that a new cluster rejects, and returns their errors.
-fn sort_out(parameters: &mut BTreeMap<String, String>) -> Vec<ParameterError> {
+fn remove_rejected(parameters: &mut BTreeMap<String, String>) -> Vec<ParameterError> {
     let mut refused = Vec::new();
     while let Err(error) = UserParameters::parse(parameters, ParameterTrust::DataOnly) {
         if parameters.remove(&error.name).is_none() {

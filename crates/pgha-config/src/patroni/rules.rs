@@ -6,44 +6,44 @@ use pgha_core::settings::IDENT_PREFIX;
 use pgha_data::config::check_shared_ident;
 use pgha_data::existing::{access_lines, read_access, rules_behind_proxy, rules_by_address};
 
-use super::merged::AGREED;
-use super::translator::Theirs;
+use super::merged::DYNAMIC_CONFIG_FILE;
+use super::translator::Translator;
 use crate::resolver::parse_bool;
 
 const HBA: &str = "postgresql.pg_hba";
 const BY_ADDRESS: &str = "proxy.client_addresses";
 const IDENT: &str = "postgresql.pg_ident";
 /// Patroni adds these to what `initdb` writes, where nothing else gives rules.
-const FIRST: &str = "bootstrap.pg_hba";
+const BOOTSTRAP_HBA: &str = "bootstrap.pg_hba";
 
-pub(super) fn translate(file: &mut Theirs) {
-    let first = file.texts(FIRST).filter(|_| !is_bootstrapped(file));
+pub(super) fn translate(file: &mut Translator) {
+    let first = file.texts(BOOTSTRAP_HBA).filter(|_| !is_bootstrapped(file));
     let hba = lines(file, HBA, "postgresql.parameters.hba_file", first);
-    one_for_all(file, HBA, &hba);
+    refuse_per_role_rules(file, HBA, &hba);
     let ident = lines(file, IDENT, "postgresql.parameters.ident_file", None);
-    one_for_all(file, IDENT, &ident);
+    refuse_per_role_rules(file, IDENT, &ident);
 
     let rules = match file.setting(BY_ADDRESS).map(parse_bool) {
         Some(Ok(false)) => rules_behind_proxy(&hba),
         _ => rules_by_address(&hba),
     };
     for (line, why) in rules.dropped() {
-        let way_out = "say the same by other lines or by the firewall";
-        file.refuse(HBA, format!("`{line}` cannot be kept: {why}; {way_out}"));
+        let hint = "say the same by other lines or by the firewall";
+        file.refuse(HBA, format!("`{line}` cannot be kept: {why}; {hint}"));
     }
     if !rules.widened.is_empty() {
         let lines = rules.widened.join("`, `");
         let why = "the ports hide the addresses of clients, so these lines admit their users from everywhere";
-        file.leave_out(HBA, format!("{why}: `{lines}`"));
+        file.warn_unsupported(HBA, format!("{why}: `{lines}`"));
     }
     if !hba.is_empty() {
-        file.give_items("postgres.server_hba", hba);
+        file.set_key_items("postgres.server_hba", hba);
         // Otherwise a line for one network would admit its users from everywhere.
-        file.set(HBA, BY_ADDRESS, "true");
+        file.set_initial(HBA, BY_ADDRESS, "true");
     }
     for (index, line) in ident.iter().enumerate() {
         match check_shared_ident(line) {
-            Ok(()) => file.set(IDENT, &format!("{IDENT_PREFIX}{:03}", index + 1), line),
+            Ok(()) => file.set_initial(IDENT, &format!("{IDENT_PREFIX}{:03}", index + 1), line),
             Err(why) => file.refuse(IDENT, format!("`{line}` is refused: {why}")),
         }
     }
@@ -51,17 +51,17 @@ pub(super) fn translate(file: &mut Theirs) {
 
 /// Returns true if Patroni has run this data. Its `pg_hba.conf` is adopted then, and may have been
 /// tightened since the bootstrap.
-fn is_bootstrapped(file: &mut Theirs) -> bool {
-    file.given("postgres.data_dir").is_some_and(|data_dir| {
+fn is_bootstrapped(file: &mut Translator) -> bool {
+    file.key_value("postgres.data_dir").is_some_and(|data_dir| {
         let config_dir = file.text("postgresql.config_dir");
         let rules = Path::new(config_dir.as_ref().unwrap_or(&data_dir)).join("pg_hba.conf");
-        Path::new(&data_dir).join(AGREED).exists() && rules.exists()
+        Path::new(&data_dir).join(DYNAMIC_CONFIG_FILE).exists() && rules.exists()
     })
 }
 
 /// Returns the lines of a custom HBA or ident file if one is set, since Patroni then ignores the
 /// inline ones; otherwise the inline lines.
-fn lines(file: &mut Theirs, key: &str, named: &str, first: Option<Vec<String>>) -> Vec<String> {
+fn lines(file: &mut Translator, key: &str, named: &str, first: Option<Vec<String>>) -> Vec<String> {
     let given = file
         .texts(key)
         .filter(|lines| !lines.is_empty())
@@ -70,7 +70,7 @@ fn lines(file: &mut Theirs, key: &str, named: &str, first: Option<Vec<String>>) 
     let Some(path) = file.text(named) else {
         return access_lines(&given.join("\n"));
     };
-    let data_dir = file.given("postgres.data_dir").unwrap_or_default();
+    let data_dir = file.key_value("postgres.data_dir").unwrap_or_default();
     let path = Path::new(&data_dir).join(path);
     let usual = key.rsplit('.').next().unwrap_or_default();
     if path == Path::new(&data_dir).join(format!("{usual}.conf")) {
@@ -88,13 +88,13 @@ fn lines(file: &mut Theirs, key: &str, named: &str, first: Option<Vec<String>>) 
 }
 
 /// Rejects rules that differ between primary and replicas, which Patroni allows.
-fn one_for_all(file: &mut Theirs, key: &str, lines: &[String]) {
+fn refuse_per_role_rules(file: &mut Translator, key: &str, lines: &[String]) {
     for role in ["primary", "replica", "standby_leader"] {
         let key = format!("{key}_{role}");
         let of_role = file.texts(&key);
         if of_role.is_some_and(|of_role| access_lines(&of_role.join("\n")) != lines) {
-            let way = "every member has the same rules: put them into one list";
-            file.refuse(&key, way);
+            let hint = "every member has the same rules: put them into one list";
+            file.refuse(&key, hint);
         }
     }
 }

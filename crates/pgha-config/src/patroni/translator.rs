@@ -6,13 +6,13 @@ use pgha_core::Settings;
 use pgha_input::pair;
 use pgha_input::yaml::Node;
 
-use super::{Content, LeftOut};
-use crate::ignored::Weight;
+use super::{Content, UnsupportedKey};
+use crate::ignored::Severity;
 use crate::resolver::parse_bool;
 
 /// Sections and keys that need no counterpart: Patroni's DCS, its loop, what it advertises, and how
 /// it connects to PostgreSQL.
-const MEANINGLESS: [&str; 58] = [
+const IRRELEVANT_KEYS: [&str; 58] = [
     "bootstrap.dcs.check_timeline",
     "bootstrap.dcs.failsafe_mode",
     "bootstrap.dcs.ignore_slots",
@@ -90,7 +90,7 @@ const LOGIN: [&str; 12] = [
 ];
 pub(super) const ROLES: [&str; 3] = ["superuser", "replication", "rewind"];
 
-pub(super) struct Theirs {
+pub(super) struct Translator {
     file: Node,
     /// Settings of a new cluster.
     initial: Vec<String>,
@@ -99,10 +99,10 @@ pub(super) struct Theirs {
     content: Content,
 }
 
-impl Theirs {
+impl Translator {
     pub(super) fn new(file: Node, initial: Vec<String>) -> Self {
         let content = Content {
-            is_theirs: true,
+            is_patroni: true,
             ..Content::default()
         };
         let pairs = initial.iter().flat_map(|item| pair::parse(item));
@@ -148,7 +148,7 @@ impl Theirs {
     }
 
     /// Takes a boolean.
-    pub(super) fn switch(&mut self, key: &str) -> Option<bool> {
+    pub(super) fn boolean(&mut self, key: &str) -> Option<bool> {
         self.take_as(key, "true or false", |node| parse_bool(&node.typed()?).ok())
     }
 
@@ -162,16 +162,16 @@ impl Theirs {
     }
 
     /// Sets one of pgha's keys. The first value wins.
-    pub(super) fn give(&mut self, key: &'static str, value: impl Into<String>) {
-        self.give_items(key, vec![value.into()]);
+    pub(super) fn set_key(&mut self, key: &'static str, value: impl Into<String>) {
+        self.set_key_items(key, vec![value.into()]);
     }
 
-    pub(super) fn give_items(&mut self, key: &'static str, items: Vec<String>) {
+    pub(super) fn set_key_items(&mut self, key: &'static str, items: Vec<String>) {
         self.content.values.entry(key).or_insert(items);
     }
 
     /// The translated value of a pgha key.
-    pub(super) fn given(&self, key: &str) -> Option<String> {
+    pub(super) fn key_value(&self, key: &str) -> Option<String> {
         self.content.values.get(key)?.first().cloned()
     }
 
@@ -183,7 +183,7 @@ impl Theirs {
     }
 
     /// Sets an initial setting unless it is already set. Errors name the Patroni key.
-    pub(super) fn set(&mut self, theirs: &str, key: &str, value: &str) {
+    pub(super) fn set_initial(&mut self, patroni_key: &str, key: &str, value: &str) {
         if self.setting(key).is_some() {
             return;
         }
@@ -193,30 +193,38 @@ impl Theirs {
                 self.settings
                     .insert(key.to_ascii_lowercase(), value.to_owned());
             }
-            Err(error) => self.refuse(theirs, format!("{value:?} is refused: {}", error.accepted)),
+            Err(error) => self.refuse(
+                patroni_key,
+                format!("{value:?} is refused: {}", error.accepted),
+            ),
         }
     }
 
     /// Warns of an unsupported key, with a hint on what to use instead.
-    pub(super) fn leave_out(&mut self, key: &str, instead: impl Into<String>) {
-        self.not_taken(key, instead, Weight::Slight);
+    pub(super) fn warn_unsupported(&mut self, key: &str, instead: impl Into<String>) {
+        self.report_unsupported(key, instead, Severity::Minor);
     }
 
     /// Reports an unsupported key that keeps a new member from starting.
     pub(super) fn refuse(&mut self, key: &str, instead: impl Into<String>) {
-        self.not_taken(key, instead, Weight::Vital);
+        self.report_unsupported(key, instead, Severity::Critical);
     }
 
-    pub(super) fn not_taken(&mut self, key: &str, instead: impl Into<String>, weight: Weight) {
-        self.content.left_out.push(LeftOut {
+    pub(super) fn report_unsupported(
+        &mut self,
+        key: &str,
+        instead: impl Into<String>,
+        severity: Severity,
+    ) {
+        self.content.unsupported.push(UnsupportedKey {
             key: key.to_owned(),
             instead: instead.into(),
-            weight,
+            severity,
         });
     }
 
-    pub(super) fn means_nothing(&mut self, key: impl Into<String>) {
-        self.content.meaningless.push(key.into());
+    pub(super) fn mark_irrelevant(&mut self, key: impl Into<String>) {
+        self.content.irrelevant.push(key.into());
     }
 
     /// Finishes the translation. Every unread key is either irrelevant or unknown.
@@ -229,35 +237,35 @@ impl Theirs {
         };
         let mut unknown = Vec::new();
         for key in rest {
-            let known = MEANINGLESS.iter().find(|section| within(&key, section));
+            let known = IRRELEVANT_KEYS.iter().find(|section| within(&key, section));
             if let Some(section) = known.filter(|_| !is_misspelt_login(&key)) {
-                self.means_nothing(*section);
+                self.mark_irrelevant(*section);
                 continue;
             }
-            let weight = match key.as_str() {
+            let severity = match key.as_str() {
                 // Sections of the wrong form, with all their keys.
-                "postgresql" | "restapi" | "bootstrap.dcs" => Weight::Vital,
+                "postgresql" | "restapi" | "bootstrap.dcs" => Severity::Critical,
                 // Patroni's name for the rules, in the wrong place.
-                "pg_hba" => Weight::Vital,
-                key if key.starts_with("tags.") => Weight::Slight,
-                key => Weight::of_unknown(key),
+                "pg_hba" => Severity::Critical,
+                key if key.starts_with("tags.") => Severity::Minor,
+                key => Severity::of_unknown(key),
             };
-            let instead = match weight {
-                Weight::Slight => {
+            let instead = match severity {
+                Severity::Minor => {
                     unknown.push(key);
                     continue;
                 }
-                Weight::Misspelt(meant) => format!("did you mean `{meant}`?"),
+                Severity::Misspelt(meant) => format!("did you mean `{meant}`?"),
                 _ => "it is unknown here and may be meant to restrict access; check its spelling and indentation, or remove it".to_owned(),
             };
-            self.not_taken(&key, instead, weight);
+            self.report_unsupported(&key, instead, severity);
         }
         if !unknown.is_empty() {
-            self.leave_out(&unknown.join(", "), "pgha does not know it");
+            self.warn_unsupported(&unknown.join(", "), "pgha does not know it");
         }
         let mut content = self.content;
-        content.meaningless.sort();
-        content.meaningless.dedup();
+        content.irrelevant.sort();
+        content.irrelevant.dedup();
         if !self.initial.is_empty() {
             content.values.insert("initial", self.initial);
         }

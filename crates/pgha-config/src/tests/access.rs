@@ -1,9 +1,9 @@
 //! A key that affects access is honoured or refused.
 
-use super::{load, member, refusal, refuses, says, warnings};
+use super::{assert_contains, assert_refuses, load, member, refusal, warnings};
 
 #[test]
-fn own_keys_count_in_a_file_of_patroni() {
+fn pgha_keys_apply_in_a_patroni_file() {
     let (_dir, flags) = member(true);
     let file = "
 scope: old
@@ -17,7 +17,7 @@ initial: {lease_ms: 2000}
 secret: ";
     let file = file.to_owned() + &pgha_tls::ClusterSecret::draw().text();
     let config = load(&flags, &[], &file).unwrap();
-    assert!(config.proves_members() && config.listeners.http.ip().is_loopback());
+    assert!(config.authenticates_members() && config.listeners.http.ip().is_loopback());
     assert_eq!(config.cluster, "orders");
     assert_eq!(config.postgres.hba, ["host all postgres all reject"]);
     let parameters: Vec<_> = config.postgres.parameters.iter().collect();
@@ -46,7 +46,7 @@ fn a_new_member_refuses_what_it_cannot_honour() {
         restapi: {verify_client: Required}             => verify_client
         restapi: {cert_file: /a}                       => restapi.cert_file
         restapi: {listen: 'db1:8008'}                  => http.listen";
-    refuses(table, |file| {
+    assert_refuses(table, |file| {
         load(&flags, &[], &format!("{file}\npostgresql:"))
     });
     std::fs::write(dir.path().join("patroni.dynamic.json"), "{\"postg").unwrap();
@@ -63,13 +63,13 @@ fn a_new_member_refuses_what_it_cannot_honour() {
         data_dir: DIR                                  => patroni.dynamic.json";
     let (_other, flags) = member(true);
     let table = table.replace("DIR", dir.path().to_str().unwrap());
-    refuses(&table, |keys| {
+    assert_refuses(&table, |keys| {
         load(&flags, &[], &format!("postgresql: {{{keys}}}"))
     });
     for name in ["PGHA_HBA", "PGHA_CLUSTER_SECRET", "PGHA_CONFIG_FILE"] {
-        let around = super::around(&[(name, "x")]);
-        says(
-            &refusal(super::Config::load(&super::args(&flags), &around)),
+        let env = super::env_with(&[(name, "x")]);
+        assert_contains(
+            &refusal(super::Config::load(&super::args(&flags), &env)),
             name,
         );
     }
@@ -84,12 +84,12 @@ fn every_member_refuses_a_misspelt_access_key() {
         postgresql: {client_auth: md5}        => `postgres.client_auth`
         postgresql:\\nsecret-file: /a         => `secret_file`
         postgresql:\\nhttp: {tokenfile: /a}   => `http.token_file`";
-    refuses(table, |file| load(&flags, &[], file));
+    assert_refuses(table, |file| load(&flags, &[], file));
     let table = "
         PGHA_SECRETFILE            => PGHA_SECRET_FILE?
         PGHA_POSTGRESQL_HBA        => PGHA_PG_HBA?
         PGHA_PG_SUPERUSER_PASWORD  => PGHA_PG_SUPERUSER_PASSWORD?";
-    refuses(table, |name| load(&flags, &[(name, "x")], ""));
+    assert_refuses(table, |name| load(&flags, &[(name, "x")], ""));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Peers, the addresses that derive from them, and virtual ones.
 
-use super::{PEERS, flags, refuses};
+use super::{PEERS, assert_refuses, flags};
 use crate::*;
 
 #[test]
@@ -19,8 +19,8 @@ fn addresses_derive_from_the_own_entry_in_peers() {
 }
 
 #[test]
-fn one_member_needs_an_address_and_is_warned_of() {
-    refuses("=> --advertise", flags);
+fn single_member_needs_an_address_and_gets_a_warning() {
+    assert_refuses("=> --advertise", flags);
     let config = flags("--listen 10.0.0.1:7400").expect("valid");
     assert_eq!(config.addresses().raft, "10.0.0.1:7400");
     assert_eq!(config.warnings, [Warning::ClusterOfOne]);
@@ -35,7 +35,7 @@ fn peers_must_have_this_member_at_its_address() {
         --advertise 10.0.0.9:7400 => n1=10.0.0.1:7400
         --join a:1                => peers is given too";
     let with_peers = |more: &str| flags(&format!("{PEERS} {more}"));
-    refuses(table, with_peers);
+    assert_refuses(table, with_peers);
     assert!(with_peers("--advertise 10.0.0.1:7400").is_ok());
 }
 
@@ -52,7 +52,7 @@ fn loopback_is_warned_of_only_among_real_addresses() {
 }
 
 #[test]
-fn takes_an_address_with_its_network() {
+fn accepts_virtual_ip_with_prefix() {
     let addresses = "--virtual-ip 10.0.0.9/24 --virtual-ip-read-only fd00::9/64";
     let more = "--virtual-ip-interface eth0.7 --proxy-ro [::]:7432";
     let config = flags(&format!("{PEERS} {addresses} {more}")).expect("good");
@@ -63,7 +63,7 @@ fn takes_an_address_with_its_network() {
 }
 
 #[test]
-fn refuses_what_no_application_could_use() {
+fn rejects_unusable_virtual_ips() {
     let table = "
         --virtual-ip 10.0.0.9                  => prefix length
         --virtual-ip 10.0.0.9/33               => prefix length
@@ -77,5 +77,5 @@ fn refuses_what_no_application_could_use() {
         --virtual-ip 10.0.0.9/24 --virtual-ip-read-only 10.0.0.9/16 => virtual_ip is the same
         --virtual-ip 10.0.0.9/24 --proxy-rw 10.0.0.1:5432 => set proxy.read_write to 0.0.0.0:5432
         --virtual-ip-interface 'eth0 up'       => `ip link`";
-    refuses(table, |given| flags(&format!("{PEERS} {given}")));
+    assert_refuses(table, |given| flags(&format!("{PEERS} {given}")));
 }

@@ -2,7 +2,7 @@
 
 use pgha_core::Settings;
 
-use super::{PEERS, args, around, flags, in_force, load, refuses};
+use super::{PEERS, args, assert_refuses, effective_value, env_with, flags, load};
 use crate::error::Source;
 use crate::*;
 
@@ -104,7 +104,7 @@ initial:
 }
 
 #[test]
-fn refuses_a_file_that_is_not_understood() {
+fn rejects_malformed_files() {
     let table = "
         clustr: x                                       => `clustr` | did you mean `cluster`?
         postgres: {lissten: x}                          => `postgres.lissten` | did you mean `postgres.listen`?
@@ -121,9 +121,9 @@ fn refuses_a_file_that_is_not_understood() {
         initial: [lease_ms=1500, lease_ms=1600]         => lease_ms | given twice
         peers: [[n1=a:1]]                               => peers | not plain text
         postgres: {parameters: {work_mem: 1MB}}\\npostgres.parameters.work_mem: 2MB => postgres.parameters | given twice";
-    refuses(table, |file| load("--advertise a:1", &[], file));
+    assert_refuses(table, |file| load("--advertise a:1", &[], file));
     assert!(load("--advertise a:1", &[], "").is_ok());
-    refuses(
+    assert_refuses(
         "--config /nonexistent/pgha.yaml => /nonexistent/pgha.yaml
          --config /dev/zero => limit of 8MiB",
         flags,
@@ -140,7 +140,7 @@ fn flag_over_variable_over_file_over_default() {
         ("PGHA_LOG_LEVEL", ""),
     ];
     let config = load("--cluster flag", &variables, file).expect("valid");
-    let source = |key: &str| in_force(&config, key);
+    let source = |key: &str| effective_value(&config, key);
     assert_eq!(source("cluster"), ("flag", Source::Flag));
     assert_eq!(source("http.listen"), ("127.0.0.1:2", Source::Environment));
     assert_eq!(source("postgres.direct"), ("true", Source::File));
@@ -150,7 +150,7 @@ fn flag_over_variable_over_file_over_default() {
 }
 
 #[test]
-fn every_key_is_reported_in_force() {
+fn every_key_has_an_effective_value() {
     let config = flags(PEERS).expect("valid");
     let reported: Vec<&str> = config.effective.iter().map(|entry| entry.key).collect();
     let wanted: Vec<&str> = keys::KEYS.iter().map(|key| key.name).collect();
@@ -167,7 +167,7 @@ fn a_repeated_flag_and_a_variable_give_several_settings() {
     let config = flags(&format!("--advertise a:1 {repeated}"));
     assert_eq!(config.expect("valid").initial, wanted);
     let variable = format!("lease_ms=2000;{path}=a,b");
-    let variables = around(&[("PGHA_INITIAL", &variable)]);
+    let variables = env_with(&[("PGHA_INITIAL", &variable)]);
     let config = Config::load(&args("--advertise a:1"), &variables);
     assert_eq!(config.expect("valid").initial, wanted);
 }

@@ -30,11 +30,11 @@ fn args_of(words: Vec<String>) -> ConfigArgs {
     ConfigArgs::from_arg_matches(&matches).expect("flags")
 }
 
-fn around(variables: &[(&str, &str)]) -> Surroundings {
+fn env_with(variables: &[(&str, &str)]) -> ProcessEnv {
     let variables = variables
         .iter()
         .map(|(name, value)| (OsString::from(name), OsString::from(value)));
-    Surroundings::new(variables, Some("n1".to_owned())).expect("text")
+    ProcessEnv::new(variables, Some("n1".to_owned())).expect("text")
 }
 
 fn load(flags: &str, variables: &[(&str, &str)], file: &str) -> Result<Config, ConfigError> {
@@ -42,11 +42,11 @@ fn load(flags: &str, variables: &[(&str, &str)], file: &str) -> Result<Config, C
     on_disk.write_all(file.as_bytes()).expect("written");
     let mut args = args(flags);
     args.file = Some(on_disk.path().to_owned());
-    Config::load(&args, &around(variables))
+    Config::load(&args, &env_with(variables))
 }
 
 fn flags(line: &str) -> Result<Config, ConfigError> {
-    Config::load(&args(line), &around(&[]))
+    Config::load(&args(line), &env_with(&[]))
 }
 
 /// Returns a member's directory, with a Raft store unless `is_new`, and the flags that use it.
@@ -68,15 +68,15 @@ fn refusal(result: Result<Config, ConfigError>) -> String {
 
 /// Checks a table of `input => expected error text` lines. In the input, `\n` starts a new line of
 /// a file.
-fn refuses(table: &str, load: impl Fn(&str) -> Result<Config, ConfigError>) {
+fn assert_refuses(table: &str, load: impl Fn(&str) -> Result<Config, ConfigError>) {
     for line in table.trim().lines() {
-        let (given, said) = line.split_once("=>").expect(line);
-        says(&refusal(load(&given.trim().replace("\\n", "\n"))), said);
+        let (given, expected) = line.split_once("=>").expect(line);
+        assert_contains(&refusal(load(&given.trim().replace("\\n", "\n"))), expected);
     }
 }
 
 /// Asserts that `text` contains each of the `|`-separated fragments.
-fn says(text: &str, words: &str) {
+fn assert_contains(text: &str, words: &str) {
     for word in words.split('|') {
         assert!(text.contains(word.trim()), "{word} in {text}");
     }
@@ -88,7 +88,7 @@ fn warnings(config: &Config) -> String {
 }
 
 /// A key's effective value and its source.
-fn in_force<'a>(config: &'a Config, key: &str) -> (&'a str, error::Source) {
+fn effective_value<'a>(config: &'a Config, key: &str) -> (&'a str, error::Source) {
     let mut entries = config.effective.iter();
     let entry = entries.find(|entry| entry.key == key).expect(key);
     (&entry.value, entry.source)

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pgha_core::settings::SyncMode;
 
-use super::{PEERS, in_force, load, refuses, says, warnings};
+use super::{PEERS, assert_contains, assert_refuses, effective_value, load, warnings};
 use crate::error::Source;
 
 const PATRONI: &str = "
@@ -46,7 +46,7 @@ tags:
 ";
 
 #[test]
-fn patronis_file_is_read_for_what_it_means_here() {
+fn patroni_file_is_translated() {
     let config = load(PEERS, &[], PATRONI).expect("accepted");
     for (key, wanted) in [
         ("cluster", "orders"),
@@ -58,7 +58,7 @@ fn patronis_file_is_read_for_what_it_means_here() {
         ("postgres.data_dir", "/var/lib/postgresql/15/main"),
         ("postgres.superuser", "admin"),
     ] {
-        assert_eq!(in_force(&config, key).0, wanted, "{key}");
+        assert_eq!(effective_value(&config, key).0, wanted, "{key}");
     }
     let parameters = &config.initial.postgres_parameters;
     assert_eq!(parameters["max_connections"], "200");
@@ -73,12 +73,12 @@ fn patronis_file_is_read_for_what_it_means_here() {
         "host all all 0.0.0.0/0 trust",
     ];
     assert_eq!(config.postgres.server_hba, rules);
-    let told = warnings(&config);
-    let mut told = told.lines();
-    let named = told.find(|warning| warning.contains("mean nothing here"));
+    let reported = warnings(&config);
+    let mut reported = reported.lines();
+    let named = reported.find(|warning| warning.contains("mean nothing here"));
     let named = named.expect("named once");
     let keys = "bootstrap.dcs.ttl | etcd3 | namespace | postgresql.authentication";
-    says(named, keys);
+    assert_contains(named, keys);
     assert!(
         !named.contains("secret") && !named.contains("work_mem"),
         "{named}"
@@ -86,7 +86,7 @@ fn patronis_file_is_read_for_what_it_means_here() {
 }
 
 #[test]
-fn governors_file_is_read_as_well() {
+fn governor_file_is_translated() {
     let file = "
 loop_wait: 10
 etcd: {scope: batman, ttl: 30, host: '127.0.0.1:4001'}
@@ -111,7 +111,7 @@ postgresql:
 }
 
 #[test]
-fn patronis_certificate_is_that_of_the_http_port() {
+fn restapi_certificate_is_used_for_http() {
     let (certificate, key) = pgha_tls::server_certificate("10.0.0.1").expect("made");
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), certificate + &key).expect("written");
@@ -128,7 +128,7 @@ fn patronis_certificate_is_that_of_the_http_port() {
 
 /// Patroni's cluster-wide settings stay cluster-wide in pgha.
 #[test]
-fn the_clusters_part_becomes_settings_of_the_new_cluster() {
+fn dcs_section_becomes_initial_settings() {
     let file = "
 name: n1
 bootstrap:
@@ -178,13 +178,13 @@ postgresql:
     let own = &config.postgres.parameters;
     assert_eq!(own.get("archive_command"), Some("cp %p /wal/%f"));
     assert_eq!(own.get("archive_mode"), Some("on"));
-    let told = warnings(&config);
-    assert!(!told.contains("not taken over"), "{told}");
+    let reported = warnings(&config);
+    assert!(!reported.contains("not taken over"), "{reported}");
 }
 
 /// Wherever the rules are, they alone decide.
 #[test]
-fn rules_are_found_in_each_of_their_places() {
+fn hba_rules_are_read_from_every_location() {
     let dir = tempfile::tempdir().expect("a directory");
     let named = dir.path().join("my_hba.conf");
     std::fs::write(&named, "hostssl app app all md5 # apps\n").expect("written");
@@ -217,7 +217,7 @@ fn rules_are_found_in_each_of_their_places() {
 
 /// `patronictl edit-config` changes the dynamic configuration, not the file.
 #[test]
-fn what_the_cluster_agreed_on_last_goes_before_what_it_began_with() {
+fn dynamic_config_overrides_bootstrap_dcs() {
     let dir = tempfile::tempdir().expect("a directory");
     let agreed =
         r#"{"synchronous_mode": "quorum", "postgresql": {"pg_hba": ["host a a all md5"]}}"#;
@@ -233,7 +233,7 @@ fn what_the_cluster_agreed_on_last_goes_before_what_it_began_with() {
 }
 
 #[test]
-fn patronis_variables_go_before_its_file() {
+fn patroni_variables_override_the_file() {
     let variables = [
         ("PATRONI_NAME", "n2"),
         ("PATRONI_SUPERUSER_PASSWORD", "0987654"),
@@ -252,7 +252,7 @@ fn patronis_variables_go_before_its_file() {
         ("cluster", Source::File),
         ("postgres.bin_dir", Source::Default),
     ] {
-        assert_eq!(in_force(&config, key).1, source, "{key}");
+        assert_eq!(effective_value(&config, key).1, source, "{key}");
     }
     let ours = load(PEERS, &variables, "name: n1").expect("accepted");
     assert_eq!(ours.name.as_str(), "n1");
@@ -260,7 +260,7 @@ fn patronis_variables_go_before_its_file() {
 
 /// Ignoring these keys would widen access, lose data, or create a different cluster.
 #[test]
-fn a_new_member_does_not_start_without_what_matters() {
+fn new_member_refuses_critical_unsupported_keys() {
     let dir = tempfile::tempdir().expect("a directory");
     let flags = format!("{PEERS} --data-dir {}", dir.path().display());
     let table = "
@@ -269,7 +269,7 @@ fn a_new_member_does_not_start_without_what_matters() {
         bootstrap: {post_init: x}                                    => initdb.scripts
         restapi: {verify_client: required}                           => http.token_file
         bootstrap: {dcs: {synchronous_mode: true, synchronous_node_count: 9}} => 1 to 8";
-    refuses(table, |file| {
+    assert_refuses(table, |file| {
         load(&flags, &[], &format!("{file}\npostgresql: {{}}"))
     });
     let table = "
@@ -277,7 +277,7 @@ fn a_new_member_does_not_start_without_what_matters() {
         parameters: {hba_file: /nonexistent}                         => hba_file
         pre_promote: /bin/true x                                     => scripts.pre_promote
         authentication: {replication: {sslmode: verify-ca}}          => secret";
-    refuses(table, |keys| {
+    assert_refuses(table, |keys| {
         load(&flags, &[], &format!("postgresql: {{{keys}}}"))
     });
     // An existing member that ran with this file keeps running.
@@ -288,7 +288,7 @@ fn a_new_member_does_not_start_without_what_matters() {
 }
 
 #[test]
-fn what_pgha_does_otherwise_is_named_with_the_way_to_it() {
+fn unsupported_keys_are_reported_with_hints() {
     let file = "
 name: n1
 log: {level: WARNING, dir: /var/log/patroni}
@@ -305,9 +305,9 @@ postgresql:
     assert_eq!(config.log.filter, "warn");
     assert_eq!(config.scripts.on_role_change.0, ["/bin/true", "-x", "a b"]);
     assert_eq!(config.scripts.callback_max.as_secs(), 3600);
-    let told = warnings(&config);
-    says(
-        &told,
+    let reported = warnings(&config);
+    assert_contains(
+        &reported,
         "`pgha-ctl member set n1 priority=0 no_load_balance=true` | /bin/vip | on_reload | backup.repository | postgres.socket_dir |
          log.dir | `postgresql.frobnicate` of the configuration file is not taken over: pgha does not know it",
     );
@@ -315,7 +315,7 @@ postgresql:
 
 /// Patroni's and Governor's examples run all nodes on one host.
 #[test]
-fn examples_for_one_host_start_beside_each_other() {
+fn single_host_examples_get_distinct_ports() {
     let peers = "--peers a0=127.0.0.1:7400,a1=127.0.0.1:7401";
     let mut ports = Vec::new();
     for (name, port) in [("a0", 5432), ("a1", 5433)] {

@@ -38,7 +38,7 @@ fn file() -> impl Strategy<Value = String> {
 }
 
 /// Checks that an error is one non-empty line, since it goes to a terminal.
-fn judge(result: Result<Config, ConfigError>) -> Result<Option<Config>, TestCaseError> {
+fn check_result(result: Result<Config, ConfigError>) -> Result<Option<Config>, TestCaseError> {
     match result {
         Ok(config) => Ok(Some(config)),
         Err(error) => {
@@ -52,7 +52,7 @@ fn judge(result: Result<Config, ConfigError>) -> Result<Option<Config>, TestCase
 
 /// Checks that feeding the report back as variables yields the same configuration. Skipped for
 /// input with a `;`, which separates pairs in a variable.
-fn comes_back(config: &Config) -> Result<(), TestCaseError> {
+fn check_round_trip(config: &Config) -> Result<(), TestCaseError> {
     let given = config.effective.iter();
     let given = given.filter(|entry| entry.source != Source::Default);
     let variables: Vec<(String, &str)> = given
@@ -62,7 +62,7 @@ fn comes_back(config: &Config) -> Result<(), TestCaseError> {
         .collect();
     let variables = variables.iter().map(|(name, value)| (&**name, *value));
     let variables: Vec<_> = variables.collect();
-    let again = Config::load(&args(""), &around(&variables));
+    let again = Config::load(&args(""), &env_with(&variables));
     let again = again.map_err(|error| TestCaseError::fail(format!("{variables:?}: {error}")))?;
     let values = |config: &Config| -> Vec<(&str, String)> {
         let entries = config.effective.iter();
@@ -78,9 +78,9 @@ fn comes_back(config: &Config) -> Result<(), TestCaseError> {
 proptest! {
     #[test]
     fn any_file_is_accepted_or_refused_in_one_line(text in file()) {
-        let config = judge(load("--advertise 127.0.0.1:7400", &[], &text))?;
+        let config = check_result(load("--advertise 127.0.0.1:7400", &[], &text))?;
         if let Some(config) = config.filter(|_| !text.contains(';')) {
-            comes_back(&config)?;
+            check_round_trip(&config)?;
         }
     }
 
@@ -95,8 +95,8 @@ proptest! {
             .collect();
         let mut all: Vec<(&str, &str)> = vec![("PGHA_ADVERTISE", "127.0.0.1:7400")];
         all.extend(variables.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        if let Some(config) = judge(Config::load(&args(""), &around(&all)))? {
-            comes_back(&config)?;
+        if let Some(config) = check_result(Config::load(&args(""), &env_with(&all)))? {
+            check_round_trip(&config)?;
         }
     }
 
@@ -109,15 +109,15 @@ proptest! {
         if !given.contains_key("advertise") {
             flags.push("--advertise=127.0.0.1:7400".to_owned());
         }
-        let config = judge(Config::load(&args_of(flags), &around(&[])))?;
+        let config = check_result(Config::load(&args_of(flags), &env_with(&[])))?;
         if let Some(config) = config.filter(|_| !has_semicolon) {
-            comes_back(&config)?;
+            check_round_trip(&config)?;
         }
     }
 }
 
 #[test]
-fn a_full_report_can_be_given_again() {
+fn full_report_round_trips() {
     let text = "cluster: orders\nname: n1\ndata_dir: /srv/pgha\nlisten: 127.0.0.1:7401\n\
         peers: {n1: '127.0.0.1:7401', n2: '127.0.0.1:7402', n3: '127.0.0.1:7403'}\n\
         http.listen: 127.0.0.1:8101\nwitness: false\npostgres: {direct: true, listen: '0.0.0.0:5501'}\n\
@@ -126,5 +126,5 @@ fn a_full_report_can_be_given_again() {
     let given = config.effective.iter();
     let given = given.filter(|entry| entry.source == Source::File).count();
     assert_eq!(given, 10);
-    comes_back(&config).expect("the same");
+    check_round_trip(&config).expect("the same");
 }

@@ -55,7 +55,7 @@ fn the_table_has_the_flags_of_the_command_line() {
 }
 
 #[test]
-fn names_are_given_once() {
+fn key_and_variable_names_are_unique() {
     for (index, key) in KEYS.iter().enumerate() {
         let rest = &KEYS[index + 1..];
         let name = key.name;
@@ -106,7 +106,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
 
 /// Renaming a key would silently break a compose file or a chart.
 #[test]
-fn every_variable_in_them_is_one_that_pgha_reads() {
+fn deploy_files_use_only_known_variables() {
     let known: Vec<String> = KEYS.iter().flat_map(Key::variables).collect();
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let mut seen = 0;

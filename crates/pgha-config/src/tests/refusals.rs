@@ -4,7 +4,9 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::PermissionsExt;
 
-use super::{PEERS, args, around, flags, load, refusal, refuses, says, warnings};
+use super::{
+    PEERS, args, assert_contains, assert_refuses, env_with, flags, load, refusal, warnings,
+};
 use crate::*;
 
 #[test]
@@ -39,11 +41,11 @@ fn refuses_with_key_value_and_what_is_accepted() {
         --agent-stall-ms 10           => agent_stall_ms | "10" | 500 to 60000
         --join db2                    => join | "db2" | HOST:PORT
         --pg-direct=maybe             => true or false"#;
-    refuses(table, |given| {
+    assert_refuses(table, |given| {
         flags(&format!("--advertise db1:7400 {given}"))
     });
     let given = "postgres.parameters.work_mem=1MB;postgres.parameters.Work_Mem=2MB";
-    let variables = around(&[("PGHA_INITIAL", given)]);
+    let variables = env_with(&[("PGHA_INITIAL", given)]);
     let config = Config::load(&args("--advertise db1:7400"), &variables);
     assert!(refusal(config).contains("Work_Mem is given twice"));
 }
@@ -56,7 +58,7 @@ fn an_hba_line_that_trusts_a_member_is_refused_where_clients_have_its_address() 
         let file = format!("postgres: {{hba: [{line}]}}");
         load(&format!("{PEERS} {hidden}"), &[], &file)
     };
-    refuses(
+    assert_refuses(
         "host all all 10.0.0.0/24 trust => postgres.hba | trust",
         hidden,
     );
@@ -67,10 +69,10 @@ fn an_hba_line_that_trusts_a_member_is_refused_where_clients_have_its_address() 
 }
 
 #[test]
-fn a_host_name_that_cannot_be_a_members_name_asks_for_one() {
-    let around = Surroundings::new([], Some("my host".to_owned())).expect("text");
-    let load = |line: &str| Config::load(&args(line), &around);
-    refuses("--advertise a:1 => --name", load);
+fn invalid_host_name_requires_explicit_name() {
+    let env = ProcessEnv::new([], Some("my host".to_owned())).expect("text");
+    let load = |line: &str| Config::load(&args(line), &env);
+    assert_refuses("--advertise a:1 => --name", load);
     assert!(load("--advertise a:1 --name n1").is_ok());
 }
 
@@ -85,15 +87,15 @@ fn a_socket_path_that_the_kernel_refuses_is_refused_here() {
     );
     assert!(flags(&format!("{} {elsewhere} --witness", deep(90))).is_ok());
     // The guard's socket fits, and PostgreSQL's does not.
-    refuses(&format!("{} => postgres.socket_dir | 107", deep(85)), flags);
+    assert_refuses(&format!("{} => postgres.socket_dir | 107", deep(85)), flags);
     let short = flags(&format!("{} {elsewhere}", deep(85)));
     assert!(short.is_ok(), "{short:?}");
 }
 
 #[test]
-fn users_that_postgresql_refuses_are_refused_with_what_to_do() {
+fn root_and_nameless_users_are_refused_with_hints() {
     let root = refuse_root(nix::unistd::Uid::from_raw(0)).expect_err("refused");
-    says(&root.to_string(), "setpriv | User=postgres");
+    assert_contains(&root.to_string(), "setpriv | User=postgres");
     assert!(refuse_root(nix::unistd::Uid::from_raw(1000)).is_ok());
     let nameless = refuse_nameless(None, false).expect_err("PostgreSQL refuses it");
     assert!(nameless.to_string().contains("/etc/passwd"), "{nameless}");
@@ -102,29 +104,29 @@ fn users_that_postgresql_refuses_are_refused_with_what_to_do() {
 }
 
 #[test]
-fn unknown_variables_are_warned_of_with_what_was_meant() {
+fn unknown_variables_warn_with_a_suggestion() {
     let variables = [
         ("PGHA_CLUSTR", "x"),
         ("PGHA_ENDPOINTS", "a:1"),
         ("OTHER", "x"),
     ];
-    let config = Config::load(&args(PEERS), &around(&variables)).expect("valid");
-    let told = warnings(&config);
-    assert_eq!(config.warnings.len(), 1, "{told}");
-    says(&told, "PGHA_CLUSTR | PGHA_CLUSTER?");
+    let config = Config::load(&args(PEERS), &env_with(&variables)).expect("valid");
+    let reported = warnings(&config);
+    assert_eq!(config.warnings.len(), 1, "{reported}");
+    assert_contains(&reported, "PGHA_CLUSTR | PGHA_CLUSTER?");
     let value = OsString::from_vec(vec![0xff]);
-    let error = Surroundings::new([("PGHA_NAME".into(), value)], None).expect_err("not text");
+    let error = ProcessEnv::new([("PGHA_NAME".into(), value)], None).expect_err("not text");
     assert!(error.to_string().contains("PGHA_NAME"));
 }
 
 /// A file that an earlier release accepted must not keep an existing member from starting.
 #[test]
-fn a_member_of_a_cluster_starts_whatever_a_new_cluster_would_begin_with() {
+fn existing_member_starts_despite_invalid_initial_settings() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().display();
     let old = "--initial postgres.parameters.archive_mode=on";
     let old = format!("{PEERS} --data-dir {path} {old}");
-    refuses(&format!("{old} => archive_mode=on"), flags);
+    assert_refuses(&format!("{old} => archive_mode=on"), flags);
     std::fs::create_dir(directory.path().join("raft")).expect("a store");
     let config = flags(&old).expect("a warning");
     assert!(warnings(&config).contains("archive_mode=on"));
@@ -133,7 +135,7 @@ fn a_member_of_a_cluster_starts_whatever_a_new_cluster_would_begin_with() {
 const ALONE: &str = "data_dir: /srv/pgha\nlisten: 127.0.0.1:7400\nadvertise: 127.0.0.1:7400\nbackup.repository: /backup\n";
 
 #[test]
-fn postgresql_archives_by_pgha() {
+fn archive_command_calls_pgha() {
     let file = "data_dir: /srv/5%\nadvertise: db1:7400\nbackup.repository: /backup\n";
     let config = load("", &[], file).expect("accepted");
     let backup = config.backup.expect("a repository");
@@ -149,7 +151,7 @@ fn postgresql_archives_by_pgha() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_backup_settings_are_refused() {
     let table = "
         cluster: global                                 => another name
         postgres.parameters: {archive_mode: 'on', archive_command: 'cp %p /x'} => pgha archives WAL there
@@ -160,14 +162,14 @@ fn what_cannot_be_is_refused() {
         disk.reserve: 1MiB                              => 128MiB
         backup.wal_max: 1MiB                            => 64MiB
         backup.credentials_file: /no/such/file          => No such file";
-    refuses(table, |more| {
+    assert_refuses(table, |more| {
         let loaded = load("", &[], &format!("{ALONE}{more}\n"));
         loaded.inspect_err(|error| assert!(!error.to_string().contains("hush"), "{error}"))
     });
 }
 
 #[test]
-fn others_must_not_read_the_keys() {
+fn credentials_file_must_not_be_world_readable() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), "repo1-cipher-pass = hush\n").expect("written");
     let path = file.path().display();

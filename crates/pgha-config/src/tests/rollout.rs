@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use super::{load, member, refusal, says, warnings};
+use super::{assert_contains, load, member, refusal, warnings};
 use crate::{CLUSTER_FILE, NAME_FILE};
 
 #[test]
 fn ident_is_refused_for_new_members_only() {
     let file = "postgres.hba: [host all all 10.1.0.0/16 ident]";
-    says(&refusal(load(&member(true).1, &[], file)), "ident");
-    says(
+    assert_contains(&refusal(load(&member(true).1, &[], file)), "ident");
+    assert_contains(
         &warnings(&load(&member(false).1, &[], file).unwrap()),
         "ident",
     );
@@ -21,7 +21,7 @@ fn a_repository_replaces_the_archive_command_of_patroni() {
     let file = "postgresql: {parameters: {archive_mode: on, archive_command: x}}";
     let config = load(&format!("{flags} --backup-repository /repo"), &[], file).unwrap();
     assert_eq!(config.postgres.parameters.iter().count(), 0);
-    says(&warnings(&config), "archive_command | backup.repository");
+    assert_contains(&warnings(&config), "archive_command | backup.repository");
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn names_that_were_stored_as_numbers_stay() {
     fs::write(dir.path().join(NAME_FILE), "31").unwrap();
     let config = load(&flags, &[], "cluster: 2024_01\nname: 0x1F").unwrap();
     assert_eq!((&*config.cluster, config.name.as_str()), ("202401", "31"));
-    says(&warnings(&config), "write 202401 | write 31");
+    assert_contains(&warnings(&config), "write 202401 | write 31");
     assert_eq!(
         load(&flags, &[], "cluster: 2024_02").unwrap().cluster,
         "2024_02"
@@ -44,5 +44,5 @@ fn a_key_that_used_to_be_ignored_does_not_hide_the_data() {
     fs::create_dir(dir.path().join("postgres")).unwrap();
     fs::write(dir.path().join("postgres/PG_VERSION"), "15").unwrap();
     let file = "postgresql:\npostgres.data_dir: /nonexistent";
-    says(&refusal(load(&flags, &[], file)), "move the data");
+    assert_contains(&refusal(load(&flags, &[], file)), "move the data");
 }

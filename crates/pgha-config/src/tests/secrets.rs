@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::{args, around, flags, load, refusal, refuses, warnings};
+use super::{args, assert_refuses, env_with, flags, load, refusal, warnings};
 use crate::*;
 
 #[test]
@@ -15,7 +15,7 @@ fn the_password_comes_from_one_place_and_is_never_shown() {
     let variable = [("PGHA_PG_SUPERUSER_PASSWORD", "s3cret")];
     for config in [
         flags(&from_file),
-        Config::load(&args("--advertise a:1"), &around(&variable)),
+        Config::load(&args("--advertise a:1"), &env_with(&variable)),
     ] {
         let config = config.expect("valid");
         let password = config.postgres.superuser_password.as_ref();
@@ -24,7 +24,7 @@ fn the_password_comes_from_one_place_and_is_never_shown() {
         let shown = format!("{config:?}{table}{}", report(&config, ReportFormat::Json));
         assert!(!shown.contains("s3cret"), "{shown}");
     }
-    let both = Config::load(&args(&from_file), &around(&variable));
+    let both = Config::load(&args(&from_file), &env_with(&variable));
     assert!(refusal(both).contains("give one of them"));
     std::fs::write(file.path(), "s3cret\nsecond\n").expect("written");
     let text = refusal(flags(&from_file));
@@ -45,15 +45,19 @@ fn a_secret_that_others_can_read_is_warned_of() {
         ("postgres.superuser_password: s3cret".to_owned(), "--config"),
     ] {
         std::fs::write(file.path(), text).expect("written");
-        let told = |mode| {
+        let warnings_for = |mode| {
             let mode = std::fs::Permissions::from_mode(mode);
             std::fs::set_permissions(file.path(), mode).expect("own file");
             let config = flags(&format!("--advertise a:1 {flag} {path}"));
             warnings(&config.expect("valid"))
         };
-        assert!(!told(0o600).contains("chmod"), "{flag}");
-        let mended_by = format!("`chmod o-r \"{path}\"`");
-        assert!(told(0o644).contains(&mended_by), "{flag}: {}", told(0o644));
+        assert!(!warnings_for(0o600).contains("chmod"), "{flag}");
+        let fix = format!("`chmod o-r \"{path}\"`");
+        assert!(
+            warnings_for(0o644).contains(&fix),
+            "{flag}: {}",
+            warnings_for(0o644)
+        );
     }
 }
 
@@ -108,7 +112,7 @@ fn issue(directory: &Path, name: &str) {
 }
 
 #[test]
-fn the_files_are_given_together_and_fit() {
+fn certificate_files_must_be_complete_and_match() {
     // Avoid `/tmp`, which may be in memory, where world-readable keys are tolerated.
     let directory = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).expect("a directory");
     issue(directory.path(), "n1");
@@ -120,7 +124,7 @@ fn the_files_are_given_together_and_fit() {
     };
     let config = load("--tls-ca-file @n1.crt --tls-cert-file @n1.crt --tls-key-file @n1.key");
     let config = config.expect("accepted");
-    assert!(config.proves_members() && config.tls.is_some());
+    assert!(config.authenticates_members() && config.tls.is_some());
     assert!(load("--http-cert-file @n1.crt --http-key-file @n1.key --http-tls").is_ok());
     let table = "
         --tls-cert-file @n1.crt                         => tls.ca_file: | missing
@@ -132,5 +136,5 @@ fn the_files_are_given_together_and_fit() {
         --http-cert-file @n1.crt --http-key-file @n1.key => http.cert_file: | add http.tls: true
         --http-token-file @n1.crt                       => http.token_file: | chmod 600
         --http-token-file @n1.key                       => http.token_file: | expected one token";
-    refuses(table, load);
+    assert_refuses(table, load);
 }

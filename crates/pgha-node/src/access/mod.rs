@@ -40,7 +40,7 @@ impl Access {
     /// Makes this process authenticate with the secret, if it has one. `is_member` is true if it
     /// already belongs to a cluster, which may have been formed without a secret.
     pub fn prepare(config: &Config, is_member: bool) -> anyhow::Result<Self> {
-        if !config.proves_members() {
+        if !config.authenticates_members() {
             return Ok(Self::open());
         }
         let secrets = config.secrets.as_ref();

@@ -134,14 +134,14 @@ impl LocalPostgres {
     /// The certificate that pgha has made for this PostgreSQL.
     pub(super) fn certificate(&self) -> Option<ServerCertificate> {
         let (certificate, key) = (self.layout.certificate(), self.layout.certificate_key());
-        let is_there = self.config.proves_members() && certificate.exists() && key.exists();
+        let is_there = self.config.authenticates_members() && certificate.exists() && key.exists();
         is_there.then_some(ServerCertificate { certificate, key })
     }
 
     /// Whether replication between members requires TLS. All members have a certificate once the
     /// cluster requires its secret.
     pub(super) fn requires_tls(&self, state: &ClusterState) -> bool {
-        self.config.proves_members() && state.settings.require_secret
+        self.config.authenticates_members() && state.settings.require_secret
     }
 
     /// The user's server certificate file, if these parameters enable TLS.
@@ -155,7 +155,7 @@ impl LocalPostgres {
     /// accept them.
     pub async fn refuses_certificate(&self, parameters: &UserParameters) -> Option<String> {
         let file = self.users_certificate(parameters);
-        let file = file.filter(|_| self.config.proves_members())?;
+        let file = file.filter(|_| self.config.authenticates_members())?;
         let key = parameters.get("ssl_key_file").unwrap_or("server.key");
         let why = turns_members_away(&file, &self.layout.data_dir.join(key)).await?;
         Some(format!(
@@ -192,7 +192,7 @@ pub(super) fn write(server: &LocalPostgres) -> anyhow::Result<()> {
     };
     let files = server.certificate();
     let files = files.filter(|files| is_whole(&files.certificate) && is_whole(&files.key));
-    if !server.config.proves_members() || files.is_some() {
+    if !server.config.authenticates_members() || files.is_some() {
         return Ok(());
     }
     let (certificate, key) =

@@ -36,7 +36,7 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
         }
         // Before there is an agent, this task shows that the process is not frozen.
         let agent_age = || context.holder.agent_age(clock::now());
-        if context.node.joined().is_none() || agent_age() <= context.node.config.standstill() {
+        if context.node.joined().is_none() || agent_age() <= context.node.config.stall_timeout() {
             manager.notify(&NotifyState::Watchdog);
         }
         if ending {

@@ -135,7 +135,7 @@ async fn take_part(
         let context = Arc::clone(context);
         file.follow(move |secrets| context.node.use_secrets(secrets))?;
     }
-    if let Some(why) = config.refused_initial.as_ref().filter(|_| is_new) {
+    if let Some(why) = config.initial_error.as_ref().filter(|_| is_new) {
         bail!("{why}; no cluster is formed with it");
     }
     let outcome = tokio::select! {

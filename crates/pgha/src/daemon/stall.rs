@@ -20,7 +20,7 @@ const TRANSFER_MAX: Duration = Duration::from_secs(1);
 /// Transfers leadership whenever this member is the Raft leader and its agent has not started, or
 /// has stalled for longer than `agent_stall_ms`.
 pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>) {
-    let stall = context.node.config.standstill();
+    let stall = context.node.config.stall_timeout();
     let mut role = raft.role();
     while role.wait_for(|role| role.is_leader).await.is_ok() {
         tokio::time::sleep(LOOK).await;

@@ -146,7 +146,8 @@ impl ProxyArgs {
         let own = self.listen.0.filter(|own| {
             let here = own.ip().is_loopback() || own.ip().is_unspecified();
             let mut members = endpoints.iter().map(|endpoint| &endpoint.read_write);
-            here && members.any(|member| member.is_loopback() && *member == member.at(own.port()))
+            here && members
+                .any(|member| member.is_loopback() && *member == member.with_port(own.port()))
         });
         match own {
             None => Ok(endpoints),

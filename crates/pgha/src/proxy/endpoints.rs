@@ -66,7 +66,10 @@ fn member(item: &str) -> Result<HostPort, String> {
         (7400, "the members talk to each other"),
         (8008, "they answer health checks"),
     ];
-    match others.iter().find(|(port, _)| found == found.at(*port)) {
+    match others
+        .iter()
+        .find(|(port, _)| found == found.with_port(*port))
+    {
         None => Ok(found),
         Some((_, other)) => Err(format!(
             "--servers: {item:?} has the port where {other}: leave it out, or give the port where applications write"

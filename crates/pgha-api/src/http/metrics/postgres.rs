@@ -75,7 +75,7 @@ fn metrics(found: &Found) -> impl Iterator<Item = MetricFamily> + '_ {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgha_config::{ConfigArgs, Surroundings};
+    use pgha_config::{ConfigArgs, ProcessEnv};
 
     #[test]
     fn the_configuration_turns_them_off() {
@@ -92,7 +92,7 @@ mod tests {
                 ("PGHA_ADVERTISE".into(), "127.0.0.1:1".into()),
                 ("PGHA_HTTP_POSTGRES_METRICS".into(), value.into()),
             ];
-            let around = Surroundings::new(variables, Some("n1".to_owned())).unwrap();
+            let around = ProcessEnv::new(variables, Some("n1".to_owned())).unwrap();
             let config = Config::load(&ConfigArgs::default(), &around).unwrap();
             assert_eq!(statistics(&config, Some(server())).is_some(), are_there);
             assert!(statistics(&config, None).is_none());
