@@ -49,7 +49,7 @@ pub(crate) fn set_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
         found.extend(asides.into_iter().map(|(_, path)| path));
     }
     if holds(disk, STORE) {
-        found.extend(Store::spare_quarantines(&node.config.raft_dir()));
+        found.extend(Store::removable_quarantined_dirs(&node.config.raft_dir()));
     }
     found
 }
@@ -63,7 +63,7 @@ pub(crate) fn delete(node: &Node, disk: &Disk) {
         discard_asides(&server.layout.data_dir, 0);
     }
     if holds(disk, STORE) {
-        for path in Store::spare_quarantines(&node.config.raft_dir()) {
+        for path in Store::removable_quarantined_dirs(&node.config.raft_dir()) {
             // The next warning names any store that could not be removed.
             let _ = fs::remove_dir_all(path);
         }

@@ -38,7 +38,7 @@ pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
 /// Keeps the fsync time current while the Raft store is idle.
 async fn probe_store(node: Arc<Node>) {
     while let Some(joined) = node.joined() {
-        joined.raft.store().probe();
+        joined.raft.store().probe_fsync();
         tick::next(LOOK).await;
     }
 }

@@ -83,7 +83,7 @@ impl OwnStore {
             Some(proof) => drop(self.proof.send_replace(Some(proof))),
             // A peer that remembers a lower sequence does not disprove a detected rollback.
             None if self.proof.borrow().is_some() => {}
-            None => self.raft.vouched_for(),
+            None => self.raft.confirm_store(),
         }
     }
 

@@ -27,16 +27,16 @@ pub(crate) fn until_next(period: Duration) -> Duration {
 /// The timeout of an append. openraft would allow one heartbeat interval, but the receiver has to
 /// fsync, which often takes longer on a host that also runs PostgreSQL. Half a lease, so that one
 /// retry fits.
-pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_millis(300);
+pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Replaces openraft's timeouts. Appends have their own, and a late vote is still useful.
-const ENGINE_DEADLINE: Duration = Duration::from_secs(30);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Tokio, except that no timeout of openraft's is shorter than [`ENGINE_DEADLINE`].
+/// Tokio, except that no timeout of openraft's is shorter than [`ENGINE_TIMEOUT`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct PatientRuntime;
+pub(crate) struct LongTimeoutRuntime;
 
-impl AsyncRuntime for PatientRuntime {
+impl AsyncRuntime for LongTimeoutRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -69,7 +69,7 @@ impl AsyncRuntime for PatientRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(ENGINE_DEADLINE), future)
+        TokioRuntime::timeout(duration.max(ENGINE_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -96,14 +96,14 @@ impl AsyncRuntime for PatientRuntime {
 }
 
 /// Interval of a leader's heartbeats.
-pub(crate) const HEARTBEAT: Duration = Duration::from_millis(150);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 /// The Raft leader lease. A member does not start an election within this time after a message from
 /// the leader (Raft thesis, 6.4.1), and a leader rejects commands if no quorum has answered within
 /// it.
 pub(crate) const LEASE: Duration = Duration::from_millis(600);
 /// A random extra delay after the leader lease expires, so that members do not all start an
 /// election at once (Raft paper, 5.2).
-pub(crate) const EXTRA_PATIENCE: Range<Duration> =
+pub(crate) const ELECTION_JITTER: Range<Duration> =
     Duration::from_millis(50)..Duration::from_millis(350);
 
 /// Entries between two snapshots.
@@ -115,21 +115,21 @@ const ENTRIES_PER_APPEND: u64 = 64;
 
 // Outside these bounds a healthy leader would appear unresponsive.
 const _: () = {
-    let (heartbeat, lease) = (HEARTBEAT.as_millis(), LEASE.as_millis());
+    let (heartbeat, lease) = (HEARTBEAT_INTERVAL.as_millis(), LEASE.as_millis());
     assert!(20 <= heartbeat && heartbeat <= 5000);
     assert!(
         lease >= 3 * heartbeat,
         "one lost packet would start an election"
     );
     assert!(
-        lease >= 2 * ANSWER_DEADLINE.as_millis(),
+        lease >= 2 * APPEND_TIMEOUT.as_millis(),
         "an unanswered append gets a second try"
     );
-    assert!(EXTRA_PATIENCE.start.as_millis() < EXTRA_PATIENCE.end.as_millis());
+    assert!(ELECTION_JITTER.start.as_millis() < ELECTION_JITTER.end.as_millis());
 };
 
 /// openraft's clock ticks every 3/2 of this interval, and heartbeats go out on ticks.
-const INTERVAL_MS: u64 = HEARTBEAT.as_millis() as u64 * 2 / 3;
+const INTERVAL_MS: u64 = HEARTBEAT_INTERVAL.as_millis() as u64 * 2 / 3;
 /// How long after an append openraft itself refuses votes.
 pub(crate) const ENGINE_LEASE: Duration = Duration::from_millis(INTERVAL_MS + 2);
 
@@ -161,7 +161,7 @@ mod tests {
     fn openraft_accepts_its_settings() {
         let config = config("main").validate().unwrap();
         let tick_ms = u128::from(config.heartbeat_interval) * 3 / 2;
-        assert_eq!(tick_ms, HEARTBEAT.as_millis());
+        assert_eq!(tick_ms, HEARTBEAT_INTERVAL.as_millis());
         let engine_lease = u128::from(config.election_timeout_max);
         assert_eq!(ENGINE_LEASE.as_millis(), engine_lease);
     }

@@ -55,14 +55,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<ClusterState, StateError> {
         return Ok(serde_json::from_slice(bytes)?);
     }
     // Read the level first: the state of a newer level may have any shape.
-    let Leading(level, IgnoredAny) = serde_json::from_slice(bytes)?;
+    let LevelPrefix(level, IgnoredAny) = serde_json::from_slice(bytes)?;
     Outdated::check(level)?;
     let (_, state): (Level, ClusterState) = serde_json::from_slice(bytes)?;
     Ok(state)
 }
 
 #[derive(Deserialize)]
-struct Leading(Level, IgnoredAny);
+struct LevelPrefix(Level, IgnoredAny);
 
 #[cfg(test)]
 mod tests {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_first_level_it_is_what_the_first_release_writes() {
+    fn first_level_uses_first_release_format() {
         let bytes = encode(&state(Level::FIRST)).unwrap();
         let text = String::from_utf8(bytes.clone()).unwrap();
         assert!(text.starts_with(r#"{"cluster":"main""#) && !text.contains("level"));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn above_it_the_first_release_cannot_take_it_for_a_state() {
+    fn first_release_rejects_higher_levels() {
         let bytes = encode(&state(Level::KNOWN)).unwrap();
         assert_eq!(decode(&bytes).unwrap(), state(Level::KNOWN));
         // The way release 0.1.0 reads it.
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_one_is_refused_whatever_its_shape() {
+    fn newer_level_is_rejected_whatever_its_shape() {
         for rest in [r#"{"cluster":{"name":"main"}}"#, "7", r#"[1,"x"]"#] {
             let bytes = format!("[{},{rest}]", Level::KNOWN.0 + 1);
             let error = decode(bytes.as_bytes()).unwrap_err();

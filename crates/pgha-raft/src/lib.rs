@@ -30,7 +30,7 @@ pub use encoding::{Outdated, StateError};
 pub use membership::{MembershipChange, MembershipError};
 pub use network::identity::IdentityError;
 pub use node::{InitializeError, LogExtent, RaftNode, RecoverError, StartError};
-pub use role::{Fatal, RoleView};
+pub use role::{RaftFailure, RoleView};
 pub use service::RaftService;
 pub use state_machine::StateView;
 pub use store::{LogMembership, RecordError, Store, StoreError, StoreFailure};

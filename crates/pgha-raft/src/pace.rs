@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::clock::{ANSWER_DEADLINE, HEARTBEAT, LEASE};
+use crate::clock::{APPEND_TIMEOUT, HEARTBEAT_INTERVAL, LEASE};
 
 /// A store write is two fsyncs: the database, then the file `tip`.
 const FSYNCS_PER_WRITE: u32 = 2;
@@ -38,39 +38,39 @@ impl Pace {
     }
 
     /// Extends a timeout for one request and its reply.
-    pub(crate) fn exchange(self, base: Duration) -> Duration {
+    pub(crate) fn request_timeout(self, base: Duration) -> Duration {
         base + self.round_trip * 2
     }
 
     /// Extends a timeout for a request that the receiver has to store. Assumes that its disk is as
     /// fast as this member's.
-    pub(crate) fn stored(self, base: Duration) -> Duration {
-        self.exchange(base) + self.write() * 2
+    pub(crate) fn store_timeout(self, base: Duration) -> Duration {
+        self.request_timeout(base) + self.write_time() * 2
     }
 
     /// Extends a timeout for an entry that the leader stores first and a quorum after it.
-    pub(crate) fn committed(self, base: Duration) -> Duration {
-        self.stored(self.stored(base))
+    pub(crate) fn commit_timeout(self, base: Duration) -> Duration {
+        self.store_timeout(self.store_timeout(base))
     }
 
     /// The timeout of an append.
-    pub(crate) fn append(self) -> Duration {
-        self.stored(ANSWER_DEADLINE)
+    pub(crate) fn append_timeout(self) -> Duration {
+        self.store_timeout(APPEND_TIMEOUT)
     }
 
     /// When a heartbeat, or the reply to it, is late.
-    pub(crate) fn overdue(self) -> Duration {
-        self.exchange(HEARTBEAT * 5 / 3)
+    pub(crate) fn overdue_after(self) -> Duration {
+        self.request_timeout(HEARTBEAT_INTERVAL * 5 / 3)
     }
 
     /// Whether to keep following a leader that has been blocked in a write for `writing`. If this
     /// member's disk is much faster, the leader's is hung and an election helps. If it is not, an
     /// election would only add more slow writes.
-    pub(crate) fn tolerates(self, writing: Duration) -> bool {
+    pub(crate) fn should_wait_for_write(self, writing: Duration) -> bool {
         writing <= self.fsync * FSYNCS_TOLERATED
     }
 
-    fn write(self) -> Duration {
+    fn write_time(self) -> Duration {
         (self.fsync * FSYNCS_PER_WRITE).min(WRITE_MAX)
     }
 }
@@ -94,8 +94,11 @@ mod tests {
     #[test]
     fn a_fast_network_and_disk_leave_the_timeouts_as_they_are() {
         let fast = Pace::default();
-        assert_eq!((fast.lease(), fast.append()), (LEASE, ANSWER_DEADLINE));
-        assert_eq!(fast.committed(ms(5000)), ms(5000));
+        assert_eq!(
+            (fast.lease(), fast.append_timeout()),
+            (LEASE, APPEND_TIMEOUT)
+        );
+        assert_eq!(fast.commit_timeout(ms(5000)), ms(5000));
     }
 
     #[test]
@@ -103,9 +106,12 @@ mod tests {
         for round_trip in [0, 150, 300, 1000] {
             let far = pace(round_trip, 0, 0);
             // An acknowledgement counts from the send, and the next request waits for it.
-            let oldest = HEARTBEAT + far.round_trip * 2;
-            assert!(oldest < far.overdue() && far.overdue() + HEARTBEAT * 2 < far.lease());
-            assert!(far.round_trip < far.append());
+            let oldest = HEARTBEAT_INTERVAL + far.round_trip * 2;
+            assert!(
+                oldest < far.overdue_after()
+                    && far.overdue_after() + HEARTBEAT_INTERVAL * 2 < far.lease()
+            );
+            assert!(far.round_trip < far.append_timeout());
         }
     }
 
@@ -113,20 +119,20 @@ mod tests {
     fn slow_disks_extend_writes_but_not_the_detection_of_a_lost_leader() {
         let slow = pace(0, 1000, 0);
         assert_eq!(slow.lease(), LEASE);
-        assert_eq!(slow.append(), ms(4300));
+        assert_eq!(slow.append_timeout(), ms(4300));
         assert_eq!(
-            pace(0, 3_600_000, 0).append(),
-            ANSWER_DEADLINE + WRITE_MAX * 2
+            pace(0, 3_600_000, 0).append_timeout(),
+            APPEND_TIMEOUT + WRITE_MAX * 2
         );
     }
 
     #[test]
     fn a_leader_is_hung_only_if_this_disk_is_much_faster() {
-        assert!(pace(0, 1000, 0).tolerates(ms(4000)));
-        assert!(!pace(0, 1000, 0).tolerates(ms(9000)));
-        assert!(!pace(0, 5, 0).tolerates(ms(250)));
+        assert!(pace(0, 1000, 0).should_wait_for_write(ms(4000)));
+        assert!(!pace(0, 1000, 0).should_wait_for_write(ms(9000)));
+        assert!(!pace(0, 5, 0).should_wait_for_write(ms(250)));
         // All disks stall together.
-        assert!(pace(0, 14_000, 0).tolerates(ms(15_000)));
+        assert!(pace(0, 14_000, 0).should_wait_for_write(ms(15_000)));
     }
 
     #[test]

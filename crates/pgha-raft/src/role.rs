@@ -10,12 +10,12 @@ use pgha_proto::v1;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::clock::{self, HEARTBEAT};
-use crate::core::leader_contact::Presence;
+use crate::clock::{self, HEARTBEAT_INTERVAL};
+use crate::core::leader_contact::LeaderPresence;
 use crate::core::{Core, Leader};
 use crate::encoding::Outdated;
 use crate::store::StoreFailure;
-use crate::types::{Peer, log_id_out, members, voter_sets};
+use crate::types::{Peer, log_id_to_proto, members, voter_sets};
 
 /// This member's role in the Raft group. No field changes with each heartbeat, so every change is
 /// an event.
@@ -65,7 +65,7 @@ impl RoleView {
 }
 
 pub(crate) fn view(core: &Core, now: Mono) -> RoleView {
-    let server = core.server();
+    let server = core.server_metrics();
     let membership = server.membership_config.membership();
     let state = core.state.borrow().clone();
     let voters: BTreeSet<RaftId> = membership.voter_ids().map(RaftId).collect();
@@ -81,16 +81,20 @@ pub(crate) fn view(core: &Core, now: Mono) -> RoleView {
         is_leader,
         members: members(membership),
         learners: membership.learner_ids().map(RaftId).collect(),
-        effective_membership: server.membership_config.log_id().as_ref().map(log_id_out),
+        effective_membership: server
+            .membership_config
+            .log_id()
+            .as_ref()
+            .map(log_id_to_proto),
         effective_voters: voter_sets(membership),
         committed_voters: state.voters.clone(),
         leader_commit: core
             .leader_contact
-            .heard()
+            .current()
             .commit
             .max(own_commit.map(|id| id.index)),
         applied: state.applied_index(),
-        quorum_fresh: matches!(core.presence(now), Presence::Fresh(_)),
+        quorum_fresh: matches!(core.leader_presence(now), LeaderPresence::Fresh(_)),
         voters,
     }
 }
@@ -98,7 +102,7 @@ pub(crate) fn view(core: &Core, now: Mono) -> RoleView {
 /// Why Raft stopped on this member. The process must exit too; the next one verifies the store on
 /// disk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Fatal {
+pub enum RaftFailure {
     /// A write failed.
     #[error("the Raft store failed: {0}")]
     Store(StoreFailure),
@@ -114,7 +118,7 @@ pub enum Fatal {
 pub(crate) struct Publisher {
     pub core: Arc<Core>,
     pub roles: watch::Sender<RoleView>,
-    pub fatal: watch::Sender<Option<Fatal>>,
+    pub fatal: watch::Sender<Option<RaftFailure>>,
 }
 
 impl Publisher {
@@ -124,23 +128,23 @@ impl Publisher {
         let mut state = self.core.state.clone();
         let mut leader_contact = self.core.leader_contact.changes();
         let mut store = self.core.store.failure();
-        let mut outdated = self.core.links.outdated.subscribe();
+        let mut outdated = self.core.transport.outdated.subscribe();
         loop {
             let now = clock::now();
             let new = view(&self.core, now);
             self.roles.send_if_modified(|old| {
-                let news = *old != new;
-                if news {
+                let is_changed = *old != new;
+                if is_changed {
                     self.core
-                        .links
+                        .transport
                         .channels
                         .retain(|address| new.members.values().any(|peer| peer.address == address));
                     *old = new;
                 }
-                news
+                is_changed
             });
             tokio::select! {
-                () = sleep(recheck(&self.core, now)) => {}
+                () = sleep(recheck_delay(&self.core, now)) => {}
                 changed = server.changed() => if changed.is_err() { break },
                 changed = state.changed() => if changed.is_err() || self.outdated().is_some() { break },
                 _ = outdated.changed() => break,
@@ -153,37 +157,39 @@ impl Publisher {
                 }
             }
         }
-        self.report_end();
+        self.publish_failure();
     }
 
     /// Returns an error if the applied state or another member's message has a feature level that
     /// this binary does not support.
     fn outdated(&self) -> Option<Outdated> {
         let applied = Outdated::check(self.core.state.borrow().state.level).err();
-        applied.or_else(|| *self.core.links.outdated.borrow())
+        applied.or_else(|| *self.core.transport.outdated.borrow())
     }
 
-    fn report_end(&self) {
+    fn publish_failure(&self) {
         let failure = self.core.store.failure().borrow().clone();
         let fatal = match (failure, self.outdated()) {
-            (Some(failure), _) => Fatal::Store(failure),
-            (None, Some(outdated)) => Fatal::Outdated(outdated),
-            (None, None) => Fatal::Raft(match &self.core.raft.metrics().borrow().running_state {
-                Ok(()) => "its task ended".to_owned(),
-                Err(error) => error.to_string(),
-            }),
+            (Some(failure), _) => RaftFailure::Store(failure),
+            (None, Some(outdated)) => RaftFailure::Outdated(outdated),
+            (None, None) => {
+                RaftFailure::Raft(match &self.core.raft.metrics().borrow().running_state {
+                    Ok(()) => "its task ended".to_owned(),
+                    Err(error) => error.to_string(),
+                })
+            }
         };
         self.fatal.send_replace(Some(fatal));
     }
 }
 
 /// Time until the leader's presence has to be checked again.
-fn recheck(core: &Core, now: Mono) -> Duration {
+fn recheck_delay(core: &Core, now: Mono) -> Duration {
     const MARGIN: Duration = Duration::from_millis(2);
-    match core.presence(now) {
-        Presence::Fresh(rest) => rest + MARGIN,
+    match core.leader_presence(now) {
+        LeaderPresence::Fresh(rest) => rest + MARGIN,
         // Poll: the message (on a follower) or reply (on the leader) that restores contact does not
         // wake the publisher.
-        Presence::Silent | Presence::Gone => HEARTBEAT,
+        LeaderPresence::Silent | LeaderPresence::Gone => HEARTBEAT_INTERVAL,
     }
 }

@@ -11,15 +11,15 @@ use pgha_tls::ProvenNames;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::core::Core;
-use crate::core::leader_contact::Presence;
+use crate::core::leader_contact::LeaderPresence;
 use crate::election::{self, prevote};
-use crate::network::channels::{Replies, answer_each};
+use crate::network::channels::{Replies, serve_appends};
 use crate::network::codec::{self, invalid};
 use crate::types::Vote;
 use crate::{clock, ping};
 
 /// How long this member may take to catch up with the log of a leader that hands over.
-const CATCH_UP_DEADLINE: Duration = Duration::from_millis(300);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The Raft gRPC service. It exists before the member takes part in Raft, and answers "unavailable"
 /// until [`RaftNode::start`](crate::RaftNode::start) attaches a running member.
@@ -57,19 +57,19 @@ impl RaftService {
     ) -> Result<Arc<Core>, Status> {
         let core = self.core()?;
         core.check_sender(names, identity)?;
-        core.doubt.reached();
+        core.vote_hold.mark_reached();
         Ok(core)
     }
 
-    pub(crate) async fn take_append(
+    pub(crate) async fn handle_append(
         &self,
         names: &ProvenNames,
         request: v1::AppendRequest,
     ) -> Result<v1::AppendReply, Status> {
         let core = self.admit(names, request.identity.as_ref())?;
-        let rpc = codec::append_in(&request).map_err(invalid)?;
+        let rpc = codec::append_from_proto(&request).map_err(invalid)?;
         let (vote, committed) = (rpc.vote, rpc.leader_commit);
-        hear(&core, &vote);
+        record_leader_contact(&core, &vote);
         // While the disk is stalled, the leader keeps resending entries. Without a limit they would
         // exhaust memory.
         let _one = core.appends.try_acquire().map_err(|_| {
@@ -77,9 +77,9 @@ impl RaftService {
         })?;
         let response = core.raft.append_entries(rpc).await.map_err(stopped)?;
         if response.is_success() {
-            core.leader_contact.hear_commit(&vote, committed.as_ref());
+            core.leader_contact.record_commit(&vote, committed.as_ref());
         }
-        Ok(codec::append_reply_out(&response))
+        Ok(codec::append_reply_to_proto(&response))
     }
 }
 
@@ -93,9 +93,9 @@ impl Raft for RaftService {
     ) -> Result<Response<Replies>, Status> {
         let names = ProvenNames::of(&request);
         let service = self.clone();
-        let replies = answer_each(request.into_inner(), move |request| {
+        let replies = serve_appends(request.into_inner(), move |request| {
             let (service, names) = (service.clone(), names.clone());
-            async move { service.take_append(&names, request).await }
+            async move { service.handle_append(&names, request).await }
         });
         Ok(Response::new(replies))
     }
@@ -107,21 +107,22 @@ impl Raft for RaftService {
         let names = ProvenNames::of(&request);
         let request = request.into_inner();
         let core = self.admit(&names, request.identity.as_ref())?;
-        let rpc = codec::vote_request_in(&request).map_err(invalid)?;
+        let rpc = codec::vote_request_from_proto(&request).map_err(invalid)?;
         // Check again here: a candidate may come without a PreVote, or long after it.
         let now = clock::now();
-        let present = !request.transfer && matches!(core.presence(now), Presence::Fresh(_));
-        if present || core.withholds_votes(now).is_some() {
+        let present =
+            !request.transfer && matches!(core.leader_presence(now), LeaderPresence::Fresh(_));
+        if present || core.vote_hold_remaining(now).is_some() {
             let refusal = VoteResponse {
-                vote: core.server().vote,
+                vote: core.server_metrics().vote,
                 vote_granted: false,
-                last_log_id: core.store.ends().1,
+                last_log_id: core.store.log_bounds().1,
             };
-            return Ok(Response::new(codec::vote_reply_out(&refusal)));
+            return Ok(Response::new(codec::vote_reply_to_proto(&refusal)));
         }
-        core.outwait_engine_lease().await;
+        core.wait_for_engine_lease().await;
         let response = core.raft.vote(rpc).await.map_err(stopped)?;
-        Ok(Response::new(codec::vote_reply_out(&response)))
+        Ok(Response::new(codec::vote_reply_to_proto(&response)))
     }
 
     async fn pre_vote(
@@ -133,8 +134,8 @@ impl Raft for RaftService {
         let core = self.admit(&names, request.identity.as_ref())?;
         let keepalive = request.keepalive.as_ref();
         Ok(Response::new(v1::PreVoteReply {
-            follows: keepalive.is_some_and(|it| ping::keep_following(&core, it)),
-            ..prevote::judge(&core, &request).await
+            follows: keepalive.is_some_and(|it| ping::handle_keepalive(&core, it)),
+            ..prevote::handle_request(&core, &request).await
         }))
     }
 
@@ -147,13 +148,15 @@ impl Raft for RaftService {
         let nothing = || Status::invalid_argument("a snapshot stream without a chunk");
         let first = stream.message().await?.ok_or_else(nothing)?;
         let core = self.admit(&names, first.identity.as_ref())?;
-        let vote = codec::vote_in("vote", first.vote.as_ref()).map_err(invalid)?;
-        hear(&core, &vote);
-        let snapshot = codec::collect(&first, &mut stream, || hear(&core, &vote)).await?;
+        let vote = codec::vote_from_proto("vote", first.vote.as_ref()).map_err(invalid)?;
+        record_leader_contact(&core, &vote);
+        let snapshot =
+            codec::receive_snapshot(&first, &mut stream, || record_leader_contact(&core, &vote))
+                .await?;
         let response = core.raft.install_full_snapshot(vote, snapshot).await;
         let vote = response.map_err(stopped)?.vote;
         Ok(Response::new(v1::SnapshotReply {
-            vote: Some(codec::vote_out(&vote)),
+            vote: Some(codec::vote_to_proto(&vote)),
         }))
     }
 
@@ -164,8 +167,8 @@ impl Raft for RaftService {
         let names = ProvenNames::of(&request);
         let request = request.into_inner();
         let core = self.admit(&names, request.identity.as_ref())?;
-        let deadline = core.pace(clock::now()).stored(CATCH_UP_DEADLINE);
-        let outcome = election::take_over(&core, request.at_least.as_ref(), deadline).await;
+        let deadline = core.pace(clock::now()).store_timeout(CATCH_UP_TIMEOUT);
+        let outcome = election::accept_transfer(&core, request.at_least.as_ref(), deadline).await;
         Ok(Response::new(v1::ElectReply {
             started: outcome.is_ok(),
             reason: outcome.err().unwrap_or_default(),
@@ -174,13 +177,14 @@ impl Raft for RaftService {
 }
 
 /// Records a message from the leader, before any wait for the disk. Ignores deposed leaders.
-fn hear(core: &Core, vote: &Vote) {
-    if vote.is_committed() && *vote >= core.server().vote {
-        let (before, now) = (core.leader_contact.heard(), clock::now());
+fn record_leader_contact(core: &Core, vote: &Vote) {
+    if vote.is_committed() && *vote >= core.server_metrics().vote {
+        let (before, now) = (core.leader_contact.current(), clock::now());
         let leader = vote.leader_id.node_id;
         let last = before.at.filter(|_| before.leader == Some(leader));
-        core.links.note_gap(leader, last.map(|at| now.since(at)));
-        core.leader_contact.hear(vote, now);
+        core.transport
+            .record_gap(leader, last.map(|at| now.since(at)));
+        core.leader_contact.record_message(vote, now);
     }
 }
 

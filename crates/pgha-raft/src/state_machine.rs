@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use crate::encoding::{self, StateError};
 use crate::store::{SnapshotFile, Store};
 use crate::types::{
-    Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig, log_id_out,
-    voter_sets,
+    Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
+    log_id_to_proto, voter_sets,
 };
 
 /// The replicated state after some entry.
@@ -43,7 +43,7 @@ impl StateView {
 /// openraft's state machine. Snapshots (Raft paper, section 7) are built from a clone, so entries
 /// applied meanwhile do not affect them.
 #[derive(Clone)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     store: Store,
     state: ClusterState,
     applied: Option<LogId>,
@@ -52,7 +52,7 @@ pub(crate) struct Machine {
     view: watch::Sender<Arc<StateView>>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Restores the state from the snapshot file; openraft then applies the remaining log.
     pub(crate) fn restore(
         store: Store,
@@ -97,15 +97,15 @@ impl Machine {
     fn publish(&self) {
         self.view.send_replace(Arc::new(StateView {
             state: self.state.clone(),
-            applied: self.applied.as_ref().map(log_id_out),
-            membership: self.membership.log_id().as_ref().map(log_id_out),
+            applied: self.applied.as_ref().map(log_id_to_proto),
+            membership: self.membership.log_id().as_ref().map(log_id_to_proto),
             voters: voter_sets(self.membership.membership()),
             epoch_before_membership: self.epoch_before_membership,
         }));
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
@@ -156,11 +156,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
-        Ok(self.store.snapshot().map(|file| snapshot_of(&file)))
+        Ok(self.store.snapshot().map(|file| to_snapshot(&file)))
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Machine {
+impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
         let state = encoding::encode(&self.state)
             .map_err(|error| StorageIOError::read_state_machine(AnyError::new(&error)))?;
@@ -179,12 +179,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
             .map_err(|error| {
                 StorageIOError::write_snapshot(Some(signature), AnyError::new(&error))
             })?;
-        Ok(snapshot_of(&file))
+        Ok(to_snapshot(&file))
     }
 }
 
 /// Converts a snapshot file to openraft's type.
-fn snapshot_of(file: &SnapshotFile) -> Snapshot {
+fn to_snapshot(file: &SnapshotFile) -> Snapshot {
     Snapshot {
         meta: file.meta.clone(),
         snapshot: Box::new(file.state.clone()),

@@ -6,7 +6,7 @@ use pgha_core::{Applied, ClusterId, Command, Generation, MemberName, RaftId, Sto
 use pgha_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::PatientRuntime;
+use crate::clock::LongTimeoutRuntime;
 
 openraft::declare_raft_types!(
     /// openraft's parameters: commands of the core in, their outcome out.
@@ -17,7 +17,7 @@ openraft::declare_raft_types!(
         Node = Peer,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = Vec<u8>,
-        AsyncRuntime = PatientRuntime,
+        AsyncRuntime = LongTimeoutRuntime,
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
@@ -84,7 +84,7 @@ pub struct Binding {
 }
 
 /// Converts a log id to its wire type, which is also the public one.
-pub(crate) fn log_id_out(id: &LogId) -> v1::LogId {
+pub(crate) fn log_id_to_proto(id: &LogId) -> v1::LogId {
     v1::LogId {
         term: id.leader_id.term,
         leader_raft_id: id.leader_id.node_id,

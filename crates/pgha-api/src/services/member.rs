@@ -95,7 +95,7 @@ impl MemberService {
         let sidecar_gone = request.cause == pgha_guard::EmptyCause::SidecarGone.as_str();
         let leader = joined.raft.leader();
         if let Some(leader) = leader.filter(|l| sidecar_gone && l.name.as_str() == request.holder) {
-            joined.raft.leader_gone(leader.raft_id);
+            joined.raft.mark_leader_gone(leader.raft_id);
         }
     }
 }

@@ -146,7 +146,7 @@ pub async fn ask(
     member: v1::FormMember,
     store: &Store,
 ) -> anyhow::Result<(RaftId, Generation)> {
-    store.probe();
+    store.probe_fsync();
     let mut address = address.to_owned();
     for _ in 0..HOPS_MAX {
         let channel = pgha_runtime::net::channel(&address).context("no address")?;

@@ -55,7 +55,7 @@ impl Grants {
         (shared, gate): (Arc<HolderShared>, Arc<Gate>),
     ) -> Self {
         let adopted = store.adopted_epoch();
-        let reported = store.reported();
+        let reported = store.stored_flush_position();
         let (membership, wait) = (electorate.membership(), electorate.start_wait());
         let grantor = Grantor::started(adopted, reported, membership, started, wait);
         Self {
@@ -120,7 +120,7 @@ impl Grants {
         let mut grantor = self.lock();
         let answer = grantor.renew(clock::now(), renewal);
         if let Some((epoch, flush_lsn)) = grantor.reported() {
-            self.store.keep_told(epoch, flush_lsn);
+            self.store.save_flush_position(epoch, flush_lsn);
         }
         answer
     }

@@ -263,7 +263,7 @@ pub async fn watch(raft: Arc<RaftNode>, context: Arc<Context>) {
         for reply in replies.into_values().flatten() {
             // Use the advertised address: the dialled one may be a load balancer's.
             if let Some(addresses) = reply.addresses {
-                raft.found_at(&StoreId(reply.store_id), &addresses.raft);
+                raft.override_address(&StoreId(reply.store_id), &addresses.raft);
             }
         }
         tokio::time::sleep(PAUSE).await;

@@ -277,7 +277,7 @@ async fn propose(joined: &Joined, command: Command) -> Result<(), NotDone> {
         Ok(Ok(())) => Ok(()),
         Ok(Err(refusal)) => Err(NotDone::Refused(refusal.to_string().into())),
         Err(error @ ProposeError::NotLeader { .. }) => Err(NotDone::Moved(error.to_string())),
-        Err(error) if error.outcome_is_unknown() => Err(NotDone::Unknown(error.to_string())),
+        Err(error) if error.is_outcome_unknown() => Err(NotDone::Unknown(error.to_string())),
         Err(error) => Err(NotDone::Refused(error.to_string().into())),
     }
 }

@@ -161,7 +161,7 @@ impl Watch {
 
     fn note(&self, error: &anyhow::Error) {
         let status = error.downcast_ref::<tonic::Status>();
-        status.inspect(|status| self.raft.note_refusal(status));
+        status.inspect(|status| self.raft.observe_refusal(status));
         // An error with a source comes from the transport, so no member answered.
         let answer = status.filter(|status| std::error::Error::source(*status).is_none());
         let address = &self.target.address;
@@ -181,7 +181,7 @@ impl Watch {
         if news {
             // The member's process is gone. If it was the Raft leader, an election need not wait
             // for a timeout.
-            self.raft.leader_gone(self.target.raft_id);
+            self.raft.mark_leader_gone(self.target.raft_id);
             self.wake.wake();
         }
     }

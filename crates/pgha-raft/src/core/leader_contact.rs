@@ -12,18 +12,18 @@ use crate::core::Core;
 use crate::types::{LogId, Vote};
 
 /// What this member knows about the leader from its messages.
-pub(crate) struct LeaderContact(watch::Sender<Heard>);
+pub(crate) struct LeaderContact(watch::Sender<ContactState>);
 
 /// A snapshot of the contact with the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Heard {
+pub(crate) struct ContactState {
     /// The leader that sent the latest message.
     pub leader: Option<u64>,
     /// When its newest message arrived.
     pub at: Option<Mono>,
     /// Silence is counted from this time at the earliest: the start of the process, or the end of a
     /// pause in which it could not receive.
-    pub deaf_until: Mono,
+    pub listening_since: Mono,
     /// When the process of `leader` was found to have exited.
     pub gone: Option<Mono>,
     /// The highest commit index that a leader reported for an entry of its own term.
@@ -32,7 +32,7 @@ pub(crate) struct Heard {
 
 /// Whether there is a leader to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Presence {
+pub(crate) enum LeaderPresence {
     /// The leader lease, counted from the last message or from startup, has this much time left.
     Fresh(Duration),
     /// No message has arrived for a whole lease.
@@ -41,22 +41,22 @@ pub(crate) enum Presence {
     Gone,
 }
 
-impl Heard {
+impl ContactState {
     /// When the present silence began.
     pub(crate) fn silent_since(&self) -> Mono {
         self.at
-            .map_or(self.deaf_until, |at| at.max(self.deaf_until))
+            .map_or(self.listening_since, |at| at.max(self.listening_since))
     }
 
-    pub(crate) fn presence(&self, now: Mono, lease: Duration) -> Presence {
+    pub(crate) fn presence(&self, now: Mono, lease: Duration) -> LeaderPresence {
         if self.gone.is_some() {
-            return Presence::Gone;
+            return LeaderPresence::Gone;
         }
-        Presence::until(self.silent_since() + lease, now)
+        LeaderPresence::until(self.silent_since() + lease, now)
     }
 }
 
-impl Presence {
+impl LeaderPresence {
     pub(crate) fn until(end: Mono, now: Mono) -> Self {
         if end > now {
             Self::Fresh(end.since(now))
@@ -67,45 +67,45 @@ impl Presence {
 }
 
 impl LeaderContact {
-    /// `leader` is the leader recorded in the store; `deaf_until` is zero if this member is new to
+    /// `leader` is the leader recorded in the store; `listening_since` is zero if this member is new to
     /// Raft.
-    pub(crate) fn new(leader: Option<u64>, deaf_until: Mono) -> Self {
-        Self(watch::Sender::new(Heard {
+    pub(crate) fn new(leader: Option<u64>, listening_since: Mono) -> Self {
+        Self(watch::Sender::new(ContactState {
             leader,
             at: None,
-            deaf_until,
+            listening_since,
             gone: None,
             commit: None,
         }))
     }
 
-    pub(crate) fn heard(&self) -> Heard {
+    pub(crate) fn current(&self) -> ContactState {
         *self.0.borrow()
     }
 
     /// Notifies of a new leader, of its exit and of a higher commit index, but not of each
     /// heartbeat.
-    pub(crate) fn changes(&self) -> watch::Receiver<Heard> {
+    pub(crate) fn changes(&self) -> watch::Receiver<ContactState> {
         self.0.subscribe()
     }
 
     /// Records a message from a leader whose vote is not below this member's own.
-    pub(crate) fn hear(&self, vote: &Vote, now: Mono) {
+    pub(crate) fn record_message(&self, vote: &Vote, now: Mono) {
         let leader = Some(vote.leader_id.node_id);
-        self.update(|heard| {
-            heard.at = Some(now);
-            heard.leader = leader;
-            heard.gone = None;
+        self.update(|contact| {
+            contact.at = Some(now);
+            contact.leader = leader;
+            contact.gone = None;
         });
     }
 
     /// Notes the commit index that a leader reported when its log matched this member's. An index
     /// of an earlier term does not count: a new leader's own index may be behind what is committed
     /// (Raft paper, 5.4.2).
-    pub(crate) fn hear_commit(&self, vote: &Vote, committed: Option<&LogId>) {
+    pub(crate) fn record_commit(&self, vote: &Vote, committed: Option<&LogId>) {
         if let Some(committed) = committed.filter(|id| id.leader_id == vote.leader_id) {
-            self.update(|heard| {
-                heard.commit = heard.commit.max(Some(committed.index));
+            self.update(|contact| {
+                contact.commit = contact.commit.max(Some(committed.index));
             });
         }
     }
@@ -113,28 +113,28 @@ impl LeaderContact {
     /// Records that the process of `leader` has exited. Ignored if there is another leader by now:
     /// the sender of the last message or, without any message, `known` from openraft's vote.
     pub(crate) fn mark_gone(&self, leader: u64, known: Option<u64>, now: Mono) {
-        self.update(|heard| {
-            if heard.at.is_none() && known.is_some() {
-                heard.leader = known;
+        self.update(|contact| {
+            if contact.at.is_none() && known.is_some() {
+                contact.leader = known;
             }
-            if heard.leader == Some(leader) && heard.gone.is_none() {
-                heard.gone = Some(now);
+            if contact.leader == Some(leader) && contact.gone.is_none() {
+                contact.gone = Some(now);
             }
         });
     }
 
     /// Restarts the silence timer after this process was paused, because silence during the pause
     /// proves nothing.
-    pub(crate) fn resumed(&self, now: Mono) {
-        self.update(|heard| heard.deaf_until = heard.deaf_until.max(now));
+    pub(crate) fn reset_silence(&self, now: Mono) {
+        self.update(|contact| contact.listening_since = contact.listening_since.max(now));
     }
 
-    fn update(&self, change: impl FnOnce(&mut Heard)) {
-        self.0.send_if_modified(|heard| {
-            let key = |heard: &Heard| (heard.leader, heard.gone, heard.commit);
-            let before = key(heard);
-            change(heard);
-            before != key(heard)
+    fn update(&self, change: impl FnOnce(&mut ContactState)) {
+        self.0.send_if_modified(|contact| {
+            let key = |contact: &ContactState| (contact.leader, contact.gone, contact.commit);
+            let before = key(contact);
+            change(contact);
+            before != key(contact)
         });
     }
 
@@ -147,10 +147,10 @@ impl LeaderContact {
 /// Withholds the vote of a member whose store may be a stale copy, until a member that could detect
 /// this has answered. A stale store may lack a vote in this term, or an acknowledged entry that the
 /// candidate lacks too (Raft paper, 5.2 and 5.4).
-pub(crate) struct Doubt(Mutex<State>);
+pub(crate) struct VoteHold(Mutex<HoldState>);
 
 #[derive(Clone, Copy)]
-enum State {
+enum HoldState {
     None,
     /// No other member has reached this one since it started: its network may not be up yet.
     Unreached,
@@ -159,25 +159,25 @@ enum State {
     Reached(Mono),
 }
 
-impl Doubt {
-    pub(crate) const fn new(doubted: bool) -> Self {
-        let state = if doubted {
-            State::Unreached
+impl VoteHold {
+    pub(crate) const fn new(may_be_stale: bool) -> Self {
+        let state = if may_be_stale {
+            HoldState::Unreached
         } else {
-            State::None
+            HoldState::None
         };
         Self(Mutex::new(state))
     }
 
     /// Notes that another member's message arrived.
-    pub(crate) fn reached(&self) {
+    pub(crate) fn mark_reached(&self) {
         let mut state = self.lock();
-        if matches!(*state, State::Unreached) {
-            *state = State::Reached(clock::now());
+        if matches!(*state, HoldState::Unreached) {
+            *state = HoldState::Reached(clock::now());
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, HoldState> {
         self.0.lock()
     }
 }
@@ -186,12 +186,12 @@ impl Core {
     /// Returns the minimum time for which this member will still neither vote nor campaign. Once
     /// another member has reached it the wait is bounded, because the others may not remember its
     /// store, or be unable to report it.
-    pub(crate) fn withholds_votes(&self, now: Mono) -> Option<Duration> {
-        let state = *self.doubt.lock();
-        if matches!(state, State::None) {
+    pub(crate) fn vote_hold_remaining(&self, now: Mono) -> Option<Duration> {
+        let state = *self.vote_hold.lock();
+        if matches!(state, HoldState::None) {
             return None;
         }
-        let server = self.server();
+        let server = self.server_metrics();
         let mut voters = server.membership_config.membership().voter_ids();
         // Without another voter, no member could confirm the store.
         if voters.all(|id| id == self.my_id()) {
@@ -199,17 +199,17 @@ impl Core {
         }
         let wait = self.state.borrow().state.settings.start_wait();
         let rest = match state {
-            State::None => return None,
-            State::Unreached => wait,
-            State::Reached(since) => (since + wait).since(now),
+            HoldState::None => return None,
+            HoldState::Unreached => wait,
+            HoldState::Reached(since) => (since + wait).since(now),
         };
         (!rest.is_zero()).then_some(rest)
     }
 
     /// Records that another member has confirmed that the store is not stale.
-    pub(crate) fn vouched_for(&self) {
-        let before = std::mem::replace(&mut *self.doubt.lock(), State::None);
-        if !matches!(before, State::None) {
+    pub(crate) fn confirm_store(&self) {
+        let before = std::mem::replace(&mut *self.vote_hold.lock(), HoldState::None);
+        if !matches!(before, HoldState::None) {
             self.leader_contact.wake();
         }
     }
@@ -226,33 +226,42 @@ mod tests {
     }
 
     #[test]
-    fn silence_counts_from_the_last_message_or_from_the_end_of_deafness() {
+    fn silence_counts_from_last_message_or_resume() {
         let leader_contact = LeaderContact::new(Some(1), at(1000));
-        let presence = |now| leader_contact.heard().presence(at(now), LEASE);
-        assert_eq!(presence(1599), Presence::Fresh(Duration::from_millis(1)));
-        assert_eq!(presence(1600), Presence::Silent);
-        leader_contact.hear(&Vote::new_committed(1, 1), at(2000));
-        assert_eq!(presence(2100), Presence::Fresh(Duration::from_millis(500)));
-        leader_contact.resumed(at(9000));
-        assert_eq!(presence(9100), Presence::Fresh(Duration::from_millis(500)));
-        assert_eq!(presence(9600), Presence::Silent);
+        let presence = |now| leader_contact.current().presence(at(now), LEASE);
+        assert_eq!(
+            presence(1599),
+            LeaderPresence::Fresh(Duration::from_millis(1))
+        );
+        assert_eq!(presence(1600), LeaderPresence::Silent);
+        leader_contact.record_message(&Vote::new_committed(1, 1), at(2000));
+        assert_eq!(
+            presence(2100),
+            LeaderPresence::Fresh(Duration::from_millis(500))
+        );
+        leader_contact.reset_silence(at(9000));
+        assert_eq!(
+            presence(9100),
+            LeaderPresence::Fresh(Duration::from_millis(500))
+        );
+        assert_eq!(presence(9600), LeaderPresence::Silent);
     }
 
     #[test]
-    fn gone_holds_until_a_leader_is_heard() {
+    fn leader_stays_gone_until_next_message() {
         let leader_contact = LeaderContact::new(None, at(0));
-        leader_contact.hear(&Vote::new_committed(1, 1), at(100));
+        leader_contact.record_message(&Vote::new_committed(1, 1), at(100));
         leader_contact.mark_gone(2, Some(2), at(110));
-        assert_eq!(leader_contact.heard().gone, None);
+        assert_eq!(leader_contact.current().gone, None);
         leader_contact.mark_gone(1, None, at(120));
         assert_eq!(
-            leader_contact.heard().presence(at(121), LEASE),
-            Presence::Gone
+            leader_contact.current().presence(at(121), LEASE),
+            LeaderPresence::Gone
         );
-        leader_contact.hear(&Vote::new_committed(2, 3), at(130));
+        leader_contact.record_message(&Vote::new_committed(2, 3), at(130));
         assert!(matches!(
-            leader_contact.heard().presence(at(131), LEASE),
-            Presence::Fresh(_)
+            leader_contact.current().presence(at(131), LEASE),
+            LeaderPresence::Fresh(_)
         ));
     }
 
@@ -261,11 +270,14 @@ mod tests {
         let leader_contact = LeaderContact::new(None, at(0));
         leader_contact.mark_gone(2, Some(3), at(10));
         assert_eq!(
-            (leader_contact.heard().leader, leader_contact.heard().gone),
+            (
+                leader_contact.current().leader,
+                leader_contact.current().gone
+            ),
             (Some(3), None)
         );
         leader_contact.mark_gone(3, Some(3), at(20));
-        assert_eq!(leader_contact.heard().gone, Some(at(20)));
+        assert_eq!(leader_contact.current().gone, Some(at(20)));
     }
 
     #[test]
@@ -273,10 +285,10 @@ mod tests {
         let leader_contact = LeaderContact::new(None, at(0));
         let id = |term, index| LogId::new(openraft::CommittedLeaderId::new(term, 1), index);
         let vote = Vote::new_committed(2, 1);
-        leader_contact.hear_commit(&vote, Some(&id(1, 9)));
-        assert_eq!(leader_contact.heard().commit, None);
-        leader_contact.hear_commit(&vote, Some(&id(2, 7)));
-        leader_contact.hear_commit(&vote, Some(&id(2, 5)));
-        assert_eq!(leader_contact.heard().commit, Some(7));
+        leader_contact.record_commit(&vote, Some(&id(1, 9)));
+        assert_eq!(leader_contact.current().commit, None);
+        leader_contact.record_commit(&vote, Some(&id(2, 7)));
+        leader_contact.record_commit(&vote, Some(&id(2, 5)));
+        assert_eq!(leader_contact.current().commit, Some(7));
     }
 }

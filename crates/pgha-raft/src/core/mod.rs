@@ -16,9 +16,9 @@ use tokio::sync::{Notify, RwLock, Semaphore, watch};
 use tonic::Status;
 
 use crate::clock::{self, ENGINE_LEASE};
-use crate::core::leader_contact::{Doubt, LeaderContact, Presence};
+use crate::core::leader_contact::{LeaderContact, LeaderPresence, VoteHold};
 use crate::encoding::Outdated;
-use crate::network::client::Links;
+use crate::network::client::Transport;
 use crate::network::identity::IdentityError;
 use crate::pace::{Pace, WRITE_BUSY};
 use crate::state_machine::StateView;
@@ -28,9 +28,9 @@ use crate::types::{Membership, Peer, Raft, Vote};
 pub(crate) struct Core {
     pub store: Store,
     pub raft: Raft,
-    pub links: Arc<Links>,
+    pub transport: Arc<Transport>,
     pub leader_contact: LeaderContact,
-    pub doubt: Doubt,
+    pub vote_hold: VoteHold,
     pub state: watch::Receiver<Arc<StateView>>,
     /// Held shared while a command or membership change is proposed. A leadership transfer holds it
     /// exclusively, so that nothing is appended after the target has caught up.
@@ -45,7 +45,7 @@ pub(crate) struct Core {
 pub(crate) struct Pings(Mutex<BTreeMap<u64, Arc<Notify>>>);
 
 impl Pings {
-    pub(crate) fn of(&self, id: u64) -> Arc<Notify> {
+    pub(crate) fn trigger(&self, id: u64) -> Arc<Notify> {
         self.lock().entry(id).or_default().clone()
     }
 
@@ -76,20 +76,20 @@ pub struct Leader {
 impl Core {
     /// Clones openraft's server metrics. A borrow held across an await would block openraft
     /// (openraft#1238).
-    pub(crate) fn server(&self) -> RaftServerMetrics<u64, Peer> {
+    pub(crate) fn server_metrics(&self) -> RaftServerMetrics<u64, Peer> {
         self.raft.server_metrics().borrow().clone()
     }
 
     pub(crate) fn my_id(&self) -> u64 {
-        self.links.me.raft_id.0
+        self.transport.me.raft_id.0
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.server_metrics().borrow().state == ServerState::Leader
     }
 
     pub(crate) fn leader(&self) -> Option<Leader> {
-        let server = self.server();
+        let server = self.server_metrics();
         let id = server.current_leader?;
         let peer = server.membership_config.membership().get_node(&id)?;
         Some(Leader {
@@ -101,64 +101,67 @@ impl Core {
 
     /// The measured latencies for messages to all voters.
     pub(crate) fn pace(&self, now: Mono) -> Pace {
-        let config = self.server().membership_config;
-        self.links.pace(config.voter_ids(), now)
+        let config = self.server_metrics().membership_config;
+        self.transport.pace(config.voter_ids(), now)
     }
 
     /// Since when pings have reached a quorum without an outage; `now` if they do not.
-    pub(crate) fn reaches_quorum_since(&self, now: Mono) -> Mono {
-        let config = self.server().membership_config;
+    pub(crate) fn quorum_reachable_since(&self, now: Mono) -> Mono {
+        let config = self.server_metrics().membership_config;
         let voters = config.membership().get_joint_config();
-        self.links.reach().quorum_since(voters, now)
+        self.transport.reachability().quorum_since(voters, now)
     }
 
     /// Whether a slow or hung write keeps this member from storing a vote now.
     pub(crate) fn is_writing(&self, now: Mono) -> bool {
-        self.links.disk.writing(now) > Some(WRITE_BUSY)
+        self.transport.disk.current_write_time(now) > Some(WRITE_BUSY)
     }
 
     /// When a quorum last acknowledged this member as leader; `None` if it is not the leader.
     pub(crate) fn quorum_ack(&self, now: Mono) -> Option<Mono> {
-        let server = self.server();
+        let server = self.server_metrics();
         if server.state != ServerState::Leader {
             return None;
         }
         let membership = server.membership_config.membership();
         let voters = membership.get_joint_config();
-        let acks = &self.links.acks;
-        acks.quorum(&server.vote, self.my_id(), now, voters)
+        let acks = &self.transport.acks;
+        acks.quorum_acked_at(&server.vote, self.my_id(), now, voters)
     }
 
     /// Returns true if a quorum answered this leader within the lease. openraft does not step down
     /// without a quorum.
-    pub(crate) fn quorum_is_fresh(&self, now: Mono) -> bool {
+    pub(crate) fn is_quorum_fresh(&self, now: Mono) -> bool {
         self.quorum_ack(now)
             .is_some_and(|acked| now.since(acked) <= self.pace(now).lease())
     }
 
     /// Whether there is a live leader, possibly this member, that it should not help to depose.
-    pub(crate) fn presence(&self, now: Mono) -> Presence {
+    pub(crate) fn leader_presence(&self, now: Mono) -> LeaderPresence {
         let lease = self.pace(now).lease();
-        if !self.leads() {
-            return self.leader_contact.heard().presence(now, lease);
+        if !self.is_leader() {
+            return self.leader_contact.current().presence(now, lease);
         }
         let acked = self.quorum_ack(now);
-        Presence::until(acked.map_or(Mono::ZERO, |acked| acked + lease), now)
+        LeaderPresence::until(acked.map_or(Mono::ZERO, |acked| acked + lease), now)
     }
 
-    /// Checks the identity of a message. Notes a newer generation, for [`Links::generation_seen`].
-    pub(crate) fn check(&self, identity: Option<&v1::Identity>) -> Result<Parties, IdentityError> {
+    /// Checks the identity of a message. Notes a newer generation, for [`Transport::generation_seen`].
+    pub(crate) fn check_identity(
+        &self,
+        identity: Option<&v1::Identity>,
+    ) -> Result<Parties, IdentityError> {
         let admitted = |id: RaftId| self.admitted_store(id);
-        let checked = self.links.me.check(identity, admitted);
+        let checked = self.transport.me.check(identity, admitted);
         if let Err(IdentityError::Generation { theirs, .. }) = &checked {
-            self.links.hear_generation(*theirs);
+            self.transport.observe_generation(*theirs);
         }
         let parties = checked?;
         if self.state.borrow().state.ruled_out.contains(&parties.from) {
             return Err(IdentityError::RuledOut(parties.from));
         }
         if let Err(outdated) = Outdated::check(parties.level) {
-            self.links.outdated.send_replace(Some(outdated));
+            self.transport.outdated.send_replace(Some(outdated));
             return Err(outdated.into());
         }
         Ok(parties)
@@ -171,8 +174,8 @@ impl Core {
         names: &ProvenNames,
         identity: Option<&v1::Identity>,
     ) -> Result<Parties, Status> {
-        let parties = self.check(identity)?;
-        let server = self.server();
+        let parties = self.check_identity(identity)?;
+        let server = self.server_metrics();
         let peer = server
             .membership_config
             .membership()
@@ -182,21 +185,21 @@ impl Core {
     }
 
     fn admitted_store(&self, id: RaftId) -> Option<StoreId> {
-        let server = self.server();
+        let server = self.server_metrics();
         let peer = server.membership_config.membership().get_node(&id.0)?;
         Some(peer.store_id.clone()).filter(|store_id| !store_id.0.is_empty())
     }
 
     /// Records that the process of `leader` has exited.
     pub(crate) fn mark_gone(&self, leader: u64) {
-        let known = self.server().current_leader;
+        let known = self.server_metrics().current_leader;
         self.leader_contact.mark_gone(leader, known, clock::now());
     }
 
     /// Waits until openraft's own, much shorter lease has passed as well.
-    pub(crate) async fn outwait_engine_lease(&self) {
+    pub(crate) async fn wait_for_engine_lease(&self) {
         const MARGIN: Duration = Duration::from_millis(3);
-        let end = self.leader_contact.heard().silent_since() + ENGINE_LEASE + MARGIN;
+        let end = self.leader_contact.current().silent_since() + ENGINE_LEASE + MARGIN;
         let rest = end.since(clock::now());
         if !rest.is_zero() {
             tokio::time::sleep(rest).await;
@@ -231,14 +234,14 @@ pub const COMMAND_BYTES_MAX: usize = 16 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was written. Propose to the leader instead.
-    #[error("this member does not lead the Raft group, {}", known(.leader.as_ref()))]
+    #[error("this member does not lead the Raft group, {}", describe_leader(.leader.as_ref()))]
     NotLeader {
         /// The Raft leader, if known.
         leader: Option<Leader>,
     },
     /// Nothing was written. openraft would accept the command and keep it until a quorum is back,
     /// perhaps long after the caller gave up.
-    #[error("no quorum answered this leader for {}", since(.silent))]
+    #[error("no quorum answered this leader for {}", describe_silence(.silent))]
     NoQuorum {
         /// Time since a quorum last answered; `None` if none ever did.
         silent: Option<Duration>,
@@ -248,8 +251,8 @@ pub enum ProposeError {
     TimedOut(Duration),
     /// The command was written, then this member lost leadership. The command may still be
     /// committed.
-    #[error("this member lost the lead before the outcome was known, {}", known(.leader.as_ref()))]
-    LostLead {
+    #[error("this member lost the lead before the outcome was known, {}", describe_leader(.leader.as_ref()))]
+    LeadershipLost {
         /// The current Raft leader, if known.
         leader: Option<Leader>,
     },
@@ -266,22 +269,22 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// Whether the command may still be committed.
-    pub fn outcome_is_unknown(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         match self {
-            Self::TimedOut(_) | Self::LostLead { .. } | Self::Fatal(_) => true,
+            Self::TimedOut(_) | Self::LeadershipLost { .. } | Self::Fatal(_) => true,
             Self::NotLeader { .. } | Self::NoQuorum { .. } | Self::TooLarge { .. } => false,
         }
     }
 }
 
-fn known(leader: Option<&Leader>) -> String {
+fn describe_leader(leader: Option<&Leader>) -> String {
     leader.map_or_else(
         || "who leads is not known".to_owned(),
         |leader| format!("{} at {} leads", leader.name, leader.address),
     )
 }
 
-fn since(silent: &Option<Duration>) -> String {
+fn describe_silence(silent: &Option<Duration>) -> String {
     silent.map_or_else(
         || "as long as it leads".to_owned(),
         |silent| format!("{silent:?}"),
@@ -289,14 +292,14 @@ fn since(silent: &Option<Duration>) -> String {
 }
 
 /// Fails unless this member is the leader and a quorum confirmed that within the lease.
-pub(crate) fn check_lead(core: &Core) -> Result<(), ProposeError> {
-    if !core.leads() {
+pub(crate) fn check_leadership(core: &Core) -> Result<(), ProposeError> {
+    if !core.is_leader() {
         return Err(ProposeError::NotLeader {
             leader: core.leader(),
         });
     }
     let now = clock::now();
-    if !core.quorum_is_fresh(now) {
+    if !core.is_quorum_fresh(now) {
         return Err(ProposeError::NoQuorum {
             silent: core.quorum_ack(now).map(|acked| now.since(acked)),
         });

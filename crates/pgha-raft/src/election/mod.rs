@@ -15,43 +15,43 @@ use pgha_proto::{log_id_text, v1};
 use rand::Rng;
 use tokio::time::{sleep, timeout};
 
-use crate::clock::{self, EXTRA_PATIENCE, HEARTBEAT, LEASE};
-use crate::core::leader_contact::Presence;
+use crate::clock::{self, ELECTION_JITTER, HEARTBEAT_INTERVAL, LEASE};
+use crate::core::leader_contact::LeaderPresence;
 use crate::core::{Core, term};
-use crate::election::heartbeat::Pulse;
-use crate::election::timer::{Next, Patience};
-use crate::network::codec::log_id_in;
-use crate::types::{Vote, log_id_out};
+use crate::election::heartbeat::HeartbeatControl;
+use crate::election::timer::{ElectionTimer, TimerAction};
+use crate::network::codec::log_id_from_proto;
+use crate::types::{Vote, log_id_to_proto};
 
 pub(crate) mod prevote;
 
 /// How long an election may take to show its result, counted from this member's last write.
-const ELECTION_DEADLINE: Duration = Duration::from_millis(400);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long the task sleeps when nothing is due; a change wakes it earlier.
-const IDLE: Duration = Duration::from_secs(3600);
+const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 
-pub(crate) struct Supervisor {
+pub(crate) struct ElectionTask {
     core: Arc<Core>,
-    patience: Patience,
+    timer: ElectionTimer,
     /// The highest term in a rejected PreVote. openraft only learns terms from real votes.
     term_seen: u64,
     /// Whether this member was a voter but not the leader at the last step.
-    waits: bool,
+    was_follower: bool,
     /// The vote at the last step.
     vote: Vote,
-    pulse: Pulse,
+    heartbeats: HeartbeatControl,
 }
 
-impl Supervisor {
+impl ElectionTask {
     pub(crate) fn new(core: Arc<Core>) -> Self {
-        let patience = Patience::new(draw());
+        let timer = ElectionTimer::new(random_jitter());
         Self {
-            vote: core.server().vote,
+            vote: core.server_metrics().vote,
             core,
-            patience,
+            timer,
             term_seen: 0,
-            waits: false,
-            pulse: Pulse::default(),
+            was_follower: false,
+            heartbeats: HeartbeatControl::default(),
         }
     }
 
@@ -73,69 +73,69 @@ impl Supervisor {
                 }
                 _ = leader_contact.changed() => {}
             }
-            self.notice_pause(asleep_from + planned);
+            self.detect_pause(asleep_from + planned);
         }
     }
 
     /// Restarts the election timer if this process was paused, because the leader's messages may
     /// still be queued in its sockets.
-    fn notice_pause(&mut self, planned: Mono) {
+    fn detect_pause(&mut self, planned: Mono) {
         let now = clock::now();
         if now.since(planned) > LEASE / 2 {
             tracing::warn!(late = ?now.since(planned), "this process was paused; waiting for the leader anew");
-            self.core.leader_contact.resumed(now);
-            self.patience = Patience::new(draw());
+            self.core.leader_contact.reset_silence(now);
+            self.timer = ElectionTimer::new(random_jitter());
         }
     }
 
     /// Does what is due, and returns when the next step is due.
     async fn step(&mut self, now: Mono) -> Mono {
-        let server = self.core.server();
+        let server = self.core.server_metrics();
         let me = self.core.my_id();
         let membership = server.membership_config.membership();
         let is_voter = membership.voter_ids().any(|id| id == me);
         if server.state == ServerState::Leader {
-            if std::mem::take(&mut self.waits) {
+            if std::mem::take(&mut self.was_follower) {
                 // openraft's own lease begins with the election too, and would refuse the vote of a
                 // transfer.
-                self.core.leader_contact.resumed(now);
+                self.core.leader_contact.reset_silence(now);
             }
-            return self.pulse.lead(&self.core, now);
+            return self.heartbeats.tick(&self.core, now);
         }
-        self.pulse.rest(&self.core);
+        self.heartbeats.resume(&self.core);
         if !is_voter {
-            self.waits = false;
-            return now + IDLE;
+            self.was_follower = false;
+            return now + IDLE_INTERVAL;
         }
-        if !self.waits {
+        if !self.was_follower {
             // This member has just become a follower, so delay its campaign. A cluster's founder is
             // already a candidate, and a deposed leader has just learned of its successor.
-            self.waits = true;
-            self.patience.not_before = now + draw();
+            self.was_follower = true;
+            self.timer.not_before = now + random_jitter();
         }
-        if let Some(rest) = self.core.withholds_votes(now) {
+        if let Some(rest) = self.core.vote_hold_remaining(now) {
             return now + rest;
         }
-        let alone = membership.voter_ids().all(|id| id == me);
-        self.adapt(server.vote, now);
-        let heard = self.core.leader_contact.heard();
-        match self.patience.next(now, &heard, alone) {
-            Next::Wait(until) => until,
+        let is_sole_voter = membership.voter_ids().all(|id| id == me);
+        self.adjust_timer(server.vote, now);
+        let contact = self.core.leader_contact.current();
+        match self.timer.next(now, &contact, is_sole_voter) {
+            TimerAction::Wait(until) => until,
             // openraft would start the election once the disk recovers, and depose whichever member
             // is leader then.
-            Next::Stand if self.core.is_writing(now) => now + HEARTBEAT,
-            Next::Look(leader) => {
+            TimerAction::Campaign if self.core.is_writing(now) => now + HEARTBEAT_INTERVAL,
+            TimerAction::ProbeLeader(leader) => {
                 self.core.pings.request_all();
-                prevote::look(&self.core, leader).await;
-                self.patience.looked = Some(clock::now());
+                prevote::probe_leader(&self.core, leader).await;
+                self.timer.last_probe = Some(clock::now());
                 clock::now()
             }
-            Next::Stand => {
-                self.stand(alone).await;
+            TimerAction::Campaign => {
+                self.campaign(is_sole_voter).await;
                 let now = clock::now();
-                self.patience = Patience {
-                    not_before: now + draw(),
-                    ..Patience::new(draw())
+                self.timer = ElectionTimer {
+                    not_before: now + random_jitter(),
+                    ..ElectionTimer::new(random_jitter())
                 };
                 now
             }
@@ -144,40 +144,44 @@ impl Supervisor {
 
     /// Adjusts the election timer for measured latencies, network outages and another member's
     /// candidacy.
-    fn adapt(&mut self, vote: Vote, now: Mono) {
+    fn adjust_timer(&mut self, vote: Vote, now: Mono) {
         let pace = self.core.pace(now);
-        self.patience.pace = pace;
-        self.patience.reached = self.core.reaches_quorum_since(now);
+        self.timer.pace = pace;
+        self.timer.quorum_reachable_since = self.core.quorum_reachable_since(now);
         let is_new = std::mem::replace(&mut self.vote, vote) != vote;
         // `stand` has waited for its own election already.
-        let is_transfer = self.core.links.transfer_term.load(Ordering::SeqCst) == term(&vote);
+        let is_transfer = self.core.transport.transfer_term.load(Ordering::SeqCst) == term(&vote);
         let is_awaited = is_transfer || vote.leader_id.node_id != self.core.my_id();
         if is_new && is_awaited && !vote.is_committed() {
             // The winner stores its first entry before it sends anything.
-            self.patience.hold(now + pace.stored(ELECTION_DEADLINE));
+            self.timer
+                .postpone(now + pace.store_timeout(ELECTION_TIMEOUT));
         }
     }
 
-    async fn stand(&mut self, alone: bool) {
-        let before = self.core.server();
-        let heard = self.core.leader_contact.heard();
-        if !alone {
+    async fn campaign(&mut self, is_sole_voter: bool) {
+        let before = self.core.server_metrics();
+        let contact = self.core.leader_contact.current();
+        if !is_sole_voter {
             let term = term(&before.vote).max(self.term_seen) + 1;
-            let gone_leader = heard.leader.filter(|_| heard.gone.is_some());
-            let tally = prevote::ask(&self.core, term, gone_leader).await;
+            let gone_leader = contact.leader.filter(|_| contact.gone.is_some());
+            let tally = prevote::request_votes(&self.core, term, gone_leader).await;
             self.term_seen = self.term_seen.max(tally.term_seen);
             if !tally.granted {
                 return;
             }
         }
         // A leader's message may have arrived during the PreVote.
-        let present = matches!(self.core.presence(clock::now()), Presence::Fresh(_));
-        if (present && !alone) || self.core.server().vote != before.vote {
+        let present = matches!(
+            self.core.leader_presence(clock::now()),
+            LeaderPresence::Fresh(_)
+        );
+        if (present && !is_sole_voter) || self.core.server_metrics().vote != before.vote {
             return;
         }
         tracing::info!(
             term = term(&before.vote) + 1,
-            gone = heard.gone.is_some(),
+            gone = contact.gone.is_some(),
             "standing for election"
         );
         elect(&self.core).await;
@@ -188,7 +192,7 @@ impl Supervisor {
 /// no candidate has won in time.
 pub(crate) async fn elect(core: &Core) {
     let mut roles = core.raft.server_metrics();
-    let before = core.server().vote;
+    let before = core.server_metrics().vote;
     if core.raft.trigger().elect().await.is_err() {
         return;
     }
@@ -198,37 +202,37 @@ pub(crate) async fn elect(core: &Core) {
         server.vote != before && (server.state == ServerState::Leader || follows)
     });
     let mut decided = std::pin::pin!(decided);
-    let mut rest = ELECTION_DEADLINE;
+    let mut rest = ELECTION_TIMEOUT;
     // The caller's next step sees the winner, if there is one.
     while !rest.is_zero() && timeout(rest, &mut decided).await.is_err() {
         let now = clock::now();
-        let deadline = core.pace(now).stored(ELECTION_DEADLINE);
-        rest = deadline.saturating_sub(core.links.disk.idle(now));
+        let deadline = core.pace(now).store_timeout(ELECTION_TIMEOUT);
+        rest = deadline.saturating_sub(core.transport.disk.idle_time(now));
     }
 }
 
-fn draw() -> Duration {
-    rand::rng().random_range(EXTRA_PATIENCE)
+fn random_jitter() -> Duration {
+    rand::rng().random_range(ELECTION_JITTER)
 }
 
 /// Takes over leadership at the leader's request, which needs no PreVote.
-pub(crate) async fn take_over(
+pub(crate) async fn accept_transfer(
     core: &Core,
     at_least: Option<&v1::LogId>,
     deadline: Duration,
 ) -> Result<(), String> {
-    let wanted = at_least.map(log_id_in);
+    let wanted = at_least.map(log_id_from_proto);
     let mut progress = core.raft.data_metrics();
-    let caught_up = progress.wait_for(|_| core.store.ends().1 >= wanted);
+    let caught_up = progress.wait_for(|_| core.store.log_bounds().1 >= wanted);
     if !matches!(timeout(deadline, caught_up).await, Ok(Ok(_))) {
-        let last = core.store.ends().1.as_ref().map(log_id_out);
+        let last = core.store.log_bounds().1.as_ref().map(log_id_to_proto);
         return Err(format!(
             "the log ends at {} after {deadline:?}, {} is needed",
             log_id_text(last.as_ref()),
             log_id_text(at_least),
         ));
     }
-    let server = core.server();
+    let server = core.server_metrics();
     let me = core.my_id();
     if server.state == ServerState::Leader {
         return Ok(());
@@ -241,14 +245,14 @@ pub(crate) async fn take_over(
     {
         return Err("this member has no vote".to_owned());
     }
-    if core.withholds_votes(clock::now()).is_some() {
+    if core.vote_hold_remaining(clock::now()).is_some() {
         return Err("no other member has confirmed its store yet".to_owned());
     }
     if core.is_writing(clock::now()) {
         return Err("its disk has not finished a write".to_owned());
     }
     let term = term(&server.vote) + 1;
-    core.links.transfer_term.store(term, Ordering::SeqCst);
+    core.transport.transfer_term.store(term, Ordering::SeqCst);
     tracing::info!(term, "taking the lead at the leader's request");
     elect(core).await;
     Ok(())

@@ -4,92 +4,101 @@ use std::time::Duration;
 
 use pgha_core::Mono;
 
-use crate::clock::HEARTBEAT;
-use crate::core::leader_contact::Heard;
+use crate::clock::HEARTBEAT_INTERVAL;
+use crate::core::leader_contact::ContactState;
 use crate::pace::Pace;
 
 /// After this many heartbeats without a message, the member checks whether the leader's port is
 /// open.
 const SILENT_HEARTBEATS: u32 = 2;
 /// Heartbeat intervals between two probes of the leader's port.
-const LOOK_HEARTBEATS: u32 = 2;
+const PROBE_HEARTBEATS: u32 = 2;
 /// If the leader is known to have exited, the jitter is divided by this. The rest is enough that
 /// two members that learn of it together rarely campaign together.
-const GONE_SHARE: u32 = 4;
+const GONE_JITTER_DIVISOR: u32 = 4;
 
 /// Determines when a follower probes the leader or starts an election.
 #[derive(Clone, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct ElectionTimer {
     /// A random extra delay, chosen again for each candidacy.
-    pub extra: Duration,
+    pub jitter: Duration,
     /// When the leader's port was last probed.
-    pub looked: Option<Mono>,
+    pub last_probe: Option<Mono>,
     /// Do not campaign before this time: the last candidacy failed, or another one is in progress.
     pub not_before: Mono,
     /// Since when a quorum has been reachable. Silence during an outage proves nothing about the
     /// leader.
-    pub reached: Mono,
+    pub quorum_reachable_since: Mono,
     pub pace: Pace,
 }
 
 /// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum TimerAction {
     /// Do nothing until then.
     Wait(Mono),
     /// Check whether a process listens on this leader's port.
-    Look(u64),
+    ProbeLeader(u64),
     /// Ask the others whether they would vote for this member.
-    Stand,
+    Campaign,
 }
 
-impl Patience {
-    pub(crate) fn new(extra: Duration) -> Self {
+impl ElectionTimer {
+    pub(crate) fn new(jitter: Duration) -> Self {
         Self {
-            extra,
-            looked: None,
+            jitter,
+            last_probe: None,
             not_before: Mono::ZERO,
-            reached: Mono::ZERO,
+            quorum_reachable_since: Mono::ZERO,
             pace: Pace::default(),
         }
     }
 
     /// Postpones the next campaign to at least `until` plus the jitter.
-    pub(crate) fn hold(&mut self, until: Mono) {
-        self.not_before = self.not_before.max(until + self.extra);
+    pub(crate) fn postpone(&mut self, until: Mono) {
+        self.not_before = self.not_before.max(until + self.jitter);
     }
 
     /// Returns the next action. A sole voter campaigns immediately.
-    pub(crate) fn next(&self, now: Mono, heard: &Heard, alone: bool) -> Next {
-        let stand_at = self.stand_at(heard, alone);
-        if stand_at <= now {
-            return Next::Stand;
+    pub(crate) fn next(
+        &self,
+        now: Mono,
+        contact: &ContactState,
+        is_sole_voter: bool,
+    ) -> TimerAction {
+        let campaign_at = self.campaign_at(contact, is_sole_voter);
+        if campaign_at <= now {
+            return TimerAction::Campaign;
         }
-        match self.look(heard) {
-            Some((leader, at)) if at <= now => Next::Look(leader),
-            Some((_, at)) => Next::Wait(at.min(stand_at)),
-            None => Next::Wait(stand_at),
+        match self.next_probe(contact) {
+            Some((leader, at)) if at <= now => TimerAction::ProbeLeader(leader),
+            Some((_, at)) => TimerAction::Wait(at.min(campaign_at)),
+            None => TimerAction::Wait(campaign_at),
         }
     }
 
-    fn stand_at(&self, heard: &Heard, alone: bool) -> Mono {
-        if alone {
+    fn campaign_at(&self, contact: &ContactState, is_sole_voter: bool) -> Mono {
+        if is_sole_voter {
             return Mono::ZERO;
         }
-        let due = match heard.gone {
-            Some(since) => since + self.extra / GONE_SHARE,
-            None => heard.silent_since().max(self.reached) + self.pace.lease() + self.extra,
+        let due = match contact.gone {
+            Some(since) => since + self.jitter / GONE_JITTER_DIVISOR,
+            None => {
+                contact.silent_since().max(self.quorum_reachable_since)
+                    + self.pace.lease()
+                    + self.jitter
+            }
         };
         due.max(self.not_before)
     }
 
-    fn look(&self, heard: &Heard) -> Option<(u64, Mono)> {
-        let leader = heard.leader.filter(|_| heard.gone.is_none())?;
-        let silent = heard.silent_since();
-        let late = HEARTBEAT * SILENT_HEARTBEATS + HEARTBEAT / 2;
-        let first = silent + self.pace.exchange(late);
-        let next = match self.looked.filter(|&looked| looked > silent) {
-            Some(looked) => first.max(looked + HEARTBEAT * LOOK_HEARTBEATS),
+    fn next_probe(&self, contact: &ContactState) -> Option<(u64, Mono)> {
+        let leader = contact.leader.filter(|_| contact.gone.is_none())?;
+        let silent = contact.silent_since();
+        let late = HEARTBEAT_INTERVAL * SILENT_HEARTBEATS + HEARTBEAT_INTERVAL / 2;
+        let first = silent + self.pace.request_timeout(late);
+        let next = match self.last_probe.filter(|&probed| probed > silent) {
+            Some(probed) => first.max(probed + HEARTBEAT_INTERVAL * PROBE_HEARTBEATS),
             None => first,
         };
         Some((leader, next))
@@ -104,58 +113,69 @@ mod tests {
         Mono::from_millis(millis)
     }
 
-    fn heard(at_ms: u64) -> Heard {
-        Heard {
+    fn contact_at(at_ms: u64) -> ContactState {
+        ContactState {
             leader: Some(1),
             at: Some(at(at_ms)),
-            deaf_until: Mono::ZERO,
+            listening_since: Mono::ZERO,
             gone: None,
             commit: None,
         }
     }
 
     #[test]
-    fn looks_when_heartbeats_stop_and_stands_after_the_lease() {
-        let mut patience = Patience::new(Duration::from_millis(100));
-        let next = |patience: &Patience, now, heard: &Heard| patience.next(at(now), heard, false);
-        let quiet = heard(1000);
-        assert_eq!(next(&patience, 1000, &quiet), Next::Wait(at(1375)));
-        assert_eq!(next(&patience, 1375, &quiet), Next::Look(1));
-        patience.looked = Some(at(1376));
-        assert_eq!(next(&patience, 1377, &quiet), Next::Wait(at(1676)));
-        patience.looked = Some(at(1655));
-        assert_eq!(next(&patience, 1660, &quiet), Next::Wait(at(1700)));
-        assert_eq!(next(&patience, 1700, &quiet), Next::Stand);
+    fn probes_when_heartbeats_stop_and_campaigns_after_lease() {
+        let mut timer = ElectionTimer::new(Duration::from_millis(100));
+        let next = |timer: &ElectionTimer, now, contact: &ContactState| {
+            timer.next(at(now), contact, false)
+        };
+        let quiet = contact_at(1000);
+        assert_eq!(next(&timer, 1000, &quiet), TimerAction::Wait(at(1375)));
+        assert_eq!(next(&timer, 1375, &quiet), TimerAction::ProbeLeader(1));
+        timer.last_probe = Some(at(1376));
+        assert_eq!(next(&timer, 1377, &quiet), TimerAction::Wait(at(1676)));
+        timer.last_probe = Some(at(1655));
+        assert_eq!(next(&timer, 1660, &quiet), TimerAction::Wait(at(1700)));
+        assert_eq!(next(&timer, 1700, &quiet), TimerAction::Campaign);
         // A new message restarts the timer.
-        assert_eq!(next(&patience, 1700, &heard(1690)), Next::Wait(at(2065)));
+        assert_eq!(
+            next(&timer, 1700, &contact_at(1690)),
+            TimerAction::Wait(at(2065))
+        );
     }
 
     #[test]
-    fn a_gone_leader_ends_patience_but_not_the_pause_after_a_failed_candidacy() {
-        let mut patience = Patience::new(Duration::from_millis(100));
-        let gone = Heard {
+    fn leader_exit_skips_lease_but_not_backoff() {
+        let mut timer = ElectionTimer::new(Duration::from_millis(100));
+        let gone = ContactState {
             gone: Some(at(1010)),
-            ..heard(1000)
+            ..contact_at(1000)
         };
-        assert_eq!(patience.next(at(1010), &gone, false), Next::Wait(at(1035)));
-        assert_eq!(patience.next(at(1035), &gone, false), Next::Stand);
-        patience.not_before = at(1200);
-        assert_eq!(patience.next(at(1040), &gone, false), Next::Wait(at(1200)));
+        assert_eq!(
+            timer.next(at(1010), &gone, false),
+            TimerAction::Wait(at(1035))
+        );
+        assert_eq!(timer.next(at(1035), &gone, false), TimerAction::Campaign);
+        timer.not_before = at(1200);
+        assert_eq!(
+            timer.next(at(1040), &gone, false),
+            TimerAction::Wait(at(1200))
+        );
     }
 
     #[test]
     fn the_leader_gets_a_whole_lease_after_an_outage() {
-        let mut patience = Patience::new(Duration::from_millis(100));
-        patience.reached = at(9000);
-        assert_eq!(patience.stand_at(&heard(1000), false), at(9700));
-        patience.pace.round_trip = Duration::from_millis(300);
-        assert_eq!(patience.stand_at(&heard(1000), false), at(10_600));
+        let mut timer = ElectionTimer::new(Duration::from_millis(100));
+        timer.quorum_reachable_since = at(9000);
+        assert_eq!(timer.campaign_at(&contact_at(1000), false), at(9700));
+        timer.pace.round_trip = Duration::from_millis(300);
+        assert_eq!(timer.campaign_at(&contact_at(1000), false), at(10_600));
     }
 
     #[test]
-    fn a_sole_voter_stands_at_once() {
-        let patience = Patience::new(Duration::from_millis(100));
-        let next = patience.next(at(1), &heard(0), true);
-        assert_eq!(next, Next::Stand);
+    fn sole_voter_campaigns_immediately() {
+        let timer = ElectionTimer::new(Duration::from_millis(100));
+        let next = timer.next(at(1), &contact_at(0), true);
+        assert_eq!(next, TimerAction::Campaign);
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::clock;
 use crate::core::{Core, ProposeError};
-use crate::membership::voters::{execute, flatten};
+use crate::membership::voters::{execute, leave_joint_config};
 use crate::types::Peer;
 
 /// The result of a membership change.
@@ -91,10 +91,10 @@ pub enum MembershipError {
 
 const INBOX_MAX: usize = 8;
 /// How often to check for a joint configuration that a dead leader left behind.
-const JOINT_CHECK: Duration = Duration::from_secs(1);
-const FLATTEN_DEADLINE: Duration = Duration::from_secs(2);
+const JOINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const LEAVE_JOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-struct Order {
+struct ChangeRequest {
     change: MembershipChange,
     deadline: Duration,
     done: oneshot::Sender<Outcome>,
@@ -102,26 +102,26 @@ struct Order {
 
 /// Sends changes to the task that makes them.
 #[derive(Clone)]
-pub(crate) struct Changes {
-    orders: mpsc::Sender<Order>,
+pub(crate) struct ChangeQueue {
+    requests: mpsc::Sender<ChangeRequest>,
 }
 
-impl Changes {
+impl ChangeQueue {
     pub(crate) fn start(core: Arc<Core>) -> (Self, tokio::task::JoinHandle<()>) {
-        let (orders, inbox) = mpsc::channel(INBOX_MAX);
-        (Self { orders }, tokio::spawn(run(core, inbox)))
+        let (requests, inbox) = mpsc::channel(INBOX_MAX);
+        (Self { requests }, tokio::spawn(run(core, inbox)))
     }
 
-    pub(crate) async fn order(&self, change: MembershipChange, deadline: Duration) -> Outcome {
+    pub(crate) async fn submit(&self, change: MembershipChange, deadline: Duration) -> Outcome {
         let (done, outcome) = oneshot::channel();
-        let order = Order {
+        let request = ChangeRequest {
             change,
             deadline,
             done,
         };
         let ended = || ProposeError::Fatal("its membership task ended".to_owned()).into();
         let placed = async {
-            self.orders.send(order).await.ok()?;
+            self.requests.send(request).await.ok()?;
             outcome.await.ok()
         };
         match timeout(deadline, placed).await {
@@ -131,7 +131,7 @@ impl Changes {
     }
 }
 
-async fn run(core: Arc<Core>, mut inbox: mpsc::Receiver<Order>) {
+async fn run(core: Arc<Core>, mut inbox: mpsc::Receiver<ChangeRequest>) {
     let mut roles = core.raft.server_metrics();
     loop {
         let joint = roles
@@ -142,8 +142,8 @@ async fn run(core: Arc<Core>, mut inbox: mpsc::Receiver<Order>) {
             .len()
             > 1;
         tokio::select! {
-            order = inbox.recv() => {
-                let Some(Order { change, deadline, done }) = order else { return };
+            request = inbox.recv() => {
+                let Some(ChangeRequest { change, deadline, done }) = request else { return };
                 let outcome = match timeout(deadline, execute(&core, &change, deadline)).await {
                     Ok(outcome) => outcome,
                     Err(_) => Err(ProposeError::TimedOut(deadline).into()),
@@ -151,9 +151,9 @@ async fn run(core: Arc<Core>, mut inbox: mpsc::Receiver<Order>) {
                 // The caller may have given up.
                 let _ = done.send(outcome);
             }
-            () = sleep(JOINT_CHECK), if joint => {
-                let deadline = core.pace(clock::now()).committed(FLATTEN_DEADLINE);
-                let _ = timeout(deadline, flatten(&core)).await;
+            () = sleep(JOINT_CHECK_INTERVAL), if joint => {
+                let deadline = core.pace(clock::now()).commit_timeout(LEAVE_JOINT_TIMEOUT);
+                let _ = timeout(deadline, leave_joint_config(&core)).await;
             }
             changed = roles.changed() => if changed.is_err() { return },
         }

@@ -9,21 +9,21 @@ use pgha_core::RaftId;
 use pgha_core::membership::VOTERS_MAX;
 use tokio::time::timeout;
 
-use crate::clock::{self, HEARTBEAT, LEASE};
-use crate::core::{Core, ProposeError, check_lead, is_quorum};
+use crate::clock::{self, HEARTBEAT_INTERVAL, LEASE};
+use crate::core::{Core, ProposeError, check_leadership, is_quorum};
 use crate::membership::{MembershipChange, MembershipError, Outcome};
 use crate::types::{Membership, Peer};
 
 /// How many entries a new voter may lag, as new ones keep arriving.
-const BEHIND_MAX: u64 = 8;
+const LAG_ENTRIES_MAX: u64 = 8;
 
 /// What becomes of voters that a change leaves out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LeftOut {
+pub(super) enum ExcludedVoters {
     /// Remove them from the group.
-    Leave,
+    Remove,
     /// Keep them as learners.
-    Learn,
+    Demote,
 }
 
 /// Changes the voter set by joint consensus (Raft paper, section 6). The newcomer must catch up
@@ -33,7 +33,7 @@ pub(super) async fn change_voters(
     core: &Core,
     voters: BTreeSet<u64>,
     newcomer: Option<(RaftId, Duration)>,
-    left_out: LeftOut,
+    excluded: ExcludedVoters,
 ) -> Outcome {
     if voters.len() > VOTERS_MAX {
         return Err(MembershipError::TooManyVoters);
@@ -51,13 +51,16 @@ pub(super) async fn change_voters(
     } else {
         ChangeMembers::ReplaceAllVoters(voters)
     };
-    submit(core, change, left_out == LeftOut::Learn).await
+    submit(core, change, excluded == ExcludedVoters::Demote).await
 }
 
 fn check_quorum(core: &Core, voters: &BTreeSet<u64>) -> Outcome {
     let now = clock::now();
-    let since = now - LEASE.max(core.pace(now).overdue() + HEARTBEAT);
-    let mut alive = core.links.acks.alive(&core.server().vote, since);
+    let since = now - LEASE.max(core.pace(now).overdue_after() + HEARTBEAT_INTERVAL);
+    let mut alive = core
+        .transport
+        .acks
+        .alive(&core.server_metrics().vote, since);
     alive.insert(core.my_id());
     if is_quorum(std::slice::from_ref(voters), &alive) {
         return Ok(());
@@ -77,7 +80,7 @@ async fn wait_for_log(core: &Core, id: RaftId, deadline: Duration) -> Outcome {
         let last = metrics.last_log.map_or(0, |last| last.index);
         let replication = metrics.replication.as_ref();
         let matching = replication.and_then(|all| all.get(&id.0).copied().flatten());
-        matching.is_some_and(|matching| matching.index + BEHIND_MAX >= last)
+        matching.is_some_and(|matching| matching.index + LAG_ENTRIES_MAX >= last)
     });
     match timeout(waited, near).await {
         Ok(Ok(_)) => Ok(()),
@@ -87,7 +90,7 @@ async fn wait_for_log(core: &Core, id: RaftId, deadline: Duration) -> Outcome {
 }
 
 pub(super) fn members(core: &Core) -> Membership {
-    core.server().membership_config.membership().clone()
+    core.server_metrics().membership_config.membership().clone()
 }
 
 pub(super) async fn submit(core: &Core, change: ChangeMembers<u64, Peer>, retain: bool) -> Outcome {
@@ -100,7 +103,7 @@ pub(super) async fn submit(core: &Core, change: ChangeMembers<u64, Peer>, retain
         Err(RaftError::Fatal(error)) => Err(ProposeError::Fatal(error.to_string()).into()),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
             let leader = core.leader();
-            Err(ProposeError::LostLead { leader }.into())
+            Err(ProposeError::LeadershipLost { leader }.into())
         }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
             Err(MembershipError::InProgress(error.to_string()))
@@ -109,9 +112,9 @@ pub(super) async fn submit(core: &Core, change: ChangeMembers<u64, Peer>, retain
 }
 
 /// Ends a joint configuration that an earlier leader left behind.
-pub(super) async fn flatten(core: &Core) -> Outcome {
+pub(super) async fn leave_joint_config(core: &Core) -> Outcome {
     let joint = members(core).get_joint_config().len() > 1;
-    if joint && check_lead(core).is_ok() {
+    if joint && check_leadership(core).is_ok() {
         // With any change, openraft keeps only the last set of a joint configuration. Remove the
         // excluded voters: as learners they would receive entries forever.
         return submit(core, ChangeMembers::AddVoterIds(BTreeSet::new()), false).await;
@@ -120,8 +123,8 @@ pub(super) async fn flatten(core: &Core) -> Outcome {
 }
 
 pub(super) async fn execute(core: &Core, change: &MembershipChange, deadline: Duration) -> Outcome {
-    check_lead(core)?;
-    flatten(core).await?;
+    check_leadership(core)?;
+    leave_joint_config(core).await?;
     match change {
         MembershipChange::AddLearner(id, peer) => add_learner(core, *id, peer).await,
         MembershipChange::Promote(id) => promote(core, *id, deadline).await,
@@ -161,7 +164,7 @@ async fn promote(core: &Core, id: RaftId, deadline: Duration) -> Outcome {
     if !voters.insert(id.0) {
         return Ok(());
     }
-    change_voters(core, voters, Some((id, deadline)), LeftOut::Leave).await
+    change_voters(core, voters, Some((id, deadline)), ExcludedVoters::Remove).await
 }
 
 async fn replace(
@@ -187,7 +190,7 @@ async fn replace(
     let mut voters: BTreeSet<u64> = membership.voter_ids().collect();
     if voters.remove(&old.0) {
         voters.insert(new.0);
-        return change_voters(core, voters, Some((new, deadline)), LeftOut::Leave).await;
+        return change_voters(core, voters, Some((new, deadline)), ExcludedVoters::Remove).await;
     }
     remove_learner(core, old).await
 }
@@ -206,7 +209,7 @@ async fn move_vote(core: &Core, out: RaftId, into: Option<(RaftId, Duration)>) -
         return Ok(());
     }
     voters.extend(into.map(|(id, _)| id.0));
-    change_voters(core, voters, into, LeftOut::Learn).await
+    change_voters(core, voters, into, ExcludedVoters::Demote).await
 }
 
 async fn remove(core: &Core, id: RaftId) -> Outcome {
@@ -219,7 +222,7 @@ async fn remove(core: &Core, id: RaftId) -> Outcome {
     }
     let mut voters: BTreeSet<u64> = membership.voter_ids().collect();
     if voters.remove(&id.0) {
-        return change_voters(core, voters, None, LeftOut::Leave).await;
+        return change_voters(core, voters, None, ExcludedVoters::Remove).await;
     }
     remove_learner(core, id).await
 }

@@ -15,11 +15,11 @@ use crate::types::{LogId, Vote};
 /// The acknowledgements for one term of leadership.
 #[derive(Default)]
 pub(crate) struct Acks {
-    inner: Mutex<Sends>,
+    inner: Mutex<AckState>,
 }
 
 #[derive(Default)]
-struct Sends {
+struct AckState {
     /// Term and id of the leader that the acknowledgements belong to.
     leadership: (u64, u64),
     /// For each member, the send time of the latest message that it accepted.
@@ -28,9 +28,9 @@ struct Sends {
     stored: BTreeMap<u64, Option<LogId>>,
 }
 
-impl Sends {
+impl AckState {
     /// The acknowledgements for `vote`; `None` if a newer leadership has begun.
-    fn under(&mut self, vote: &Vote) -> Option<&mut Self> {
+    fn for_vote(&mut self, vote: &Vote) -> Option<&mut Self> {
         let leadership = leadership(vote);
         if self.leadership < leadership {
             *self = Self {
@@ -47,8 +47,8 @@ impl Acks {
     /// not the reply time: `from` supported no newer leader when it accepted, which was at `sent`
     /// or later. Returns the gap since the previous accepted message.
     pub(crate) fn record(&self, vote: &Vote, from: u64, sent: Mono) -> Option<Duration> {
-        let mut sends = self.lock();
-        let newest = sends.under(vote)?.newest.entry(from).or_insert(sent);
+        let mut state = self.lock();
+        let newest = state.for_vote(vote)?.newest.entry(from).or_insert(sent);
         let gap = sent.since(*newest);
         *newest = sent.max(*newest);
         Some(gap)
@@ -56,43 +56,45 @@ impl Acks {
 
     /// The send time of the latest message that `from` accepted under `vote`.
     pub(crate) fn newest(&self, vote: &Vote, from: u64) -> Option<Mono> {
-        self.lock().under(vote)?.newest.get(&from).copied()
+        self.lock().for_vote(vote)?.newest.get(&from).copied()
     }
 
     /// Records that `from` has stored the log up to `last`.
-    pub(crate) fn stored(&self, vote: &Vote, from: u64, last: Option<LogId>) {
-        if let Some(sends) = self.lock().under(vote) {
-            let stored = sends.stored.entry(from).or_default();
+    pub(crate) fn record_stored(&self, vote: &Vote, from: u64, last: Option<LogId>) {
+        if let Some(state) = self.lock().for_vote(vote) {
+            let stored = state.stored.entry(from).or_default();
             *stored = last.max(*stored);
         }
     }
 
     /// Returns true if `from` had stored the entry that it now lacks, which means that a stale copy
     /// of its store was restored.
-    pub(crate) fn had(&self, vote: &Vote, from: u64, entry: Option<LogId>) -> bool {
-        let mut sends = self.lock();
-        let stored = sends.under(vote).and_then(|sends| sends.stored.get(&from));
+    pub(crate) fn had_stored(&self, vote: &Vote, from: u64, entry: Option<LogId>) -> bool {
+        let mut state = self.lock();
+        let stored = state
+            .for_vote(vote)
+            .and_then(|state| state.stored.get(&from));
         stored.is_some_and(|stored| entry <= *stored)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Sends> {
+    fn lock(&self) -> MutexGuard<'_, AckState> {
         self.inner.lock()
     }
 
     /// When a majority of every voter set last acknowledged `me` as the leader of `vote`; `None` if
     /// never.
-    pub(crate) fn quorum(
+    pub(crate) fn quorum_acked_at(
         &self,
         vote: &Vote,
         me: u64,
         now: Mono,
         voters: &[BTreeSet<u64>],
     ) -> Option<Mono> {
-        let sends = self.lock();
-        let known = sends.leadership == leadership(vote);
+        let state = self.lock();
+        let known = state.leadership == leadership(vote);
         let last = |id: &u64| match id {
             id if *id == me => Some(now),
-            id => sends.newest.get(id).copied().filter(|_| known),
+            id => state.newest.get(id).copied().filter(|_| known),
         };
         voters
             .iter()
@@ -108,11 +110,11 @@ impl Acks {
 
     /// The members that acknowledged `vote` at `since` or later.
     pub(crate) fn alive(&self, vote: &Vote, since: Mono) -> BTreeSet<u64> {
-        let sends = self.lock();
-        if sends.leadership != leadership(vote) {
+        let state = self.lock();
+        if state.leadership != leadership(vote) {
             return BTreeSet::new();
         }
-        let recent = sends.newest.iter().filter(|&(_, sent)| *sent >= since);
+        let recent = state.newest.iter().filter(|&(_, sent)| *sent >= since);
         recent.map(|(&id, _)| id).collect()
     }
 }
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_of_every_set_counts_by_its_send() {
+    fn quorum_time_uses_send_times_of_every_voter_set() {
         let acks = Acks::default();
         let vote = Vote::new_committed(3, 1);
         let sets = |sets: &[&[u64]]| -> Vec<BTreeSet<u64>> {
@@ -138,7 +140,7 @@ mod tests {
                 .map(|set| set.iter().copied().collect())
                 .collect()
         };
-        let quorum = |voters: &[&[u64]]| acks.quorum(&vote, 1, at(100), &sets(voters));
+        let quorum = |voters: &[&[u64]]| acks.quorum_acked_at(&vote, 1, at(100), &sets(voters));
 
         assert_eq!(quorum(&[&[1]]), Some(at(100)));
         assert_eq!(quorum(&[&[1, 2, 3]]), None);

@@ -20,12 +20,12 @@ use crate::types::Peer;
 
 /// Timeout for TCP and TLS together. It can be long, because the dialer repeats its connection
 /// attempts meanwhile.
-pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection that is made at its first use, and again after each failure.
 pub(crate) fn open(address: &str) -> Result<Channel, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-    let endpoint = endpoint.connect_timeout(CONNECT_DEADLINE);
+    let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
     Ok(pgha_tls::open_lazy(&endpoint))
 }
 
@@ -35,20 +35,20 @@ pub(crate) struct Channels {
     open: Mutex<HashMap<String, watch::Sender<Channel>>>,
     /// Members found at a new address: the address in the membership, and the new one. An override
     /// applies until the membership has a different address.
-    moved: Mutex<HashMap<StoreId, (String, String)>>,
+    address_overrides: Mutex<HashMap<StoreId, (String, String)>>,
 }
 
 impl Channels {
     /// The effective address of the member that the membership lists at `address`.
     pub(crate) fn address(&self, store: &StoreId, address: &str) -> String {
-        let moved = self.moved.lock();
+        let moved = self.address_overrides.lock();
         let found = moved.get(store).filter(|(from, _)| from == address);
         found.map_or(address, |(_, to)| to).to_owned()
     }
 
     /// Notes that the member was found at `to`.
-    pub(crate) fn found_at(&self, store: &StoreId, from: &str, to: &str) {
-        let mut moved = self.moved.lock();
+    pub(crate) fn override_address(&self, store: &StoreId, from: &str, to: &str) {
+        let mut moved = self.address_overrides.lock();
         moved.insert(store.clone(), (from.to_owned(), to.to_owned()));
     }
 
@@ -88,13 +88,13 @@ pub(crate) type Replies = ReceiverStream<Result<v1::AppendReply, Status>>;
 
 /// The leader's end of the stream that carries its entries and heartbeats to one member. A separate
 /// call for each would cost both ends more than the heartbeat does.
-pub(super) struct Appends {
+pub(super) struct AppendStream {
     connection: watch::Receiver<Channel>,
     requests: mpsc::Sender<v1::AppendRequest>,
     replies: Streaming<v1::AppendReply>,
 }
 
-impl Appends {
+impl AppendStream {
     /// Opens the stream with its first request, which saves a round trip.
     pub(super) async fn open(
         mut connection: watch::Receiver<Channel>,
@@ -115,7 +115,7 @@ impl Appends {
 
     /// Sends a request, and returns the stream with the reply. A cancelled call drops the stream,
     /// because a late reply would be mistaken for that of the next request.
-    pub(super) async fn ask(
+    pub(super) async fn send(
         self,
         request: v1::AppendRequest,
     ) -> Result<(Self, v1::AppendReply), Status> {
@@ -132,7 +132,7 @@ impl Appends {
 }
 
 /// The follower's end: calls `answer` for one request after the other, until it refuses one.
-pub(crate) fn answer_each<A>(
+pub(crate) fn serve_appends<A>(
     mut requests: Streaming<v1::AppendRequest>,
     answer: impl Fn(v1::AppendRequest) -> A + Send + 'static,
 ) -> Replies
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tells_a_closed_port_from_an_open_one() {
+    async fn probe_distinguishes_closed_and_open_ports() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let second = Duration::from_secs(1);

@@ -10,20 +10,20 @@ use tonic::{Status, Streaming};
 use crate::encoding;
 use crate::types::{
     Entry, LogId, Membership, Peer, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote,
-    log_id_out,
+    log_id_to_proto,
 };
 
 pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendResponse = AppendEntriesResponse<u64>;
 
-pub(crate) fn log_id_in(id: &v1::LogId) -> LogId {
+pub(crate) fn log_id_from_proto(id: &v1::LogId) -> LogId {
     LogId {
         leader_id: openraft::CommittedLeaderId::new(id.term, id.leader_raft_id),
         index: id.index,
     }
 }
 
-pub(crate) fn vote_out(vote: &Vote) -> v1::Vote {
+pub(crate) fn vote_to_proto(vote: &Vote) -> v1::Vote {
     v1::Vote {
         term: vote.leader_id.term,
         raft_id: vote.leader_id.node_id,
@@ -31,14 +31,17 @@ pub(crate) fn vote_out(vote: &Vote) -> v1::Vote {
     }
 }
 
-pub(crate) fn vote_in(field: &'static str, vote: Option<&v1::Vote>) -> Result<Vote, FieldError> {
+pub(crate) fn vote_from_proto(
+    field: &'static str,
+    vote: Option<&v1::Vote>,
+) -> Result<Vote, FieldError> {
     let vote = vote.ok_or_else(|| missing(field))?;
     let mut result = Vote::new(vote.term, vote.raft_id);
     result.committed = vote.committed;
     Ok(result)
 }
 
-pub(crate) fn membership_out(membership: &Membership) -> v1::Membership {
+pub(crate) fn membership_to_proto(membership: &Membership) -> v1::Membership {
     v1::Membership {
         voters: membership
             .get_joint_config()
@@ -59,7 +62,7 @@ pub(crate) fn membership_out(membership: &Membership) -> v1::Membership {
     }
 }
 
-pub(crate) fn membership_in(membership: &v1::Membership) -> Result<Membership, FieldError> {
+pub(crate) fn membership_from_proto(membership: &v1::Membership) -> Result<Membership, FieldError> {
     let mut nodes = std::collections::BTreeMap::new();
     for member in &membership.members {
         let id = raft_id("membership.members.raft_id", member.raft_id)?;
@@ -87,32 +90,32 @@ pub(crate) fn membership_in(membership: &v1::Membership) -> Result<Membership, F
     Ok(Membership::new(sets, nodes))
 }
 
-pub(crate) fn entry_out(entry: &Entry) -> Result<v1::Entry, serde_json::Error> {
+pub(crate) fn entry_to_proto(entry: &Entry) -> Result<v1::Entry, serde_json::Error> {
     let payload = match &entry.payload {
         EntryPayload::Blank => v1::entry::Payload::Blank(v1::Blank {}),
         EntryPayload::Normal(command) => {
             v1::entry::Payload::CommandJson(serde_json::to_vec(command)?)
         }
         EntryPayload::Membership(membership) => {
-            v1::entry::Payload::Membership(membership_out(membership))
+            v1::entry::Payload::Membership(membership_to_proto(membership))
         }
     };
     Ok(v1::Entry {
-        log_id: Some(log_id_out(&entry.log_id)),
+        log_id: Some(log_id_to_proto(&entry.log_id)),
         payload: Some(payload),
     })
 }
 
-pub(crate) fn entry_in(entry: &v1::Entry) -> Result<Entry, FieldError> {
+pub(crate) fn entry_from_proto(entry: &v1::Entry) -> Result<Entry, FieldError> {
     let log_id = entry.log_id.as_ref();
     let payload = entry.payload.as_ref();
     Ok(Entry {
-        log_id: log_id_in(log_id.ok_or_else(|| missing("entries.log_id"))?),
+        log_id: log_id_from_proto(log_id.ok_or_else(|| missing("entries.log_id"))?),
         payload: match payload.ok_or_else(|| missing("entries.payload"))? {
             v1::entry::Payload::Blank(v1::Blank {}) => EntryPayload::Blank,
             v1::entry::Payload::CommandJson(json) => EntryPayload::Normal(command(json)?),
             v1::entry::Payload::Membership(membership) => {
-                EntryPayload::Membership(membership_in(membership)?)
+                EntryPayload::Membership(membership_from_proto(membership)?)
             }
         },
     })
@@ -126,30 +129,30 @@ fn command(json: &[u8]) -> Result<Command, FieldError> {
     })
 }
 
-pub(crate) fn append_out(
+pub(crate) fn append_to_proto(
     identity: v1::Identity,
     request: &AppendRequest,
 ) -> Result<v1::AppendRequest, serde_json::Error> {
     Ok(v1::AppendRequest {
         identity: Some(identity),
-        vote: Some(vote_out(&request.vote)),
-        previous: request.prev_log_id.as_ref().map(log_id_out),
+        vote: Some(vote_to_proto(&request.vote)),
+        previous: request.prev_log_id.as_ref().map(log_id_to_proto),
         entries: request
             .entries
             .iter()
-            .map(entry_out)
+            .map(entry_to_proto)
             .collect::<Result<_, _>>()?,
-        committed: request.leader_commit.as_ref().map(log_id_out),
+        committed: request.leader_commit.as_ref().map(log_id_to_proto),
     })
 }
 
 /// Refuses entries with a gap, as openraft asserts that there is none.
-pub(crate) fn append_in(request: &v1::AppendRequest) -> Result<AppendRequest, FieldError> {
-    let prev_log_id = request.previous.as_ref().map(log_id_in);
+pub(crate) fn append_from_proto(request: &v1::AppendRequest) -> Result<AppendRequest, FieldError> {
+    let prev_log_id = request.previous.as_ref().map(log_id_from_proto);
     let entries: Vec<Entry> = request
         .entries
         .iter()
-        .map(entry_in)
+        .map(entry_from_proto)
         .collect::<Result<_, _>>()?;
     let mut before = prev_log_id.map(|previous| previous.index);
     for entry in &entries {
@@ -163,7 +166,7 @@ pub(crate) fn append_in(request: &v1::AppendRequest) -> Result<AppendRequest, Fi
         }
         before = next;
     }
-    let vote = vote_in("vote", request.vote.as_ref())?;
+    let vote = vote_from_proto("vote", request.vote.as_ref())?;
     // A deposed leader may already have its successor's entries in its log, and still send them.
     // Under its own vote they would count as committed by it.
     let mut newest = prev_log_id.map(|previous| previous.leader_id);
@@ -182,11 +185,11 @@ pub(crate) fn append_in(request: &v1::AppendRequest) -> Result<AppendRequest, Fi
         vote,
         prev_log_id,
         entries,
-        leader_commit: request.committed.as_ref().map(log_id_in),
+        leader_commit: request.committed.as_ref().map(log_id_from_proto),
     })
 }
 
-pub(crate) fn append_reply_out(response: &AppendResponse) -> v1::AppendReply {
+pub(crate) fn append_reply_to_proto(response: &AppendResponse) -> v1::AppendReply {
     use v1::append_reply::{Conflict, Outcome, Success};
     let outcome = match response {
         AppendResponse::Success => Outcome::Success(Success {}),
@@ -195,68 +198,78 @@ pub(crate) fn append_reply_out(response: &AppendResponse) -> v1::AppendReply {
         AppendResponse::PartialSuccess(None) | AppendResponse::Conflict => {
             Outcome::Conflict(Conflict {})
         }
-        AppendResponse::PartialSuccess(Some(id)) => Outcome::PartialSuccess(log_id_out(id)),
-        AppendResponse::HigherVote(vote) => Outcome::HigherVote(vote_out(vote)),
+        AppendResponse::PartialSuccess(Some(id)) => Outcome::PartialSuccess(log_id_to_proto(id)),
+        AppendResponse::HigherVote(vote) => Outcome::HigherVote(vote_to_proto(vote)),
     };
     v1::AppendReply {
         outcome: Some(outcome),
     }
 }
 
-pub(crate) fn append_reply_in(reply: &v1::AppendReply) -> Result<AppendResponse, FieldError> {
+pub(crate) fn append_reply_from_proto(
+    reply: &v1::AppendReply,
+) -> Result<AppendResponse, FieldError> {
     use v1::append_reply::Outcome;
     match reply.outcome.as_ref().ok_or_else(|| missing("outcome"))? {
         Outcome::Success(_) => Ok(AppendResponse::Success),
-        Outcome::PartialSuccess(id) => Ok(AppendResponse::PartialSuccess(Some(log_id_in(id)))),
+        Outcome::PartialSuccess(id) => {
+            Ok(AppendResponse::PartialSuccess(Some(log_id_from_proto(id))))
+        }
         Outcome::Conflict(_) => Ok(AppendResponse::Conflict),
         Outcome::HigherVote(vote) => {
-            vote_in("higher_vote", Some(vote)).map(AppendResponse::HigherVote)
+            vote_from_proto("higher_vote", Some(vote)).map(AppendResponse::HigherVote)
         }
     }
 }
 
-pub(crate) fn vote_request_in(request: &v1::VoteRequest) -> Result<VoteRequest<u64>, FieldError> {
+pub(crate) fn vote_request_from_proto(
+    request: &v1::VoteRequest,
+) -> Result<VoteRequest<u64>, FieldError> {
     Ok(VoteRequest {
-        vote: vote_in("vote", request.vote.as_ref())?,
-        last_log_id: request.last_log.as_ref().map(log_id_in),
+        vote: vote_from_proto("vote", request.vote.as_ref())?,
+        last_log_id: request.last_log.as_ref().map(log_id_from_proto),
     })
 }
 
-pub(crate) fn vote_reply_out(response: &VoteResponse<u64>) -> v1::VoteReply {
+pub(crate) fn vote_reply_to_proto(response: &VoteResponse<u64>) -> v1::VoteReply {
     v1::VoteReply {
-        vote: Some(vote_out(&response.vote)),
+        vote: Some(vote_to_proto(&response.vote)),
         granted: response.vote_granted,
-        last_log: response.last_log_id.as_ref().map(log_id_out),
+        last_log: response.last_log_id.as_ref().map(log_id_to_proto),
     }
 }
 
-pub(crate) fn vote_reply_in(reply: &v1::VoteReply) -> Result<VoteResponse<u64>, FieldError> {
+pub(crate) fn vote_reply_from_proto(
+    reply: &v1::VoteReply,
+) -> Result<VoteResponse<u64>, FieldError> {
     Ok(VoteResponse {
-        vote: vote_in("vote", reply.vote.as_ref())?,
+        vote: vote_from_proto("vote", reply.vote.as_ref())?,
         vote_granted: reply.granted,
-        last_log_id: reply.last_log.as_ref().map(log_id_in),
+        last_log_id: reply.last_log.as_ref().map(log_id_from_proto),
     })
 }
 
-pub(crate) fn snapshot_head_out(meta: &SnapshotMeta, state: &[u8]) -> v1::SnapshotHead {
+pub(crate) fn snapshot_head_to_proto(meta: &SnapshotMeta, state: &[u8]) -> v1::SnapshotHead {
     v1::SnapshotHead {
         snapshot_id: meta.snapshot_id.clone(),
-        last_log: meta.last_log_id.as_ref().map(log_id_out),
-        membership_log: meta.last_membership.log_id().as_ref().map(log_id_out),
-        membership: Some(membership_out(meta.last_membership.membership())),
+        last_log: meta.last_log_id.as_ref().map(log_id_to_proto),
+        membership_log: meta.last_membership.log_id().as_ref().map(log_id_to_proto),
+        membership: Some(membership_to_proto(meta.last_membership.membership())),
         size_bytes: state.len() as u64,
         crc32: crc32fast::hash(state),
     }
 }
 
-pub(crate) fn snapshot_meta_in(head: &v1::SnapshotHead) -> Result<SnapshotMeta, FieldError> {
+pub(crate) fn snapshot_meta_from_proto(
+    head: &v1::SnapshotHead,
+) -> Result<SnapshotMeta, FieldError> {
     let membership = head.membership.as_ref();
     Ok(SnapshotMeta {
         snapshot_id: head.snapshot_id.clone(),
-        last_log_id: head.last_log.as_ref().map(log_id_in),
+        last_log_id: head.last_log.as_ref().map(log_id_from_proto),
         last_membership: StoredMembership::new(
-            head.membership_log.as_ref().map(log_id_in),
-            membership_in(membership.ok_or_else(|| missing("head.membership"))?)?,
+            head.membership_log.as_ref().map(log_id_from_proto),
+            membership_from_proto(membership.ok_or_else(|| missing("head.membership"))?)?,
         ),
     })
 }
@@ -275,10 +288,10 @@ pub(crate) fn chunks(
     snapshot: &Snapshot,
 ) -> Vec<v1::SnapshotChunk> {
     let state = &snapshot.snapshot;
-    let head = snapshot_head_out(&snapshot.meta, state);
+    let head = snapshot_head_to_proto(&snapshot.meta, state);
     let mut chunks = vec![v1::SnapshotChunk {
         identity: Some(identity),
-        vote: Some(vote_out(vote)),
+        vote: Some(vote_to_proto(vote)),
         head: Some(head),
         data: Vec::new(),
     }];
@@ -295,16 +308,16 @@ pub(crate) fn invalid(error: FieldError) -> Status {
 
 /// Reads the chunks after the first one. Calls `on_chunk` for each, because every chunk shows that
 /// the leader is alive.
-pub(crate) async fn collect(
+pub(crate) async fn receive_snapshot(
     first: &v1::SnapshotChunk,
     stream: &mut Streaming<v1::SnapshotChunk>,
-    heard: impl Fn(),
+    on_chunk: impl Fn(),
 ) -> Result<Snapshot, Status> {
     let head = first
         .head
         .as_ref()
         .ok_or_else(|| invalid(missing("head")))?;
-    let meta = snapshot_meta_in(head).map_err(invalid)?;
+    let meta = snapshot_meta_from_proto(head).map_err(invalid)?;
     if head.size_bytes > STATE_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
             "a snapshot of {} bytes, at most {STATE_BYTES_MAX} are taken",
@@ -313,7 +326,7 @@ pub(crate) async fn collect(
     }
     let mut state = first.data.clone();
     while let Some(chunk) = stream.message().await? {
-        heard();
+        on_chunk();
         state.extend(chunk.data);
         if state.len() as u64 > head.size_bytes {
             break;

@@ -26,7 +26,7 @@ pub enum IdentityError {
     /// The message is from another cluster or for another member or store, or the sender's store is
     /// not the one admitted under its Raft id.
     #[error("{0}")]
-    Stray(String),
+    Mismatch(String),
     /// A quorum recovery excluded the sender, yet it is in the same generation. It was recovered
     /// separately, so there are two clusters (split brain).
     #[error(
@@ -55,9 +55,9 @@ impl From<IdentityError> for Status {
                     .insert(GENERATION_KEY, MetadataValue::from(mine.0));
                 status
             }
-            IdentityError::Stray(_) | IdentityError::Outdated(_) | IdentityError::RuledOut(_) => {
-                Self::failed_precondition(text)
-            }
+            IdentityError::Mismatch(_)
+            | IdentityError::Outdated(_)
+            | IdentityError::RuledOut(_) => Self::failed_precondition(text),
         }
     }
 }
@@ -70,14 +70,14 @@ pub(crate) fn generation_of(refusal: &Status) -> Option<Generation> {
 
 /// The identity that this member puts on its messages.
 #[derive(Clone, Debug)]
-pub(crate) struct Me {
+pub(crate) struct LocalIdentity {
     pub cluster_id: ClusterId,
     pub generation: Generation,
     pub raft_id: RaftId,
     pub store_id: StoreId,
 }
 
-impl Me {
+impl LocalIdentity {
     pub(crate) fn new(binding: &Binding, store_id: StoreId) -> Self {
         Self {
             cluster_id: binding.cluster_id.clone(),
@@ -88,7 +88,12 @@ impl Me {
     }
 
     /// The identity to put on a message.
-    pub(crate) fn to(&self, to: RaftId, to_store: Option<StoreId>, level: Level) -> v1::Identity {
+    pub(crate) fn for_message_to(
+        &self,
+        to: RaftId,
+        to_store: Option<StoreId>,
+        level: Level,
+    ) -> v1::Identity {
         v1::Identity::from(&Parties {
             cluster_id: self.cluster_id.clone(),
             generation: self.generation,
@@ -108,10 +113,10 @@ impl Me {
         admitted: impl FnOnce(RaftId) -> Option<StoreId>,
     ) -> Result<Parties, IdentityError> {
         let parties = Parties::try_from(identity)?;
-        let stray = |why| Err(IdentityError::Stray(why));
+        let mismatch = |why| Err(IdentityError::Mismatch(why));
         if parties.cluster_id != self.cluster_id {
             let (mine, theirs) = (&self.cluster_id, parties.cluster_id);
-            return stray(format!(
+            return mismatch(format!(
                 "this member belongs to cluster {mine}, the message to cluster {theirs}"
             ));
         }
@@ -123,20 +128,20 @@ impl Me {
         }
         if parties.to != self.raft_id {
             let (mine, wanted) = (self.raft_id, parties.to);
-            return stray(format!(
+            return mismatch(format!(
                 "the message is for Raft id {wanted}, this member has {mine}"
             ));
         }
         if let Some(wanted) = parties.to_store.as_ref().filter(|id| **id != self.store_id) {
             let mine = &self.store_id;
-            return stray(format!(
+            return mismatch(format!(
                 "the message is for store {wanted}, this member has {mine}"
             ));
         }
         match admitted(parties.from) {
             Some(admitted) if admitted != parties.from_store => {
                 let (from, theirs) = (parties.from, parties.from_store);
-                stray(format!(
+                mismatch(format!(
                     "Raft id {from} was admitted with store {admitted}, the message comes from {theirs}"
                 ))
             }
@@ -149,8 +154,8 @@ impl Me {
 mod tests {
     use super::*;
 
-    fn me() -> Me {
-        Me {
+    fn me() -> LocalIdentity {
+        LocalIdentity {
             cluster_id: "c".into(),
             generation: Generation(1),
             raft_id: RaftId(1),
@@ -159,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn names_the_first_thing_that_differs() {
+    fn error_names_first_mismatch() {
         let good = v1::Identity {
             cluster_id: "c".into(),
             generation: 1,

@@ -8,7 +8,7 @@ use pgha_core::Mono;
 
 const SAMPLES: usize = 3;
 /// The round-trip time of a member that has not answered for this long no longer counts.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+const ROUND_TRIP_TTL: Duration = Duration::from_secs(10);
 /// Samples that differ by less than this, and by less than a factor of two, agree.
 const JITTER: Duration = Duration::from_millis(20);
 /// A longer gap between heartbeats is an outage, not packet loss.
@@ -31,12 +31,12 @@ pub(crate) struct Path {
 
 impl Path {
     /// Records a ping that becomes overdue at `due`.
-    pub(crate) fn asked(&mut self, due: Mono) {
+    pub(crate) fn record_ping(&mut self, due: Mono) {
         self.due.get_or_insert(due);
     }
 
     /// Notes an answer. Returns true if it ends an outage.
-    pub(crate) fn answered(&mut self, now: Mono, sample: Option<Duration>) -> bool {
+    pub(crate) fn record_reply(&mut self, now: Mono, sample: Option<Duration>) -> bool {
         self.samples.extend(sample);
         if self.samples.len() > SAMPLES {
             self.samples.pop_front();
@@ -62,7 +62,7 @@ impl Path {
         self.due.is_none() && self.samples.len() == SAMPLES && agrees
     }
 
-    fn since(&self, now: Mono) -> Mono {
+    fn reachable_since(&self, now: Mono) -> Mono {
         match self.due {
             Some(due) if due <= now => now,
             _ => self.regained,
@@ -72,17 +72,17 @@ impl Path {
 
 /// The paths to all other members.
 #[derive(Default)]
-pub(crate) struct Reach {
+pub(crate) struct Reachability {
     pub paths: BTreeMap<u64, Path>,
     /// Late heartbeats and acknowledgements: when the gap ended, and its length.
     gaps: VecDeque<(Mono, Duration)>,
 }
 
-impl Reach {
+impl Reachability {
     /// The round-trip time to a member that answers, or did until recently.
     pub(crate) fn round_trip(&self, id: u64, now: Mono) -> Option<Duration> {
         let path = self.paths.get(&id)?;
-        let is_known = path.due.is_none_or(|due| now.since(due) < FORGOTTEN_AFTER);
+        let is_known = path.due.is_none_or(|due| now.since(due) < ROUND_TRIP_TTL);
         path.round_trip().filter(|_| is_known)
     }
 
@@ -90,7 +90,11 @@ impl Reach {
     /// is not.
     pub(crate) fn quorum_since(&self, voters: &[BTreeSet<u64>], now: Mono) -> Mono {
         // This member has no path to itself, and counts as reachable.
-        let since = |id| self.paths.get(id).map_or(Mono::ZERO, |it| it.since(now));
+        let since = |id| {
+            self.paths
+                .get(id)
+                .map_or(Mono::ZERO, |it| it.reachable_since(now))
+        };
         let majorities = voters.iter().filter_map(|set| {
             let mut times: Vec<Mono> = set.iter().map(since).collect();
             times.sort_unstable();
@@ -100,7 +104,7 @@ impl Reach {
     }
 
     /// Notes a heartbeat or an acknowledgement that was late.
-    pub(crate) fn note_gap(&mut self, now: Mono, gap: Duration) {
+    pub(crate) fn record_gap(&mut self, now: Mono, gap: Duration) {
         self.gaps.retain(|(at, _)| now.since(*at) < GAPS_WINDOW);
         if gap < GAP_MAX {
             self.gaps.push_back((now, gap));
@@ -133,7 +137,7 @@ mod tests {
     fn the_round_trip_rises_after_three_slow_pings_and_falls_at_once() {
         let mut path = Path::default();
         let seen = [1, 1, 1, 2000, 1, 300, 310, 290, 2].map(|sample| {
-            path.answered(at(0), Some(ms(sample)));
+            path.record_reply(at(0), Some(ms(sample)));
             (path.round_trip().unwrap().as_millis(), path.is_settled())
         });
         assert_eq!(seen.map(|it| it.0), [1, 1, 1, 1, 1, 1, 1, 290, 2]);
@@ -143,38 +147,38 @@ mod tests {
 
     #[test]
     fn a_quorum_is_reachable_from_the_first_answer_after_an_outage() {
-        let mut reach = Reach::default();
+        let mut reach = Reachability::default();
         let voters = [BTreeSet::from([1, 2, 3])];
-        reach.paths.entry(2).or_default().asked(at(1300));
+        reach.paths.entry(2).or_default().record_ping(at(1300));
         assert_eq!(reach.quorum_since(&voters, at(2000)), Mono::ZERO);
-        reach.paths.entry(3).or_default().asked(at(2300));
+        reach.paths.entry(3).or_default().record_ping(at(2300));
         assert_eq!(reach.quorum_since(&voters, at(2200)), Mono::ZERO);
         assert_eq!(reach.quorum_since(&voters, at(9000)), at(9000));
         let path = reach.paths.get_mut(&3).unwrap();
-        assert!(path.answered(at(9500), Some(ms(1))));
-        path.asked(at(9900));
-        assert!(!path.answered(at(9700), Some(ms(1))));
+        assert!(path.record_reply(at(9500), Some(ms(1))));
+        path.record_ping(at(9900));
+        assert!(!path.record_reply(at(9700), Some(ms(1))));
         assert_eq!(reach.quorum_since(&voters, at(20_000)), at(9500));
     }
 
     #[test]
-    fn the_distance_of_a_lost_member_is_forgotten() {
-        let mut reach = Reach::default();
+    fn round_trip_of_unreachable_member_expires() {
+        let mut reach = Reachability::default();
         let path = reach.paths.entry(2).or_default();
-        path.answered(at(0), Some(ms(300)));
-        path.asked(at(1000));
+        path.record_reply(at(0), Some(ms(300)));
+        path.record_ping(at(1000));
         assert_eq!(reach.round_trip(2, at(5000)), Some(ms(300)));
         assert_eq!(reach.round_trip(2, at(11_000)), None);
     }
 
     #[test]
     fn only_recurring_short_gaps_count_as_packet_loss() {
-        let mut reach = Reach::default();
+        let mut reach = Reachability::default();
         for (now, gap) in [(1000, 750), (2000, 350), (9000, 5000)] {
-            reach.note_gap(at(now), ms(gap));
+            reach.record_gap(at(now), ms(gap));
         }
         assert_eq!(reach.recurring_gap(at(9000)), Duration::ZERO);
-        reach.note_gap(at(10_000), ms(1500));
+        reach.record_gap(at(10_000), ms(1500));
         assert_eq!(reach.recurring_gap(at(10_000)), ms(350));
         assert_eq!(reach.recurring_gap(at(16_000)), Duration::ZERO);
     }

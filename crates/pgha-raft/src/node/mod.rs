@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::clock;
-use crate::core::{COMMAND_BYTES_MAX, Core, Leader, ProposeError, check_lead};
-use crate::membership::{Changes, MembershipChange, MembershipError};
+use crate::core::{COMMAND_BYTES_MAX, Core, Leader, ProposeError, check_leadership};
+use crate::membership::{ChangeQueue, MembershipChange, MembershipError};
 use crate::network::identity::IdentityError;
-use crate::role::{Fatal, RoleView};
+use crate::role::{RaftFailure, RoleView};
 use crate::service::RaftService;
 use crate::state_machine::StateView;
 use crate::store::Store;
@@ -27,7 +27,7 @@ use crate::types::Peer;
 pub use self::recover::{LogExtent, RecoverError};
 pub use self::start::{InitializeError, StartError};
 
-const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member that takes part in Raft.
 ///
@@ -36,9 +36,9 @@ const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 pub struct RaftNode {
     pub(crate) core: Arc<Core>,
     service: RaftService,
-    changes: Changes,
+    changes: ChangeQueue,
     roles: watch::Receiver<RoleView>,
-    fatal: watch::Receiver<Option<Fatal>>,
+    fatal: watch::Receiver<Option<RaftFailure>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -58,10 +58,10 @@ impl RaftNode {
         }
         let written = async {
             let _shared = core.proposals.read().await;
-            check_lead(core)?;
+            check_leadership(core)?;
             Ok(core.raft.client_write(command).await)
         };
-        let outcome = match tokio::time::timeout(self.extended(deadline), written).await {
+        let outcome = match tokio::time::timeout(self.extend_timeout(deadline), written).await {
             Ok(outcome) => Ok(outcome?),
             Err(elapsed) => Err(elapsed),
         };
@@ -72,7 +72,7 @@ impl RaftNode {
             // openraft returns this error for a command that it refused, and also for one that a
             // new leader's entries replaced in the log. Assume the second, which is the worse one.
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(ProposeError::LostLead {
+                Err(ProposeError::LeadershipLost {
                     leader: core.leader(),
                 })
             }
@@ -83,16 +83,16 @@ impl RaftNode {
     }
 
     /// Uses a new address for the member with this store, until the membership is updated.
-    pub fn found_at(&self, store: &StoreId, address: &str) {
-        let server = self.core.server();
+    pub fn override_address(&self, store: &StoreId, address: &str) {
+        let server = self.core.server_metrics();
         let membership = server.membership_config.membership();
         let known = membership.nodes().map(|(_, peer)| peer);
         let mut known = known.filter(|peer| peer.store_id == *store && peer.address != address);
         if let Some(peer) = known.next() {
-            let channels = &self.core.links.channels;
+            let channels = &self.core.transport.channels;
             if channels.address(store, &peer.address) != address {
                 tracing::info!(name = %peer.name, address, "a member was found at another address");
-                channels.found_at(store, &peer.address, address);
+                channels.override_address(store, &peer.address, address);
             }
         }
     }
@@ -101,7 +101,7 @@ impl RaftNode {
     /// leadership, returns a state that includes everything committed before the call.
     pub async fn confirm_quorum(&self, deadline: Duration) -> Result<Arc<StateView>, ProposeError> {
         let read = self.core.raft.ensure_linearizable();
-        match tokio::time::timeout(self.extended(deadline), read).await {
+        match tokio::time::timeout(self.extend_timeout(deadline), read).await {
             Ok(Ok(_)) => Ok(self.core.state.borrow().clone()),
             Err(_) => Err(ProposeError::TimedOut(deadline)),
             Ok(Err(RaftError::Fatal(error))) => Err(ProposeError::Fatal(error.to_string())),
@@ -123,25 +123,25 @@ impl RaftNode {
         deadline: Duration,
     ) -> Result<(), MembershipError> {
         // A change is up to three entries.
-        let deadline = self.extended(self.extended(self.extended(deadline)));
-        self.changes.order(change, deadline).await
+        let deadline = self.extend_timeout(self.extend_timeout(self.extend_timeout(deadline)));
+        self.changes.submit(change, deadline).await
     }
 
     /// Extends a timeout by the time to commit one entry, given the measured round-trip and fsync
     /// times.
-    fn extended(&self, deadline: Duration) -> Duration {
-        self.core.pace(clock::now()).committed(deadline)
+    fn extend_timeout(&self, deadline: Duration) -> Duration {
+        self.core.pace(clock::now()).commit_timeout(deadline)
     }
 
     /// The recent round-trip time to a member; zero if it is not known.
     pub fn round_trip(&self, to: RaftId) -> Duration {
-        self.core.links.pace([to.0], clock::now()).round_trip
+        self.core.transport.pace([to.0], clock::now()).round_trip
     }
 
     /// The recent round-trip time to each other member that answers.
     pub fn round_trips(&self) -> BTreeMap<MemberName, Duration> {
-        let (config, now) = (self.core.server().membership_config, clock::now());
-        let reach = self.core.links.reach();
+        let (config, now) = (self.core.server_metrics().membership_config, clock::now());
+        let reach = self.core.transport.reachability();
         let measured =
             |(id, peer): (&u64, &Peer)| Some((peer.name.clone(), reach.round_trip(*id, now)?));
         config.nodes().filter_map(measured).collect()
@@ -158,7 +158,7 @@ impl RaftNode {
     }
 
     /// Holds the reason once Raft has stopped on this member; the process must then exit.
-    pub fn fatal(&self) -> watch::Receiver<Option<Fatal>> {
+    pub fn fatal(&self) -> watch::Receiver<Option<RaftFailure>> {
         self.fatal.clone()
     }
 
@@ -171,7 +171,7 @@ impl RaftNode {
 
     /// When a leader's message last arrived.
     pub fn last_leader_contact(&self) -> Option<Mono> {
-        self.core.leader_contact.heard().at
+        self.core.leader_contact.current().at
     }
 
     /// The Raft leader, if known.
@@ -182,7 +182,7 @@ impl RaftNode {
     /// Reports that the process of `leader` has exited: it sent a release, or its port refused a
     /// connection. This member immediately stops waiting for it. Ignored if there is another leader
     /// by now.
-    pub fn leader_gone(&self, leader: RaftId) {
+    pub fn mark_leader_gone(&self, leader: RaftId) {
         self.core.mark_gone(leader.0);
     }
 
@@ -193,25 +193,25 @@ impl RaftNode {
 
     /// Reports that another member has confirmed that this member's store is not a stale copy, so
     /// it may vote again (see [`Self::start`]).
-    pub fn vouched_for(&self) {
-        self.core.vouched_for();
+    pub fn confirm_store(&self) {
+        self.core.confirm_store();
     }
 
     /// The highest generation of this cluster that any member has reported. If it is above this
     /// member's own, the cluster was recovered without this member.
     pub fn generation_seen(&self) -> watch::Receiver<Generation> {
-        self.core.links.generation_seen.subscribe()
+        self.core.transport.generation_seen.subscribe()
     }
 
     /// Records the generation in another member's refusal. This happens automatically for Raft's
     /// own messages.
-    pub fn note_refusal(&self, refusal: &tonic::Status) {
-        self.core.links.hear_refusal(refusal);
+    pub fn observe_refusal(&self, refusal: &tonic::Status) {
+        self.core.transport.observe_refusal(refusal);
     }
 
     /// The identity to put on a message to another member.
     pub fn identity_to(&self, to: RaftId, to_store: Option<StoreId>) -> v1::Identity {
-        self.core.links.identity_to(to, to_store)
+        self.core.transport.identity_to(to, to_store)
     }
 
     /// Checks the identity on a message that came from another member.
@@ -219,7 +219,7 @@ impl RaftNode {
         &self,
         identity: Option<&v1::Identity>,
     ) -> Result<Parties, IdentityError> {
-        self.core.check(identity)
+        self.core.check_identity(identity)
     }
 
     /// Checks the identity on a request, and that the certificate of its sender is that member's.
@@ -238,21 +238,21 @@ impl RaftNode {
 
     /// Stops Raft on this member. The store stays open until its last clone is dropped.
     pub async fn shutdown(&self) {
-        if let Err(why) = self.end().await {
+        if let Err(why) = self.try_shutdown().await {
             tracing::warn!("{why}");
         }
     }
 
-    async fn end(&self) -> Result<(), String> {
-        self.leave();
-        match tokio::time::timeout(SHUTDOWN_DEADLINE, self.core.raft.shutdown()).await {
+    async fn try_shutdown(&self) -> Result<(), String> {
+        self.stop_tasks();
+        match tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.raft.shutdown()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(format!("Raft did not end in order: {error}")),
-            Err(_) => Err(format!("Raft did not end within {SHUTDOWN_DEADLINE:?}")),
+            Err(_) => Err(format!("Raft did not end within {SHUTDOWN_TIMEOUT:?}")),
         }
     }
 
-    fn leave(&self) {
+    fn stop_tasks(&self) {
         self.service.attach(None);
         for task in &self.tasks {
             task.abort();
@@ -262,6 +262,6 @@ impl RaftNode {
 
 impl Drop for RaftNode {
     fn drop(&mut self) {
-        self.leave();
+        self.stop_tasks();
     }
 }

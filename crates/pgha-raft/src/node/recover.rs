@@ -28,7 +28,7 @@ pub enum RecoverError {
     Refused(#[from] pgha_core::Refusal),
     /// Raft did not stop. Nothing was changed; the process has to exit.
     #[error("nothing was changed: {0}")]
-    StillRuns(String),
+    StillRunning(String),
     /// The store reported a failed write. The next start shows whether the recovery was written.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -56,10 +56,10 @@ impl RaftNode {
         at: String,
         reported: Option<Lsn>,
     ) -> Result<Recover, RecoverError> {
-        let me = myself(&self.core);
+        let me = local_peer(&self.core);
         let store = &self.core.store;
         // Do a dry run, so that a refusal comes before Raft is stopped.
-        let state = after_whole_log(&self.core);
+        let state = replay_whole_log(&self.core);
         let begin = |state: &ClusterState, adopted: Epoch| Recover {
             generation: state.generation.next(),
             epoch: state.epoch.max(adopted).next(),
@@ -70,8 +70,10 @@ impl RaftNode {
         let tried = begin(&state, store.adopted_epoch());
         state.clone().apply(u64::MAX, &Command::Recover(tried))?;
 
-        self.end().await.map_err(RecoverError::StillRuns)?;
-        let state = after_whole_log(&self.core);
+        self.try_shutdown()
+            .await
+            .map_err(RecoverError::StillRunning)?;
+        let state = replay_whole_log(&self.core);
         let begun = |adopted| begin(&state, adopted);
         Ok(store.recover(me.clone(), begun).await?)
     }
@@ -80,7 +82,7 @@ impl RaftNode {
     pub fn log_extent(&self) -> LogExtent {
         let store = &self.core.store;
         LogExtent {
-            last: store.ends().1.map_or(0, |last| last.index),
+            last: store.log_bounds().1.map_or(0, |last| last.index),
             committed: store.committed().map_or(0, |committed| committed.index),
         }
     }
@@ -89,10 +91,10 @@ impl RaftNode {
 /// Returns the state after applying the whole log. An entry not known to be committed may still
 /// have been, and the members that would know are gone. An epoch or timeline that it assigned must
 /// not be reused.
-fn after_whole_log(core: &Core) -> ClusterState {
+fn replay_whole_log(core: &Core) -> ClusterState {
     let view = core.state.borrow().clone();
     let mut state = view.state.clone();
-    let (_, last) = core.store.ends();
+    let (_, last) = core.store.log_bounds();
     let first = view.applied.map_or(0, |applied| applied.index + 1);
     let end = last.map_or(0, |last| last.index);
     for entry in core.store.entries(first..=end) {
@@ -105,8 +107,8 @@ fn after_whole_log(core: &Core) -> ClusterState {
 }
 
 /// This member, as recorded in its own log.
-fn myself(core: &Core) -> Peer {
-    let server = core.server();
+fn local_peer(core: &Core) -> Peer {
+    let server = core.server_metrics();
     let known = server
         .membership_config
         .membership()

@@ -10,18 +10,18 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::clock;
 use crate::core::Core;
-use crate::core::leader_contact::{Doubt, LeaderContact};
-use crate::election::Supervisor;
+use crate::core::leader_contact::{LeaderContact, VoteHold};
+use crate::election::ElectionTask;
 use crate::encoding::StateError;
-use crate::membership::Changes;
+use crate::membership::ChangeQueue;
 use crate::network::channels::Channels;
-use crate::network::client::{Factory, Links};
-use crate::network::identity::Me;
+use crate::network::client::{Factory, Transport};
+use crate::network::identity::LocalIdentity;
 use crate::node::RaftNode;
 use crate::ping;
 use crate::role::{self, Publisher};
 use crate::service::RaftService;
-use crate::state_machine::Machine;
+use crate::state_machine::StateMachine;
 use crate::store::Store;
 use crate::types::{FormedMember, Peer, Raft};
 
@@ -49,14 +49,14 @@ impl RaftNode {
     /// Starts Raft for the member that `store` is bound to, and attaches it to `service`.
     ///
     /// `may_be_stale` means that the store may be a stale copy. The member then neither votes nor
-    /// campaigns until [`Self::vouched_for`] is called, or until other members have been able to
+    /// campaigns until [`Self::confirm_store`] is called, or until other members have been able to
     /// reach it for as long as a restarted voter withholds lease grants.
     pub async fn start(
         store: Store,
-        in_doubt: bool,
+        may_be_stale: bool,
         service: &RaftService,
     ) -> Result<Self, StartError> {
-        let core = Arc::new(build(store, in_doubt).await?);
+        let core = Arc::new(build(store, may_be_stale).await?);
         service.attach(Some(core.clone()));
         let (roles, role_view) = watch::channel(role::view(&core, clock::now()));
         let (fatal, fatal_view) = watch::channel(None);
@@ -65,9 +65,9 @@ impl RaftNode {
             roles,
             fatal,
         };
-        let (changes, changes_task) = Changes::start(core.clone());
+        let (changes, changes_task) = ChangeQueue::start(core.clone());
         let tasks = vec![
-            tokio::spawn(Supervisor::new(core.clone()).run()),
+            tokio::spawn(ElectionTask::new(core.clone()).run()),
             tokio::spawn(publisher.run()),
             tokio::spawn(ping::run(core.clone())),
             changes_task,
@@ -83,18 +83,18 @@ impl RaftNode {
     }
 }
 
-async fn build(store: Store, in_doubt: bool) -> Result<Core, StartError> {
+async fn build(store: Store, may_be_stale: bool) -> Result<Core, StartError> {
     let binding = store.binding().ok_or(StartError::Unbound)?;
     let failed = |error: &dyn std::error::Error| StartError::Raft(error.to_string());
     let config = clock::config(&binding.cluster).validate();
     let config = config.map_err(|error| failed(&error))?;
-    let me = Me::new(&binding, store.store_id());
-    let (machine, state) = Machine::restore(store.clone()).map_err(StartError::Snapshot)?;
-    let links = Arc::new(Links {
+    let me = LocalIdentity::new(&binding, store.store_id());
+    let (machine, state) = StateMachine::restore(store.clone()).map_err(StartError::Snapshot)?;
+    let transport = Arc::new(Transport {
         me,
         channels: Channels::default(),
         acks: Default::default(),
-        reach: Default::default(),
+        reachability: Default::default(),
         disk: store.times().clone(),
         transferring: AtomicBool::new(false),
         generation_seen: watch::Sender::new(binding.generation),
@@ -102,21 +102,21 @@ async fn build(store: Store, in_doubt: bool) -> Result<Core, StartError> {
         state: state.clone(),
         outdated: watch::Sender::new(None),
     });
-    let leader_contact = listen(&store, links.me.raft_id.0);
-    let doubt = Doubt::new(in_doubt && store.has_entries());
+    let leader_contact = initial_leader_contact(&store, transport.me.raft_id.0);
+    let vote_hold = VoteHold::new(may_be_stale && store.has_entries());
     let factory = Factory {
-        links: links.clone(),
+        transport: transport.clone(),
     };
-    let raft_id = links.me.raft_id.0;
+    let raft_id = transport.me.raft_id.0;
     let raft = Raft::new(raft_id, Arc::new(config), factory, store.clone(), machine)
         .await
         .map_err(|error| failed(&error))?;
     Ok(Core {
         store,
         raft,
-        links,
+        transport,
         leader_contact,
-        doubt,
+        vote_hold,
         state,
         proposals: Default::default(),
         appends: Semaphore::new(APPENDS_MAX),
@@ -127,15 +127,15 @@ async fn build(store: Store, in_doubt: bool) -> Result<Core, StartError> {
 /// After a restart, a member that took part in Raft before waits a full lease for the leader that
 /// it may have had. Otherwise its vote could complete the majority of a candidate that was frozen
 /// meanwhile.
-fn listen(store: &Store, me: u64) -> LeaderContact {
+fn initial_leader_contact(store: &Store, me: u64) -> LeaderContact {
     let elected = store.vote().filter(|vote| vote.committed);
     let leader = elected.map(|vote| vote.leader_id.node_id);
-    let deaf_until = if store.has_entries() {
+    let listening_since = if store.has_entries() {
         clock::now()
     } else {
         Mono::ZERO
     };
-    LeaderContact::new(leader.filter(|&id| id != me), deaf_until)
+    LeaderContact::new(leader.filter(|&id| id != me), listening_since)
 }
 
 /// Why a cluster was not created.
@@ -166,7 +166,7 @@ impl RaftNode {
                 Err(InitializeError::NotPristine(error.to_string()))
             }
             Err(RaftError::APIError(NotPristine::NotInMembers(_))) => {
-                Err(InitializeError::NotListed(self.core.links.me.raft_id))
+                Err(InitializeError::NotListed(self.core.transport.me.raft_id))
             }
             Err(RaftError::Fatal(error)) => Err(InitializeError::Fatal(error.to_string())),
         }

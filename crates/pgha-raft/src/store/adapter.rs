@@ -22,7 +22,7 @@ impl RaftLogStorage<TypeConfig> for Store {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        let (last_purged_log_id, last_log_id) = self.ends();
+        let (last_purged_log_id, last_log_id) = self.log_bounds();
         Ok(LogState {
             last_purged_log_id,
             last_log_id,

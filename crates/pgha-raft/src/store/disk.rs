@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// A change of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum KeyChange {
     /// Sets the key to this value.
     Put(Vec<u8>, Vec<u8>),
     /// Deletes the key.
@@ -24,7 +24,7 @@ pub(crate) trait Disk: Send {
     fn read_all(&mut self) -> Result<Vec<Record>, DiskError>;
 
     /// Applies the changes atomically and durably.
-    fn commit(&mut self, changes: Vec<Change>) -> io::Result<()>;
+    fn commit(&mut self, changes: Vec<KeyChange>) -> io::Result<()>;
 
     /// Size on disk in bytes.
     fn size_bytes(&self) -> io::Result<u64>;
@@ -38,7 +38,7 @@ pub(crate) enum DiskError {
     Host(#[source] io::Error),
     /// The content is corrupt, or may be.
     #[error("{0}")]
-    Damage(String),
+    Corruption(String),
 }
 
 impl DiskError {
@@ -57,7 +57,7 @@ impl DiskError {
             OutOfMemory | PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | ResourceBusy
             | StorageFull | WouldBlock => Self::Host(error),
             _ if no_descriptors => Self::Host(error),
-            _ => Self::Damage(error.to_string()),
+            _ => Self::Corruption(error.to_string()),
         }
     }
 }
@@ -93,7 +93,7 @@ pub(crate) fn sync_tree(dir: &Path) -> io::Result<()> {
 
 /// Makes the name of `path` durable, and that of each directory above it: their creator may not
 /// have done so.
-pub(crate) fn sync_names_up(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_ancestors(path: &Path) -> io::Result<()> {
     for (above, dir) in path.canonicalize()?.ancestors().skip(1).enumerate() {
         match sync_dir(dir) {
             // This user cannot have created a directory that it cannot read. Only the parent of
@@ -112,7 +112,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Treats the removal of a missing file as success.
-pub(crate) fn unless_absent(removed: io::Result<()>) -> io::Result<()> {
+pub(crate) fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -17,44 +17,44 @@ use pgha_core::{Epoch, Lsn};
 use tokio::sync::watch;
 
 use super::Store;
-use super::disk::unless_absent;
+use super::disk::ignore_not_found;
 use super::error::StoreFailure;
-use super::slot_file::Slots;
+use super::slot_file::SlotFile;
 use super::times::{DiskTimes, Lane};
 
 const MAGIC: [u8; 8] = *b"pgha-tld";
 
-type Reported = (Epoch, Lsn);
+type FlushPosition = (Epoch, Lsn);
 
 /// The open file.
 pub(super) struct FlushPositionsFile {
     /// The write sequence number, the epoch and the position.
-    slots: Slots<3>,
+    slots: SlotFile<3>,
     number: u64,
-    found: Option<Reported>,
+    initial: Option<FlushPosition>,
 }
 
 impl FlushPositionsFile {
     /// Opens the file. If it is missing or corrupt, creates it as if no position had been reported
     /// yet.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        if let Ok((slots, Some([number, epoch, lsn]))) = Slots::open(path, MAGIC) {
-            let found = Some((Epoch(epoch), Lsn(lsn)));
+        if let Ok((slots, Some([number, epoch, lsn]))) = SlotFile::open(path, MAGIC) {
+            let initial = Some((Epoch(epoch), Lsn(lsn)));
             return Ok(Self {
                 slots,
                 number,
-                found: found.filter(|(epoch, _)| *epoch > Epoch::NONE),
+                initial: initial.filter(|(epoch, _)| *epoch > Epoch::NONE),
             });
         }
-        unless_absent(fs::remove_file(path))?;
+        ignore_not_found(fs::remove_file(path))?;
         Ok(Self {
-            slots: Slots::create(path, MAGIC, [0; 3])?,
+            slots: SlotFile::create(path, MAGIC, [0; 3])?,
             number: 0,
-            found: None,
+            initial: None,
         })
     }
 
-    fn write(&mut self, (epoch, lsn): Reported) -> io::Result<()> {
+    fn write(&mut self, (epoch, lsn): FlushPosition) -> io::Result<()> {
         self.slots.write([self.number + 1, epoch.0, lsn.0])?;
         self.number += 1;
         Ok(())
@@ -62,23 +62,23 @@ impl FlushPositionsFile {
 }
 
 /// Forwards positions to a dedicated thread, which writes the latest.
-pub(super) struct Keeper {
-    found: Option<Reported>,
+pub(super) struct FlushPositionWriter {
+    initial: Option<FlushPosition>,
     /// The latest position sent to the thread. An idle primary repeats it with each renewal, which
     /// need not wake the thread.
-    passed_on: Mutex<Option<Reported>>,
+    last_queued: Mutex<Option<FlushPosition>>,
     /// `None` once the store closes. A message without a position is a probe.
-    reports: Option<Sender<Option<Reported>>>,
+    reports: Option<Sender<Option<FlushPosition>>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Keeper {
+impl FlushPositionWriter {
     pub(super) fn start(
         file: FlushPositionsFile,
         failure: watch::Sender<Option<StoreFailure>>,
         times: Arc<DiskTimes>,
     ) -> io::Result<Self> {
-        let found = file.found;
+        let initial = file.initial;
         let (reports, inbox) = channel();
         let write = move || {
             if let Err(error) = write_newest(file, &inbox, &times) {
@@ -89,8 +89,8 @@ impl Keeper {
         };
         let thread = thread::Builder::new().name("raft-told".to_owned());
         Ok(Self {
-            found,
-            passed_on: Mutex::new(found),
+            initial,
+            last_queued: Mutex::new(initial),
             reports: Some(reports),
             thread: Some(thread.spawn(write)?),
         })
@@ -100,23 +100,23 @@ impl Keeper {
 /// Runs until the channel is closed and everything is written.
 fn write_newest(
     mut file: FlushPositionsFile,
-    inbox: &Receiver<Option<Reported>>,
+    inbox: &Receiver<Option<FlushPosition>>,
     times: &DiskTimes,
 ) -> io::Result<()> {
-    let mut newest = file.found.unwrap_or((Epoch::NONE, Lsn(0)));
+    let mut newest = file.initial.unwrap_or((Epoch::NONE, Lsn(0)));
     while let Ok(first) = inbox.recv() {
-        let news = inbox.try_iter().fold(first, Option::max);
-        newest = news.unwrap_or(newest);
+        let update = inbox.try_iter().fold(first, Option::max);
+        newest = update.unwrap_or(newest);
         let written = times.fsync(Lane::FlushPositions, || file.write(newest));
         // A probe repeats the stored position, so nothing is lost if it fails.
-        if news.is_some() {
+        if update.is_some() {
             written?;
         }
     }
     Ok(())
 }
 
-impl Drop for Keeper {
+impl Drop for FlushPositionWriter {
     fn drop(&mut self) {
         self.reports = None;
         if let Some(thread) = self.thread.take() {
@@ -127,14 +127,14 @@ impl Drop for Keeper {
 }
 
 impl Store {
-    /// The position from [`Self::keep_told`] that was on disk when the store was opened.
-    pub fn reported(&self) -> Option<(Epoch, Lsn)> {
-        self.inner.reported.found
+    /// The position from [`Self::save_flush_position`] that was on disk when the store was opened.
+    pub fn stored_flush_position(&self) -> Option<(Epoch, Lsn)> {
+        self.inner.flush_positions.initial
     }
 
     /// Starts an fsync only to measure it, unless one is running. Does not wait for the disk.
-    pub fn probe(&self) {
-        if let Some(reports) = &self.inner.reported.reports
+    pub fn probe_fsync(&self) {
+        if let Some(reports) = &self.inner.flush_positions.reports
             && !self.inner.times.is_syncing()
         {
             let _ = reports.send(None);
@@ -143,15 +143,15 @@ impl Store {
 
     /// Stores the flushed WAL position that the holder of `epoch` reported. Does not wait for the
     /// disk. A position older than the newest one changes nothing.
-    pub fn keep_told(&self, epoch: Epoch, lsn: Lsn) {
-        let keeper = &self.inner.reported;
-        let mut passed_on = keeper.passed_on.lock();
-        if let Some(reports) = keeper
+    pub fn save_flush_position(&self, epoch: Epoch, lsn: Lsn) {
+        let writer = &self.inner.flush_positions;
+        let mut last_queued = writer.last_queued.lock();
+        if let Some(reports) = writer
             .reports
             .as_ref()
-            .filter(|_| *passed_on < Some((epoch, lsn)))
+            .filter(|_| *last_queued < Some((epoch, lsn)))
         {
-            *passed_on = Some((epoch, lsn));
+            *last_queued = Some((epoch, lsn));
             // The thread exits early only after a failed write.
             let _ = reports.send(Some((epoch, lsn)));
         }

@@ -8,7 +8,7 @@ use std::ops::{Range, RangeInclusive};
 use pgha_core::{Epoch, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::store::disk::{Change, Record};
+use crate::store::disk::{KeyChange, Record};
 use crate::store::record::{self, RecordError};
 use crate::types::{Binding, Entry, LogId, Vote};
 
@@ -80,12 +80,12 @@ impl Image {
     }
 
     /// Appends entries to the log.
-    pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Result<Vec<Change>, RecordError> {
+    pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Result<Vec<KeyChange>, RecordError> {
         let encoded = entries
             .iter()
             .map(|entry| {
                 let key = entry_key(entry.log_id.index);
-                record::encode(&key, entry).map(|value| Change::Put(key, value))
+                record::encode(&key, entry).map(|value| KeyChange::Put(key, value))
             })
             .collect::<Result<Vec<_>, _>>()?;
         for entry in entries {
@@ -96,25 +96,25 @@ impl Image {
     }
 
     /// Removes the entries from `since` onwards, newest first, so that a crash leaves no hole.
-    pub(crate) fn truncate(&mut self, since: u64) -> Vec<Change> {
+    pub(crate) fn truncate(&mut self, since: u64) -> Vec<KeyChange> {
         let removed = self.entries.split_off(&since);
         self.head.last = self.newest();
         removed
             .into_keys()
             .rev()
-            .map(|index| Change::Remove(entry_key(index)))
+            .map(|index| KeyChange::Remove(entry_key(index)))
             .collect()
     }
 
     /// Removes the entries that a snapshot replaced.
-    pub(crate) fn purge(&mut self, upto: LogId) -> Vec<Change> {
+    pub(crate) fn purge(&mut self, upto: LogId) -> Vec<KeyChange> {
         let kept = self.entries.split_off(&(upto.index + 1));
         let removed = std::mem::replace(&mut self.entries, kept);
         self.head.purged = self.head.purged.max(Some(upto));
         self.head.last = self.newest();
         removed
             .into_keys()
-            .map(|index| Change::Remove(entry_key(index)))
+            .map(|index| KeyChange::Remove(entry_key(index)))
             .collect()
     }
 
@@ -124,7 +124,7 @@ impl Image {
     }
 
     /// Forgets everything about a cluster that was never formed.
-    pub(crate) fn unbind(&mut self) -> Vec<Change> {
+    pub(crate) fn unbind(&mut self) -> Vec<KeyChange> {
         let changes = self.truncate(0);
         let sequence = self.head.sequence;
         self.head = Head {
@@ -147,33 +147,33 @@ impl Image {
 
 /// Why the records fail validation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Doubt {
+pub(crate) enum ImageError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// The records may each be intact, but contradict each other.
     #[error("{0}")]
-    Together(String),
+    Inconsistent(String),
 }
 
-fn doubt<T>(why: impl Into<String>) -> Result<T, Doubt> {
-    Err(Doubt::Together(why.into()))
+fn inconsistent<T>(why: impl Into<String>) -> Result<T, ImageError> {
+    Err(ImageError::Inconsistent(why.into()))
 }
 
 /// Checks all records against each other, the file `tip` and the snapshot. Entries outside of the
 /// range that the head names are leftovers of an unfinished write, which was never acknowledged.
-pub(crate) fn image(
+pub(crate) fn from_records(
     records: Vec<Record>,
-    vouched: Option<u64>,
+    durable_sequence: Option<u64>,
     snapshot: Option<LogId>,
-) -> Result<Image, Doubt> {
+) -> Result<Image, ImageError> {
     let (head, entries) = decode(records)?;
-    let Some(vouched) = vouched else {
-        return doubt("neither half of the file `tip` is whole");
+    let Some(durable_sequence) = durable_sequence else {
+        return inconsistent("neither half of the file `tip` is whole");
     };
-    if head.sequence < vouched {
+    if head.sequence < durable_sequence {
         let found = head.sequence;
-        return doubt(format!(
-            "write {vouched} was made durable and the newest one found is {found}"
+        return inconsistent(format!(
+            "write {durable_sequence} was made durable and the newest one found is {found}"
         ));
     }
     let indexes = indexes(&head);
@@ -184,26 +184,26 @@ pub(crate) fn image(
 
 fn indexes(head: &Head) -> Range<u64> {
     // A corrupt mark may hold the maximum index, so saturate.
-    let behind = |mark: Option<LogId>| mark.map_or(0, |mark| mark.index.saturating_add(1));
-    behind(head.purged)..behind(head.last)
+    let next_index = |mark: Option<LogId>| mark.map_or(0, |mark| mark.index.saturating_add(1));
+    next_index(head.purged)..next_index(head.last)
 }
 
-fn decode(records: Vec<Record>) -> Result<(Head, BTreeMap<u64, Entry>), Doubt> {
+fn decode(records: Vec<Record>) -> Result<(Head, BTreeMap<u64, Entry>), ImageError> {
     let Some((key, value)) = records.iter().find(|(key, _)| key == HEAD_KEY) else {
-        return doubt("the record `head` is missing");
+        return inconsistent("the record `head` is missing");
     };
     let head: Head = record::decode(key, value)?;
     let mut entries = BTreeMap::new();
     for (key, value) in records.into_iter().filter(|(key, _)| key != HEAD_KEY) {
         let Some(index) = entry_index(&key) else {
-            return doubt(format!("unknown record `{}`", record::name(&key)));
+            return inconsistent(format!("unknown record `{}`", record::describe_key(&key)));
         };
         if !indexes(&head).contains(&index) {
             continue;
         }
         let entry: Entry = record::decode(&key, &value)?;
         if entry.log_id.index != index {
-            return doubt(format!(
+            return inconsistent(format!(
                 "the record of entry {index} holds entry {}",
                 entry.log_id
             ));
@@ -223,14 +223,14 @@ fn check_entries(
     entries: &BTreeMap<u64, Entry>,
     first: u64,
     end: u64,
-) -> Result<(), Doubt> {
+) -> Result<(), ImageError> {
     let mut before = head.purged;
     for index in first..end {
         let Some(Entry { log_id: entry, .. }) = entries.get(&index) else {
-            return doubt(format!("entry {index} is missing"));
+            return inconsistent(format!("entry {index} is missing"));
         };
         if let Some(before) = before.filter(|before| before.leader_id > entry.leader_id) {
-            return doubt(format!(
+            return inconsistent(format!(
                 "entry {entry} follows entry {before} of a later leader"
             ));
         }
@@ -238,26 +238,26 @@ fn check_entries(
     }
     if before != head.last {
         let expected = head.last;
-        return doubt(format!(
+        return inconsistent(format!(
             "the last entry is {before:?} where {expected:?} was written"
         ));
     }
     Ok(())
 }
 
-fn check_marks(head: &Head, snapshot: Option<LogId>) -> Result<(), Doubt> {
+fn check_marks(head: &Head, snapshot: Option<LogId>) -> Result<(), ImageError> {
     if let Some(purged) = head.purged
         && snapshot.is_none_or(|snapshot| snapshot.index < purged.index)
     {
-        return doubt(format!(
+        return inconsistent(format!(
             "entries up to {purged} were replaced by a snapshot and the snapshot reaches {snapshot:?}"
         ));
     }
     let end = head.last.max(snapshot);
     match head.committed {
-        Some(committed) if end.is_none_or(|end| end.index < committed.index) => doubt(format!(
-            "entry {committed} is committed and the log ends at {end:?}"
-        )),
+        Some(committed) if end.is_none_or(|end| end.index < committed.index) => inconsistent(
+            format!("entry {committed} is committed and the log ends at {end:?}"),
+        ),
         _ => Ok(()),
     }
 }

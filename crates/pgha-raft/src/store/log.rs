@@ -12,17 +12,17 @@ use pgha_core::Epoch;
 use tokio::sync::{oneshot, watch};
 
 use crate::clock;
-use crate::store::disk::{Change, Disk};
+use crate::store::disk::{Disk, KeyChange};
 use crate::store::error::{StoreError, StoreFailure};
 use crate::store::image::{HEAD_KEY, Head, Image};
-use crate::store::slot_file::Slots;
+use crate::store::slot_file::SlotFile;
 use crate::store::snapshot_file::{self, SnapshotFile};
 use crate::store::times::{DiskTimes, Lane};
 use crate::store::{Shared, Store};
 use crate::types::{Entry, LogId, Vote};
 
 /// Timeout for writing a snapshot. Exceeding it stops Raft on this member, like any failed write.
-const SNAPSHOT_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Store {
     pub(crate) fn vote(&self) -> Option<Vote> {
@@ -34,7 +34,7 @@ impl Store {
     }
 
     /// Returns the ids of the last purged entry and of the last entry.
-    pub(crate) fn ends(&self) -> (Option<LogId>, Option<LogId>) {
+    pub(crate) fn log_bounds(&self) -> (Option<LogId>, Option<LogId>) {
         let head = &self.shared().image.head;
         (head.purged, head.last)
     }
@@ -44,7 +44,7 @@ impl Store {
     }
 
     /// The entries are readable when the call returns. `done` is called once they are durable.
-    pub(crate) fn append(&self, entries: Vec<Entry>, done: Done) {
+    pub(crate) fn append(&self, entries: Vec<Entry>, done: WriteCallback) {
         let unsent = {
             let mut shared = self.shared();
             let changes_membership = entries
@@ -53,18 +53,18 @@ impl Store {
             match shared.image.append(entries) {
                 Ok(changes) => {
                     if changes_membership {
-                        shared.tell_membership();
+                        shared.publish_membership();
                     }
                     shared.queue(changes, Some(done))
                 }
                 Err(error) => Some((done, StoreFailure::new("encoding an entry", &error))),
             }
         };
-        answer(unsent);
+        fail_unsent(unsent);
     }
 
     pub(crate) async fn save_vote(&self, vote: Vote) -> Result<(), StoreError> {
-        self.durably(|image| {
+        self.update_durably(|image| {
             image.head.vote = Some(vote);
             Vec::new()
         })
@@ -96,22 +96,22 @@ impl Store {
     }
 
     pub(crate) async fn truncate(&self, since: u64) -> Result<(), StoreError> {
-        self.durably(|image| image.truncate(since)).await
+        self.update_durably(|image| image.truncate(since)).await
     }
 
     /// Purges entries once a snapshot covers them. The wait is needed because another task installs
     /// the leader's snapshots, and a store with neither snapshot nor entries is corrupt.
     pub(crate) async fn purge(&self, upto: LogId) -> Result<(), StoreError> {
-        let mut reach = self.inner.snapshot_reach.subscribe();
-        let covers = |reach: &Option<LogId>| *reach >= Some(upto);
-        let replaced = tokio::time::timeout(SNAPSHOT_MAX, reach.wait_for(covers));
+        let mut covered = self.inner.snapshot_last_log_id.subscribe();
+        let covers = |covered: &Option<LogId>| *covered >= Some(upto);
+        let replaced = tokio::time::timeout(SNAPSHOT_WRITE_TIMEOUT, covered.wait_for(covers));
         if !matches!(replaced.await, Ok(Ok(_))) {
             return Err(StoreError::Failed(StoreFailure {
                 action: "waiting for a snapshot before the log is purged",
-                reason: format!("none up to {upto} was written within {SNAPSHOT_MAX:?}"),
+                reason: format!("none up to {upto} was written within {SNAPSHOT_WRITE_TIMEOUT:?}"),
             }));
         }
-        self.durably(|image| image.purge(upto)).await
+        self.update_durably(|image| image.purge(upto)).await
     }
 
     pub(crate) fn snapshot(&self) -> Option<Arc<SnapshotFile>> {
@@ -143,39 +143,39 @@ impl Store {
         snapshot_file::write(&self.inner.store_dir, &snapshot)?;
         let mut shared = self.shared();
         shared.snapshot = Some(snapshot.clone());
-        shared.tell_membership();
+        shared.publish_membership();
         drop(shared);
         self.inner
-            .snapshot_reach
-            .send_modify(|reach| *reach = snapshot.meta.last_log_id.max(*reach));
+            .snapshot_last_log_id
+            .send_modify(|covered| *covered = snapshot.meta.last_log_id.max(*covered));
         Ok(snapshot)
     }
 
     /// Changes the image and queues the write; `done` is called when it is durable.
     pub(super) fn submit(
         &self,
-        change: impl FnOnce(&mut Image) -> Vec<Change>,
-        done: Option<Done>,
+        change: impl FnOnce(&mut Image) -> Vec<KeyChange>,
+        done: Option<WriteCallback>,
     ) {
         let unsent = {
             let mut shared = self.shared();
             let changes = change(&mut shared.image);
             shared.queue(changes, done)
         };
-        answer(unsent);
+        fail_unsent(unsent);
     }
 
-    async fn durably(
+    async fn update_durably(
         &self,
-        change: impl FnOnce(&mut Image) -> Vec<Change>,
+        change: impl FnOnce(&mut Image) -> Vec<KeyChange>,
     ) -> Result<(), StoreError> {
-        self.durably_if(|image| Ok(change(image))).await
+        self.try_update_durably(|image| Ok(change(image))).await
     }
 
     /// Like `submit`, but waits for the write. A refused change leaves the image as it was.
-    pub(super) async fn durably_if(
+    pub(super) async fn try_update_durably(
         &self,
-        change: impl FnOnce(&mut Image) -> Result<Vec<Change>, StoreError>,
+        change: impl FnOnce(&mut Image) -> Result<Vec<KeyChange>, StoreError>,
     ) -> Result<(), StoreError> {
         let (done, result) = oneshot::channel();
         let unsent = {
@@ -184,7 +184,7 @@ impl Store {
             match change(&mut shared.image) {
                 // The caller may have gone away.
                 Ok(changes) => {
-                    shared.tell_membership();
+                    shared.publish_membership();
                     shared.queue(changes, Some(Box::new(|outcome| drop(done.send(outcome)))))
                 }
                 Err(refused) => {
@@ -193,7 +193,7 @@ impl Store {
                 }
             }
         };
-        answer(unsent);
+        fail_unsent(unsent);
         result.await.map_or_else(
             |_| Err(closed()),
             |outcome| outcome.map_err(StoreError::Failed),
@@ -204,7 +204,11 @@ impl Store {
 impl Shared {
     /// Queues the change for the writer. On failure, returns the callback and its error, which the
     /// caller must deliver after releasing the lock.
-    fn queue(&self, changes: Vec<Change>, done: Option<Done>) -> Option<(Done, StoreFailure)> {
+    fn queue(
+        &self,
+        changes: Vec<KeyChange>,
+        done: Option<WriteCallback>,
+    ) -> Option<(WriteCallback, StoreFailure)> {
         let job = Job {
             changes,
             head: self.image.head.clone(),
@@ -214,17 +218,17 @@ impl Shared {
             Some(jobs) => jobs.send(job).err()?.0,
             None => job,
         };
-        refused.done.map(|done| (done, ended()))
+        refused.done.map(|done| (done, writer_stopped()))
     }
 }
 
-fn answer(unsent: Option<(Done, StoreFailure)>) {
+fn fail_unsent(unsent: Option<(WriteCallback, StoreFailure)>) {
     if let Some((done, failure)) = unsent {
         done(Err(failure));
     }
 }
 
-fn ended() -> StoreFailure {
+fn writer_stopped() -> StoreFailure {
     StoreFailure {
         action: "reaching the writer thread",
         reason: "it has ended".to_owned(),
@@ -232,22 +236,22 @@ fn ended() -> StoreFailure {
 }
 
 pub(super) fn closed() -> StoreError {
-    StoreError::Failed(ended())
+    StoreError::Failed(writer_stopped())
 }
 
 /// Called once, when the write is durable or has failed.
-pub(crate) type Done = Box<dyn FnOnce(Result<(), StoreFailure>) + Send>;
+pub(crate) type WriteCallback = Box<dyn FnOnce(Result<(), StoreFailure>) + Send>;
 
 /// One change of the store.
 pub(crate) struct Job {
-    pub changes: Vec<Change>,
+    pub changes: Vec<KeyChange>,
     /// The head after this change.
     pub head: Head,
-    pub done: Option<Done>,
+    pub done: Option<WriteCallback>,
 }
 
 /// The maximum number of changes in one batch.
-const GROUP_MAX: usize = 256;
+const BATCH_MAX: usize = 256;
 /// If fsync takes longer than this, an unawaited change is deferred until an awaited one arrives.
 /// Written alone, it would delay that one by a whole write.
 const SLOW_FSYNC: Duration = Duration::from_millis(20);
@@ -264,7 +268,7 @@ pub(crate) struct Durable {
 /// database commit and fsync, one fsync of the file `tip`, then all callbacks.
 pub(crate) struct Writer {
     pub disk: Box<dyn Disk>,
-    pub tip: Slots<1>,
+    pub tip: SlotFile<1>,
     pub sequence: u64,
     pub jobs: Receiver<Job>,
     pub failure: watch::Sender<Option<StoreFailure>>,
@@ -278,44 +282,44 @@ impl Writer {
     pub(crate) fn run(mut self) {
         let mut failed = None;
         while let Ok(first) = self.jobs.recv() {
-            let mut group = self.gather(first);
+            let mut batch = self.collect_batch(first);
             let result = match &failed {
                 Some(failure) => Err(StoreFailure::clone(failure)),
-                None => self.times.clone().write(|| self.write(&mut group)),
+                None => self.times.clone().write(|| self.write(&mut batch)),
             };
             if let (Err(failure), None) = (&result, &failed) {
                 tracing::error!(%failure, "the Raft store failed");
                 self.failure.send_replace(Some(failure.clone()));
                 failed = Some(failure.clone());
             }
-            for done in group.into_iter().filter_map(|job| job.done) {
+            for done in batch.into_iter().filter_map(|job| job.done) {
                 done(result.clone());
             }
         }
     }
 
     /// Collects the changes that are written together with `first`.
-    fn gather(&self, first: Job) -> Vec<Job> {
-        let mut group = vec![first];
+    fn collect_batch(&self, first: Job) -> Vec<Job> {
+        let mut batch = vec![first];
         let fsync = self.times.latest(clock::now());
         let until = clock::now() + (fsync * 4).min(DEFER_MAX);
         while fsync > SLOW_FSYNC
-            && group.iter().all(|job| job.done.is_none())
+            && batch.iter().all(|job| job.done.is_none())
             && let Ok(next) = self.jobs.recv_timeout(until.since(clock::now()))
         {
-            group.push(next);
+            batch.push(next);
         }
-        group.extend(self.jobs.try_iter().take(GROUP_MAX - 1));
-        group
+        batch.extend(self.jobs.try_iter().take(BATCH_MAX - 1));
+        batch
     }
 
-    fn write(&mut self, group: &mut [Job]) -> Result<(), StoreFailure> {
+    fn write(&mut self, batch: &mut [Job]) -> Result<(), StoreFailure> {
         let sequence = self.sequence + 1;
         let mut changes = Vec::new();
-        for job in group.iter_mut() {
+        for job in batch.iter_mut() {
             changes.append(&mut job.changes);
         }
-        let Some(newest) = group.last_mut() else {
+        let Some(newest) = batch.last_mut() else {
             return Ok(());
         };
         newest.head.sequence = sequence;
@@ -323,7 +327,7 @@ impl Writer {
             .head
             .encode()
             .map_err(|error| StoreFailure::new("encoding the head record", &error))?;
-        changes.push(Change::Put(HEAD_KEY.to_vec(), head));
+        changes.push(KeyChange::Put(HEAD_KEY.to_vec(), head));
 
         self.times
             .fsync(Lane::Log, || self.disk.commit(changes))

@@ -14,7 +14,7 @@ use crate::store::image::Image;
 use crate::store::log::{Job, closed};
 use crate::store::{Shared, SnapshotFile, Store, StoreError};
 use crate::types::{
-    Binding, Entry, LogId, Membership, Peer, Vote, log_id_out, members, voter_sets,
+    Binding, Entry, LogId, Membership, Peer, Vote, log_id_to_proto, members, voter_sets,
 };
 
 /// The effective membership: the newest in the log, committed or not (Raft paper, section 6).
@@ -33,7 +33,7 @@ pub struct LogMembership {
 }
 
 /// A callback that receives each membership before any subscriber.
-pub(super) type Watch = Box<dyn Fn(&LogMembership) + Send>;
+pub(super) type Observer = Box<dyn Fn(&LogMembership) + Send>;
 
 impl Store {
     /// Subscribes to the effective membership. A change or its rollback is published before it is
@@ -56,23 +56,23 @@ impl Store {
 impl Shared {
     /// Publishes the effective membership. Call it for each change of the log or snapshot, before
     /// queuing the change.
-    pub(super) fn tell_membership(&self) {
-        let new = of(&self.image, self.snapshot.as_deref());
+    pub(super) fn publish_membership(&self) {
+        let new = effective(&self.image, self.snapshot.as_deref());
         if let Some(watch) = &self.membership_watch {
             watch(&new);
         }
-        self.membership.send_if_modified(|told| {
-            let news = **told != new;
-            if news {
-                *told = Arc::new(new);
+        self.membership.send_if_modified(|published| {
+            let is_changed = **published != new;
+            if is_changed {
+                *published = Arc::new(new);
             }
-            news
+            is_changed
         });
     }
 }
 
 /// The membership according to the log or, if its entry is no longer in the log, to the snapshot.
-pub(super) fn of(image: &Image, snapshot: Option<&SnapshotFile>) -> LogMembership {
+pub(super) fn effective(image: &Image, snapshot: Option<&SnapshotFile>) -> LogMembership {
     let replaced = snapshot
         .map(|file| &file.meta.last_membership)
         .and_then(|stored| Some(((*stored.log_id())?, stored.membership())));
@@ -91,7 +91,7 @@ pub(super) fn of(image: &Image, snapshot: Option<&SnapshotFile>) -> LogMembershi
     };
     let previous: Option<(LogId, &Membership)> = newest_first.next();
     LogMembership {
-        log_id: Some(log_id_out(&log_id)),
+        log_id: Some(log_id_to_proto(&log_id)),
         voters: voter_sets(membership),
         previous_voters: previous.map_or_else(Vec::new, |(_, membership)| voter_sets(membership)),
         members: members(membership),
@@ -113,7 +113,7 @@ impl Store {
         recover: impl FnOnce(Epoch) -> Recover,
     ) -> Result<Recover, StoreError> {
         let (done, result) = oneshot::channel();
-        let order = {
+        let command = {
             let mut shared = self.shared();
             // From here on any other write is refused.
             let Some(jobs) = shared.jobs.take() else {
@@ -125,8 +125,8 @@ impl Store {
             let term = head.vote.map_or(0, |vote| vote.leader_id.term) + 1;
             let index = head.last.map_or(0, |last| last.index + 1);
             let at = |index| LogId::new(CommittedLeaderId::new(term, raft_id), index);
-            let order = recover(head.adopted_epoch);
-            let (generation, epoch) = (order.generation, order.epoch);
+            let command = recover(head.adopted_epoch);
+            let (generation, epoch) = (command.generation, command.epoch);
             let nodes = BTreeMap::from([(raft_id, me)]);
             let alone = Membership::new(vec![BTreeSet::from([raft_id])], nodes);
             let entries = vec![
@@ -136,7 +136,7 @@ impl Store {
                 },
                 Entry {
                     log_id: at(index + 1),
-                    payload: EntryPayload::Normal(Command::Recover(order.clone())),
+                    payload: EntryPayload::Normal(Command::Recover(command.clone())),
                 },
             ];
             let changes = shared.image.append(entries)?;
@@ -156,11 +156,11 @@ impl Store {
             };
             // If the writer has exited, the job and its callback are dropped.
             let _ = jobs.send(job);
-            order
+            command
         };
         result.await.map_or_else(
             |_| Err(closed()),
-            |outcome| outcome.map(|()| order).map_err(StoreError::Failed),
+            |outcome| outcome.map(|()| command).map_err(StoreError::Failed),
         )
     }
 }

@@ -60,11 +60,11 @@ struct Inner {
     times: Arc<DiskTimes>,
     opened_sequence: u64,
     failure: watch::Receiver<Option<StoreFailure>>,
-    reported: flush_positions::Keeper,
+    flush_positions: flush_positions::FlushPositionWriter,
     store_dir: PathBuf,
     snapshot_writer: Mutex<()>,
     /// The last entry that the snapshot on disk covers.
-    snapshot_reach: watch::Sender<Option<LogId>>,
+    snapshot_last_log_id: watch::Sender<Option<LogId>>,
     writer: Option<JoinHandle<()>>,
     _lock: File,
 }
@@ -78,7 +78,7 @@ struct Shared {
     jobs: Option<mpsc::Sender<Job>>,
     snapshot: Option<Arc<SnapshotFile>>,
     membership: watch::Sender<Arc<LogMembership>>,
-    membership_watch: Option<membership::Watch>,
+    membership_watch: Option<membership::Observer>,
 }
 
 impl Store {
@@ -98,9 +98,12 @@ impl Store {
         let (jobs, inbox) = mpsc::channel();
         let (failure, failed) = watch::channel(None);
         let times = Arc::new(DiskTimes::default());
-        let reported =
-            flush_positions::Keeper::start(opened.reported, failure.clone(), times.clone());
-        let reported = reported.map_err(host)?;
+        let flush_positions = flush_positions::FlushPositionWriter::start(
+            opened.reported,
+            failure.clone(),
+            times.clone(),
+        );
+        let flush_positions = flush_positions.map_err(host)?;
         let opened_sequence = opened.image.head.sequence;
         let durable = Arc::new(Durable {
             epoch: opened.image.head.adopted_epoch.0.into(),
@@ -120,9 +123,9 @@ impl Store {
             .name("raft-store".to_owned())
             .spawn(move || writer.run())
             .map_err(host)?;
-        let membership = membership::of(&opened.image, opened.snapshot.as_ref());
+        let membership = membership::effective(&opened.image, opened.snapshot.as_ref());
         let snapshot = opened.snapshot.as_ref();
-        let snapshot_reach = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
+        let snapshot_last_log_id = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
         Ok(Self {
             inner: Arc::new(Inner {
                 shared: Mutex::new(Shared {
@@ -136,10 +139,10 @@ impl Store {
                 times,
                 opened_sequence,
                 failure: failed,
-                reported,
+                flush_positions,
                 store_dir: opened.store_dir,
                 snapshot_writer: Mutex::new(()),
-                snapshot_reach: watch::Sender::new(snapshot_reach),
+                snapshot_last_log_id: watch::Sender::new(snapshot_last_log_id),
                 writer: Some(writer),
                 _lock: opened.lock,
             }),
@@ -204,7 +207,7 @@ impl Store {
     /// Binds the store to a cluster; durable when it returns. A bound store accepts only a binding
     /// to the same cluster and Raft id, in the same generation or a later one.
     pub async fn bind(&self, binding: Binding) -> Result<(), StoreError> {
-        self.durably_if(|image| {
+        self.try_update_durably(|image| {
             if let Some(bound) = &image.head.binding {
                 let same =
                     bound.cluster_id == binding.cluster_id && bound.raft_id == binding.raft_id;
@@ -225,7 +228,7 @@ impl Store {
     /// entry is committed.
     pub async fn unbind(&self) -> Result<(), StoreError> {
         let has_snapshot = self.shared().snapshot.is_some();
-        self.durably_if(|image| match &image.head.binding {
+        self.try_update_durably(|image| match &image.head.binding {
             Some(bound) if has_snapshot || image.head.committed.is_some() => {
                 Err(StoreError::NotPristine(bound.cluster_id.clone()))
             }

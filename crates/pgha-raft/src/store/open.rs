@@ -23,21 +23,21 @@ use pgha_core::{Command, Generation, Level, StoreId};
 use super::error::StoreError;
 use super::flush_positions::FlushPositionsFile;
 use super::sled_disk::SledDisk;
-use super::slot_file::Slots;
+use super::slot_file::SlotFile;
 use super::snapshot_file::{self, SnapshotError, SnapshotFile};
 use super::{Store, quarantine};
 use crate::clock;
 use crate::encoding::{self, Outdated, StateError};
 use crate::store::disk::{
-    Change, Disk, DiskError, rename, sync_dir, sync_names_up, sync_tree, unless_absent,
+    Disk, DiskError, KeyChange, ignore_not_found, rename, sync_ancestors, sync_dir, sync_tree,
 };
-use crate::store::image::{self, Doubt, HEAD_KEY, Head, Image};
+use crate::store::image::{self, HEAD_KEY, Head, Image, ImageError};
 
-const LOCK_WAIT: Duration = Duration::from_secs(2);
-const LOCK_RETRY: Duration = Duration::from_millis(50);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A corrupt file can make the database abort the process instead of returning an error. After this
 /// many consecutive crashes the store counts as corrupt.
-const OPENING_DEATHS_MAX: u32 = 3;
+const OPEN_CRASHES_MAX: u32 = 3;
 
 /// The magic number of the file `tip`, which records how far the log was durable.
 ///
@@ -48,10 +48,10 @@ const OPENING_DEATHS_MAX: u32 = 3;
 const TIP_MAGIC: [u8; 8] = *b"pgha-tip";
 
 /// What an opened store consists of.
-pub(crate) struct Opened {
+pub(crate) struct OpenedStore {
     pub lock: File,
     pub disk: Box<dyn Disk>,
-    pub tip: Slots<1>,
+    pub tip: SlotFile<1>,
     pub reported: FlushPositionsFile,
     pub image: Image,
     pub snapshot: Option<SnapshotFile>,
@@ -61,25 +61,25 @@ pub(crate) struct Opened {
 /// Why a store does not open. Decides whether the store is moved aside.
 enum Failure {
     Host(&'static str, io::Error),
-    Damage(String),
+    Corruption(String),
     Newer(String),
     RuledOut(Generation),
 }
 
 /// Opens the store in `dir`, and creates one if there never was any.
-pub(crate) fn open(dir: &Path) -> Result<Opened, StoreError> {
+pub(crate) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
     let host = |action, error| StoreError::host(dir, action, &error);
     fs::create_dir_all(dir).map_err(|error| host("creating the directory", error))?;
     let lock = lock(dir)?;
     match open_locked(dir, lock) {
         Ok(opened) => Ok(opened),
         Err(Failure::Host(action, error)) => Err(host(action, error)),
-        Err(Failure::Damage(found)) => Err(quarantine::set_damaged_aside(dir, found)),
+        Err(Failure::Corruption(found)) => Err(quarantine::quarantine_corrupt(dir, found)),
         Err(Failure::Newer(found)) => Err(StoreError::Newer {
             dir: dir.to_owned(),
             found,
         }),
-        Err(Failure::RuledOut(generation)) => match Store::set_aside(dir) {
+        Err(Failure::RuledOut(generation)) => match Store::quarantine(dir) {
             Ok(moved_to) => Err(StoreError::RuledOut {
                 dir: dir.to_owned(),
                 generation,
@@ -99,13 +99,15 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
         .truncate(false)
         .open(dir.join("lock"))
         .map_err(host)?;
-    let deadline = clock::now() + LOCK_WAIT;
+    let deadline = clock::now() + LOCK_TIMEOUT;
     loop {
         match file.try_lock() {
             Ok(()) => break,
             Err(TryLockError::Error(error)) => return Err(host(error)),
             // After a restart the old process may not have exited yet.
-            Err(TryLockError::WouldBlock) if clock::now() < deadline => thread::sleep(LOCK_RETRY),
+            Err(TryLockError::WouldBlock) if clock::now() < deadline => {
+                thread::sleep(LOCK_RETRY_INTERVAL)
+            }
             Err(TryLockError::WouldBlock) => {
                 return Err(StoreError::Locked {
                     dir: dir.to_owned(),
@@ -114,11 +116,11 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
             }
         }
     }
-    name_holder(&mut file).map_err(host)?;
+    write_holder_pid(&mut file).map_err(host)?;
     Ok(file)
 }
 
-fn name_holder(file: &mut File) -> io::Result<()> {
+fn write_holder_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.rewind()?;
     write!(file, "{}", std::process::id())
@@ -132,15 +134,15 @@ fn holder(file: &mut File) -> String {
     }
 }
 
-fn open_locked(dir: &Path, lock: File) -> Result<Opened, Failure> {
+fn open_locked(dir: &Path, lock: File) -> Result<OpenedStore, Failure> {
     let at = |action| move |error| Failure::Host(action, error);
     if let Some(generation) =
-        quarantine::mark(dir).map_err(at("looking for the file `ruled-out`"))?
+        quarantine::read_marker(dir).map_err(at("looking for the file `ruled-out`"))?
     {
         return Err(Failure::RuledOut(generation));
     }
     let unfinished = dir.join("store.new");
-    unless_absent(fs::remove_dir_all(&unfinished))
+    ignore_not_found(fs::remove_dir_all(&unfinished))
         .map_err(at("removing a store that was never finished"))?;
     let store_dir = dir.join("store");
     if !store_dir
@@ -150,16 +152,16 @@ fn open_locked(dir: &Path, lock: File) -> Result<Opened, Failure> {
         create(&unfinished)?;
         // Once this store has answered other members, it must not vanish together with a directory
         // above it.
-        sync_names_up(dir).map_err(at("syncing the directories above"))?;
+        sync_ancestors(dir).map_err(at("syncing the directories above"))?;
         rename(&unfinished, &store_dir).map_err(at("putting a new store in place"))?;
     }
 
     // Corruption of the file `told` does not affect the rest of the store.
     let reported =
         FlushPositionsFile::open(&store_dir.join("told")).map_err(at("opening the file `told`"))?;
-    count_opening(&store_dir)?;
+    record_open_attempt(&store_dir)?;
     let content = read_content(&store_dir);
-    if !matches!(content, Err(Failure::Damage(_))) {
+    if !matches!(content, Err(Failure::Corruption(_))) {
         // A host error such as a full disk must not count as a crash, or a healthy store would be
         // quarantined.
         fs::remove_file(store_dir.join("opening")).map_err(at("removing the file `opening`"))?;
@@ -167,7 +169,7 @@ fn open_locked(dir: &Path, lock: File) -> Result<Opened, Failure> {
     let (disk, tip, image, snapshot) = content?;
     // If the file reappeared after a power loss, it would count a crash that never happened.
     sync_dir(&store_dir).map_err(at("syncing the directory of the store"))?;
-    Ok(Opened {
+    Ok(OpenedStore {
         lock,
         disk: Box::new(disk),
         tip,
@@ -180,28 +182,33 @@ fn open_locked(dir: &Path, lock: File) -> Result<Opened, Failure> {
 
 fn read_content(
     store_dir: &Path,
-) -> Result<(SledDisk, Slots<1>, Image, Option<SnapshotFile>), Failure> {
+) -> Result<(SledDisk, SlotFile<1>, Image, Option<SnapshotFile>), Failure> {
     let at = |action| move |error| Failure::Host(action, error);
     let mut disk = open_disk(&store_dir.join("log"))?;
     let records = disk.read_all()?;
-    let (tip, vouched) =
-        Slots::open(&store_dir.join("tip"), TIP_MAGIC).map_err(DiskError::from_io)?;
-    unless_absent(fs::remove_file(store_dir.join(snapshot_file::UNFINISHED)))
+    let (tip, durable_sequence) =
+        SlotFile::open(&store_dir.join("tip"), TIP_MAGIC).map_err(DiskError::from_io)?;
+    ignore_not_found(fs::remove_file(store_dir.join(snapshot_file::TEMP_FILE)))
         .map_err(at("removing a snapshot that was never finished"))?;
     let snapshot = snapshot_file::read(store_dir).map_err(|error| match error {
         SnapshotError::Read(error) => DiskError::from_io(error).into(),
         newer @ SnapshotError::Meta(_) => Failure::Newer(newer.to_string()),
-        damaged => Failure::Damage(damaged.to_string()),
+        corrupt => Failure::Corruption(corrupt.to_string()),
     })?;
-    let reach = snapshot.as_ref().and_then(|found| found.meta.last_log_id);
-    let vouched = vouched.map(|[sequence]| sequence);
-    let image = image::image(records, vouched, reach).map_err(|doubt| match &doubt {
-        // This happens after a downgrade. If each member in turn quarantined its store, the quorum
-        // would be lost.
-        Doubt::Record(error) if error.is_newer() => Failure::Newer(doubt.to_string()),
-        _ => Failure::Damage(doubt.to_string()),
-    })?;
-    known(&image, snapshot.as_ref()).map_err(|Outdated { level }| {
+    let snapshot_end = snapshot.as_ref().and_then(|found| found.meta.last_log_id);
+    let durable_sequence = durable_sequence.map(|[sequence]| sequence);
+    let image =
+        image::from_records(records, durable_sequence, snapshot_end).map_err(|invalid| {
+            match &invalid {
+                // This happens after a downgrade. If each member in turn quarantined its store, the quorum
+                // would be lost.
+                ImageError::Record(error) if error.is_newer() => {
+                    Failure::Newer(invalid.to_string())
+                }
+                _ => Failure::Corruption(invalid.to_string()),
+            }
+        })?;
+    check_feature_level(&image, snapshot.as_ref()).map_err(|Outdated { level }| {
         let known = Level::KNOWN;
         Failure::Newer(format!(
             "its cluster is at feature level {level}, this program knows {known}"
@@ -212,7 +219,7 @@ fn read_content(
 
 /// Rejects a store whose feature level this binary does not support, because unknown fields would
 /// be dropped.
-fn known(image: &Image, snapshot: Option<&SnapshotFile>) -> Result<(), Outdated> {
+fn check_feature_level(image: &Image, snapshot: Option<&SnapshotFile>) -> Result<(), Outdated> {
     if let Some(Err(StateError::Outdated(outdated))) =
         snapshot.map(|snapshot| encoding::decode(&snapshot.state))
     {
@@ -233,47 +240,47 @@ fn create(path: &Path) -> Result<(), Failure> {
     let head = Head::new(StoreId(format!("{:032x}", rand::random::<u128>())));
     let record = head
         .encode()
-        .map_err(|error| Failure::Damage(error.to_string()))?;
+        .map_err(|error| Failure::Corruption(error.to_string()))?;
     let mut disk = SledDisk::open(&log)?;
-    disk.commit(vec![Change::Put(HEAD_KEY.to_vec(), record)])
+    disk.commit(vec![KeyChange::Put(HEAD_KEY.to_vec(), record)])
         .map_err(at("writing a new store"))?;
     drop(disk);
-    Slots::create(&path.join("tip"), TIP_MAGIC, [head.sequence])
+    SlotFile::create(&path.join("tip"), TIP_MAGIC, [head.sequence])
         .map_err(at("writing the file `tip`"))?;
     // sled never syncs its own configuration, and does not open a database without all of it.
     sync_tree(path).map_err(at("syncing a new store"))
 }
 
-fn count_opening(store_dir: &Path) -> Result<(), Failure> {
+fn record_open_attempt(store_dir: &Path) -> Result<(), Failure> {
     let path = store_dir.join("opening");
-    let deaths = match fs::read_to_string(&path) {
+    let crashes = match fs::read_to_string(&path) {
         // An unparsable count was truncated by the last crash.
         Ok(text) => text.trim().parse().unwrap_or(1),
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(Failure::Host("reading the file `opening`", error)),
     };
-    if deaths >= OPENING_DEATHS_MAX {
-        return Err(Failure::Damage(format!(
-            "{deaths} processes in a row died while opening it"
+    if crashes >= OPEN_CRASHES_MAX {
+        return Err(Failure::Corruption(format!(
+            "{crashes} processes in a row died while opening it"
         )));
     }
-    fs::write(&path, (deaths + 1).to_string())
+    fs::write(&path, (crashes + 1).to_string())
         .map_err(|error| Failure::Host("writing the file `opening`", error))
 }
 
 fn open_disk(log: &Path) -> Result<SledDisk, Failure> {
     if !log.join("db").is_file() {
         // sled would create an empty database, which must never be mistaken for this store.
-        return Err(Failure::Damage(
+        return Err(Failure::Corruption(
             "the data file log/db is missing".to_owned(),
         ));
     }
     match SledDisk::open(log) {
-        Err(DiskError::Damage(found)) => {
+        Err(DiskError::Corruption(found)) => {
             let aside = SledDisk::set_index_aside(log)
                 .map_err(|error| Failure::Host("setting a broken index aside", error))?;
             if !aside {
-                return Err(Failure::Damage(found));
+                return Err(Failure::Corruption(found));
             }
             tracing::warn!(%found, "the database did not open; trying once without its index");
             Ok(SledDisk::open(log)?)
@@ -286,7 +293,7 @@ impl From<DiskError> for Failure {
     fn from(error: DiskError) -> Self {
         match error {
             DiskError::Host(error) => Self::Host("opening the database", error),
-            DiskError::Damage(found) => Self::Damage(found),
+            DiskError::Corruption(found) => Self::Corruption(found),
         }
     }
 }

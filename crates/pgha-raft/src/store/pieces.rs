@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::disk::{Change, Record};
+use super::disk::{KeyChange, Record};
 
 /// A page has at most twenty keys (it may hold a few more than the number at which sled splits it).
 /// With values of at most this size it stays far below 128 KiB.
@@ -25,15 +25,15 @@ pub(crate) struct Pieces {
 impl Pieces {
     /// Splits a change into database changes. These also remove surplus pieces of an older, longer
     /// value, which would otherwise be appended to the new one.
-    pub(crate) fn split(&mut self, change: Change) -> Vec<Change> {
+    pub(crate) fn split(&mut self, change: KeyChange) -> Vec<KeyChange> {
         let (key, value) = match change {
-            Change::Put(key, value) => (key, Some(value)),
-            Change::Remove(key) => (key, None),
+            KeyChange::Put(key, value) => (key, Some(value)),
+            KeyChange::Remove(key) => (key, None),
         };
         let before = self.counts.remove(&key).unwrap_or(1);
         let Some(value) = value else {
-            let others = (1..before).map(|number| Change::Remove(piece_key(&key, number)));
-            return others.chain([Change::Remove(key.clone())]).collect();
+            let others = (1..before).map(|number| KeyChange::Remove(piece_key(&key, number)));
+            return others.chain([KeyChange::Remove(key.clone())]).collect();
         };
         let mut changes = Vec::new();
         let mut after = 0;
@@ -41,10 +41,10 @@ impl Pieces {
         let pieces = std::iter::once(&value[..value.len().min(PIECE_BYTES)])
             .chain(value.chunks(PIECE_BYTES).skip(1));
         for piece in pieces {
-            changes.push(Change::Put(piece_key(&key, after), piece.to_vec()));
+            changes.push(KeyChange::Put(piece_key(&key, after), piece.to_vec()));
             after += 1;
         }
-        changes.extend((after..before).map(|number| Change::Remove(piece_key(&key, number))));
+        changes.extend((after..before).map(|number| KeyChange::Remove(piece_key(&key, number))));
         if after > 1 {
             self.counts.insert(key, after);
         }
@@ -97,11 +97,11 @@ mod tests {
 
     type Stored = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    fn apply(stored: &mut Stored, changes: Vec<Change>) {
+    fn apply(stored: &mut Stored, changes: Vec<KeyChange>) {
         for change in changes {
             match change {
-                Change::Put(key, value) => drop(stored.insert(key, value)),
-                Change::Remove(key) => drop(stored.remove(&key)),
+                KeyChange::Put(key, value) => drop(stored.insert(key, value)),
+                KeyChange::Remove(key) => drop(stored.remove(&key)),
             }
         }
     }
@@ -112,7 +112,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn values_of_any_size_come_back(
+        fn values_of_any_size_round_trip(
             writes in proptest::collection::vec((0_u64..4, proptest::option::of(0_usize..20_000)), 0..12),
             reopened in proptest::collection::vec(proptest::bool::ANY, 12),
         ) {
@@ -120,8 +120,8 @@ mod tests {
             for ((index, bytes), reopened) in writes.into_iter().zip(reopened) {
                 let key = [b"e", &index.to_be_bytes()[..]].concat();
                 let change = match bytes {
-                    Some(bytes) => Change::Put(key, value(bytes)),
-                    None => Change::Remove(key),
+                    Some(bytes) => KeyChange::Put(key, value(bytes)),
+                    None => KeyChange::Remove(key),
                 };
                 apply(&mut wanted, vec![change.clone()]);
                 apply(&mut stored, pieces.split(change));
@@ -132,7 +132,7 @@ mod tests {
                 let read = pieces.join(stored.clone().into_iter().collect());
                 proptest::prop_assert_eq!(read, wanted.clone().into_iter().collect::<Vec<_>>());
             }
-            let all: Vec<_> = wanted.into_keys().map(Change::Remove).collect();
+            let all: Vec<_> = wanted.into_keys().map(KeyChange::Remove).collect();
             for change in all {
                 apply(&mut stored, pieces.split(change));
             }
@@ -142,17 +142,17 @@ mod tests {
 
     /// A value never mixes two writes: the next write removes what an unfinished one left.
     #[test]
-    fn what_leads_nowhere_is_left_out_and_cleared() {
+    fn orphaned_pieces_are_ignored_and_removed() {
         let key = b"e1".to_vec();
         let mut stored = Stored::new();
-        let long = Change::Put(key.clone(), value(3 * PIECE_BYTES));
+        let long = KeyChange::Put(key.clone(), value(3 * PIECE_BYTES));
         apply(&mut stored, Pieces::default().split(long));
         stored.remove(&key);
         let mut pieces = Pieces::default();
         assert_eq!(pieces.join(stored.clone().into_iter().collect()), []);
         apply(
             &mut stored,
-            pieces.split(Change::Put(key.clone(), value(5))),
+            pieces.split(KeyChange::Put(key.clone(), value(5))),
         );
         assert_eq!(stored.into_iter().collect::<Vec<_>>(), [(key, value(5))]);
     }

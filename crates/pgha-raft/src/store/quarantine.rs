@@ -13,8 +13,8 @@ use crate::store::disk::{rename, sync_dir};
 
 const QUARANTINED: &str = ".quarantined-";
 /// Marks a store that a quorum recovery excluded, and holds the generation of that recovery.
-const MARK: &str = "ruled-out";
-const UNFINISHED: &str = "ruled-out.new";
+const RULED_OUT_FILE: &str = "ruled-out";
+const RULED_OUT_TEMP_FILE: &str = "ruled-out.new";
 
 impl Store {
     /// Durably marks and quarantines the store in `dir` because a quorum recovery excluded it, and
@@ -25,10 +25,10 @@ impl Store {
     /// there is no space for the marker, the store is moved anyway: that alone keeps it from being
     /// opened, and only the generation is lost.
     pub fn rule_out(dir: &Path, generation: Generation) -> io::Result<PathBuf> {
-        if let Err(error) = put_mark(dir, generation) {
-            tracing::warn!(%error, %generation, "the Raft store is moved aside without the file `{MARK}`");
+        if let Err(error) = write_marker(dir, generation) {
+            tracing::warn!(%error, %generation, "the Raft store is moved aside without the file `{RULED_OUT_FILE}`");
         }
-        Self::set_aside(dir)
+        Self::quarantine(dir)
     }
 
     /// Durably quarantines the store in `dir`, for example a stale copy, and returns the new path.
@@ -37,48 +37,50 @@ impl Store {
     /// # Errors
     ///
     /// If the directory cannot be renamed.
-    pub fn set_aside(dir: &Path) -> io::Result<PathBuf> {
-        let target = target(dir);
+    pub fn quarantine(dir: &Path) -> io::Result<PathBuf> {
+        let target = next_path(dir);
         rename(dir, &target)?;
         Ok(target)
     }
 
     /// The paths of this member's quarantined stores, oldest first. A member that has any is not
     /// new: it reports its storage as corrupt rather than empty.
-    pub fn quarantines(dir: &Path) -> Vec<PathBuf> {
+    pub fn quarantined_dirs(dir: &Path) -> Vec<PathBuf> {
         let numbers = numbers(dir).into_iter();
         numbers.map(|number| path(dir, number)).collect()
     }
 
     /// The quarantined stores that can be deleted. The newest is kept to show that the member is
     /// not new, and so are those marked with the latest generation.
-    pub fn spare_quarantines(dir: &Path) -> Vec<PathBuf> {
-        let mut aside = Self::quarantines(dir);
+    pub fn removable_quarantined_dirs(dir: &Path) -> Vec<PathBuf> {
+        let mut aside = Self::quarantined_dirs(dir);
         aside.pop();
         let newest = Self::ruled_out_by(dir);
-        aside.retain(|path| mark(path).is_ok_and(|mark| mark.is_none() || mark < newest));
+        aside.retain(|path| read_marker(path).is_ok_and(|mark| mark.is_none() || mark < newest));
         aside
     }
 
     /// The newest generation that ruled out a store of this member; `None` if none did.
     pub fn ruled_out_by(dir: &Path) -> Option<Generation> {
-        let aside = Self::quarantines(dir).into_iter();
-        aside.filter_map(|path| mark(&path).ok().flatten()).max()
+        let aside = Self::quarantined_dirs(dir).into_iter();
+        aside
+            .filter_map(|path| read_marker(&path).ok().flatten())
+            .max()
     }
 }
 
-fn put_mark(dir: &Path, generation: Generation) -> io::Result<()> {
-    let unfinished = dir.join(UNFINISHED);
+fn write_marker(dir: &Path, generation: Generation) -> io::Result<()> {
+    let unfinished = dir.join(RULED_OUT_TEMP_FILE);
     let mut file = File::create(&unfinished)?;
     write!(file, "{generation}")?;
     file.sync_all()?;
-    fs::rename(&unfinished, dir.join(MARK))?;
+    fs::rename(&unfinished, dir.join(RULED_OUT_FILE))?;
     sync_dir(dir)
 }
 
 /// Quarantines a corrupt store, and returns the error to report.
-pub(crate) fn set_damaged_aside(dir: &Path, found: String) -> StoreError {
-    let target = target(dir);
+pub(crate) fn quarantine_corrupt(dir: &Path, found: String) -> StoreError {
+    let target = next_path(dir);
     match rename(dir, &target) {
         Ok(()) => StoreError::Quarantined {
             dir: dir.to_owned(),
@@ -95,8 +97,8 @@ pub(crate) fn set_damaged_aside(dir: &Path, found: String) -> StoreError {
 }
 
 /// The generation that ruled out the store in `dir`, if any. An unparsable marker counts too.
-pub(crate) fn mark(dir: &Path) -> io::Result<Option<Generation>> {
-    match fs::read_to_string(dir.join(MARK)) {
+pub(crate) fn read_marker(dir: &Path) -> io::Result<Option<Generation>> {
+    match fs::read_to_string(dir.join(RULED_OUT_FILE)) {
         Ok(text) => Ok(Some(Generation(text.trim().parse().unwrap_or_default()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -125,7 +127,7 @@ fn numbers(dir: &Path) -> BTreeSet<u32> {
 }
 
 /// The path to which the store in `dir` would be moved now.
-fn target(dir: &Path) -> PathBuf {
+fn next_path(dir: &Path) -> PathBuf {
     let newest = numbers(dir).last().copied().unwrap_or(0);
     path(dir, newest.saturating_add(1))
 }

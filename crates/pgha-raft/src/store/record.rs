@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 const FORMAT: u8 = 1;
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 /// Far more than any command takes; a larger command is refused where it is proposed.
 pub(crate) const RECORD_BYTES_MAX: usize = 64 * 1024;
@@ -40,10 +40,10 @@ pub(crate) fn encode<T: Serialize>(key: &[u8], content: &T) -> Result<Vec<u8>, R
     let refused = |fault| RecordError::new(key, fault);
     let body = serde_json::to_vec(content);
     let body = body.map_err(|error| refused(Fault::Content(error.to_string())))?;
-    if body.len() + HEAD_BYTES > RECORD_BYTES_MAX {
+    if body.len() + HEADER_BYTES > RECORD_BYTES_MAX {
         return Err(refused(Fault::Large(body.len())));
     }
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len());
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
     bytes.push(FORMAT);
     bytes.extend(checksum(FORMAT, key, &body).to_le_bytes());
     bytes.extend(body);
@@ -53,7 +53,7 @@ pub(crate) fn encode<T: Serialize>(key: &[u8], content: &T) -> Result<Vec<u8>, R
 /// Verifies and decodes the record stored under `key`.
 pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, RecordError> {
     let refused = |fault| RecordError::new(key, fault);
-    let Some((head, body)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
+    let Some((head, body)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
         return Err(refused(Fault::Short(bytes.len())));
     };
     let [format, crc @ ..] = *head;
@@ -69,7 +69,7 @@ pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T,
 
 impl RecordError {
     fn new(key: &[u8], fault: Fault) -> Self {
-        let key = name(key);
+        let key = describe_key(key);
         Self { key, fault }
     }
 
@@ -80,7 +80,7 @@ impl RecordError {
 }
 
 /// A key in readable form: `head`, `e42`.
-pub(crate) fn name(key: &[u8]) -> String {
+pub(crate) fn describe_key(key: &[u8]) -> String {
     match key {
         [b'e', index @ ..] => <[u8; 8]>::try_from(index).map_or_else(
             |_| format!("{key:02x?}"),

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use super::disk::{Change, Disk, DiskError, Record};
+use super::disk::{Disk, DiskError, KeyChange, Record};
 use super::pieces::Pieces;
 use crate::clock;
 
@@ -27,8 +27,8 @@ use crate::clock;
 /// sidecar grow for months.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const DATA_FILE: &str = "db";
-const CLOSED_WITHIN: Duration = Duration::from_secs(5);
-const CLOSED_LOOK: Duration = Duration::from_millis(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The prefix of sled's index files, which can be rebuilt from the data file.
 const INDEX_FILE_PREFIX: &str = "snap.";
 /// A broken index is kept under a name with this prefix, and not read again.
@@ -49,7 +49,7 @@ impl SledDisk {
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
         await_closed(&dir.join(DATA_FILE))?;
-        let database = catch(|| config.open())?.map_err(sort)?;
+        let database = catch_panic(|| config.open())?.map_err(classify_error)?;
         let data_file = File::open(dir.join(DATA_FILE)).map_err(DiskError::from_io)?;
         // A killed process may have written data without syncing it. This process reads that data
         // and relies on it, so sync it first. sled syncs when it opens, unless the log ends where a
@@ -84,25 +84,25 @@ impl SledDisk {
 impl Disk for SledDisk {
     fn read_all(&mut self) -> Result<Vec<Record>, DiskError> {
         let database = &self.database;
-        let stored = catch(|| {
+        let stored = catch_panic(|| {
             database
                 .iter()
                 .map(|item| item.map(|(key, value)| (key.to_vec(), value.to_vec())))
                 .collect::<Result<Vec<_>, _>>()
         })?
-        .map_err(sort)?;
+        .map_err(classify_error)?;
         Ok(self.pieces.join(stored))
     }
 
-    fn commit(&mut self, changes: Vec<Change>) -> io::Result<()> {
+    fn commit(&mut self, changes: Vec<KeyChange>) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         for change in changes
             .into_iter()
             .flat_map(|change| self.pieces.split(change))
         {
             match change {
-                Change::Put(key, value) => batch.insert(key, value),
-                Change::Remove(key) => batch.remove(key),
+                KeyChange::Put(key, value) => batch.insert(key, value),
+                KeyChange::Remove(key) => batch.remove(key),
             }
         }
         self.database.apply_batch(batch)?;
@@ -118,7 +118,7 @@ impl Disk for SledDisk {
 /// Waits until the data file is unlocked, so that a locking failure in sled is not mistaken for
 /// corruption. Only this process can hold that lock, because the store's own lock is taken first.
 fn await_closed(data_file: &Path) -> Result<(), DiskError> {
-    let deadline = clock::now() + CLOSED_WITHIN;
+    let deadline = clock::now() + CLOSE_TIMEOUT;
     loop {
         let file = match File::open(data_file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -127,16 +127,18 @@ fn await_closed(data_file: &Path) -> Result<(), DiskError> {
         match file.try_lock() {
             // Unlock explicitly: a child that is being spawned may briefly inherit the descriptor.
             Ok(()) => return file.unlock().map_err(DiskError::Host),
-            Err(TryLockError::WouldBlock) if clock::now() < deadline => thread::sleep(CLOSED_LOOK),
+            Err(TryLockError::WouldBlock) if clock::now() < deadline => {
+                thread::sleep(CLOSE_POLL_INTERVAL)
+            }
             Err(error) => return Err(DiskError::Host(error.into())),
         }
     }
 }
 
 /// Converts a sled panic into a corruption error, because corrupt files trigger its assertions.
-fn catch<T>(work: impl FnOnce() -> T) -> Result<T, DiskError> {
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DiskError> {
     catch_unwind(AssertUnwindSafe(work))
-        .map_err(|panic| DiskError::Damage(format!("sled panicked: {}", panic_text(&*panic))))
+        .map_err(|panic| DiskError::Corruption(format!("sled panicked: {}", panic_text(&*panic))))
 }
 
 fn panic_text(panic: &(dyn Any + Send)) -> &str {
@@ -147,13 +149,13 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("without words")
 }
 
-fn sort(error: sled::Error) -> DiskError {
+fn classify_error(error: sled::Error) -> DiskError {
     match error {
         sled::Error::Io(error) => DiskError::from_io(error),
         sled::Error::CollectionNotFound(_)
         | sled::Error::Unsupported(_)
         | sled::Error::ReportableBug(_)
-        | sled::Error::Corruption { .. } => DiskError::Damage(error.to_string()),
+        | sled::Error::Corruption { .. } => DiskError::Corruption(error.to_string()),
     }
 }
 

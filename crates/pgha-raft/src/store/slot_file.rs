@@ -13,12 +13,12 @@ const MAGIC_BYTES: usize = 8;
 const WORD_BYTES: usize = size_of::<u64>();
 
 /// An open slot file. A record is `WORDS` integers, the first being the write sequence number.
-pub(crate) struct Slots<const WORDS: usize> {
+pub(crate) struct SlotFile<const WORDS: usize> {
     file: File,
     magic: [u8; MAGIC_BYTES],
 }
 
-impl<const WORDS: usize> Slots<WORDS> {
+impl<const WORDS: usize> SlotFile<WORDS> {
     /// Writes a new file and makes its content durable. The caller makes its name durable.
     pub(crate) fn create(
         path: &Path,
@@ -94,7 +94,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn a_damaged_slot_gives_way_to_the_one_before(
+        fn corrupt_slot_falls_back_to_other_slot(
             values in prop::collection::vec(any::<u64>(), 2..6),
             in_newest: bool,
             at: Index,
@@ -105,7 +105,7 @@ mod tests {
             let path = dir.path().join("slots");
             let records = (1..).zip(values).map(|(number, value)| [number, value]);
             let records: Vec<_> = records.collect();
-            let slots = Slots::create(&path, MAGIC, records[0]).unwrap();
+            let slots = SlotFile::create(&path, MAGIC, records[0]).unwrap();
             for record in &records[1..] {
                 slots.write(*record).unwrap();
             }
@@ -122,11 +122,11 @@ mod tests {
                 prop_assume!(bytes != std::fs::read(&path).unwrap());
             }
             std::fs::write(&path, bytes).unwrap();
-            prop_assert_eq!(Slots::<2>::open(&path, MAGIC).unwrap().1, Some(whole));
+            prop_assert_eq!(SlotFile::<2>::open(&path, MAGIC).unwrap().1, Some(whole));
         }
 
         #[test]
-        fn any_bytes_are_no_record_without_their_checksum(
+        fn record_needs_valid_checksum(
             has_magic: bool,
             content in prop::collection::vec(any::<u8>(), 2 * WORD_BYTES),
             wrong_by in prop_oneof![Just(0), any::<u32>()],
@@ -143,24 +143,24 @@ mod tests {
             let (first, second) = content.split_at(WORD_BYTES);
             let words = [first, second].map(|word| u64::from_le_bytes(word.try_into().unwrap()));
             let is_whole = has_magic && wrong_by == 0 && length == RECORD_BYTES;
-            let (_, found) = Slots::<2>::open(&path, MAGIC).unwrap();
+            let (_, found) = SlotFile::<2>::open(&path, MAGIC).unwrap();
             prop_assert_eq!(found, is_whole.then_some(words));
         }
     }
 
     #[test]
-    fn the_newest_whole_slot_counts() {
+    fn newest_intact_slot_wins() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots");
-        Slots::create(&path, *b"a record", [1, 10]).unwrap();
-        let open = || Slots::<2>::open(&path, *b"a record").unwrap();
+        SlotFile::create(&path, *b"a record", [1, 10]).unwrap();
+        let open = || SlotFile::<2>::open(&path, *b"a record").unwrap();
         let (slots, found) = open();
         assert_eq!(found, Some([1, 10]));
         for number in 2..=7 {
             slots.write([number, 100 - number]).unwrap();
             assert_eq!(open().1, Some([number, 100 - number]));
         }
-        let other = Slots::<2>::open(&path, *b"A record").unwrap();
+        let other = SlotFile::<2>::open(&path, *b"A record").unwrap();
         assert_eq!(other.1, None, "another kind of file");
 
         // A torn write of record 8 leaves record 7 intact.

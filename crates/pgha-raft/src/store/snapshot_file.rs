@@ -11,7 +11,7 @@ use crate::types::SnapshotMeta;
 const MAGIC: &str = "pgha-snapshot 1";
 const NAME: &str = "snapshot";
 /// The temporary file. A crash may leave it behind, but it is never read.
-pub(super) const UNFINISHED: &str = "snapshot.new";
+pub(super) const TEMP_FILE: &str = "snapshot.new";
 
 /// A snapshot as stored on disk: what it covers, and the serialised state.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +42,7 @@ pub(crate) fn write(dir: &Path, snapshot: &SnapshotFile) -> io::Result<()> {
     body.extend(&snapshot.state);
     let head = format!("{MAGIC} {:08x} {}\n", crc32fast::hash(&body), body.len());
 
-    let unfinished = dir.join(UNFINISHED);
+    let unfinished = dir.join(TEMP_FILE);
     let mut file = File::create(&unfinished)?;
     file.write_all(head.as_bytes())?;
     file.write_all(&body)?;

@@ -46,7 +46,7 @@ impl DiskTimes {
             std::thread::sleep(delay);
         }
         let result = sync();
-        self.lock().ended(lane, clock::now().since(began));
+        self.lock().record_fsync(lane, clock::now().since(began));
         result
     }
 
@@ -64,12 +64,12 @@ impl DiskTimes {
     }
 
     /// How long the running write of the log has lasted.
-    pub(crate) fn writing(&self, now: Mono) -> Option<Duration> {
+    pub(crate) fn current_write_time(&self, now: Mono) -> Option<Duration> {
         self.lock().writing.map(|began| now.since(began))
     }
 
     /// The time since the log was last written; zero during a write.
-    pub(crate) fn idle(&self, now: Mono) -> Duration {
+    pub(crate) fn idle_time(&self, now: Mono) -> Duration {
         let times = self.lock();
         now.since(times.writing.map_or(times.written, |_| now))
     }
@@ -99,7 +99,7 @@ impl DiskTimes {
 }
 
 impl Times {
-    fn ended(&mut self, lane: Lane, took: Duration) {
+    fn record_fsync(&mut self, lane: Lane, took: Duration) {
         self.syncing[lane as usize] = None;
         if self.samples.len() == SAMPLES {
             self.samples.pop_front();
@@ -129,7 +129,7 @@ mod tests {
         let mut times = Times::default();
         assert_eq!(times.typical(at(0)), None);
         for took in [900, 900, 900, 2, 3, 1, 5000] {
-            times.ended(Lane::Log, ms(took));
+            times.record_fsync(Lane::Log, ms(took));
         }
         assert_eq!(times.typical(at(0)), Some(ms(3)));
         times.syncing[Lane::FlushPositions as usize] = Some(at(1000));

@@ -10,7 +10,7 @@ use crate::{InitializeError, ProposeError, RaftNode, RaftService, StartError, St
 
 #[test]
 fn three_members_form_and_agree() {
-    let (cluster, leader) = Cluster::led();
+    let (cluster, leader) = Cluster::with_leader();
     let outcome = cluster.command(leader, create(&cluster), Duration::from_secs(5));
     assert_eq!(outcome, Ok(Ok(())));
     // A second create command is committed too, but the state machine rejects it.
@@ -43,7 +43,7 @@ fn three_members_form_and_agree() {
         other => panic!("{other:?}"),
     }
     let members = cluster.binding.members.clone();
-    let twice = cluster.on(leader, async move |node| node.initialize(&members).await);
+    let twice = cluster.run_on(leader, async move |node| node.initialize(&members).await);
     assert!(
         matches!(twice, Err(InitializeError::NotPristine(_))),
         "{twice:?}"
@@ -60,7 +60,7 @@ fn a_large_command_is_refused_before_it_is_written() {
         matches!(refused, Err(ProposeError::TooLarge { .. })),
         "{refused:?}"
     );
-    assert!(!refused.unwrap_err().outcome_is_unknown());
+    assert!(!refused.unwrap_err().is_outcome_unknown());
     let fits = command(&"x".repeat(16_000));
     let taken = cluster.command(1, fits, Duration::from_secs(5));
     assert!(taken.is_ok(), "{taken:?}");
@@ -69,14 +69,14 @@ fn a_large_command_is_refused_before_it_is_written() {
 }
 
 #[test]
-fn all_members_restart_with_what_they_had() {
-    let (mut cluster, leader) = Cluster::led();
+fn state_survives_restart_of_all_members() {
+    let (mut cluster, leader) = Cluster::with_leader();
     cluster
         .command(leader, create(&cluster), Duration::from_secs(5))
         .unwrap()
         .unwrap();
     for _ in 0..5 {
-        cluster.commits();
+        cluster.assert_commits();
     }
     let applied = cluster.role(leader).applied;
     (1..=3).for_each(|id| cluster.wait_applied(id, applied));
@@ -85,7 +85,7 @@ fn all_members_restart_with_what_they_had() {
     cluster.start_all();
     let leader = cluster.wait_for_leader();
     assert!(cluster.role(leader).term >= term);
-    cluster.commits();
+    cluster.assert_commits();
     for id in 1..=3 {
         cluster.wait_applied(id, applied + 1);
         assert!(cluster.node(id).state().borrow().state.is_created());
@@ -93,7 +93,7 @@ fn all_members_restart_with_what_they_had() {
 }
 
 #[test]
-fn a_cluster_of_one_leads_again_at_once() {
+fn single_member_regains_leadership_immediately() {
     let mut cluster = Cluster::formed(1);
     cluster.propose(1).unwrap().unwrap_err();
     cluster.kill(1);

@@ -14,14 +14,14 @@ use tokio::runtime::Runtime;
 use tonic::{Response, Status};
 
 use super::wire::{Cuts, Network, Wire, free_address, serve};
-use crate::store::tests::broken;
+use crate::store::tests::io_error;
 use crate::types::Binding;
 use crate::{
     FormedMember, MembershipChange, MembershipError, Peer, ProposeError, RaftNode, RaftService,
     RoleView, Store, TransferError,
 };
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A special delay value that makes the disk fail.
 pub(super) const BROKEN: u64 = u64::MAX;
@@ -42,7 +42,7 @@ pub(super) struct Member {
 pub(super) struct Cluster {
     pub members: BTreeMap<u64, Member>,
     /// Whether members are started with their stores treated as possibly stale.
-    pub in_doubt: bool,
+    pub may_be_stale: bool,
     pub cuts: Cuts,
     pub network: Arc<Network>,
     pub binding: Binding,
@@ -63,7 +63,7 @@ impl Cluster {
         let store = Some(formed.store_id.clone());
         let mut identity = self.node(from).identity_to(RaftId(to), store);
         change(&mut identity);
-        self.on(to, async move |_| {
+        self.run_on(to, async move |_| {
             let mut client = RaftClient::connect(address).await.unwrap();
             let request = v1::PreVoteRequest {
                 identity: Some(identity),
@@ -80,7 +80,7 @@ impl Cluster {
     pub(super) fn new(size: u64) -> Self {
         let mut cluster = Self {
             members: BTreeMap::new(),
-            in_doubt: false,
+            may_be_stale: false,
             cuts: Cuts::default(),
             network: Arc::default(),
             binding: Binding {
@@ -140,7 +140,7 @@ impl Cluster {
     }
 
     /// Returns a formed cluster of three members, and its leader.
-    pub(super) fn led() -> (Self, u64) {
+    pub(super) fn with_leader() -> (Self, u64) {
         let cluster = Self::formed(3);
         let leader = cluster.wait_for_leader();
         (cluster, leader)
@@ -155,7 +155,7 @@ impl Cluster {
 
     pub(super) fn initialize(&self, id: u64) {
         let members = self.binding.members.clone();
-        self.on(id, async move |node| node.initialize(&members).await)
+        self.run_on(id, async move |node| node.initialize(&members).await)
             .unwrap();
     }
 
@@ -164,7 +164,7 @@ impl Cluster {
             raft_id: RaftId(id),
             ..self.binding.clone()
         };
-        let (in_doubt, cuts) = (self.in_doubt, self.cuts.clone());
+        let (may_be_stale, cuts) = (self.may_be_stale, self.cuts.clone());
         let network = self.network.clone();
         let member = self.members.get_mut(&id).unwrap();
         assert!(member.running.is_none());
@@ -177,7 +177,7 @@ impl Cluster {
         let delay_ms = member.delay_ms.clone();
         let node = runtime.block_on(async move {
             let slow = move || match delay_ms.load(Ordering::SeqCst) {
-                BROKEN => Err(broken()),
+                BROKEN => Err(io_error()),
                 delay_ms => {
                     std::thread::sleep(Duration::from_millis(delay_ms));
                     Ok(())
@@ -195,7 +195,9 @@ impl Cluster {
                 network,
             };
             serve(&address, wire);
-            RaftNode::start(store, in_doubt, &service).await.unwrap()
+            RaftNode::start(store, may_be_stale, &service)
+                .await
+                .unwrap()
         });
         member.running = Some(Running {
             node: Arc::new(node),
@@ -223,7 +225,7 @@ impl Cluster {
     }
 
     /// Runs something on a member's own runtime.
-    pub(super) fn on<T: Send + 'static, F: Future<Output = T> + Send>(
+    pub(super) fn run_on<T: Send + 'static, F: Future<Output = T> + Send>(
         &self,
         id: u64,
         work: impl FnOnce(Arc<RaftNode>) -> F,
@@ -243,9 +245,9 @@ impl Cluster {
         what: &str,
         wanted: impl Fn(&RoleView) -> bool + Send,
     ) -> RoleView {
-        self.on(id, async move |node| {
+        self.run_on(id, async move |node| {
             let mut role = node.role();
-            let waited = tokio::time::timeout(PATIENCE, role.wait_for(wanted)).await;
+            let waited = tokio::time::timeout(WAIT_TIMEOUT, role.wait_for(wanted)).await;
             match waited {
                 Ok(seen) => seen.unwrap().clone(),
                 Err(_) => panic!("n{id} never: {what}; it is {:#?}", node.role().borrow()),
@@ -267,13 +269,13 @@ impl Cluster {
 
     /// Waits for an acknowledged leader other than `old`.
     pub(super) fn wait_for_other_leader(&self, old: u64) -> u64 {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let leads = |&id: &u64| {
+            let is_new_leader = |&id: &u64| {
                 let role = self.role(id);
                 role.is_leader && role.quorum_fresh && id != old
             };
-            if let Some(id) = self.running().into_iter().find(leads) {
+            if let Some(id) = self.running().into_iter().find(is_new_leader) {
                 return id;
             }
             assert!(
@@ -294,7 +296,7 @@ impl Cluster {
         command: Command,
         deadline: Duration,
     ) -> Result<Applied, ProposeError> {
-        self.on(id, async |node| node.propose(command, deadline).await)
+        self.run_on(id, async |node| node.propose(command, deadline).await)
     }
 
     /// Proposes a command that changes only the log.
@@ -313,7 +315,7 @@ impl Cluster {
         change: MembershipChange,
     ) -> Result<(), MembershipError> {
         let deadline = Duration::from_secs(10);
-        self.on(leader, async |node| {
+        self.run_on(leader, async |node| {
             node.change_membership(change, deadline).await
         })
     }
@@ -324,15 +326,15 @@ impl Cluster {
         to: u64,
         deadline: Duration,
     ) -> Result<(), TransferError> {
-        self.on(from, async |node| {
+        self.run_on(from, async |node| {
             node.transfer_leadership(RaftId(to), deadline).await
         })
     }
 
     /// Asserts that the group commits a command. Retries, because the leader may change again on a
     /// busy machine.
-    pub(super) fn commits(&self) {
-        let deadline = Instant::now() + PATIENCE;
+    pub(super) fn assert_commits(&self) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let outcomes: Vec<_> = self
                 .running()
@@ -371,7 +373,7 @@ impl Cluster {
     }
 
     /// Asserts that the leader and the term do not change for `time`.
-    pub(super) fn assert_stays(&self, leader: u64, term: u64, time: Duration) {
+    pub(super) fn assert_leader_stable(&self, leader: u64, term: u64, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
             for id in self.running() {

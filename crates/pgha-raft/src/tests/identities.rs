@@ -19,7 +19,7 @@ fn pre_vote(
 }
 
 #[test]
-fn are_refused_by_name() {
+fn identity_errors_name_the_mismatch() {
     let cluster = Cluster::formed(3);
     assert!(!pre_vote(&cluster, 1, |_| {}).unwrap().granted);
     let refused = |change: fn(&mut v1::Identity), text: &str| {
@@ -43,13 +43,13 @@ fn are_refused_by_name() {
 
 /// The member's binary was downgraded while the others raised the feature level.
 #[test]
-fn a_member_whose_program_is_too_old_ends_with_one_line() {
+fn outdated_member_stops_with_one_line_error() {
     let cluster = Cluster::formed(3);
     let newer = pgha_core::Level::KNOWN.0 + 1;
     let refused = pre_vote(&cluster, 1, |id| id.feature_level = newer).unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     let mut fatal = cluster.node(1).fatal();
-    let why = cluster.on(1, async move |_| {
+    let why = cluster.run_on(1, async move |_| {
         let why = fatal.wait_for(Option::is_some).await.unwrap().clone();
         why.map(|why| why.to_string())
     });
@@ -62,10 +62,10 @@ fn a_member_whose_program_is_too_old_ends_with_one_line() {
 #[test]
 fn a_sender_is_the_member_that_its_certificate_names() {
     let cluster = Cluster::formed(3);
-    let said = cluster.node(2).identity_to(RaftId(1), None);
+    let identity = cluster.node(2).identity_to(RaftId(1), None);
     let check = |name: &str| {
         let names = ProvenNames::from(vec![name.to_owned()]);
-        cluster.node(1).check_sender(&names, Some(&said))
+        cluster.node(1).check_sender(&names, Some(&identity))
     };
     assert!(check("n2").is_ok());
     let refusal = check("n3").unwrap_err();
@@ -74,13 +74,13 @@ fn a_sender_is_the_member_that_its_certificate_names() {
 
 /// A cluster of three with a restarted follower whose store is unconfirmed. The ids are the leader,
 /// that follower and the third member.
-fn one_in_doubt() -> (Cluster, [u64; 3]) {
-    let (mut cluster, leader) = Cluster::led();
-    let (doubted, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    cluster.kill(doubted);
-    cluster.in_doubt = true;
-    cluster.start(doubted);
-    (cluster, [leader, doubted, third])
+fn with_unconfirmed_follower() -> (Cluster, [u64; 3]) {
+    let (mut cluster, leader) = Cluster::with_leader();
+    let (unconfirmed, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(unconfirmed);
+    cluster.may_be_stale = true;
+    cluster.start(unconfirmed);
+    (cluster, [leader, unconfirmed, third])
 }
 
 fn refusal(cluster: &Cluster, from: u64, to: u64) -> String {
@@ -89,39 +89,39 @@ fn refusal(cluster: &Cluster, from: u64, to: u64) -> String {
 }
 
 #[test]
-fn a_store_in_doubt_gives_no_vote_until_somebody_vouches_for_it() {
-    let (cluster, [_, doubted, third]) = one_in_doubt();
-    let reason = refusal(&cluster, third, doubted);
+fn member_withholds_vote_until_store_is_confirmed() {
+    let (cluster, [_, unconfirmed, third]) = with_unconfirmed_follower();
+    let reason = refusal(&cluster, third, unconfirmed);
     assert!(reason.contains("confirmed its store"), "{reason}");
-    cluster.node(doubted).vouched_for();
-    let reason = refusal(&cluster, third, doubted);
+    cluster.node(unconfirmed).confirm_store();
+    let reason = refusal(&cluster, third, unconfirmed);
     assert!(!reason.contains("confirmed its store"), "{reason}");
 }
 
 #[test]
-fn a_store_in_doubt_votes_once_it_was_within_reach_for_long() {
+fn unconfirmed_member_votes_after_being_reachable_long_enough() {
     let begun = Instant::now();
-    let (mut cluster, [leader, doubted, _]) = one_in_doubt();
-    cluster.wait_follows(doubted, leader);
+    let (mut cluster, [leader, unconfirmed, _]) = with_unconfirmed_follower();
+    cluster.wait_follows(unconfirmed, leader);
     cluster.kill(leader);
     cluster.wait_for_other_leader(leader);
     assert!(begun.elapsed() >= Settings::default().start_wait());
-    cluster.commits();
+    cluster.assert_commits();
 }
 
 #[test]
-fn a_store_in_doubt_that_nobody_reaches_does_not_stand() {
-    let (mut cluster, [leader, doubted, third]) = one_in_doubt();
-    cluster.kill(doubted);
+fn unreachable_unconfirmed_member_does_not_campaign() {
+    let (mut cluster, [leader, unconfirmed, third]) = with_unconfirmed_follower();
+    cluster.kill(unconfirmed);
     cluster.kill(leader);
-    cluster.cut(third, doubted);
-    cluster.start(doubted);
-    let role = cluster.wait_role(doubted, "knows its term", |role| role.term > 0);
+    cluster.cut(third, unconfirmed);
+    cluster.start(unconfirmed);
+    let role = cluster.wait_role(unconfirmed, "knows its term", |role| role.term > 0);
     let term = role.term;
     std::thread::sleep(Settings::default().start_wait() * 2);
-    assert_eq!(cluster.role(doubted).term, term, "it stood");
-    cluster.node(doubted).vouched_for();
-    cluster.wait_role(doubted, "stands", |role| role.term > term);
+    assert_eq!(cluster.role(unconfirmed).term, term, "it stood");
+    cluster.node(unconfirmed).confirm_store();
+    cluster.wait_role(unconfirmed, "stands", |role| role.term > term);
     cluster.heal();
     cluster.wait_for_leader();
 }

@@ -16,9 +16,9 @@ fn ids(ids: &[u64]) -> BTreeSet<RaftId> {
 
 #[test]
 fn a_learner_follows_then_votes_then_leaves() {
-    let (mut cluster, leader) = Cluster::led();
+    let (mut cluster, leader) = Cluster::with_leader();
     for _ in 0..20 {
-        cluster.commits();
+        cluster.assert_commits();
     }
     cluster.add(4);
     cluster.start(4);
@@ -69,8 +69,8 @@ fn a_learner_follows_then_votes_then_leaves() {
 }
 
 #[test]
-fn a_member_with_a_new_store_takes_the_place_of_its_old_self() {
-    let (mut cluster, leader) = Cluster::led();
+fn member_with_new_store_replaces_its_old_raft_id() {
+    let (mut cluster, leader) = Cluster::with_leader();
     let lost = leader % 3 + 1;
     cluster.kill(lost);
     cluster.add(4);
@@ -88,7 +88,7 @@ fn a_member_with_a_new_store_takes_the_place_of_its_old_self() {
     assert_eq!(role.voters.len(), 3);
     // Repeat the request, as after a lost reply.
     cluster.change(leader, replace).unwrap();
-    cluster.commits();
+    cluster.assert_commits();
 
     // With two of three voters alive, neither may be removed.
     let third = (1..=3).find(|&id| id != leader && id != lost).unwrap();
@@ -106,8 +106,8 @@ fn a_member_with_a_new_store_takes_the_place_of_its_old_self() {
 
 /// openraft's assertions would consider the follower's reply impossible, and abort the leader.
 #[test]
-fn an_old_copy_of_a_store_takes_no_leader_down() {
-    let (mut cluster, leader) = Cluster::led();
+fn stale_follower_store_does_not_crash_leader() {
+    let (mut cluster, leader) = Cluster::with_leader();
     let term = cluster.role(leader).term;
     let follower = leader % 3 + 1;
     cluster.kill(follower);
@@ -115,7 +115,7 @@ fn an_old_copy_of_a_store_takes_no_leader_down() {
     let old = store.with_extension("old");
     copy(&store, &old);
     cluster.start(follower);
-    cluster.commits();
+    cluster.assert_commits();
     let newest = cluster.role(leader).applied;
     cluster.wait_applied(follower, newest);
 
@@ -124,8 +124,8 @@ fn an_old_copy_of_a_store_takes_no_leader_down() {
     std::fs::rename(&old, &store).unwrap();
     cluster.start(follower);
     cluster.wait_role(follower, "hears the leader", |role| role.leader.is_some());
-    cluster.assert_stays(leader, term, Duration::from_secs(1));
-    cluster.commits();
+    cluster.assert_leader_stable(leader, term, Duration::from_secs(1));
+    cluster.assert_commits();
     let behind = cluster.role(follower).applied;
     assert!(
         behind < newest,
@@ -134,15 +134,15 @@ fn an_old_copy_of_a_store_takes_no_leader_down() {
 }
 
 #[test]
-fn a_voter_to_be_that_never_comes_stays_a_learner() {
-    let (mut cluster, leader) = Cluster::led();
+fn unreachable_learner_is_not_promoted() {
+    let (mut cluster, leader) = Cluster::with_leader();
     cluster.add(4);
     let absent = cluster.peer(4);
     cluster
         .change(leader, MembershipChange::AddLearner(RaftId(4), absent))
         .unwrap();
     let deadline = Duration::from_secs(2);
-    let outcome = cluster.on(leader, async move |node| {
+    let outcome = cluster.run_on(leader, async move |node| {
         node.change_membership(MembershipChange::Promote(RaftId(4)), deadline)
             .await
     });
@@ -159,20 +159,20 @@ fn a_voter_to_be_that_never_comes_stays_a_learner() {
 
 #[test]
 fn a_member_that_was_away_and_a_new_one_get_a_snapshot() {
-    let (mut cluster, leader) = Cluster::led();
+    let (mut cluster, leader) = Cluster::with_leader();
     let away = leader % 3 + 1;
-    cluster.commits();
+    cluster.assert_commits();
     cluster.kill(away);
     for _ in 0..600 {
-        cluster.commits();
+        cluster.assert_commits();
     }
     let applied = cluster.role(leader).applied;
-    let purged = cluster.node(leader).store().ends().0.unwrap();
+    let purged = cluster.node(leader).store().log_bounds().0.unwrap();
     assert!(purged.index > 100, "nothing was purged: {purged}");
 
     cluster.start(away);
     cluster.wait_applied(away, applied);
-    let first = cluster.node(away).store().ends().0.unwrap().index;
+    let first = cluster.node(away).store().log_bounds().0.unwrap().index;
     assert!(first > 1, "it got the log entry by entry");
 
     cluster.add(4);

@@ -84,7 +84,7 @@ impl Drop for Process {
 }
 
 #[test]
-fn a_follower_that_thaws_does_not_take_the_lead() {
+fn resumed_follower_does_not_become_leader() {
     let mut cluster = Cluster::new(3);
     let frozen = Process::start(&cluster, 3);
     cluster.start(1);
@@ -93,21 +93,21 @@ fn a_follower_that_thaws_does_not_take_the_lead() {
     let leader = cluster.wait_for_leader();
     // The other two are a quorum without it.
     cluster.wait_follows(2, leader);
-    cluster.commits();
+    cluster.assert_commits();
     let term = cluster.role(leader).term;
     for _ in 0..6 {
         frozen.signal(Signal::SIGSTOP);
-        cluster.assert_stays(leader, term, Duration::from_millis(1200));
+        cluster.assert_leader_stable(leader, term, Duration::from_millis(1200));
         frozen.signal(Signal::SIGCONT);
-        cluster.assert_stays(leader, term, Duration::from_millis(1500));
+        cluster.assert_leader_stable(leader, term, Duration::from_millis(1500));
     }
-    cluster.commits();
+    cluster.assert_commits();
 }
 
 /// The resumed member still believes that it is the leader. The transfer in the next round shows
 /// that it has become a follower.
 #[test]
-fn a_leader_that_thaws_follows_the_one_elected_meanwhile() {
+fn resumed_leader_follows_new_leader() {
     const FROZEN: u64 = 3;
     let mut cluster = Cluster::new(3);
     let process = Process::start(&cluster, FROZEN);
@@ -115,19 +115,19 @@ fn a_leader_that_thaws_follows_the_one_elected_meanwhile() {
     cluster.start(2);
     cluster.initialize(1);
     for _ in 0..3 {
-        give_lead(&cluster, FROZEN);
+        make_leader(&cluster, FROZEN);
         process.signal(Signal::SIGSTOP);
         let new = cluster.wait_for_other_leader(FROZEN);
-        cluster.commits();
+        cluster.assert_commits();
         let term = cluster.role(new).term;
         process.signal(Signal::SIGCONT);
-        cluster.assert_stays(new, term, Duration::from_millis(1500));
+        cluster.assert_leader_stable(new, term, Duration::from_millis(1500));
     }
-    give_lead(&cluster, FROZEN);
+    make_leader(&cluster, FROZEN);
 }
 
 /// Transfers leadership to a member in another process, unless it is already the leader.
-fn give_lead(cluster: &Cluster, to: u64) {
+fn make_leader(cluster: &Cluster, to: u64) {
     let to = RaftId(to);
     let role = cluster.wait_role(1, "knows a leader", |role| {
         role.quorum_fresh && role.leader.is_some()
@@ -142,14 +142,15 @@ fn give_lead(cluster: &Cluster, to: u64) {
     }
 }
 
-const WATCHED: Duration = Duration::from_secs(20);
+const MEASURE_DURATION: Duration = Duration::from_secs(20);
 
 /// Measures each process's CPU use in percent of a core, and its resident memory in MiB.
 fn measure(processes: &[&Process]) -> Vec<(f64, u64)> {
     let ticks_per_second = sysconf(SysconfVar::CLK_TCK).unwrap().unwrap() as f64;
     let before: Vec<_> = processes.iter().map(|process| process.usage().0).collect();
-    std::thread::sleep(WATCHED);
-    let percent = |ticks: u64| ticks as f64 / ticks_per_second / WATCHED.as_secs_f64() * 100.0;
+    std::thread::sleep(MEASURE_DURATION);
+    let percent =
+        |ticks: u64| ticks as f64 / ticks_per_second / MEASURE_DURATION.as_secs_f64() * 100.0;
     let used = processes.iter().zip(before).map(|(process, before)| {
         let (ticks, kib) = process.usage();
         (percent(ticks - before), kib / 1024)

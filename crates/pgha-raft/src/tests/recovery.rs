@@ -12,10 +12,10 @@ use pgha_core::{
 use pgha_proto::v1;
 use tonic::Code;
 
-use super::harness::{Cluster, PATIENCE};
+use super::harness::{Cluster, WAIT_TIMEOUT};
 use crate::{IdentityError, ProposeError, RecoverError, Store};
 
-const SOON: Duration = Duration::from_secs(5);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command that creates the cluster with its members.
 pub(super) fn create(cluster: &Cluster) -> Command {
@@ -49,10 +49,10 @@ fn cluster() -> Cluster {
     }
     for id in 1..=3 {
         let node = cluster.node(id).clone();
-        cluster.on(id, async move |_| {
+        cluster.run_on(id, async move |_| {
             let mut state = node.state();
             let named = state.wait_for(|view| view.state.primary().is_some());
-            tokio::time::timeout(PATIENCE, named)
+            tokio::time::timeout(WAIT_TIMEOUT, named)
                 .await
                 .unwrap()
                 .unwrap();
@@ -64,7 +64,7 @@ fn cluster() -> Cluster {
 /// Has the leader commit a command.
 fn apply(cluster: &Cluster, command: &Command) {
     let leader = cluster.wait_for_leader();
-    let outcome = cluster.command(leader, command.clone(), SOON);
+    let outcome = cluster.command(leader, command.clone(), COMMAND_TIMEOUT);
     outcome.unwrap().unwrap();
 }
 
@@ -79,18 +79,18 @@ fn revoke(expected: u64) -> Command {
 }
 
 fn recover(cluster: &Cluster, id: u64) -> Result<Recover, RecoverError> {
-    cluster.on(id, async move |node| {
+    cluster.run_on(id, async move |node| {
         node.recover("2026-11-21T00:00:00Z".to_owned(), None).await
     })
 }
 
 #[test]
-fn one_member_goes_on_alone_and_keeps_what_it_knew() {
+fn survivor_continues_alone_with_its_state() {
     let mut cluster = cluster();
     cluster.kill(2);
     cluster.kill(3);
     let adopted = cluster.node(1).store().clone();
-    cluster.on(1, async move |_| {
+    cluster.run_on(1, async move |_| {
         adopted.adopt_epoch(Epoch(6)).await.unwrap();
     });
 
@@ -100,7 +100,7 @@ fn one_member_goes_on_alone_and_keeps_what_it_knew() {
     assert_eq!(begun, (Generation(2), Epoch(7)));
     // The old generation can adopt nothing from now on.
     let store = cluster.node(1).store().clone();
-    let late = cluster.on(1, async move |_| store.adopt_epoch(Epoch(9)).await);
+    let late = cluster.run_on(1, async move |_| store.adopt_epoch(Epoch(9)).await);
     assert!(late.is_err());
 
     cluster.kill(1);
@@ -108,7 +108,7 @@ fn one_member_goes_on_alone_and_keeps_what_it_knew() {
     assert_eq!(cluster.wait_for_leader(), 1);
     let role = cluster.wait_role(1, "alone", |role| role.voters.len() == 1);
     assert_eq!(role.members.len(), 1);
-    cluster.commits();
+    cluster.assert_commits();
     let view = cluster.node(1).state().borrow().clone();
     assert_eq!(
         (view.state.generation, view.state.epoch),
@@ -123,17 +123,18 @@ fn one_member_goes_on_alone_and_keeps_what_it_knew() {
     );
     // Messages from excluded ids are rejected even if they claim this generation.
     let node = cluster.node(1);
-    let speaks = |id| {
-        let said = v1::Identity {
+    let check_sender = |id| {
+        let identity = v1::Identity {
             from_raft_id: id,
             ..node.identity_to(RaftId(1), None)
         };
-        node.check_identity(Some(&said)).map(|parties| parties.from)
+        node.check_identity(Some(&identity))
+            .map(|parties| parties.from)
     };
     for id in [2, 3] {
-        assert_eq!(speaks(id), Err(IdentityError::RuledOut(RaftId(id))));
+        assert_eq!(check_sender(id), Err(IdentityError::RuledOut(RaftId(id))));
     }
-    assert_eq!(speaks(4), Ok(RaftId(4)));
+    assert_eq!(check_sender(4), Ok(RaftId(4)));
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn an_entry_that_may_have_been_committed_counts() {
     );
     cluster.kill(leader);
     cluster.start(leader);
-    cluster.commits();
+    cluster.assert_commits();
     let view = cluster.node(leader).state().borrow().clone();
     assert_eq!(view.state.epoch, Epoch(3));
     let causes: Vec<&str> = view.state.journal.iter().map(|e| e.cause.code()).collect();
@@ -175,7 +176,7 @@ fn an_entry_that_may_have_been_committed_counts() {
 }
 
 #[test]
-fn both_directions_tell_the_old_generation_that_it_is_over() {
+fn old_members_learn_new_generation_in_both_directions() {
     let mut cluster = cluster();
     cluster.kill(2);
     cluster.kill(3);
@@ -184,7 +185,7 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
     // The old members keep their generation until they reach the survivor.
     cluster.start(2);
     cluster.start(3);
-    cluster.commits();
+    cluster.assert_commits();
     assert_eq!(*cluster.node(2).generation_seen().borrow(), Generation(1));
     cluster.start(1);
     cluster.wait_role(1, "leads", |role| role.is_leader);
@@ -193,7 +194,7 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
     for id in [2, 3] {
         let status = cluster.pre_vote(id, 1, 1000, |_| {}).unwrap_err();
         assert_eq!(status.code(), Code::FailedPrecondition);
-        cluster.node(id).note_refusal(&status);
+        cluster.node(id).observe_refusal(&status);
         assert_eq!(*cluster.node(id).generation_seen().borrow(), Generation(2));
     }
     assert_eq!(*cluster.node(1).generation_seen().borrow(), Generation(2));
@@ -203,9 +204,10 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
     cluster.kill(5 - old);
     cluster.start(2);
     cluster.start(3);
-    let heard = |id: u64| *cluster.node(id).generation_seen().borrow() == Generation(2);
-    let end = std::time::Instant::now() + PATIENCE;
-    while !heard(2) && !heard(3) {
+    let knows_new_generation =
+        |id: u64| *cluster.node(id).generation_seen().borrow() == Generation(2);
+    let end = std::time::Instant::now() + WAIT_TIMEOUT;
+    while !knows_new_generation(2) && !knows_new_generation(3) {
         assert!(
             std::time::Instant::now() < end,
             "the process noticed nothing"
@@ -216,7 +218,7 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
     for id in [2, 3] {
         let status = cluster.pre_vote(1, id, 1000, |_| {}).unwrap_err();
         assert!(status.message().contains("the sender in 2"), "{status}");
-        assert!(heard(id));
+        assert!(knows_new_generation(id));
     }
     // The survivor is unaffected.
     let role = cluster.role(1);
@@ -224,7 +226,7 @@ fn both_directions_tell_the_old_generation_that_it_is_over() {
 }
 
 #[test]
-fn two_that_were_recovered_apart_do_not_mix() {
+fn separately_recovered_members_reject_each_other() {
     let mut cluster = cluster();
     for id in 1..=3 {
         cluster.kill(id);
@@ -253,7 +255,7 @@ fn a_refused_recovery_changes_nothing() {
     let cluster = Cluster::formed(1);
     let refused = recover(&cluster, 1).unwrap_err();
     assert!(refused.is_refusal(), "{refused}");
-    cluster.commits();
+    cluster.assert_commits();
     assert_eq!(
         cluster.node(1).store().binding().unwrap().generation,
         Generation(1)
@@ -273,6 +275,6 @@ fn a_store_that_was_ruled_out_is_never_opened_again() {
     let store = Store::open(&dir).unwrap();
     assert_ne!(store.store_id(), id);
     assert_eq!(store.binding(), None);
-    assert_eq!(Store::quarantines(&dir), [moved_to]);
+    assert_eq!(Store::quarantined_dirs(&dir), [moved_to]);
     assert_eq!(Store::ruled_out_by(&dir), Some(Generation(4)));
 }

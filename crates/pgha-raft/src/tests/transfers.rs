@@ -8,7 +8,7 @@ use pgha_core::RaftId;
 use super::harness::Cluster;
 use crate::{MembershipChange, ProposeError, TransferError};
 
-fn move_around(size: u64, rounds: u64) {
+fn transfer_repeatedly(size: u64, rounds: u64) {
     let cluster = Cluster::formed(size);
     let mut leader = cluster.wait_for_leader();
     let mut times = Vec::new();
@@ -22,38 +22,38 @@ fn move_around(size: u64, rounds: u64) {
         moved.unwrap_or_else(|error| panic!("round {round}: {error}"));
         times.push(begun.elapsed());
         cluster.wait_role(to, "leads", |role| role.is_leader && role.quorum_fresh);
-        cluster.commits();
+        cluster.assert_commits();
         leader = to;
     }
     println!("lead moved among {size}: {times:?}");
 }
 
 #[test]
-fn moves_among_three() {
-    move_around(3, 10);
+fn transfers_among_three() {
+    transfer_repeatedly(3, 10);
 }
 
 #[test]
-fn moves_among_five() {
-    move_around(5, 6);
+fn transfers_among_five() {
+    transfer_repeatedly(5, 6);
 }
 
 #[test]
-fn refuses_what_cannot_lead() {
-    let (cluster, leader) = Cluster::led();
+fn rejects_invalid_transfers() {
+    let (cluster, leader) = Cluster::with_leader();
     let to = |id, from| cluster.transfer(from, id, Duration::from_secs(2));
     assert_eq!(to(9, leader), Err(TransferError::NotVoter(RaftId(9))));
     assert_eq!(to(leader, leader), Ok(()));
     let follower = leader % 3 + 1;
     assert!(matches!(
         to(leader, follower),
-        Err(TransferError::NotLeading(ProposeError::NotLeader { .. }))
+        Err(TransferError::NotLeader(ProposeError::NotLeader { .. }))
     ));
 }
 
 #[test]
-fn a_target_that_is_away_costs_a_pause_and_not_the_lead() {
-    let (mut cluster, leader) = Cluster::led();
+fn transfer_to_dead_target_times_out_and_keeps_leader() {
+    let (mut cluster, leader) = Cluster::with_leader();
     let target = leader % 3 + 1;
     cluster.kill(target);
     let outcome = cluster.transfer(leader, target, Duration::from_secs(1));
@@ -62,26 +62,26 @@ fn a_target_that_is_away_costs_a_pause_and_not_the_lead() {
         "{outcome:?}"
     );
     assert_eq!(cluster.wait_for_leader(), leader);
-    cluster.commits();
+    cluster.assert_commits();
 }
 
 /// A membership change is a log entry like any command.
 #[test]
-fn a_change_of_the_membership_waits_while_the_lead_is_moved() {
-    let (mut cluster, leader) = Cluster::led();
+fn membership_change_waits_during_transfer() {
+    let (mut cluster, leader) = Cluster::with_leader();
     cluster.add(4);
     let peer = cluster.peer(4);
     let change = MembershipChange::AddLearner(RaftId(4), peer);
     let deadline = Duration::from_secs(10);
-    let (before, meanwhile) = cluster.on(leader, async move |node| {
-        let moving = node.core.proposals.write().await;
-        let before = node.core.store.ends().1;
+    let (before, meanwhile) = cluster.run_on(leader, async move |node| {
+        let transfer_lock = node.core.proposals.write().await;
+        let before = node.core.store.log_bounds().1;
         let changed = node.change_membership(change.clone(), deadline);
         tokio::pin!(changed);
         let early = tokio::time::timeout(Duration::from_millis(300), &mut changed).await;
         assert!(early.is_err(), "{early:?}");
-        let meanwhile = node.core.store.ends().1;
-        drop(moving);
+        let meanwhile = node.core.store.log_bounds().1;
+        drop(transfer_lock);
         changed.await.unwrap();
         (before, meanwhile)
     });
@@ -91,8 +91,8 @@ fn a_change_of_the_membership_waits_while_the_lead_is_moved() {
 /// A target that lacks an entry loses the votes of the members that have it. The old leader has
 /// stepped down by then, so there would be no leader until the next election.
 #[test]
-fn commands_meanwhile_do_not_make_the_target_lose() {
-    let (cluster, mut leader) = Cluster::led();
+fn concurrent_commands_do_not_break_transfer() {
+    let (cluster, mut leader) = Cluster::with_leader();
     let mut moved = 0;
     let ended = AtomicBool::new(false);
     let rounds = 20;

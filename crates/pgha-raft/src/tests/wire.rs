@@ -14,7 +14,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::RaftService;
-use crate::network::channels::{Replies, answer_each};
+use crate::network::channels::{Replies, serve_appends};
 
 /// Pairs (from, to) whose messages are dropped.
 pub(super) type Cuts = Arc<Mutex<BTreeSet<(u64, u64)>>>;
@@ -72,7 +72,7 @@ impl Wire {
         self.pass(identity.as_ref()).await;
         let reply = self
             .service
-            .take_append(&ProvenNames::default(), request)
+            .handle_append(&ProvenNames::default(), request)
             .await;
         self.pass_back(identity).await;
         reply
@@ -97,7 +97,7 @@ impl Raft for Wire {
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Replies>, Status> {
         let (wire, from) = (self.clone(), request.remote_addr());
-        let replies = answer_each(request.into_inner(), move |request| {
+        let replies = serve_appends(request.into_inner(), move |request| {
             let wire = wire.clone();
             async move {
                 wire.network.pass(from).await;

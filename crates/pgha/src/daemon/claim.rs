@@ -145,7 +145,7 @@ fn open_store(config: &Config) -> anyhow::Result<(Store, bool)> {
         }
         other => other?,
     };
-    let moved = Store::quarantines(&dir);
+    let moved = Store::quarantined_dirs(&dir);
     let damaged = store.binding().is_none() && !moved.is_empty();
     if let Some(last) = moved.last().filter(|last| !was_there && is_of_before(last)) {
         tracing::warn!(

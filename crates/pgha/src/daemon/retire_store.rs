@@ -66,7 +66,7 @@ pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Durati
     }
     let aside = move || match ruled_out {
         Some(newer) => Store::rule_out(&raft_dir, newer),
-        None => Store::set_aside(&raft_dir),
+        None => Store::quarantine(&raft_dir),
     };
     match tokio::time::timeout(within, tokio::task::spawn_blocking(aside)).await {
         Ok(Ok(Ok(moved_to))) => {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow};
 use pgha_node::agent::Agent;
 use pgha_node::context::{Context, Event};
 use pgha_proxy::Gate;
-use pgha_raft::{Fatal, RaftNode};
+use pgha_raft::{RaftFailure, RaftNode};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
@@ -94,7 +94,7 @@ pub(super) async fn end(
 
 /// Waits for a fatal Raft error. Never returns if Raft was stopped deliberately, because this
 /// process is then about to be replaced.
-async fn fatally(fatal: &mut watch::Receiver<Option<Fatal>>) -> String {
+async fn fatally(fatal: &mut watch::Receiver<Option<RaftFailure>>) -> String {
     let why = match fatal.wait_for(Option::is_some).await {
         Ok(why) => why.as_ref().map(ToString::to_string),
         Err(_) => None,

@@ -184,7 +184,7 @@ async fn proposed(raft: &RaftNode, command: Command) -> Result<bool, Status> {
         Err(ProposeError::NotLeader { .. }) => Ok(false),
         Ok(Err(refusal)) => Err(refused(refusal)),
         // The proposal may still be committed.
-        Err(error) if error.outcome_is_unknown() => Err(Status::unknown(error.to_string())),
+        Err(error) if error.is_outcome_unknown() => Err(Status::unknown(error.to_string())),
         Err(error) => Err(Status::unavailable(error.to_string())),
     }
 }

@@ -64,7 +64,7 @@ pub(super) async fn carry_out(
             Ok(text)
         }
         Ok(Err(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
-        Err(error) if error.outcome_is_unknown() => {
+        Err(error) if error.is_outcome_unknown() => {
             Err(Status::deadline_exceeded(error.to_string()))
         }
         Err(error) => Err(Status::unavailable(error.to_string())),

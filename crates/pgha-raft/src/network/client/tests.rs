@@ -9,18 +9,18 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Response, Streaming};
 
 use super::*;
-use crate::clock::ANSWER_DEADLINE;
-use crate::network::channels::{Replies, answer_each};
+use crate::clock::APPEND_TIMEOUT;
+use crate::network::channels::{Replies, serve_appends};
 use crate::types::{Binding, LogId};
 
 /// Answers the first request when the test lets it, and no other.
 #[derive(Default)]
-struct Late {
+struct LateServer {
     answers: Arc<Notify>,
 }
 
 #[tonic::async_trait]
-impl Raft for Late {
+impl Raft for LateServer {
     type AppendStream = Replies;
 
     async fn append(
@@ -28,14 +28,16 @@ impl Raft for Late {
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Replies>, Status> {
         let answers = self.answers.clone();
-        let replies = answer_each(request.into_inner(), move |request| {
+        let replies = serve_appends(request.into_inner(), move |request| {
             let answers = answers.clone();
             async move {
                 if request.previous.is_some_and(|previous| previous.index > 1) {
                     std::future::pending::<()>().await;
                 }
                 answers.notified().await;
-                Ok(codec::append_reply_out(&AppendEntriesResponse::Success))
+                Ok(codec::append_reply_to_proto(
+                    &AppendEntriesResponse::Success,
+                ))
             }
         });
         Ok(Response::new(replies))
@@ -75,13 +77,13 @@ fn sender(address: String) -> Sender {
         raft_id: RaftId(1),
         members: Vec::new(),
     };
-    let links = Links {
+    let transport = Transport {
         state: watch::channel(Arc::default()).1,
         outdated: watch::Sender::new(None),
-        me: Me::new(&binding, StoreId::from("s1")),
+        me: LocalIdentity::new(&binding, StoreId::from("s1")),
         channels: Channels::default(),
         acks: Acks::default(),
-        reach: Mutex::default(),
+        reachability: Mutex::default(),
         disk: Arc::default(),
         transferring: AtomicBool::new(false),
         generation_seen: watch::Sender::new(Generation(1)),
@@ -92,7 +94,7 @@ fn sender(address: String) -> Sender {
         ..Peer::default()
     };
     Sender {
-        links: Arc::new(links),
+        transport: Arc::new(transport),
         target: 2,
         peer,
         appends: None,
@@ -102,10 +104,10 @@ fn sender(address: String) -> Sender {
 /// Otherwise the leader would count entries as stored that the member never received (Raft paper,
 /// 5.3).
 #[tokio::test]
-async fn a_late_answer_is_not_taken_for_that_to_the_next_request() {
+async fn late_reply_is_not_matched_to_next_request() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut sender = sender(listener.local_addr().unwrap().to_string());
-    let late = Late::default();
+    let late = LateServer::default();
     let answers = late.answers.clone();
     let serve = tonic::transport::Server::builder()
         .add_service(RaftServer::new(late))
@@ -118,7 +120,7 @@ async fn a_late_answer_is_not_taken_for_that_to_the_next_request() {
             entries: Vec::new(),
             leader_commit: None,
         };
-        let answer = sender.append_entries(request, RPCOption::new(ANSWER_DEADLINE));
+        let answer = sender.append_entries(request, RPCOption::new(APPEND_TIMEOUT));
         let answer = answer.await;
         assert!(answer.is_err(), "{index}: {answer:?}");
         // The leader has timed out, so this reply is late.

@@ -97,7 +97,7 @@ fn entry() -> impl Strategy<Value = EntryPayload<TypeConfig>> {
 #[test]
 fn entries_of_a_later_leader_are_refused_from_an_earlier_one() {
     let id = |term, index| {
-        log_id_in(&v1::LogId {
+        log_id_from_proto(&v1::LogId {
             term,
             leader_raft_id: 1,
             index,
@@ -120,27 +120,27 @@ fn entries_of_a_later_leader_are_refused_from_an_earlier_one() {
         (3, [2, 1, 3], false),
         (3, [1, 3, 2], false),
     ] {
-        let wire = append_out(v1::Identity::default(), &request(vote, terms)).unwrap();
-        assert_eq!(append_in(&wire).is_ok(), good, "{vote} {terms:?}");
+        let wire = append_to_proto(v1::Identity::default(), &request(vote, terms)).unwrap();
+        assert_eq!(append_from_proto(&wire).is_ok(), good, "{vote} {terms:?}");
     }
 }
 
 proptest! {
     #[test]
     fn an_append_of_any_peer_is_decoded_or_refused(request in wire_append()) {
-        if let Ok(decoded) = append_in(&request) {
-            let again = append_out(v1::Identity::default(), &decoded).unwrap();
-            prop_assert_eq!(format!("{:?}", append_in(&again).unwrap()), format!("{decoded:?}"));
+        if let Ok(decoded) = append_from_proto(&request) {
+            let again = append_to_proto(v1::Identity::default(), &decoded).unwrap();
+            prop_assert_eq!(format!("{:?}", append_from_proto(&again).unwrap()), format!("{decoded:?}"));
         }
     }
 
     #[test]
-    fn an_append_comes_back_as_it_was(
+    fn append_round_trips(
         (term, first) in (1..9_u64, 0..u64::MAX - 9),
         payloads in prop::collection::vec(entry(), 0..6),
         leader_commit in option::of(0..99_u64),
     ) {
-        let id = |index| log_id_in(&v1::LogId { term, leader_raft_id: 1, index });
+        let id = |index| log_id_from_proto(&v1::LogId { term, leader_raft_id: 1, index });
         let request = AppendRequest {
             vote: Vote::new_committed(term, 1),
             prev_log_id: first.checked_sub(1).map(id),
@@ -151,8 +151,8 @@ proptest! {
                 .collect(),
             leader_commit: leader_commit.map(id),
         };
-        let wire = append_out(v1::Identity::default(), &request).unwrap();
-        prop_assert_eq!(format!("{:?}", append_in(&wire).unwrap()), format!("{request:?}"));
+        let wire = append_to_proto(v1::Identity::default(), &request).unwrap();
+        prop_assert_eq!(format!("{:?}", append_from_proto(&wire).unwrap()), format!("{request:?}"));
     }
 
     #[test]
@@ -169,8 +169,8 @@ proptest! {
             membership,
             ..v1::SnapshotHead::default()
         };
-        if let Ok(meta) = snapshot_meta_in(&head) {
-            let again = snapshot_meta_in(&snapshot_head_out(&meta, b"")).unwrap();
+        if let Ok(meta) = snapshot_meta_from_proto(&head) {
+            let again = snapshot_meta_from_proto(&snapshot_head_to_proto(&meta, b"")).unwrap();
             prop_assert_eq!(again, meta);
         }
     }
@@ -183,10 +183,10 @@ proptest! {
     ) {
         let vote = vote.map(|(term, raft_id, committed)| v1::Vote { term, raft_id, committed });
         let request = v1::VoteRequest { vote, last_log, ..v1::VoteRequest::default() };
-        prop_assert_eq!(vote_request_in(&request).is_ok(), vote.is_some());
+        prop_assert_eq!(vote_request_from_proto(&request).is_ok(), vote.is_some());
         let reply = v1::VoteReply { vote, granted, last_log };
-        if let Ok(decoded) = vote_reply_in(&reply) {
-            prop_assert_eq!(vote_reply_out(&decoded), reply);
+        if let Ok(decoded) = vote_reply_from_proto(&reply) {
+            prop_assert_eq!(vote_reply_to_proto(&decoded), reply);
         }
         for outcome in [
             None,
@@ -194,8 +194,8 @@ proptest! {
             vote.map(v1::append_reply::Outcome::HigherVote),
         ] {
             let reply = v1::AppendReply { outcome };
-            if let Ok(decoded) = append_reply_in(&reply) {
-                prop_assert_eq!(append_reply_out(&decoded), reply);
+            if let Ok(decoded) = append_reply_from_proto(&reply) {
+                prop_assert_eq!(append_reply_to_proto(&decoded), reply);
             }
         }
     }

@@ -10,24 +10,24 @@ use crate::store::tests::{blank, log_id as of};
 
 /// The content of a store when it is opened.
 #[derive(Clone, Debug)]
-struct Found {
+struct StoreContent {
     head: Head,
     entries: Vec<(u64, Entry)>,
-    vouched: u64,
+    durable_sequence: u64,
     snapshot: Option<LogId>,
 }
 
-impl Found {
-    fn image(&self) -> Result<Image, Doubt> {
+impl StoreContent {
+    fn image(&self) -> Result<Image, ImageError> {
         let head = (HEAD_KEY.to_vec(), self.head.encode().unwrap());
         let entries = self.entries.iter().map(|(index, entry)| {
             let key = entry_key(*index);
             let value = record::encode(&key, entry).unwrap();
             (key, value)
         });
-        image(
+        from_records(
             [head].into_iter().chain(entries).collect(),
-            Some(self.vouched),
+            Some(self.durable_sequence),
             self.snapshot,
         )
     }
@@ -35,11 +35,11 @@ impl Found {
 
 prop_compose! {
     /// Generates a consistent store.
-    fn sound()(
+    fn consistent()(
         replaced in option::of(0..4_u64),
         later_terms in prop::collection::vec(0..2_u64, 0..5),
         (committed, vouched, newer) in (0..9_u64, 0..9_u64, 0..3_u64),
-    ) -> Found {
+    ) -> StoreContent {
         let purged = replaced.map(|index| of(1, index));
         let first = replaced.map_or(0, |index| index + 1);
         let terms = later_terms.iter().scan(1, |term, later| {
@@ -56,7 +56,7 @@ prop_compose! {
             last,
             ..Head::new("s1".into())
         };
-        Found { head, entries, vouched, snapshot: purged }
+        StoreContent { head, entries, durable_sequence: vouched, snapshot: purged }
     }
 }
 
@@ -66,7 +66,7 @@ enum Change {
     Committed(Option<LogId>),
     Last(Option<LogId>),
     Snapshot(Option<LogId>),
-    Vouched(u64),
+    DurableSequence(u64),
     Entry(u64, LogId),
     NoEntry(usize),
 }
@@ -79,20 +79,20 @@ fn change() -> impl Strategy<Value = Change> {
         option::of(id()).prop_map(Change::Committed),
         option::of(id()).prop_map(Change::Last),
         option::of(id()).prop_map(Change::Snapshot),
-        (0..12_u64).prop_map(Change::Vouched),
+        (0..12_u64).prop_map(Change::DurableSequence),
         near().prop_map(|id| Change::Entry(id.index, id)),
         (0..9_u64, id()).prop_map(|(index, id)| Change::Entry(index, id)),
         (0..5_usize).prop_map(Change::NoEntry),
     ]
 }
 
-fn apply(found: &mut Found, change: Change) {
+fn apply(found: &mut StoreContent, change: Change) {
     match change {
         Change::Purged(id) => found.head.purged = id,
         Change::Committed(id) => found.head.committed = id,
         Change::Last(id) => found.head.last = id,
         Change::Snapshot(id) => found.snapshot = id,
-        Change::Vouched(sequence) => found.vouched = sequence,
+        Change::DurableSequence(sequence) => found.durable_sequence = sequence,
         Change::Entry(index, id) => {
             let mut entry = blank(0, 0);
             entry.log_id = id;
@@ -106,7 +106,7 @@ fn apply(found: &mut Found, change: Change) {
 
 proptest! {
     #[test]
-    fn a_sound_log_is_read_as_it_is(found in sound()) {
+    fn consistent_log_loads_unchanged(found in consistent()) {
         let image = found.image().unwrap();
         prop_assert_eq!(image.head, found.head);
         prop_assert_eq!(image.entries.into_iter().collect::<Vec<_>>(), found.entries);
@@ -114,8 +114,8 @@ proptest! {
 
     /// An accepted image has everything that the head refers to, and every acknowledged write.
     #[test]
-    fn what_is_believed_fits_together(
-        mut found in sound(),
+    fn accepted_image_is_consistent(
+        mut found in consistent(),
         changes in prop::collection::vec(change(), 1..4),
     ) {
         for change in changes {
@@ -125,7 +125,7 @@ proptest! {
             return Ok(());
         };
         prop_assert_eq!(&head, &found.head);
-        prop_assert!(head.sequence >= found.vouched);
+        prop_assert!(head.sequence >= found.durable_sequence);
         prop_assert!(entries.iter().all(|(index, entry)| entry.log_id.index == *index));
         let held = entries.values().map(|entry| entry.log_id);
         let line: Vec<_> = head.purged.into_iter().chain(held).collect();

@@ -24,7 +24,7 @@ fn crc(bytes: &[u8]) -> u32 {
 }
 
 /// Builds a record with an arbitrary body and a valid checksum.
-fn sealed(key: &[u8], body: &[u8]) -> Vec<u8> {
+fn with_checksum(key: &[u8], body: &[u8]) -> Vec<u8> {
     let checksum = crc(&[&[1], key, body].concat());
     [&[1], &checksum.to_le_bytes()[..], body].concat()
 }
@@ -57,7 +57,7 @@ impl Content {
     }
 
     /// Returns whether the bytes decode to this content, or an error if they do not decode.
-    fn is_in(&self, key: &[u8], bytes: &[u8]) -> Result<bool, RecordError> {
+    fn matches_record(&self, key: &[u8], bytes: &[u8]) -> Result<bool, RecordError> {
         match self {
             Self::Head(head) => decode::<Head>(key, bytes).map(|found| found == **head),
             Self::Entry(entry) => decode::<Entry>(key, bytes).map(|found| found == **entry),
@@ -86,14 +86,14 @@ fn any_body() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn every_kind_of_record_comes_back(content in any_content()) {
+    fn every_record_kind_round_trips(content in any_content()) {
         let (key, bytes) = (content.key(), content.encode());
-        prop_assert_eq!(content.is_in(&key, &bytes), Ok(true));
-        prop_assert_eq!(&sealed(&key, &bytes[HEAD_BYTES..]), &bytes);
+        prop_assert_eq!(content.matches_record(&key, &bytes), Ok(true));
+        prop_assert_eq!(&with_checksum(&key, &bytes[HEADER_BYTES..]), &bytes);
     }
 
     #[test]
-    fn a_record_that_is_not_the_one_written_is_refused(
+    fn modified_record_is_rejected(
         content in any_content(),
         at: Index,
         change in 1..=u8::MAX,
@@ -105,16 +105,16 @@ proptest! {
         changed[at] ^= change;
         let longer = [&bytes[..], &[appended]].concat();
         for damaged in [&changed[..], &bytes[..at], &longer] {
-            prop_assert!(content.is_in(&key, damaged).is_err(), "{damaged:02x?}");
+            prop_assert!(content.matches_record(&key, damaged).is_err(), "{damaged:02x?}");
         }
         let mut other_key = key.clone();
         other_key[at % key.len()] ^= change;
-        prop_assert!(content.is_in(&other_key, &bytes).is_err());
+        prop_assert!(content.matches_record(&other_key, &bytes).is_err());
     }
 
     /// Every header byte matters, and the checksum is verified before anything is interpreted.
     #[test]
-    fn bytes_are_a_record_only_where_version_and_checksum_say_so(
+    fn record_needs_valid_version_and_checksum(
         key in prop::collection::vec(any::<u8>(), 1..10),
         body in any_body(),
         format in prop_oneof![3 => Just(1_u8), 1 => any::<u8>()],
@@ -124,14 +124,14 @@ proptest! {
         let checksum = crc(&[&[format], &key[..], &body].concat()) ^ wrong_by;
         let mut bytes = [&[format], &checksum.to_le_bytes()[..], &body].concat();
         bytes.truncate(length);
-        let json = bytes.get(HEAD_BYTES..).map(serde_json::from_slice::<Value>);
-        let is_cut = length < HEAD_BYTES + body.len();
+        let json = bytes.get(HEADER_BYTES..).map(serde_json::from_slice::<Value>);
+        let is_cut = length < HEADER_BYTES + body.len();
         match decode::<Value>(&key, &bytes).map_err(|error| error.fault) {
             Ok(value) => {
                 prop_assert!(format == 1 && wrong_by == 0 && !is_cut);
                 prop_assert_eq!(Some(value), json.and_then(Result::ok));
             }
-            Err(Fault::Short(length)) => prop_assert!(length < HEAD_BYTES),
+            Err(Fault::Short(length)) => prop_assert!(length < HEADER_BYTES),
             Err(Fault::Format(found)) => {
                 prop_assert!(found == format && format != 1 && wrong_by == 0 && !is_cut);
             }
@@ -148,31 +148,31 @@ proptest! {
     #[test]
     fn nonsense_with_the_right_checksum_is_refused(body in any_body()) {
         let is_content = |error: RecordError| matches!(error.fault, Fault::Content(_));
-        let entry = decode::<Entry>(b"e1", &sealed(b"e1", &body));
+        let entry = decode::<Entry>(b"e1", &with_checksum(b"e1", &body));
         prop_assert!(entry.is_err_and(is_content));
-        let head = decode::<Head>(HEAD_KEY, &sealed(HEAD_KEY, &body));
+        let head = decode::<Head>(HEAD_KEY, &with_checksum(HEAD_KEY, &body));
         prop_assert!(head.is_err_and(is_content));
     }
 
     /// A record modified before checksumming either fails to parse, or parses as another record
     /// that round-trips. It never parses as the other kind of record.
     #[test]
-    fn what_is_understood_comes_back(
+    fn decodable_record_round_trips(
         content in any_content(),
         at: Index,
         byte in prop_oneof!["[0-9\"{}:,\\[\\]-]".prop_map(|text| text.as_bytes()[0]), any::<u8>()],
     ) {
         let (key, bytes) = (content.key(), content.encode());
-        let mut body = bytes[HEAD_BYTES..].to_vec();
+        let mut body = bytes[HEADER_BYTES..].to_vec();
         let at = at.index(body.len());
         body[at] = byte;
-        let bytes = sealed(&key, &body);
+        let bytes = with_checksum(&key, &body);
         let understood = match &content {
             Content::Head(_) => decode(&key, &bytes).map(|head| Content::Head(Box::new(head))),
             Content::Entry(_) => decode(&key, &bytes).map(|entry| Content::Entry(Box::new(entry))),
         };
         match understood {
-            Ok(read) => prop_assert_eq!(read.is_in(&key, &read.encode_under(&key)), Ok(true)),
+            Ok(read) => prop_assert_eq!(read.matches_record(&key, &read.encode_under(&key)), Ok(true)),
             Err(error) => prop_assert!(matches!(error.fault, Fault::Content(_)), "{error}"),
         }
         let other_kind = match &content {
@@ -185,7 +185,7 @@ proptest! {
 }
 
 #[test]
-fn no_single_byte_of_a_record_can_be_another() {
+fn any_single_byte_change_is_detected() {
     let key = entry_key(7);
     let entry = crate::store::tests::blank(3, 7);
     let bytes = encode(&key, &entry).unwrap();
@@ -200,9 +200,9 @@ fn no_single_byte_of_a_record_can_be_another() {
 
 #[test]
 fn refuses_what_is_too_large() {
-    let fits = "x".repeat(RECORD_BYTES_MAX - HEAD_BYTES - 2);
+    let fits = "x".repeat(RECORD_BYTES_MAX - HEADER_BYTES - 2);
     assert_eq!(encode(b"head", &fits).unwrap().len(), RECORD_BYTES_MAX);
-    let large = "x".repeat(RECORD_BYTES_MAX - HEAD_BYTES - 1);
+    let large = "x".repeat(RECORD_BYTES_MAX - HEADER_BYTES - 1);
     let refused = encode(b"head", &large).unwrap_err();
     assert!(matches!(refused.fault, Fault::Large(_)), "{refused}");
 }

@@ -46,7 +46,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn any_snapshot_comes_back_or_is_refused(
+    fn snapshot_round_trips_or_is_rejected(
         snapshot in any_snapshot(),
         damages in prop::collection::vec((any::<Index>(), any::<u8>()), 8),
     ) {
@@ -100,7 +100,7 @@ proptest! {
 }
 
 #[test]
-fn comes_back_whole_or_not_at_all() {
+fn truncation_and_bit_flips_are_detected() {
     let dir = tempfile::tempdir().unwrap();
     assert!(read(dir.path()).unwrap().is_none());
     write(dir.path(), &sample()).unwrap();

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{append, binding, log_id, place, save_snapshot};
+use super::{append, binding, log_id, save_snapshot, temp_store_path};
 use crate::store::pieces::PIECE_BYTES;
 use crate::store::{Store, StoreError};
 use crate::tests::copy;
@@ -20,7 +20,7 @@ struct Content {
     store_id: String,
     vote: Option<Vote>,
     entries: Vec<Entry>,
-    ends: (Option<crate::types::LogId>, Option<crate::types::LogId>),
+    log_bounds: (Option<crate::types::LogId>, Option<crate::types::LogId>),
     epoch: Epoch,
     bound: bool,
     snapshot: Option<Vec<u8>>,
@@ -31,7 +31,7 @@ fn content(store: &Store) -> Content {
         store_id: store.store_id().0,
         vote: store.vote(),
         entries: store.entries(0..=u64::MAX),
-        ends: store.ends(),
+        log_bounds: store.log_bounds(),
         epoch: store.adopted_epoch(),
         bound: store.binding().is_some(),
         snapshot: store.snapshot().map(|file| file.state.clone()),
@@ -71,7 +71,7 @@ async fn build(path: &Path) -> Content {
         let term = opening + 1;
         store.save_vote(Vote::new_committed(term, 1)).await.unwrap();
         store.adopt_epoch(Epoch(term)).await.unwrap();
-        let next = store.ends().1.map_or(0, |last| last.index + 1);
+        let next = store.log_bounds().1.map_or(0, |last| last.index + 1);
         for index in next..next + 40 {
             append(&store, vec![entry(term, index)]).await.unwrap();
         }
@@ -101,7 +101,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns a generator with a new seed for each run, which is shown if a test fails.
-pub(super) fn seeded() -> StdRng {
+pub(super) fn seeded_rng() -> StdRng {
     let seed = std::env::var("PGHA_TEST_SEED")
         .map_or_else(|_| rand::random(), |text| text.parse().unwrap());
     println!("PGHA_TEST_SEED={seed}");
@@ -109,7 +109,7 @@ pub(super) fn seeded() -> StdRng {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Damage {
+enum Corruption {
     FlipBit,
     ZeroSector,
     Truncate,
@@ -117,7 +117,7 @@ enum Damage {
     Delete,
 }
 
-fn damage(path: &Path, kind: Damage, random: &mut StdRng) {
+fn corrupt(path: &Path, kind: Corruption, random: &mut StdRng) {
     let mut bytes = fs::read(path).unwrap();
     // The holes of sparse files have nothing to corrupt.
     let used = bytes
@@ -126,30 +126,34 @@ fn damage(path: &Path, kind: Damage, random: &mut StdRng) {
         .map_or(1, |last| last + 1);
     let at = random.random_range(0..used);
     match kind {
-        Damage::FlipBit => bytes[at] ^= 1 << random.random_range(0..8),
-        Damage::ZeroSector => {
+        Corruption::FlipBit => bytes[at] ^= 1 << random.random_range(0..8),
+        Corruption::ZeroSector => {
             let start = at / 512 * 512;
             let end = (start + 512).min(bytes.len());
             bytes[start..end].fill(0);
         }
-        Damage::Truncate => bytes.truncate(at),
-        Damage::TruncateLastWrites => bytes.truncate(used - used.min(at % 600 + 1)),
-        Damage::Delete => return fs::remove_file(path).unwrap(),
+        Corruption::Truncate => bytes.truncate(at),
+        Corruption::TruncateLastWrites => bytes.truncate(used - used.min(at % 600 + 1)),
+        Corruption::Delete => return fs::remove_file(path).unwrap(),
     }
     fs::write(path, bytes).unwrap();
 }
 
 /// Opens a corrupted copy. Returns true if it is intact, and false if it was quarantined with all
 /// its files.
-fn check(path: &Path, whole: &Content, what: &str) -> bool {
+fn check(path: &Path, expected: &Content, what: &str) -> bool {
     match Store::open(path) {
         Ok(store) => {
-            assert_eq!(&content(&store), whole, "{what}");
+            assert_eq!(&content(&store), expected, "{what}");
             true
         }
         Err(StoreError::Quarantined { moved_to, .. }) => {
             assert!(!path.exists(), "{what}");
-            assert_eq!(Store::quarantines(path), vec![moved_to.clone()], "{what}");
+            assert_eq!(
+                Store::quarantined_dirs(path),
+                vec![moved_to.clone()],
+                "{what}"
+            );
             assert!(moved_to.join("store").is_dir(), "{what}");
             false
         }
@@ -158,51 +162,51 @@ fn check(path: &Path, whole: &Content, what: &str) -> bool {
 }
 
 /// Corrupts copies of a store, each in the file that `pick` chooses.
-async fn damage_copies(
+async fn corrupt_copies(
     trials: usize,
-    kinds: &[Damage],
+    kinds: &[Corruption],
     pick: impl Fn(&Path, &mut StdRng) -> PathBuf,
 ) {
     let dir = tempfile::tempdir().unwrap();
     let original = dir.path().join("original");
-    let whole = build(&original).await;
-    assert!(whole.entries.len() > 50, "{}", whole.entries.len());
-    let mut random = seeded();
+    let expected = build(&original).await;
+    assert!(expected.entries.len() > 50, "{}", expected.entries.len());
+    let mut random = seeded_rng();
     for kind in kinds {
         let mut opened = 0;
         for trial in 0..trials {
-            let damaged = dir.path().join(format!("{kind:?}-{trial}"));
-            copy(&original, &damaged);
-            let file = pick(&damaged, &mut random);
-            damage(&file, *kind, &mut random);
-            let name = file.strip_prefix(&damaged).unwrap().display();
-            opened += usize::from(check(&damaged, &whole, &format!("{kind:?} in {name}")));
+            let corrupted = dir.path().join(format!("{kind:?}-{trial}"));
+            copy(&original, &corrupted);
+            let file = pick(&corrupted, &mut random);
+            corrupt(&file, *kind, &mut random);
+            let name = file.strip_prefix(&corrupted).unwrap().display();
+            opened += usize::from(check(&corrupted, &expected, &format!("{kind:?} in {name}")));
         }
         println!("{kind:?}: {opened} of {trials} opened whole, the others were moved aside");
     }
 }
 
 #[tokio::test]
-async fn opens_with_everything_or_is_moved_aside() {
-    use Damage::{Delete, FlipBit, Truncate, TruncateLastWrites, ZeroSector};
+async fn opens_intact_or_is_quarantined() {
+    use Corruption::{Delete, FlipBit, Truncate, TruncateLastWrites, ZeroSector};
     let kinds = [FlipBit, ZeroSector, Truncate, TruncateLastWrites, Delete];
-    let any_file = |damaged: &Path, random: &mut StdRng| {
-        let mut files = files(&damaged.join("store"));
+    let any_file = |corrupted: &Path, random: &mut StdRng| {
+        let mut files = files(&corrupted.join("store"));
         files.swap_remove(random.random_range(0..files.len()))
     };
-    damage_copies(40, &kinds, any_file).await;
+    corrupt_copies(40, &kinds, any_file).await;
 }
 
 #[tokio::test]
-async fn the_data_file_alone_is_watched_closely() {
-    use Damage::{FlipBit, TruncateLastWrites, ZeroSector};
+async fn corrupt_data_file_opens_intact_or_is_quarantined() {
+    use Corruption::{FlipBit, TruncateLastWrites, ZeroSector};
     let kinds = [FlipBit, ZeroSector, TruncateLastWrites];
-    damage_copies(60, &kinds, |damaged, _| damaged.join("store/log/db")).await;
+    corrupt_copies(60, &kinds, |corrupted, _| corrupted.join("store/log/db")).await;
 }
 
 /// The database opens with no sign that its newest writes are lost. Only the file `tip` reveals it.
 #[tokio::test]
-async fn an_older_copy_of_the_database_does_not_pass_for_the_store() {
+async fn stale_database_copy_is_quarantined() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft");
     drop(Store::open(&path).unwrap());
@@ -227,12 +231,12 @@ async fn an_older_copy_of_the_database_does_not_pass_for_the_store() {
     let store = Store::open(&path).unwrap();
     assert_ne!(store.store_id(), old_id);
     assert!(!store.has_entries());
-    assert_eq!(Store::quarantines(&path).len(), 1);
+    assert_eq!(Store::quarantined_dirs(&path).len(), 1);
 }
 
 #[test]
-fn a_database_that_kills_its_process_counts_as_damaged() {
-    let (_dir, path) = place();
+fn repeated_crashes_while_opening_count_as_corruption() {
+    let (_dir, path) = temp_store_path();
     drop(Store::open(&path).unwrap());
     fs::write(path.join("store/opening"), "2").unwrap();
     drop(Store::open(&path).unwrap());

@@ -11,21 +11,22 @@ use openraft::testing::{StoreBuilder, Suite};
 use pgha_core::Epoch;
 use tempfile::TempDir;
 
-use crate::state_machine::Machine;
+use crate::state_machine::StateMachine;
 use crate::store::tests::{
-    CHILD_DIR, append, blank, broken, log_id, place, run_and_kill, save_snapshot, say_acked,
+    CHILD_DIR, append, blank, io_error, log_id, print_acked, run_and_kill, save_snapshot,
+    temp_store_path,
 };
 use crate::store::{Store, StoreError};
 use crate::types::{LogId, StorageError, TypeConfig, Vote};
 
 #[tokio::test]
 async fn acknowledges_nothing_after_a_failed_write() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let fail = Arc::new(AtomicBool::new(false));
     let switch = fail.clone();
     // Fails once and then works again, like a file system after a failed fsync.
     let fails = move || match fail.swap(false, Ordering::SeqCst) {
-        true => Err(broken()),
+        true => Err(io_error()),
         false => Ok(()),
     };
     let store = Store::open_hooked(&path, fails).unwrap();
@@ -59,22 +60,22 @@ const ROUNDS: u64 = 10;
 #[ignore = "child process of the test below"]
 async fn child() {
     let store = Store::open(Path::new(&std::env::var(CHILD_DIR).unwrap())).unwrap();
-    let mut next = store.ends().1.map_or(0, |last| last.index + 1);
+    let mut next = store.log_bounds().1.map_or(0, |last| last.index + 1);
     loop {
         let term = store.vote().map_or(1, |vote| vote.leader_id.term + 1);
         store.save_vote(Vote::new(term, 1)).await.unwrap();
         store.adopt_epoch(Epoch(term)).await.unwrap();
-        say_acked(format_args!("vote {term}"));
+        print_acked(format_args!("vote {term}"));
         for _ in 0..20 {
             append(&store, vec![blank(term, next), blank(term, next + 1)])
                 .await
                 .unwrap();
             next += 2;
-            say_acked(format_args!("entry {term} {}", next - 1));
+            print_acked(format_args!("entry {term} {}", next - 1));
         }
         store.truncate(next - 1).await.unwrap();
         next -= 1;
-        say_acked(format_args!("truncated {next}"));
+        print_acked(format_args!("truncated {next}"));
         save_snapshot(&store, log_id(term, next - 1), b"{}").await;
         store.purge(log_id(term, next - 5)).await.unwrap();
     }
@@ -88,28 +89,28 @@ struct Acked {
 }
 
 impl Acked {
-    fn hear(&mut self, words: &str) {
-        match words.split(' ').collect::<Vec<_>>()[..] {
+    fn record(&mut self, ack: &str) {
+        match ack.split(' ').collect::<Vec<_>>()[..] {
             ["vote", term] => self.vote = term.parse().unwrap(),
             ["entry", _, index] => {
                 self.last = index.parse().unwrap();
                 self.entries += 1;
             }
             ["truncated", next] => self.last = next.parse::<u64>().unwrap() - 1,
-            _ => panic!("{words}"),
+            _ => panic!("{ack}"),
         }
     }
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let mut acked = Acked::default();
     for round in 0..ROUNDS {
         let after = Duration::from_millis(50 + 37 * round);
-        run_and_kill(module_path!(), &path, after, |words| acked.hear(words));
+        run_and_kill(module_path!(), &path, after, |ack| acked.record(ack));
         let store = Store::open(&path).unwrap();
-        let last = store.ends().1.map_or(0, |last| last.index);
+        let last = store.log_bounds().1.map_or(0, |last| last.index);
         // An acknowledgement may have been in flight, so allow for one unacknowledged truncation.
         assert!(
             last + 1 >= acked.last,
@@ -127,14 +128,17 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
 
 struct OnDisk;
 
-impl StoreBuilder<TypeConfig, Store, Machine, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, Store, Machine), StorageError> {
+impl StoreBuilder<TypeConfig, Store, StateMachine, TempDir> for OnDisk {
+    async fn build(&self) -> Result<(TempDir, Store, StateMachine), StorageError> {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("raft")).unwrap();
         // The suite purges without a snapshot.
         let covers_all = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
-        store.inner.snapshot_reach.send_replace(Some(covers_all));
-        let (machine, _) = Machine::restore(store.clone()).unwrap();
+        store
+            .inner
+            .snapshot_last_log_id
+            .send_replace(Some(covers_all));
+        let (machine, _) = StateMachine::restore(store.clone()).unwrap();
         Ok((dir, store, machine))
     }
 }

@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use pgha_core::RaftId;
 use tokio::sync::oneshot;
 
-use super::{append, blank, log_id, place};
+use super::{append, blank, log_id, temp_store_path};
 use crate::LogMembership;
 use crate::store::{SnapshotFile, Store};
 use crate::types::{Entry, Membership, Peer, SnapshotMeta, StoredMembership};
@@ -25,7 +25,7 @@ fn entry(term: u64, index: u64, sets: &[&[u64]]) -> Entry {
 }
 
 /// Returns the published membership's index, voters and previous voters.
-fn told(store: &Store) -> (Option<u64>, Vec<Vec<u64>>, Vec<Vec<u64>>) {
+fn published(store: &Store) -> (Option<u64>, Vec<Vec<u64>>, Vec<Vec<u64>>) {
     let LogMembership {
         log_id,
         voters,
@@ -45,8 +45,8 @@ fn told(store: &Store) -> (Option<u64>, Vec<Vec<u64>>, Vec<Vec<u64>>) {
 }
 
 #[tokio::test]
-async fn a_membership_is_told_before_its_entry_is_answered() {
-    let (_dir, path) = place();
+async fn membership_is_published_before_entry_is_acknowledged() {
+    let (_dir, path) = temp_store_path();
     let (release, go) = channel();
     let held = move || {
         // The test is over when the other end is closed.
@@ -55,11 +55,11 @@ async fn a_membership_is_told_before_its_entry_is_answered() {
     };
     let store = Store::open_hooked(&path, held).unwrap();
     let watched = store.membership();
-    let (tell, first_told) = channel();
+    let (sender, receiver) = channel();
     let unpublished = store.membership();
     store.watch_membership(move |log| {
         let is_published = unpublished.has_changed().unwrap();
-        tell.send((log.voters.len(), is_published)).unwrap();
+        sender.send((log.voters.len(), is_published)).unwrap();
     });
     let (done, mut answered) = oneshot::channel();
     store.append(
@@ -67,9 +67,9 @@ async fn a_membership_is_told_before_its_entry_is_answered() {
         Box::new(|outcome| done.send(outcome).unwrap()),
     );
     assert!(watched.has_changed().unwrap());
-    let told_first: Vec<_> = first_told.try_iter().collect();
-    assert_eq!(told_first, [(0, false), (1, false)]);
-    assert_eq!(told(&store), (Some(1), vec![vec![1, 2, 3]], vec![]));
+    let observed: Vec<_> = receiver.try_iter().collect();
+    assert_eq!(observed, [(0, false), (1, false)]);
+    assert_eq!(published(&store), (Some(1), vec![vec![1, 2, 3]], vec![]));
     assert!(answered.try_recv().is_err(), "it is not on disk yet");
     release.send(()).unwrap();
     answered.await.unwrap().unwrap();
@@ -78,7 +78,7 @@ async fn a_membership_is_told_before_its_entry_is_answered() {
 /// Learners do not count towards the lease.
 #[tokio::test]
 async fn a_learner_is_a_member_and_no_voter() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let peers: BTreeMap<u64, Peer> = (1..=4).map(|id| (id, Peer::default())).collect();
     let with_learner = Membership::new(vec![[1, 2, 3].into()], peers);
@@ -87,29 +87,29 @@ async fn a_learner_is_a_member_and_no_voter() {
         payload: EntryPayload::Membership(with_learner),
     };
     append(&store, vec![entry]).await.unwrap();
-    assert_eq!(told(&store), (Some(0), vec![vec![1, 2, 3]], vec![]));
+    assert_eq!(published(&store), (Some(0), vec![vec![1, 2, 3]], vec![]));
     let members = store.membership().borrow().members.clone();
     assert!(members.contains_key(&RaftId(4)), "{members:?}");
 }
 
 #[tokio::test]
-async fn an_entry_that_is_taken_back_takes_its_membership_with_it() {
-    let (_dir, path) = place();
+async fn truncation_reverts_membership() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
-    assert_eq!(told(&store), (None, vec![], vec![]));
+    assert_eq!(published(&store), (None, vec![], vec![]));
     let joint: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 4]];
     let entries = vec![entry(1, 0, &[&[1, 2, 3]]), entry(1, 1, joint), blank(1, 2)];
     append(&store, entries).await.unwrap();
     let old = vec![vec![1, 2, 3]];
     let both = vec![vec![1, 2, 3], vec![1, 2, 4]];
-    assert_eq!(told(&store), (Some(1), both, old.clone()));
+    assert_eq!(published(&store), (Some(1), both, old.clone()));
     store.truncate(1).await.unwrap();
-    assert_eq!(told(&store), (Some(0), old, vec![]));
+    assert_eq!(published(&store), (Some(0), old, vec![]));
 }
 
 #[tokio::test]
-async fn what_left_the_log_is_known_by_the_snapshot_and_after_a_start() {
-    let (_dir, path) = place();
+async fn purged_membership_comes_from_snapshot_and_survives_restart() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let entries = vec![entry(1, 0, &[&[1, 2, 3]]), blank(1, 1), blank(1, 2)];
     append(&store, entries).await.unwrap();
@@ -125,13 +125,13 @@ async fn what_left_the_log_is_known_by_the_snapshot_and_after_a_start() {
         .await
         .unwrap();
     let four = vec![vec![1, 2, 3, 4]];
-    assert_eq!(told(&store), (Some(1), four.clone(), vec![]));
+    assert_eq!(published(&store), (Some(1), four.clone(), vec![]));
     store.purge(log_id(1, 1)).await.unwrap();
     append(&store, vec![entry(1, 3, &[&[1, 2, 4]])])
         .await
         .unwrap();
     let now = (Some(3), vec![vec![1, 2, 4]], four);
-    assert_eq!(told(&store), now);
+    assert_eq!(published(&store), now);
     drop(store);
-    assert_eq!(told(&Store::open(&path).unwrap()), now);
+    assert_eq!(published(&Store::open(&path).unwrap()), now);
 }

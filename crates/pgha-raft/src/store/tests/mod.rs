@@ -22,7 +22,7 @@ use pgha_core::{Generation, RaftId};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use super::disk::{Change, Disk, DiskError, Record};
+use super::disk::{Disk, DiskError, KeyChange, Record};
 use super::{SnapshotFile, Store, StoreError, StoreFailure};
 use crate::tests::child;
 use crate::types::{Binding, Entry, FormedMember, LogId, SnapshotMeta};
@@ -38,7 +38,7 @@ impl<F: FnMut() -> io::Result<()> + Send> Disk for Hooked<F> {
         self.disk.read_all()
     }
 
-    fn commit(&mut self, changes: Vec<Change>) -> io::Result<()> {
+    fn commit(&mut self, changes: Vec<KeyChange>) -> io::Result<()> {
         (self.before_commit)()?;
         self.disk.commit(changes)
     }
@@ -64,12 +64,12 @@ impl Store {
 }
 
 /// The error of a failed disk.
-pub(crate) fn broken() -> io::Error {
+pub(crate) fn io_error() -> io::Error {
     io::Error::from_raw_os_error(nix::libc::EIO)
 }
 
 /// Returns a path for a store, valid while the temporary directory is held.
-pub(super) fn place() -> (TempDir, PathBuf) {
+pub(super) fn temp_store_path() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft");
     (dir, path)
@@ -90,8 +90,13 @@ pub(super) async fn save_snapshot(store: &Store, last: LogId, state: &[u8]) -> A
 pub(super) const CHILD_DIR: &str = "PGHA_TEST_STORE_DIR";
 
 /// Runs a module's `child` test in a separate process, and kills it `after` its first
-/// acknowledgement. `on_ack` receives what it prints with [`say_acked`].
-pub(super) fn run_and_kill(module: &str, dir: &Path, after: Duration, mut hear: impl FnMut(&str)) {
+/// acknowledgement. `on_ack` receives what it prints with [`print_acked`].
+pub(super) fn run_and_kill(
+    module: &str,
+    dir: &Path,
+    after: Duration,
+    mut on_ack: impl FnMut(&str),
+) {
     let mut child = child(module)
         .env(CHILD_DIR, dir)
         .stdout(Stdio::piped())
@@ -100,10 +105,10 @@ pub(super) fn run_and_kill(module: &str, dir: &Path, after: Duration, mut hear: 
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let (mut until, mut killed) = (None, false);
     for line in lines.map_while(Result::ok) {
-        let Some(words) = line.strip_prefix("acked ") else {
+        let Some(ack) = line.strip_prefix("acked ") else {
             continue;
         };
-        hear(words);
+        on_ack(ack);
         // Count from the first acknowledgement, because the time to open varies.
         let until = *until.get_or_insert_with(|| Instant::now() + after);
         if !killed && Instant::now() > until {
@@ -116,7 +121,7 @@ pub(super) fn run_and_kill(module: &str, dir: &Path, after: Duration, mut hear: 
     child.wait().unwrap();
 }
 
-pub(super) fn say_acked(what: impl Display) {
+pub(super) fn print_acked(what: impl Display) {
     let mut out = io::stdout().lock();
     writeln!(out, "\nacked {what}").unwrap();
     out.flush().unwrap();

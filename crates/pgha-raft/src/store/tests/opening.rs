@@ -9,13 +9,13 @@ use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
 use pgha_core::{Command, Epoch, Generation, Level, Lsn};
 
-use crate::store::tests::{append, binding, blank, log_id, place, save_snapshot};
+use crate::store::tests::{append, binding, blank, log_id, save_snapshot, temp_store_path};
 use crate::store::{Store, StoreError};
 use crate::types::{Entry, Vote};
 
 #[tokio::test]
 async fn keeps_everything_over_a_restart() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let store_id = store.store_id();
     assert!(!store.has_entries() && !store.has_committed() && store.binding().is_none());
@@ -40,7 +40,7 @@ async fn keeps_everything_over_a_restart() {
     assert_eq!(store.binding(), Some(binding("c1", 1)));
     assert_eq!(store.adopted_epoch(), Epoch(7));
     assert_eq!(store.vote(), Some(Vote::new(4, 1)));
-    assert_eq!(store.ends(), (Some(log_id(4, 3)), Some(log_id(5, 8))));
+    assert_eq!(store.log_bounds(), (Some(log_id(4, 3)), Some(log_id(5, 8))));
     let kept: Vec<_> = store
         .entries(0..=99)
         .iter()
@@ -56,7 +56,7 @@ async fn keeps_everything_over_a_restart() {
 
 #[tokio::test]
 async fn an_older_snapshot_does_not_replace_a_newer_one() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     save_snapshot(&store, log_id(1, 9), b"9").await;
     let current = save_snapshot(&store, log_id(1, 5), b"5").await;
@@ -65,8 +65,8 @@ async fn an_older_snapshot_does_not_replace_a_newer_one() {
 }
 
 #[tokio::test]
-async fn a_binding_stays_with_its_cluster_and_goes_only_unused() {
-    let (_dir, path) = place();
+async fn binding_is_fixed_and_removable_only_before_first_commit() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let first = binding("c1", 1);
     store.bind(first.clone()).await.unwrap();
@@ -102,8 +102,8 @@ async fn a_binding_stays_with_its_cluster_and_goes_only_unused() {
 }
 
 #[test]
-fn names_the_process_that_has_it() {
-    let (_dir, path) = place();
+fn lock_error_names_holder() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let text = Store::open(&path).unwrap_err().to_string();
     assert!(
@@ -116,8 +116,8 @@ fn names_the_process_that_has_it() {
 }
 
 #[test]
-fn waits_for_a_process_that_is_leaving() {
-    let (_dir, path) = place();
+fn waits_for_exiting_lock_holder() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let leaving = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(300));
@@ -128,13 +128,13 @@ fn waits_for_a_process_that_is_leaving() {
 }
 
 #[test]
-fn what_was_moved_aside_is_found_where_an_earlier_one_was_removed() {
+fn quarantine_numbering_tolerates_gaps() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft");
     let aside = |number| dir.path().join(format!("raft.quarantined-{number}"));
     for number in 1..=10 {
         drop(Store::open(&path).unwrap());
-        assert_eq!(Store::set_aside(&path).unwrap(), aside(number));
+        assert_eq!(Store::quarantine(&path).unwrap(), aside(number));
     }
     for number in (1..=8).chain([10]) {
         fs::remove_dir_all(aside(number)).unwrap();
@@ -142,37 +142,37 @@ fn what_was_moved_aside_is_found_where_an_earlier_one_was_removed() {
     for other in ["raft.quarantined-x", "raft2.quarantined-4", "raft.old"] {
         fs::create_dir(dir.path().join(other)).unwrap();
     }
-    assert_eq!(Store::quarantines(&path), [aside(9)]);
+    assert_eq!(Store::quarantined_dirs(&path), [aside(9)]);
     // The oldest stays the first.
     drop(Store::open(&path).unwrap());
-    assert_eq!(Store::set_aside(&path).unwrap(), aside(10));
-    assert_eq!(Store::quarantines(&path), [aside(9), aside(10)]);
-    assert!(Store::quarantines(Path::new("none-of-that-name")).is_empty());
+    assert_eq!(Store::quarantine(&path).unwrap(), aside(10));
+    assert_eq!(Store::quarantined_dirs(&path), [aside(9), aside(10)]);
+    assert!(Store::quarantined_dirs(Path::new("none-of-that-name")).is_empty());
 }
 
 #[test]
-fn a_store_that_was_never_finished_is_begun_again() {
-    let (_dir, path) = place();
+fn unfinished_store_is_recreated() {
+    let (_dir, path) = temp_store_path();
     fs::create_dir_all(path.join("store.new/log")).unwrap();
     fs::write(path.join("store.new/log/db"), b"half").unwrap();
     let store = Store::open(&path).unwrap();
     assert!(!store.has_entries());
-    assert!(Store::quarantines(&path).is_empty());
+    assert!(Store::quarantined_dirs(&path).is_empty());
 }
 
 /// openraft would immediately resume the leadership recorded in the store, even a stale one.
 #[tokio::test]
-async fn whoever_led_has_to_be_elected_anew() {
-    let (_dir, path) = place();
+async fn former_leader_must_be_reelected() {
+    let (_dir, path) = temp_store_path();
     let mut store = Store::open(&path).unwrap();
     store.bind(binding("c1", 1)).await.unwrap();
-    for (leader, still_leads) in [(1, false), (2, true)] {
+    for (leader, is_committed) in [(1, false), (2, true)] {
         let vote = Vote::new_committed(4, leader);
         store.save_vote(vote).await.unwrap();
         let read = store.read_vote().await.unwrap().unwrap();
         assert_eq!(
             (read.leader_id, read.committed),
-            (vote.leader_id, still_leads)
+            (vote.leader_id, is_committed)
         );
     }
 }
@@ -180,8 +180,8 @@ async fn whoever_led_has_to_be_elected_anew() {
 /// Three starts that fail on a host error, such as a full disk, must not quarantine a healthy
 /// store.
 #[tokio::test]
-async fn a_host_that_refuses_is_no_death() {
-    let (_dir, path) = place();
+async fn host_error_does_not_count_as_crash() {
+    let (_dir, path) = temp_store_path();
     let store_id = Store::open(&path).unwrap().store_id();
     // Removing a directory as a file fails even for root.
     let in_the_way = path.join("store/snapshot.new");
@@ -201,7 +201,7 @@ async fn a_host_that_refuses_is_no_death() {
 /// leave neither, which would count as corruption.
 #[tokio::test]
 async fn nothing_is_purged_before_its_snapshot_is_written() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     append(&store, (0..10).map(|index| blank(4, index)).collect())
         .await
@@ -210,16 +210,16 @@ async fn nothing_is_purged_before_its_snapshot_is_written() {
     tokio::pin!(purge);
     let early = tokio::time::timeout(Duration::from_millis(100), &mut purge).await;
     assert!(early.is_err(), "{early:?}");
-    assert_eq!(store.ends(), (None, Some(log_id(4, 9))));
+    assert_eq!(store.log_bounds(), (None, Some(log_id(4, 9))));
     save_snapshot(&store, log_id(4, 20), b"{}").await;
     purge.await.unwrap();
-    assert_eq!(store.ends().0, Some(log_id(4, 20)));
+    assert_eq!(store.log_bounds().0, Some(log_id(4, 20)));
 }
 
 /// An older binary would drop unknown fields, and vote based on a state that differs from the
 /// cluster's.
 #[tokio::test]
-async fn a_store_of_a_cluster_that_this_program_does_not_know_is_left_as_it_is() {
+async fn store_with_newer_feature_level_is_left_untouched() {
     let newer = Level(Level::KNOWN.0 + 1);
     let raised = Entry {
         log_id: log_id(1, 0),
@@ -231,7 +231,7 @@ async fn a_store_of_a_cluster_that_this_program_does_not_know_is_left_as_it_is()
     };
     let snapshot = format!("[{newer},{{\"of\":\"tomorrow\"}}]");
     for (entry, snapshot) in [(raised, None), (blank(1, 0), Some(snapshot))] {
-        let (_dir, path) = place();
+        let (_dir, path) = temp_store_path();
         let store = Store::open(&path).unwrap();
         append(&store, vec![entry]).await.unwrap();
         if let Some(snapshot) = snapshot {
@@ -246,27 +246,27 @@ async fn a_store_of_a_cluster_that_this_program_does_not_know_is_left_as_it_is()
             let text = error.to_string();
             assert!(text.contains(&format!("feature level {newer}")), "{text}");
         }
-        assert!(Store::quarantines(&path).is_empty());
+        assert!(Store::quarantined_dirs(&path).is_empty());
     }
 }
 
 #[test]
-fn the_newest_of_what_was_told_is_kept() {
-    let (_dir, path) = place();
+fn latest_flush_position_is_kept() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
-    assert_eq!(store.reported(), None);
+    assert_eq!(store.stored_flush_position(), None);
     for lsn in 1..=100 {
-        store.keep_told(Epoch(2), Lsn(lsn));
+        store.save_flush_position(Epoch(2), Lsn(lsn));
     }
-    store.keep_told(Epoch(1), Lsn(500));
-    store.keep_told(Epoch(2), Lsn(50));
+    store.save_flush_position(Epoch(1), Lsn(500));
+    store.save_flush_position(Epoch(2), Lsn(50));
     drop(store);
     let store = Store::open(&path).unwrap();
-    assert_eq!(store.reported(), Some((Epoch(2), Lsn(100))));
-    store.keep_told(Epoch(3), Lsn(7));
+    assert_eq!(store.stored_flush_position(), Some((Epoch(2), Lsn(100))));
+    store.save_flush_position(Epoch(3), Lsn(7));
     drop(store);
     assert_eq!(
-        Store::open(&path).unwrap().reported(),
+        Store::open(&path).unwrap().stored_flush_position(),
         Some((Epoch(3), Lsn(7)))
     );
 }
@@ -274,22 +274,28 @@ fn the_newest_of_what_was_told_is_kept() {
 /// A store that has lost the flush position reports none and remains usable, because it never
 /// guaranteed to keep it.
 #[test]
-fn a_spoilt_file_says_nothing() {
-    let (_dir, path) = place();
+fn corrupt_flush_position_file_is_ignored() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     let id = store.store_id();
-    store.keep_told(Epoch(2), Lsn(1));
+    store.save_flush_position(Epoch(2), Lsn(1));
     drop(store);
     let file = path.join("store/told");
     fs::write(&file, vec![0xA5; 8192]).unwrap();
     let store = Store::open(&path).unwrap();
-    assert_eq!((store.reported(), store.store_id()), (None, id.clone()));
-    store.keep_told(Epoch(2), Lsn(2));
+    assert_eq!(
+        (store.stored_flush_position(), store.store_id()),
+        (None, id.clone())
+    );
+    store.save_flush_position(Epoch(2), Lsn(2));
     drop(store);
     let store = Store::open(&path).unwrap();
-    assert_eq!(store.reported(), Some((Epoch(2), Lsn(2))));
+    assert_eq!(store.stored_flush_position(), Some((Epoch(2), Lsn(2))));
     drop(store);
     fs::remove_file(&file).unwrap();
     let store = Store::open(&path).unwrap();
-    assert_eq!((store.reported(), store.store_id()), (None, id));
+    assert_eq!(
+        (store.stored_flush_position(), store.store_id()),
+        (None, id)
+    );
 }

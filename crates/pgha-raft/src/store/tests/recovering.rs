@@ -8,7 +8,9 @@ use openraft::EntryPayload;
 use pgha_core::command::Recover;
 use pgha_core::{Command, Epoch, Generation};
 
-use super::{CHILD_DIR, append, binding, blank, broken, place, run_and_kill, say_acked};
+use super::{
+    CHILD_DIR, append, binding, blank, io_error, print_acked, run_and_kill, temp_store_path,
+};
 use crate::store::{Store, StoreError};
 use crate::types::{Peer, Vote};
 
@@ -22,7 +24,7 @@ fn me() -> Peer {
     }
 }
 
-fn order(generation: u64, adopted: Epoch) -> Recover {
+fn recover_command(generation: u64, adopted: Epoch) -> Recover {
     Recover {
         generation: Generation(generation),
         epoch: adopted.next(),
@@ -34,7 +36,7 @@ fn order(generation: u64, adopted: Epoch) -> Recover {
 
 pub(super) async fn recover(store: &Store, generation: u64) -> Result<Recover, StoreError> {
     store
-        .recover(me(), |adopted| order(generation, adopted))
+        .recover(me(), |adopted| recover_command(generation, adopted))
         .await
 }
 
@@ -43,21 +45,21 @@ fn generation(store: &Store) -> u64 {
 }
 
 /// Asserts that the store is consistent with its generation, and returns that generation.
-fn is_whole(store: &Store) -> u64 {
+fn assert_consistent(store: &Store) -> u64 {
     let generation = generation(store);
-    let (_, last) = store.ends();
+    let (_, last) = store.log_bounds();
     let last = last.expect("never empty");
     let newest = store.entries(0..=last.index);
     let mut recoveries = newest.iter().filter_map(|entry| match &entry.payload {
-        EntryPayload::Normal(Command::Recover(order)) => Some((entry.log_id, order.clone())),
+        EntryPayload::Normal(Command::Recover(command)) => Some((entry.log_id, command.clone())),
         EntryPayload::Blank | EntryPayload::Normal(_) | EntryPayload::Membership(_) => None,
     });
-    let Some((at, order)) = recoveries.next_back() else {
+    let Some((at, command)) = recoveries.next_back() else {
         assert_eq!(generation, 1);
         return 1;
     };
-    assert_eq!(order.generation.0, generation);
-    assert!(store.adopted_epoch() >= order.epoch);
+    assert_eq!(command.generation.0, generation);
+    assert!(store.adopted_epoch() >= command.epoch);
     assert!(store.committed() >= Some(at));
     let vote = store.vote().expect("voted");
     assert!(vote.leader_id.term >= at.leader_id.term && !vote.committed);
@@ -81,7 +83,7 @@ async fn pristine(dir: &Path) -> Store {
 
 #[tokio::test]
 async fn keeps_the_log_and_adds_to_it_in_one_write() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let store = pristine(&path).await;
     store.adopt_epoch(Epoch(8)).await.unwrap();
     let before = store.entries(0..=9);
@@ -94,9 +96,9 @@ async fn keeps_the_log_and_adds_to_it_in_one_write() {
     drop(store);
 
     let store = Store::open(&path).unwrap();
-    assert_eq!(is_whole(&store), 2);
+    assert_eq!(assert_consistent(&store), 2);
     assert_eq!(store.entries(0..=9)[..2], before[..]);
-    assert_eq!(store.ends().1.map(|last| last.index), Some(3));
+    assert_eq!(store.log_bounds().1.map(|last| last.index), Some(3));
     assert_eq!(store.adopted_epoch(), Epoch(9));
     assert!(store.has_committed());
     let head = store.inner.shared.lock().image.head.clone();
@@ -106,14 +108,14 @@ async fn keeps_the_log_and_adds_to_it_in_one_write() {
 }
 
 #[tokio::test]
-async fn is_answered_when_it_is_on_disk_and_a_failed_write_leaves_the_old_store() {
+async fn returns_once_durable_and_failed_write_keeps_old_store() {
     for works in [false, true] {
-        let (_dir, path) = place();
+        let (_dir, path) = temp_store_path();
         drop(pristine(&path).await);
         let (release, go) = channel();
         let held = move || match go.recv() {
             Ok(true) => Ok(()),
-            Ok(false) | Err(_) => Err(broken()),
+            Ok(false) | Err(_) => Err(io_error()),
         };
         let store = Store::open_hooked(&path, held).unwrap();
         let asked = store.clone();
@@ -124,7 +126,7 @@ async fn is_answered_when_it_is_on_disk_and_a_failed_write_leaves_the_old_store(
         assert_eq!(answer.await.unwrap().is_ok(), works);
         drop(store);
         let expected = if works { 2 } else { 1 };
-        assert_eq!(is_whole(&Store::open(&path).unwrap()), expected);
+        assert_eq!(assert_consistent(&Store::open(&path).unwrap()), expected);
     }
 }
 
@@ -137,13 +139,13 @@ async fn child() {
         let store = pristine(Path::new(&dir)).await;
         let next = generation(&store) + 1;
         recover(&store, next).await.unwrap();
-        say_acked(next);
+        print_acked(next);
     }
 }
 
 #[test]
 fn a_kill_leaves_the_old_generation_or_the_new_one() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     let mut before = 1;
     for round in 0..ROUNDS {
         let (mut acked, after) = (1, Duration::from_millis(20 + 13 * round));
@@ -151,7 +153,7 @@ fn a_kill_leaves_the_old_generation_or_the_new_one() {
             acked = generation.parse().unwrap();
         });
         let store = Store::open(&path).unwrap();
-        let found = is_whole(&store);
+        let found = assert_consistent(&store);
         assert!(
             found == acked || found == acked + 1,
             "round {round}: {acked} was acknowledged, {found} found"
@@ -162,8 +164,8 @@ fn a_kill_leaves_the_old_generation_or_the_new_one() {
 }
 
 #[test]
-fn a_store_that_cannot_be_marked_is_moved_aside_all_the_same() {
-    let (_dir, path) = place();
+fn store_is_quarantined_even_if_marker_write_fails() {
+    let (_dir, path) = temp_store_path();
     let store = Store::open(&path).unwrap();
     // As on a full disk, the mark cannot be written.
     std::fs::create_dir(path.join("ruled-out.new")).unwrap();
@@ -171,14 +173,14 @@ fn a_store_that_cannot_be_marked_is_moved_aside_all_the_same() {
     assert!(aside.join("store").exists() && !path.exists());
     let old = store.store_id();
     drop(store);
-    assert_eq!(Store::quarantines(&path), [aside]);
+    assert_eq!(Store::quarantined_dirs(&path), [aside]);
     assert_eq!(Store::ruled_out_by(&path), None);
     assert_ne!(Store::open(&path).unwrap().store_id(), old);
 }
 
 #[test]
 fn a_mark_alone_rules_a_store_out() {
-    let (_dir, path) = place();
+    let (_dir, path) = temp_store_path();
     drop(Store::open(&path).unwrap());
     // A crash after the mark and before the move.
     std::fs::write(path.join("ruled-out"), "3").unwrap();

@@ -7,8 +7,8 @@ use openraft::storage::RaftStateMachine;
 use pgha_core::{ClusterState, Generation};
 use serde_json::{Value, json};
 
-use super::{append, blank, place};
-use crate::state_machine::Machine;
+use super::{append, blank, temp_store_path};
+use crate::state_machine::StateMachine;
 use crate::store::{Store, StoreError, snapshot_file};
 use crate::tests::compare::{RELEASES, difference, fixtures};
 use crate::tests::copy;
@@ -17,7 +17,7 @@ use crate::tests::copy;
 const DATABASE_BYTES: u64 = 524_287;
 
 /// Copies a fixture store to `dir`, because opening modifies it.
-fn as_on_disk(fixture: &Path, dir: &Path) {
+fn copy_fixture(fixture: &Path, dir: &Path) {
     copy(&fixture.join("raft"), dir);
     let log = dir.join("store/log");
     let database = File::options().write(true).open(log.join("db")).unwrap();
@@ -28,11 +28,11 @@ fn as_on_disk(fixture: &Path, dir: &Path) {
 
 /// Returns the store's whole content, and the state that results from it.
 async fn content(store: &Store) -> Value {
-    let (purged, last) = store.ends();
+    let (purged, last) = store.log_bounds();
     let snapshot = store.snapshot();
-    let (mut machine, view) = Machine::restore(store.clone()).unwrap();
-    let reach = snapshot.as_ref().and_then(|file| file.meta.last_log_id);
-    let first = reach.map_or(0, |reach| reach.index + 1);
+    let (mut machine, view) = StateMachine::restore(store.clone()).unwrap();
+    let snapshot_end = snapshot.as_ref().and_then(|file| file.meta.last_log_id);
+    let first = snapshot_end.map_or(0, |snapshot_end| snapshot_end.index + 1);
     if let Some(committed) = store.committed() {
         let entries = store.entries(first..=committed.index);
         machine.apply(entries).await.unwrap();
@@ -45,7 +45,7 @@ async fn content(store: &Store) -> Value {
         "binding": store.binding(),
         "vote": store.vote(),
         "adopted_epoch": store.adopted_epoch(),
-        "told": store.reported(),
+        "told": store.stored_flush_position(),
         "purged": purged,
         "last": last,
         "committed": store.committed(),
@@ -61,11 +61,11 @@ async fn content(store: &Store) -> Value {
     })
 }
 
-async fn opens_whole(release: &str, name: &str) {
+async fn assert_opens_intact(release: &str, name: &str) {
     let fixture = fixtures(release).join("stores").join(name);
     let name = &format!("{release}/{name}");
-    let (_dir, path) = place();
-    as_on_disk(&fixture, &path);
+    let (_dir, path) = temp_store_path();
+    copy_fixture(&fixture, &path);
     let released = fs::read(fixture.join("content.json")).unwrap();
     let released: Value = serde_json::from_slice(&released).unwrap();
 
@@ -75,7 +75,7 @@ async fn opens_whole(release: &str, name: &str) {
     }
 
     // Append to the store; both old and new entries must survive a restart.
-    let (_, last) = store.ends();
+    let (_, last) = store.log_bounds();
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term + 1, last.index + 1));
     append(&store, vec![blank(term, index)]).await.unwrap();
     let before = content(&store).await;
@@ -84,33 +84,37 @@ async fn opens_whole(release: &str, name: &str) {
     let mut after = content(&store).await;
     after["sequence"] = before["sequence"].clone();
     assert_eq!(after, before, "{name}");
-    assert_eq!(store.ends().1.map(|last| last.index), Some(index), "{name}");
+    assert_eq!(
+        store.log_bounds().1.map(|last| last.index),
+        Some(index),
+        "{name}"
+    );
 }
 
 #[tokio::test]
 async fn a_released_log_of_every_command_opens() {
-    opens_whole("0.1.0", "every-command").await;
+    assert_opens_intact("0.1.0", "every-command").await;
 }
 
 #[tokio::test]
 async fn a_released_log_that_was_cut_opens() {
     for name in ["cut", "snapshot-only", "new"] {
-        opens_whole("0.1.0", name).await;
+        assert_opens_intact("0.1.0", name).await;
     }
 }
 
 #[tokio::test]
 async fn the_stores_of_released_members_open() {
     for name in ["member-n1", "member-n2", "member-n3"] {
-        opens_whole("0.1.0", name).await;
+        assert_opens_intact("0.1.0", name).await;
     }
 }
 
 #[tokio::test]
 async fn the_stores_of_later_releases_open() {
     for release in &RELEASES[1..] {
-        opens_whole(release, "member-n1").await;
-        opens_whole(release, "snapshot-only").await;
+        assert_opens_intact(release, "member-n1").await;
+        assert_opens_intact(release, "snapshot-only").await;
     }
 }
 
@@ -144,17 +148,17 @@ fn released_snapshots_are_understood() {
 
 /// Three consecutive crashes while opening mark a store as corrupt, whichever version counted them.
 #[test]
-fn released_counts_of_deaths_go_on() {
+fn released_crash_counts_carry_over() {
     let released = fixtures("0.1.0");
-    for deaths in 1..=3 {
-        let (_dir, path) = place();
-        as_on_disk(&released.join("stores/new"), &path);
-        let count = fs::read(released.join(format!("marks/opening-{deaths}"))).unwrap();
+    for crashes in 1..=3 {
+        let (_dir, path) = temp_store_path();
+        copy_fixture(&released.join("stores/new"), &path);
+        let count = fs::read(released.join(format!("marks/opening-{crashes}"))).unwrap();
         fs::write(path.join("store/opening"), count).unwrap();
         let opened = Store::open(&path).map(drop);
         let counts = matches!(&opened, Err(StoreError::Quarantined { .. }));
-        assert_eq!(counts, deaths == 3, "{deaths}: {opened:?}");
-        assert_eq!(opened.is_ok(), deaths < 3, "{deaths}: {opened:?}");
+        assert_eq!(counts, crashes == 3, "{crashes}: {opened:?}");
+        assert_eq!(opened.is_ok(), crashes < 3, "{crashes}: {opened:?}");
     }
 }
 
@@ -162,8 +166,8 @@ fn released_counts_of_deaths_go_on() {
 #[test]
 fn a_store_that_a_released_version_ruled_out_stays_closed() {
     let released = fixtures("0.1.0");
-    let (_dir, path) = place();
-    as_on_disk(&released.join("stores/member-n1"), &path);
+    let (_dir, path) = temp_store_path();
+    copy_fixture(&released.join("stores/member-n1"), &path);
     let mark = fs::read(released.join("marks/ruled-out")).unwrap();
     fs::write(path.join("ruled-out"), mark).unwrap();
     let refused = Store::open(&path).unwrap_err();

@@ -19,7 +19,7 @@ use crate::tests::compare::{RELEASES, difference, fixtures};
 struct Reader(Arc<Mutex<Value>>);
 
 impl Reader {
-    fn note(&self, read: Value) {
+    fn record(&self, read: Value) {
         *self.0.lock() = read;
     }
 }
@@ -33,8 +33,8 @@ impl Raft for Reader {
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let request = request.into_inner().message().await?.unwrap();
-        let read = append_in(&request).map_err(invalid)?;
-        self.note(json!({
+        let read = append_from_proto(&request).map_err(invalid)?;
+        self.record(json!({
             "vote": read.vote,
             "previous": read.prev_log_id,
             "entries": read.entries,
@@ -47,8 +47,8 @@ impl Raft for Reader {
         &self,
         request: Request<v1::VoteRequest>,
     ) -> Result<Response<v1::VoteReply>, Status> {
-        let read = vote_request_in(request.get_ref()).map_err(invalid)?;
-        self.note(json!({ "vote": read.vote, "last": read.last_log_id }));
+        let read = vote_request_from_proto(request.get_ref()).map_err(invalid)?;
+        self.record(json!({ "vote": read.vote, "last": read.last_log_id }));
         Ok(Response::new(v1::VoteReply::default()))
     }
 
@@ -58,9 +58,9 @@ impl Raft for Reader {
     ) -> Result<Response<v1::SnapshotReply>, Status> {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.unwrap();
-        let read = collect(&first, &mut chunks, || ()).await?;
+        let read = receive_snapshot(&first, &mut chunks, || ()).await?;
         let state: Value = serde_json::from_slice(&read.snapshot).unwrap();
-        self.note(json!({ "meta": read.meta, "state": state }));
+        self.record(json!({ "meta": read.meta, "state": state }));
         Ok(Response::new(v1::SnapshotReply::default()))
     }
 
@@ -95,7 +95,7 @@ async fn read(release: &str, name: &str, method: &str) -> Value {
 }
 
 #[tokio::test]
-async fn released_requests_are_read_as_they_were_meant() {
+async fn released_requests_decode_unchanged() {
     for release in RELEASES {
         check_requests(release).await;
     }

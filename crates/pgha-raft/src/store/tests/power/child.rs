@@ -35,16 +35,16 @@ pub(super) fn digest(store: &Store) -> String {
 
 /// Numbers and prints the store's states: `state` when one is requested, `acked` when it is
 /// durable.
-struct Diary(usize);
+struct StateLog(usize);
 
-impl Diary {
+impl StateLog {
     fn state(&mut self, store: &Store) {
         self.0 += 1;
-        say(&format!("state {} {}", self.0, digest(store)));
+        print_line(&format!("state {} {}", self.0, digest(store)));
     }
 
     fn acked(&self, behind: usize) {
-        say(&format!("acked {}", self.0 - behind));
+        print_line(&format!("acked {}", self.0 - behind));
     }
 
     fn durable(&mut self, store: &Store) {
@@ -54,7 +54,7 @@ impl Diary {
 }
 
 /// Prints with a single write, so that the line appears at the right point in the trace.
-fn say(text: &str) {
+fn print_line(text: &str) {
     let mut out = std::io::stdout().lock();
     out.write_all(format!("\n{text}\n").as_bytes()).unwrap();
     out.flush().unwrap();
@@ -83,60 +83,60 @@ fn append(store: &Store, entries: Vec<Entry>) -> oneshot::Receiver<Result<(), St
 async fn child() {
     let dir = std::env::var(CHILD_DIR).unwrap();
     let bytes = std::env::var(ENTRY_BYTES).unwrap().parse().unwrap();
-    let mut diary = Diary(0);
+    let mut states = StateLog(0);
     for _opening in 0..2 {
         let store = Store::open(Path::new(&dir)).unwrap();
-        diary.durable(&store);
-        write(&store, &mut diary, bytes).await.unwrap();
-        let ends = store.binding().map_or(0, |binding| binding.generation.0);
-        recover(&store, ends + 1).await.unwrap();
-        diary.durable(&store);
+        states.durable(&store);
+        write(&store, &mut states, bytes).await.unwrap();
+        let generation = store.binding().map_or(0, |binding| binding.generation.0);
+        recover(&store, generation + 1).await.unwrap();
+        states.durable(&store);
     }
 }
 
-async fn write(store: &Store, diary: &mut Diary, bytes: usize) -> Result<(), StoreError> {
+async fn write(store: &Store, states: &mut StateLog, bytes: usize) -> Result<(), StoreError> {
     if store.binding().is_none() {
         store.bind(binding("c1", 1)).await?;
-        diary.durable(store);
+        states.durable(store);
     }
     let term = store.vote().map_or(1, |vote| vote.leader_id.term + 1);
     store.save_vote(Vote::new(term, 1)).await?;
-    diary.durable(store);
+    states.durable(store);
     store.adopt_epoch(Epoch(2 * term)).await?;
-    diary.durable(store);
-    let mut next = store.ends().1.map_or(0, |last| last.index + 1);
+    states.durable(store);
+    let mut next = store.log_bounds().1.map_or(0, |last| last.index + 1);
     for round in 0..8 {
         append(store, vec![entry(term, next, bytes), blank(term, next + 1)])
             .await
             .unwrap()
             .unwrap();
-        diary.durable(store);
+        states.durable(store);
         store.save_committed(Some(log_id(term, next)));
 
         // Three writes that are under way together.
         let first = append(store, vec![entry(term, next + 2, bytes)]);
-        diary.state(store);
+        states.state(store);
         let adopting = store.clone();
         let epoch = Epoch(2 * term + round);
         let epoch = tokio::spawn(async move { adopting.adopt_epoch(epoch).await });
         // The write is only requested once the task has run.
         tokio::task::yield_now().await;
-        diary.state(store);
+        states.state(store);
         let last = append(store, vec![entry(term, next + 3, bytes)]);
-        diary.state(store);
+        states.state(store);
         first.await.unwrap().unwrap();
-        diary.acked(2);
+        states.acked(2);
         epoch.await.unwrap().unwrap();
-        diary.acked(1);
+        states.acked(1);
         last.await.unwrap().unwrap();
-        diary.acked(0);
+        states.acked(0);
         next += 4;
     }
     store.truncate(next - 2).await?;
-    diary.durable(store);
+    states.durable(store);
     save_snapshot(store, log_id(term, next - 4), &[b' '; 10_000]).await;
-    diary.durable(store);
+    states.durable(store);
     store.purge(log_id(term, next - 5)).await?;
-    diary.durable(store);
+    states.durable(store);
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::trace::{Call, Step};
+use super::trace::{Call, TraceEvent};
 
 /// The unit that a disk writes whole or not at all.
 const SECTOR_BYTES: usize = 512;
@@ -85,9 +85,9 @@ impl ModelDisk {
     }
 
     /// Applies one trace event. Ignores paths outside the directory.
-    pub(super) fn take(&mut self, step: &Step) {
-        let (Step::Begins(id, call) | Step::Ends(id, call)) = step;
-        let (id, ends) = (*id, matches!(step, Step::Ends(..)));
+    pub(super) fn apply_event(&mut self, step: &TraceEvent) {
+        let (TraceEvent::Begins(id, call) | TraceEvent::Ends(id, call)) = step;
+        let (id, ends) = (*id, matches!(step, TraceEvent::Ends(..)));
         let empty_dir = || Content::Dir(BTreeMap::new());
         match call {
             Call::Write { path, .. } if ends => self.end_write(id, path),
@@ -128,7 +128,7 @@ impl ModelDisk {
         match (&mut content, &mut *left) {
             (_, Unsynced::Lost) => {}
             (Content::File(bytes), Unsynced::Some(random)) => {
-                changes.for_each(|change| apply_some(bytes, change, random));
+                changes.for_each(|change| apply_partially(bytes, change, random));
             }
             (Content::Dir(_), Unsynced::Some(random)) => {
                 let count = random.random_range(0..=unsynced.len());
@@ -291,7 +291,7 @@ fn apply(bytes: &mut Vec<u8>, change: &Change) {
 }
 
 /// Applies a change fully, not at all, or for random sectors.
-fn apply_some(bytes: &mut Vec<u8>, change: &Change, random: &mut StdRng) {
+fn apply_partially(bytes: &mut Vec<u8>, change: &Change, random: &mut StdRng) {
     let torn = match random.random_range(0..3) {
         0 => return,
         1 => return apply(bytes, change),

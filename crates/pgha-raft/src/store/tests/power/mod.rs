@@ -14,10 +14,10 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::CHILD_DIR;
-use super::corruption::seeded;
+use super::corruption::seeded_rng;
 use crate::store::{Store, StoreError};
 use disk::{ModelDisk, Unsynced};
-use trace::{Call, Step};
+use trace::{Call, TraceEvent};
 
 /// The member's directory, followed by the store's inside it. Neither exists at first.
 const MEMBER: &str = "member";
@@ -25,15 +25,15 @@ const STORE: &str = "raft";
 
 /// What the child has printed about the store, up to some point in the trace.
 #[derive(Default)]
-struct Said {
+struct ChildOutput {
     /// The requested states, numbered from 1.
     states: Vec<String>,
     acked: usize,
 }
 
-impl Said {
-    fn hear(&mut self, step: &Step) {
-        let Step::Begins(_, Call::Write { bytes, .. }) = step else {
+impl ChildOutput {
+    fn record(&mut self, step: &TraceEvent) {
+        let TraceEvent::Begins(_, Call::Write { bytes, .. }) = step else {
             return;
         };
         let text = String::from_utf8_lossy(bytes);
@@ -48,7 +48,7 @@ impl Said {
 }
 
 /// Returns why the test cannot run on this host, if so.
-fn missing() -> Option<String> {
+fn skip_reason() -> Option<String> {
     let probe = "-f -y -xx -o /dev/null -e trace=fsync true";
     match Command::new("strace").args(probe.split(' ')).output() {
         Ok(output) if output.status.success() => None,
@@ -57,7 +57,7 @@ fn missing() -> Option<String> {
     }
 }
 
-fn run_traced(dir: &Path, trace: &Path, entry_bytes: usize) -> Vec<Step> {
+fn run_traced(dir: &Path, trace: &Path, entry_bytes: usize) -> Vec<TraceEvent> {
     let name = module_path!().split_once("::").unwrap().1;
     let output = Command::new("strace")
         .args(["-f", "-y", "-xx", "-s", "10000000", "-e"])
@@ -81,18 +81,18 @@ fn run_traced(dir: &Path, trace: &Path, entry_bytes: usize) -> Vec<Step> {
 
 /// Opens the store after a power loss. Returns true if it is intact, and false if it was
 /// quarantined.
-fn check(dir: &Path, said: &Said, all: &[String], what: &str) -> bool {
+fn check(dir: &Path, reported: &ChildOutput, all: &[String], what: &str) -> bool {
     match Store::open(&dir.join(MEMBER).join(STORE)) {
         Ok(store) => {
             let found = child::digest(&store);
             // The store may be in the last requested state, or in the next one that was not printed
             // yet.
-            let upto = (said.states.len() + 1).min(all.len());
-            let possible = &all[said.acked.saturating_sub(1)..upto];
+            let upto = (reported.states.len() + 1).min(all.len());
+            let possible = &all[reported.acked.saturating_sub(1)..upto];
             assert!(
-                said.acked == 0 || possible.contains(&found),
+                reported.acked == 0 || possible.contains(&found),
                 "{what}: found\n  {found}\nwhere {} was acknowledged and possible is\n  {}",
-                said.acked,
+                reported.acked,
                 possible.join("\n  ")
             );
             true
@@ -113,12 +113,12 @@ struct Tally {
     /// Power losses that kept some unsynced data.
     torn: usize,
     /// How many of the `torn` stores were quarantined.
-    aside: usize,
+    quarantined: usize,
 }
 
 /// Simulates a power loss after each acknowledgement, and `torn` more at random points with some
 /// unsynced data kept. Leaves the final state in `next`.
-fn cut_everywhere(
+fn simulate_power_losses(
     dir: &Path,
     next: &Path,
     (entry_bytes, torn): (usize, usize),
@@ -127,30 +127,30 @@ fn cut_everywhere(
 ) {
     let mut disk = ModelDisk::new(dir);
     let steps = run_traced(dir, &dir.with_extension("trace"), entry_bytes);
-    let mut all = Said::default();
-    steps.iter().for_each(|step| all.hear(step));
+    let mut all = ChildOutput::default();
+    steps.iter().for_each(|step| all.record(step));
     assert!(all.acked > 60, "the child hardly ran: {}", all.acked);
 
     let torn_at: Vec<usize> = (0..torn)
         .map(|_| random.random_range(0..steps.len()))
         .collect();
     let left = dir.with_extension("cut");
-    let mut said = Said::default();
+    let mut reported = ChildOutput::default();
     for (at, step) in steps.iter().enumerate() {
-        let acked = said.acked;
-        said.hear(step);
-        disk.take(step);
-        let moment = format!("step {at} of {}, entries of {entry_bytes}", steps.len());
+        let acked = reported.acked;
+        reported.record(step);
+        disk.apply_event(step);
+        let label = format!("step {at} of {}, entries of {entry_bytes}", steps.len());
         // Check at each acknowledgement: what is synced by then must be enough.
-        if said.acked > acked {
+        if reported.acked > acked {
             disk.write_out(&left, &mut Unsynced::Lost);
-            assert!(check(&left, &said, &all.states, &moment), "moved aside");
+            assert!(check(&left, &reported, &all.states, &label), "moved aside");
             tally.lost += 1;
             std::fs::remove_dir_all(&left).unwrap();
         }
         for _ in torn_at.iter().filter(|torn| **torn == at) {
             disk.write_out(&left, &mut Unsynced::Some(random));
-            tally.aside += usize::from(!check(&left, &said, &all.states, &moment));
+            tally.quarantined += usize::from(!check(&left, &reported, &all.states, &label));
             tally.torn += 1;
             std::fs::remove_dir_all(&left).unwrap();
         }
@@ -162,8 +162,8 @@ fn cut_everywhere(
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_the_power_goes() {
-    if let Some(reason) = missing() {
+fn nothing_acknowledged_is_lost_on_power_loss() {
+    if let Some(reason) = skip_reason() {
         // Bypass output capture, which hides what a passing test prints.
         let mut terminal = std::io::stderr();
         let _closed = writeln!(
@@ -173,17 +173,17 @@ fn nothing_acknowledged_is_lost_when_the_power_goes() {
         return;
     }
     let torn = std::env::var("PGHA_TEST_POWER_TORN").map_or(40, |text| text.parse().unwrap());
-    let mut random = seeded();
+    let mut random = seeded_rng();
     let dir = tempfile::tempdir().unwrap();
     let mut tally = Tally::default();
     for (round, entry_bytes) in [0, 0, 40_000].into_iter().enumerate() {
         let here = dir.path().join(format!("round-{round}"));
         let next = dir.path().join(format!("round-{}", round + 1));
         std::fs::create_dir_all(&here).unwrap();
-        cut_everywhere(&here, &next, (entry_bytes, torn), &mut random, &mut tally);
+        simulate_power_losses(&here, &next, (entry_bytes, torn), &mut random, &mut tally);
         println!("{tally:?}");
     }
     // A write torn across two sled segments may appear to be corruption. It was never acknowledged,
     // so the member only has to rejoin, but this must still be rare.
-    assert!(tally.aside * 50 <= tally.torn, "{tally:?}");
+    assert!(tally.quarantined * 50 <= tally.torn, "{tally:?}");
 }

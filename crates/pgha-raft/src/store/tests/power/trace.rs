@@ -31,7 +31,7 @@ pub(super) enum Call {
 
 /// A call begins or ends; between the two, other threads may do anything.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Step {
+pub(super) enum TraceEvent {
     Begins(u64, Call),
     /// The call returned successfully.
     Ends(u64, Call),
@@ -43,7 +43,7 @@ pub(super) const TRACED: &str = "open,openat,creat,write,pwrite64,writev,pwritev
 
 /// Parses a whole trace. Panics on an unknown call, because the model could never lose a write that
 /// it skipped.
-pub(super) fn read(text: &str) -> Vec<Step> {
+pub(super) fn read(text: &str) -> Vec<TraceEvent> {
     let mut begun: HashMap<&str, (u64, &str)> = HashMap::new();
     let mut steps = Vec::new();
     for (number, line) in (0..).zip(text.lines()) {
@@ -55,44 +55,45 @@ pub(super) fn read(text: &str) -> Vec<Step> {
         if let Some(resumed) = rest.strip_prefix("<... ") {
             let (id, start) = begun.remove(thread).expect(line);
             let (_, end) = resumed.split_once(" resumed>").expect(line);
-            ends(&mut steps, id, &format!("{start}{end}"));
+            push_completion(&mut steps, id, &format!("{start}{end}"));
         } else if let Some(start) = rest.strip_suffix(" <unfinished ...>") {
-            if let Some(call) = call(start) {
-                steps.push(Step::Begins(number, call));
+            if let Some(call) = parse_call(start) {
+                steps.push(TraceEvent::Begins(number, call));
             }
             begun.insert(thread, (number, start));
         } else {
             let (start, _) = rest.rsplit_once(" = ").expect(line);
-            if let Some(call) = call(start.trim_end().trim_end_matches(')')) {
-                steps.push(Step::Begins(number, call));
+            if let Some(call) = parse_call(start.trim_end().trim_end_matches(')')) {
+                steps.push(TraceEvent::Begins(number, call));
             }
-            ends(&mut steps, number, rest);
+            push_completion(&mut steps, number, rest);
         }
     }
     steps
 }
 
 /// Adds the end of a call, unless it failed and so changed nothing.
-fn ends(steps: &mut Vec<Step>, id: u64, whole: &str) {
+fn push_completion(steps: &mut Vec<TraceEvent>, id: u64, whole: &str) {
     let (start, result) = whole.rsplit_once(" = ").expect(whole);
     if result.starts_with(['-', '?']) {
         return;
     }
-    if let Some(mut call) = call(start.trim_end().trim_end_matches(')')) {
+    if let Some(mut call) = parse_call(start.trim_end().trim_end_matches(')')) {
         if let Call::Write { bytes, .. } = &mut call {
             bytes.truncate(result.trim().parse().expect(whole));
         }
-        steps.push(Step::Ends(id, call));
+        steps.push(TraceEvent::Ends(id, call));
     }
 }
 
 /// Parses a call without its closing parenthesis and result. Returns `None` for a read-only open.
-fn call(text: &str) -> Option<Call> {
+fn parse_call(text: &str) -> Option<Call> {
     let (name, arguments) = text.split_once('(').expect(text);
     let arguments: Vec<&str> = arguments.split(", ").collect();
     let path = |number: usize| PathBuf::from(quoted(arguments[number]));
-    let at = |number: usize| PathBuf::from(within(arguments[number])).join(path(number + 1));
-    let file = || PathBuf::from(within(arguments[0]));
+    let at =
+        |number: usize| PathBuf::from(descriptor_path(arguments[number])).join(path(number + 1));
+    let file = || PathBuf::from(descriptor_path(arguments[0]));
     let last = || arguments.last().expect(text).trim();
     Some(match name {
         "openat" => {
@@ -140,7 +141,7 @@ fn quoted(argument: &str) -> String {
 }
 
 /// The path that `-y` prints after a descriptor, followed by `(deleted)` if the file is unlinked.
-fn within(argument: &str) -> String {
+fn descriptor_path(argument: &str) -> String {
     let (_, path) = argument.split_once('<').expect(argument);
     let (path, behind) = path.split_once('>').expect(argument);
     String::from_utf8(unhex(path)).expect(argument) + behind
@@ -176,13 +177,13 @@ fn an_interrupted_call_begins_and_ends() {
     assert_eq!(
         read(text),
         [
-            Step::Begins(0, open.clone()),
-            Step::Ends(0, open),
-            Step::Begins(1, write.clone()),
-            Step::Begins(2, sync.clone()),
-            Step::Ends(2, sync),
-            Step::Ends(1, write),
-            Step::Begins(4, Call::Remove("/b".into())),
+            TraceEvent::Begins(0, open.clone()),
+            TraceEvent::Ends(0, open),
+            TraceEvent::Begins(1, write.clone()),
+            TraceEvent::Begins(2, sync.clone()),
+            TraceEvent::Ends(2, sync),
+            TraceEvent::Ends(1, write),
+            TraceEvent::Begins(4, Call::Remove("/b".into())),
         ]
     );
 }
