@@ -23,7 +23,7 @@ use crate::sync::SyncModel;
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// Prints directly to stderr, since the test runner hides the output of passing tests.
-fn tell(text: &str) {
+fn print_uncaptured(text: &str) {
     let _closed = writeln!(std::io::stderr(), "{text}");
 }
 
@@ -32,7 +32,7 @@ fn threads() -> usize {
 }
 
 /// Explores every reachable state. Returns the "sometimes" properties that were satisfied.
-fn exhaust<M>(name: &str, model: M) -> BTreeSet<&'static str>
+fn explore<M>(name: &str, model: M) -> BTreeSet<&'static str>
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
@@ -41,7 +41,7 @@ where
     let _one = ONE_AT_A_TIME.lock();
     let begun = Instant::now();
     let checker = model.checker().threads(threads()).spawn_dfs().join();
-    tell(&format!(
+    print_uncaptured(&format!(
         "MODEL {name}: {} states, exhausted, depth {}, in {:.1} s",
         checker.unique_state_count(),
         checker.max_depth(),
@@ -61,15 +61,15 @@ where
 
 /// Asserts the invariants, and that each `expected` fact occurs in some state, so the check is not
 /// vacuous.
-fn holds(model: &LeaseModel, expected: &[Fact]) {
-    exhaust(model.name, model.clone());
+fn assert_holds(model: &LeaseModel, expected: &[Fact]) {
+    explore(model.name, model.clone());
     for fact in expected {
-        assert!(model.seen.occurred(*fact), "{fact:?} never occurred");
+        assert!(model.coverage.occurred(*fact), "{fact:?} never occurred");
     }
 }
 
 /// Asserts that a naive rule violates this invariant in a model where pgha's rules do not.
-fn is_caught<M>(rule: impl Debug, world: &str, model: M, promise: &'static str)
+fn assert_caught<M>(rule: impl Debug, world: &str, model: M, invariant: &'static str)
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
@@ -78,14 +78,14 @@ where
     let _one = ONE_AT_A_TIME.lock();
     let begun = Instant::now();
     let checker = model.checker().threads(threads());
-    let checker = checker.finish_when(HasDiscoveries::AnyOf([promise].into()));
+    let checker = checker.finish_when(HasDiscoveries::AnyOf([invariant].into()));
     let checker = checker.spawn_bfs().join();
-    let Some(path) = checker.discovery(promise) else {
+    let Some(path) = checker.discovery(invariant) else {
         panic!("{rule:?} is not caught in {world}")
     };
     println!("{rule:?}: {:?}", path.into_actions());
-    tell(&format!(
-        "MODEL {rule:?}: caught by {promise} after {} states in {:.1} s ({world})",
+    print_uncaptured(&format!(
+        "MODEL {rule:?}: caught by {invariant} after {} states in {:.1} s ({world})",
         checker.unique_state_count(),
         begun.elapsed().as_secs_f64(),
     ));
@@ -99,24 +99,24 @@ fn three_epochs_and_two_restarts_of_three_voters() {
         Fact::LastEpochHeld,
         Fact::Released,
         Fact::Waited,
-        Fact::PromisedToAnother,
+        Fact::GrantedToAnother,
         Fact::Resumed,
     ];
-    holds(&model, &all);
+    assert_holds(&model, &all);
 }
 
 /// Tests the claim of [`lease::reduce`] that late messages add no behaviour over prompt ones.
 #[test]
 #[ignore = "a minute on two cores: make proof"]
-fn prompt_messages_show_all_that_late_ones_do() {
+fn prompt_delivery_covers_late_delivery() {
     let late = LeaseModel::late("3 voters, 2 epochs, 1 restart, late messages").observed();
     let prompt = LeaseModel::small("3 voters, 2 epochs, 1 restart, prompt messages").observed();
-    holds(&late, &[Fact::LastEpochHeld, Fact::Released, Fact::Waited]);
-    holds(
+    assert_holds(&late, &[Fact::LastEpochHeld, Fact::Released, Fact::Waited]);
+    assert_holds(
         &prompt,
         &[Fact::LastEpochHeld, Fact::Released, Fact::Waited],
     );
-    let (late, prompt) = (late.seen.observations(), prompt.seen.observations());
+    let (late, prompt) = (late.coverage.observations(), prompt.coverage.observations());
     println!("{} observations of {}", late.len(), prompt.len());
     assert!(!late.is_empty());
     let missing: Vec<_> = late.difference(&prompt).collect();
@@ -131,7 +131,7 @@ fn prompt_messages_show_all_that_late_ones_do() {
 #[test]
 fn a_primary_is_suspended_and_resumed() {
     let model = LeaseModel::without_restarts("3 voters, 2 epochs, suspension");
-    holds(
+    assert_holds(
         &model,
         &[Fact::LastEpochHeld, Fact::Suspended, Fact::Resumed],
     );
@@ -141,7 +141,7 @@ fn a_primary_is_suspended_and_resumed() {
 fn the_lease_is_made_longer_under_its_holder() {
     let model =
         LeaseModel::lease_grows("3 voters, 2 epochs, 1 restart, lease doubled under a holder");
-    holds(
+    assert_holds(
         &model,
         &[Fact::LastEpochHeld, Fact::LeaseChanged, Fact::Resumed],
     );
@@ -150,7 +150,7 @@ fn the_lease_is_made_longer_under_its_holder() {
 #[test]
 fn the_lease_was_made_longer() {
     let model = LeaseModel::lease_grew("3 voters, 2 epochs, 1 restart, lease doubled");
-    holds(
+    assert_holds(
         &model,
         &[Fact::LastEpochHeld, Fact::Waited, Fact::LeaseChanged],
     );
@@ -160,7 +160,7 @@ fn the_lease_was_made_longer() {
 fn the_lease_was_made_longer_and_is_made_shorter() {
     let model =
         LeaseModel::lease_shrinks("3 voters, 2 epochs, 1 restart, lease doubled and set back");
-    holds(
+    assert_holds(
         &model,
         &[Fact::LastEpochHeld, Fact::Waited, Fact::LeaseChanged],
     );
@@ -171,40 +171,40 @@ fn the_lease_was_made_longer_and_is_made_shorter() {
 fn the_voters_change() {
     let model = LeaseModel::voters_change("3 of 4 voters, 2 epochs, one voter replaced");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 #[test]
 #[ignore = "two minutes on two cores: make proof"]
-fn a_voter_is_taken_in_late() {
-    let model = LeaseModel::taken_in_late("3 of 4 voters, 2 epochs, one voter taken in late");
+fn a_voter_joins_late() {
+    let model = LeaseModel::joins_late("3 of 4 voters, 2 epochs, one voter taken in late");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 /// The new voters form a quorum that is unaware of the former sole voter's outstanding grant.
 #[test]
-fn two_voters_are_taken_in_late() {
-    let model = LeaseModel::two_taken_in_late("1 to 3 voters, 2 epochs, two voters taken in late");
+fn two_voters_join_late() {
+    let model = LeaseModel::two_join_late("1 to 3 voters, 2 epochs, two voters taken in late");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 #[test]
-fn the_only_voter_gets_company() {
+fn one_voter_grows_to_three() {
     let model = LeaseModel::only_voter("1 to 3 voters, 2 epochs, while promises lapse");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 #[test]
 #[ignore = "a minute on two cores: make proof"]
-fn two_voters_are_taken_in_late_and_one_starts_again() {
-    let model = LeaseModel::two_taken_in_late_and_restart(
+fn two_voters_join_late_and_one_restarts() {
+    let model = LeaseModel::two_join_late_and_restart(
         "1 to 3 voters, 2 epochs, 1 restart, two voters taken in late",
     );
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 /// A voter that stored the membership early has finished waiting while the others still granted
@@ -216,7 +216,7 @@ fn some_store_a_membership_early() {
     let model =
         LeaseModel::stored_early("3 of 4 voters, 2 epochs, some stored the joint one early");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 #[test]
@@ -227,16 +227,16 @@ fn two_store_a_membership_early_and_one_is_named_again() {
     );
     // Only a broken rule lets a later epoch be held; otherwise its holder waits.
     let facts = [Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 #[test]
 #[ignore = "two minutes on two cores: make proof"]
-fn a_change_of_the_voters_is_taken_back() {
+fn a_membership_change_is_rolled_back() {
     let model =
         LeaseModel::voters_change_back("3 of 4 voters, 2 epochs, a joint membership taken back");
-    let facts = [Fact::LastEpochHeld, Fact::VotersChanged, Fact::TakenBack];
-    holds(&model, &facts);
+    let facts = [Fact::LastEpochHeld, Fact::VotersChanged, Fact::RolledBack];
+    assert_holds(&model, &facts);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn the_voters_change_slowly() {
     let model =
         LeaseModel::voters_change_slowly("3 of 4 voters, 2 epochs, joint while promises lapse");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 #[test]
@@ -255,17 +255,17 @@ fn the_voters_change_in_both_steps() {
         "3 of 4 voters, 2 epochs, one voter replaced while promises lapse",
     );
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 #[test]
 #[ignore = "a minute on two cores: make proof"]
-fn the_voters_change_and_one_starts_again() {
+fn the_voters_change_and_one_restarts() {
     let model = LeaseModel::voters_change_and_restart(
         "3 of 4 voters, 2 epochs, 1 restart, joint while promises lapse",
     );
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 /// Two leaders, one of them partitioned, make different voters store different joint memberships.
@@ -275,7 +275,7 @@ fn two_leaders_change_the_voters() {
     let model =
         LeaseModel::voters_compete("3 of 4 voters, 2 epochs, 1 restart, two joint memberships");
     let facts = [Fact::LastEpochHeld, Fact::Waited, Fact::VotersChanged];
-    holds(&model, &facts);
+    assert_holds(&model, &facts);
 }
 
 const NONE_LOST: &str = "P2 no lost acknowledged write";
@@ -296,7 +296,7 @@ fn synchronous_sets_change_under_load() {
         two_standbys("sync: 2 standbys, 2 steps, 2 commits"),
     ];
     for world in worlds {
-        let occurred = exhaust(world.name, world);
+        let occurred = explore(world.name, world);
         assert_eq!(occurred.len(), 1, "nothing acknowledged was ever promoted");
     }
 }
@@ -305,13 +305,13 @@ fn synchronous_sets_change_under_load() {
 fn every_naive_rule_of_synchronous_sets_is_caught() {
     use crate::sync::Rules;
     let caught = |rules, world: SyncModel| {
-        is_caught(rules, world.name, world.by(rules), NONE_LOST);
+        assert_caught(rules, world.name, world.with_rules(rules), NONE_LOST);
     };
     let step = || three_standbys("sync: 3 standbys, 1 step");
     let anything = three_standbys("sync: 3 standbys, 1 change of anything");
     caught(Rules::EnoughOfBothSets, anything.in_large_steps());
     caught(Rules::NewSetOnly, step());
-    caught(Rules::DoneWhenTold, step());
+    caught(Rules::DoneAtReload, step());
     caught(Rules::DoneWithoutFlush, step());
     caught(Rules::NoBarrier, two_standbys("sync: 2 standbys, 2 steps"));
 }

@@ -25,7 +25,7 @@ pub(crate) enum Rules {
     /// A started voter waits for `lease_ms`, and not for the longest that it ever was.
     CeilingForgotten,
     /// A sole voter's lease never expires, even after other voters have joined.
-    AloneForEver,
+    AlonePermanently,
     /// The release is sent when the stop begins.
     ReleasedBeforeEmpty,
     /// A member that is named primary again releases its earlier epoch at once.

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use crate::rules::Rules;
 
-use super::properties::Seen;
+use super::properties::Coverage;
 use super::view::Tables;
 
 /// Half a grant of the default lease: a grant expires after exactly two ticks, just after the
 /// lease.
-pub(crate) const HALF: Duration = Duration::from_micros(750_750);
+pub(crate) const HALF_GRANT: Duration = Duration::from_micros(750_750);
 
 /// A full grant: all grants and leases of the previous tick have expired.
-pub(crate) const WHOLE: Duration = Duration::from_micros(1_501_500);
+pub(crate) const FULL_GRANT: Duration = Duration::from_micros(1_501_500);
 
 /// How messages travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(crate) struct LeaseModel {
     pub(crate) epochs: u64,
     /// Whether the end of an epoch, the naming of its successor, and the promotion are steps of
     /// their own.
-    pub(crate) apart: bool,
+    pub(crate) separate_steps: bool,
     pub(crate) restarts: u8,
     /// How many changes of the membership there may be: to the joint one, and to the one after it.
     pub(crate) changes: u64,
@@ -53,14 +53,14 @@ pub(crate) struct LeaseModel {
     pub(crate) voters: [&'static [u64]; 2],
     /// Nodes that run for long before they join, so their lease threads know no membership. Their
     /// stores are always up to date, and one poll may find several memberships.
-    pub(crate) taken_in_late: &'static [usize],
+    pub(crate) joins_late: &'static [usize],
     /// Bitmasks of the nodes that stored the joint membership long before the rest, one per initial
     /// state.
     pub(crate) stored_early: &'static [u64],
     /// The new voters in a partitioned leader's joint membership.
     pub(crate) rival: Option<&'static [u64]>,
     /// Whether an uncommitted membership may be rolled back.
-    pub(crate) takes_back: bool,
+    pub(crate) may_roll_back: bool,
     /// Whether a holder may stop and release its epoch.
     pub(crate) stops: bool,
     /// The successive values of `lease_ms`.
@@ -69,7 +69,7 @@ pub(crate) struct LeaseModel {
     /// restarted node may not have applied them.
     pub(crate) lease_changed: usize,
     /// What has happened in any of its states.
-    pub(crate) seen: Arc<Seen>,
+    pub(crate) coverage: Arc<Coverage>,
     pub(super) tables: OnceLock<Tables>,
 }
 
@@ -80,23 +80,23 @@ impl LeaseModel {
             name,
             rules: Rules::Ours,
             delivery: Delivery::Prompt,
-            tick: HALF,
+            tick: HALF_GRANT,
             ticks: Some(3),
             nodes: 3,
             may_lead: &[0, 1],
             epochs: 2,
-            apart: true,
+            separate_steps: true,
             restarts: 1,
             changes: 0,
             voters: [&[0, 1, 2], &[0, 1, 3]],
-            taken_in_late: &[],
+            joins_late: &[],
             stored_early: &[0],
             rival: None,
-            takes_back: false,
+            may_roll_back: false,
             stops: true,
             lease_ms: &[1500],
             lease_changed: 0,
-            seen: Arc::default(),
+            coverage: Arc::default(),
             tables: OnceLock::new(),
         }
     }
@@ -129,7 +129,7 @@ impl LeaseModel {
     /// Three epochs and two restarts of three voters.
     pub(crate) fn large(name: &'static str) -> Self {
         Self {
-            tick: HALF,
+            tick: HALF_GRANT,
             ticks: None,
             may_lead: &[0, 1, 2],
             epochs: 3,
@@ -141,11 +141,11 @@ impl LeaseModel {
     /// Voter 3 replaces voter 2 through a joint membership, before any grant expires.
     pub(crate) fn voters_change(name: &'static str) -> Self {
         Self {
-            tick: WHOLE,
+            tick: FULL_GRANT,
             ticks: Some(0),
             nodes: 4,
             may_lead: &[1, 3],
-            apart: false,
+            separate_steps: false,
             restarts: 0,
             changes: 2,
             ..Self::small(name)
@@ -153,31 +153,31 @@ impl LeaseModel {
     }
 
     /// Voter 3 replaces voter 2, joining between two polls of its lease threads.
-    pub(crate) fn taken_in_late(name: &'static str) -> Self {
+    pub(crate) fn joins_late(name: &'static str) -> Self {
         Self {
-            taken_in_late: &[3],
+            joins_late: &[3],
             may_lead: &[1],
             ..Self::voters_change(name)
         }
     }
 
     /// One voter becomes three; the new ones join between two polls of their lease threads.
-    pub(crate) fn two_taken_in_late(name: &'static str) -> Self {
+    pub(crate) fn two_join_late(name: &'static str) -> Self {
         Self {
             nodes: 3,
             voters: [&[0], &[0, 1, 2]],
-            taken_in_late: &[1, 2],
-            ..Self::taken_in_late(name)
+            joins_late: &[1, 2],
+            ..Self::joins_late(name)
         }
     }
 
     /// Two voters join late while grants expire and one process restarts.
-    pub(crate) fn two_taken_in_late_and_restart(name: &'static str) -> Self {
+    pub(crate) fn two_join_late_and_restart(name: &'static str) -> Self {
         Self {
             ticks: None,
             may_lead: &[1, 2],
             restarts: 1,
-            ..Self::two_taken_in_late(name)
+            ..Self::two_join_late(name)
         }
     }
 
@@ -185,9 +185,9 @@ impl LeaseModel {
     pub(crate) fn only_voter(name: &'static str) -> Self {
         Self {
             ticks: None,
-            taken_in_late: &[],
+            joins_late: &[],
             stops: false,
-            ..Self::two_taken_in_late(name)
+            ..Self::two_join_late(name)
         }
     }
 
@@ -197,7 +197,7 @@ impl LeaseModel {
         Self {
             may_lead: &[1],
             changes: 1,
-            takes_back: true,
+            may_roll_back: true,
             ..Self::voters_change(name)
         }
     }
@@ -207,7 +207,7 @@ impl LeaseModel {
     pub(crate) fn voters_compete(name: &'static str) -> Self {
         Self {
             rival: Some(&[0, 2, 3]),
-            takes_back: false,
+            may_roll_back: false,
             restarts: 1,
             stops: false,
             ..Self::voters_change_back(name)
@@ -265,9 +265,9 @@ impl LeaseModel {
     /// `lease_ms` was doubled.
     pub(crate) fn lease_grew(name: &'static str) -> Self {
         Self {
-            tick: WHOLE,
+            tick: FULL_GRANT,
             ticks: None,
-            apart: false,
+            separate_steps: false,
             lease_ms: &[1500, 3000],
             lease_changed: 1,
             ..Self::small(name)
@@ -293,20 +293,20 @@ impl LeaseModel {
     /// Merges revoke, naming and promotion into one step.
     pub(crate) fn in_one_step(self) -> Self {
         Self {
-            apart: false,
+            separate_steps: false,
             ..self
         }
     }
 
     /// Restricts which nodes may be named primary.
-    pub(crate) fn naming(self, may_lead: &'static [usize]) -> Self {
+    pub(crate) fn with_candidates(self, may_lead: &'static [usize]) -> Self {
         Self { may_lead, ..self }
     }
 
-    pub(crate) fn by(self, rules: Rules) -> Self {
+    pub(crate) fn with_rules(self, rules: Rules) -> Self {
         Self {
             rules,
-            seen: Arc::default(),
+            coverage: Arc::default(),
             tables: OnceLock::new(),
             ..self
         }
@@ -315,7 +315,7 @@ impl LeaseModel {
     /// Records the observable part of each state.
     pub(crate) fn observed(self) -> Self {
         Self {
-            seen: Arc::new(Seen::observing()),
+            coverage: Arc::new(Coverage::observing()),
             ..self
         }
     }

@@ -9,10 +9,10 @@ use super::world::{Entry, State};
 use super::{Action, LeaseModel};
 
 impl LeaseModel {
-    pub(super) fn replacements(&self, state: &State, actions: &mut Vec<Action>) {
-        let more = state.newest().0 < self.epochs;
-        if state.is_revoked() || (more && !self.apart) {
-            let fit = |node: &&usize| self.is_first_of_its_kind(state, **node);
+    pub(super) fn add_log_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        let more = state.newest_epoch().0 < self.epochs;
+        if state.is_revoked() || (more && !self.separate_steps) {
+            let fit = |node: &&usize| self.is_canonical_candidate(state, **node);
             let fit = self.may_lead.iter().filter(fit);
             actions.extend(fit.map(|node| Action::Name(*node)));
         } else if more {
@@ -24,7 +24,7 @@ impl LeaseModel {
         }
     }
 
-    pub(super) fn memberships(&self, state: &State, actions: &mut Vec<Action>) {
+    pub(super) fn add_membership_actions(&self, state: &State, actions: &mut Vec<Action>) {
         if !self.voters_may_change() {
             return;
         }
@@ -32,7 +32,7 @@ impl LeaseModel {
         for (index, node) in state.nodes.iter().enumerate() {
             if node.membership <= committed {
                 let next = node.membership + 1;
-                let newest = if self.has_never_looked(index, node.membership) {
+                let newest = if self.has_never_polled(index, node.membership) {
                     committed + 1
                 } else {
                     next
@@ -43,21 +43,26 @@ impl LeaseModel {
             if self.rival.is_some() && node.membership == 0 {
                 actions.push(Action::Store(index, RIVAL));
             }
-            let may_go = self.takes_back || node.membership == RIVAL;
+            let may_go = self.may_roll_back || node.membership == RIVAL;
             if may_go && node.membership > committed {
-                actions.push(Action::TakeBack(index));
+                actions.push(Action::RollBack(index));
             }
         }
         let stored = |id: RaftId| {
             let (index, membership) = (id.0 as usize, state.nodes[id.0 as usize].membership);
-            Self::is_after(membership, committed) || self.has_never_looked(index, membership)
+            Self::is_after(membership, committed) || self.has_never_polled(index, membership)
         };
         if committed < self.changes && self.electorate(committed + 1).reached(stored) {
             actions.push(Action::CommitVoters);
         }
     }
 
-    pub(super) fn of_holder(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
+    pub(super) fn add_holder_actions(
+        &self,
+        state: &State,
+        index: usize,
+        actions: &mut Vec<Action>,
+    ) {
         let node = &state.nodes[index];
         if node.holder.is_none() {
             return;
@@ -65,7 +70,7 @@ impl LeaseModel {
         if self.stops {
             actions.push(Action::Stop(index));
         }
-        if self.apart && self.may_promote(state, index) {
+        if self.separate_steps && self.may_promote(state, index) {
             actions.push(Action::Promote(index));
         }
         if self.is_late() {
@@ -100,8 +105,8 @@ impl LeaseModel {
         }
     }
 
-    pub(super) fn reports(&self, state: &State, index: usize) -> bool {
-        let epoch = state.newest();
+    pub(super) fn can_report_silence(&self, state: &State, index: usize) -> bool {
+        let epoch = state.newest_epoch();
         let timing = self.timing(state, index);
         let silent_at = state.nodes[index].grantor.silent_at(epoch, timing);
         self.rules == Rules::SilenceProves

@@ -12,21 +12,21 @@ use super::world::State;
 
 impl LeaseModel {
     /// Lets each guard act on the deadlines that its holder has now.
-    pub(super) fn judge_trees(&self, state: &mut State) {
+    pub(super) fn enforce_deadlines(&self, state: &mut State) {
         let now = self.now(state);
         for index in 0..self.nodes {
             let node = &state.nodes[index];
             let deadlines = node.holder.as_ref().and_then(|holder| holder.deadlines());
             let verdict = deadlines.map(|at| TreeDeadlines::from(at).verdict(now, None));
             let runs = verdict == Some(TreeVerdict::Run)
-                || node.believes
+                || node.assumes_lease
                 || self.rules == Rules::NotSuspended;
             let suspended = node.promoted && !runs;
             if suspended == node.suspended {
                 continue;
             }
             if node.promoted {
-                self.seen.note(if suspended {
+                self.coverage.note(if suspended {
                     Fact::Suspended
                 } else {
                     Fact::Resumed
@@ -38,7 +38,7 @@ impl LeaseModel {
 
     /// Whether a PostgreSQL of an earlier epoch than `held` runs as primary. Direct sessions and
     /// its own processes pass no gate.
-    pub(super) fn runs_before(state: &State, held: Epoch) -> bool {
+    pub(super) fn is_earlier_primary_running(state: &State, held: Epoch) -> bool {
         state.nodes.iter().any(|node| {
             let is_earlier = node
                 .holder

@@ -17,7 +17,7 @@ impl LeaseModel {
     pub(super) fn apply(&self, state: &mut State, index: usize, end: usize) {
         let now = self.now(state);
         // Acquiring a later epoch does not close the gate, whatever else the process has received.
-        let runs = state.nodes[index].runs(now);
+        let runs = state.nodes[index].running_epoch(now);
         let mut named = None;
         while state.nodes[index].applied < end {
             let entry = state.log[state.nodes[index].applied];
@@ -30,12 +30,12 @@ impl LeaseModel {
             self.apply_one(state, index, entry);
         }
         if let Some(primary) = named
-            && self.names(state, index, &primary)
+            && self.is_named(state, index, &primary)
         {
             let timing = state.nodes[index].holder.as_ref().map(LeaseHolder::timing);
             let ends = timing.map(|timing| timing.deadlines(now));
-            end_promise(state.node(index), now);
-            self.collect(state, index, primary.epoch);
+            bound_grant(state.node(index), now);
+            self.acquire_lease(state, index, primary.epoch);
             state.node(index).earlier = runs.map(|runs| runs.until(ends));
             if let Some(runs) = runs.filter(|_| self.rules == Rules::ReleasedWhenNamedAgain) {
                 self.release(state, index, runs.epoch);
@@ -72,7 +72,7 @@ impl LeaseModel {
         }
     }
 
-    pub(super) fn names(&self, state: &State, index: usize, primary: &Primary) -> bool {
+    pub(super) fn is_named(&self, state: &State, index: usize, primary: &Primary) -> bool {
         let node = &state.nodes[index];
         let process = (primary.node, primary.nonce) == (index, node.nonce);
         process && node.adopted <= primary.epoch
@@ -102,12 +102,12 @@ impl LeaseModel {
                 };
                 self.store_membership(state, index, newest);
             }
-            Entry::LeaseMs(_) => self.seen.note(Fact::LeaseChanged),
+            Entry::LeaseMs(_) => self.coverage.note(Fact::LeaseChanged),
         }
     }
 
     /// Begins to collect the lease of an epoch.
-    fn collect(&self, state: &mut State, index: usize, epoch: Epoch) {
+    fn acquire_lease(&self, state: &mut State, index: usize, epoch: Epoch) {
         let timing = self.timing(state, index);
         let quorums = self.quorums(state, index).clone();
         let before = |(_, of): &&(usize, Epoch)| of.0 + 1 == epoch.0;
@@ -124,22 +124,22 @@ impl LeaseModel {
             quorums,
         ));
         node.promoted = false;
-        node.believes = proves && silent > 1;
+        node.assumes_lease = proves && silent > 1;
         node.sends_left = sends;
         node.sends.clear();
-        self.number_a_send(state, index);
+        self.prepare_renewal(state, index);
     }
 
     /// The indexes up to which a node may apply next: each entry that enables it to act, and later
     /// ones that change its behaviour.
-    pub(super) fn readings(&self, state: &State, index: usize) -> impl Iterator<Item = usize> {
+    pub(super) fn apply_targets(&self, state: &State, index: usize) -> impl Iterator<Item = usize> {
         let first = state.nodes[index].applied;
         let unread = state.log.iter().enumerate().skip(first);
         unread.filter_map(move |(at, entry)| {
             let allows = match *entry {
                 Entry::Revoke(_) => self.is_late(),
                 Entry::Primary(primary) => {
-                    self.names(state, index, &primary) || self.rules == Rules::SilenceProves
+                    self.is_named(state, index, &primary) || self.rules == Rules::SilenceProves
                 }
                 Entry::Voters => false,
                 Entry::LeaseMs(_) => true,
@@ -162,7 +162,7 @@ impl LeaseModel {
         let node = state.node(index);
         node.grantor.set_membership(membership, now, wait);
         if let Some(holder) = &mut node.holder {
-            if self.rules == Rules::AloneForEver && holder.is_unlimited() {
+            if self.rules == Rules::AlonePermanently && holder.is_unlimited() {
                 return;
             }
             if holder.is_unlimited() {
@@ -170,7 +170,7 @@ impl LeaseModel {
             }
             holder.set_membership(membership, quorums, now);
             if changed {
-                self.number_a_send(state, index);
+                self.prepare_renewal(state, index);
             }
         }
     }
@@ -182,7 +182,7 @@ impl LeaseModel {
         let before = state.count(node.applied, |entry| *entry == Entry::Voters);
         match entry {
             Some(Entry::Revoke(epoch)) if epoch <= node.adopted => {}
-            Some(Entry::Primary(primary)) if !self.names(state, index, &primary) => {}
+            Some(Entry::Primary(primary)) if !self.is_named(state, index, &primary) => {}
             Some(Entry::Voters) if Self::is_after(node.membership, before) => {}
             _ => return,
         }
@@ -203,11 +203,11 @@ impl LeaseModel {
     pub(super) fn restart(&self, state: &mut State, index: usize) {
         let now = self.now(state);
         // Its guard empties the tree and sends the release where it can.
-        self.empty(state, index);
+        self.empty_tree(state, index);
         let node = state.node(index);
         // A process that was never named needs no new nonce.
         node.nonce.0 += u64::from(std::mem::take(&mut node.named));
-        node.believes = false;
+        node.assumes_lease = false;
         node.applied = 0;
         if self.rules == Rules::EpochNotKept {
             node.adopted = Epoch::NONE;
@@ -220,7 +220,7 @@ impl LeaseModel {
     }
 
     /// Empties the tree at `index` and releases its epochs.
-    pub(super) fn empty(&self, state: &mut State, index: usize) {
+    pub(super) fn empty_tree(&self, state: &mut State, index: usize) {
         let node = state.node(index);
         node.sends.clear();
         node.promoted = false;
@@ -236,7 +236,7 @@ impl LeaseModel {
         for id in self.quorums(state, index).voters() {
             let message = Message::Release(id.0 as usize, epoch);
             if self.is_late() {
-                state.wire.insert(message);
+                state.in_flight.insert(message);
             } else {
                 self.deliver(state, &message);
             }
@@ -245,7 +245,7 @@ impl LeaseModel {
 }
 
 /// Limits a grant without expiry to one lease time from now.
-fn end_promise(node: &mut Node, now: Mono) {
+fn bound_grant(node: &mut Node, now: Mono) {
     if let Some(holder) = node.holder.as_ref().filter(|holder| holder.is_unlimited()) {
         node.grantor.limit_promise(now, holder.timing());
     }
@@ -257,14 +257,14 @@ pub(super) fn adopt(node: &mut Node, epoch: Epoch, now: Mono) {
         .as_ref()
         .is_some_and(|holder| holder.epoch() < epoch)
     {
-        end_promise(node, now);
+        bound_grant(node, now);
     }
     node.adopted = node.adopted.max(epoch);
     node.grantor.adopt(epoch);
     if let Some(holder) = &mut node.holder {
         holder.observe_epoch(epoch);
         if holder.epoch() < epoch {
-            node.believes = false;
+            node.assumes_lease = false;
         }
     }
 }

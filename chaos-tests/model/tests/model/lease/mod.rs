@@ -28,9 +28,9 @@ use stateright::{Model, Property};
 use crate::rules::Rules;
 
 pub(crate) use config::LeaseModel;
-use primary::INITIAL;
+use primary::INITIAL_TIMELINE;
 pub(crate) use properties::Fact;
-use view::BEGIN;
+use view::START_TIME;
 use world::{Entry, Message, Node, Primary, State};
 
 /// What can happen next.
@@ -49,7 +49,7 @@ pub(crate) enum Action {
     /// membership.
     Store(usize, u64),
     /// Another leader makes this node discard its uncommitted membership.
-    TakeBack(usize),
+    RollBack(usize),
     /// A quorum has stored the next membership.
     CommitVoters,
     /// This node applies the log up to this index.
@@ -72,12 +72,12 @@ pub(crate) enum Action {
 }
 
 impl LeaseModel {
-    fn first_node(&self, index: usize, membership: u64, log: usize) -> Node {
-        let looked = (!self.has_never_looked(index, 0)).then_some(membership);
-        let mut grantor = Grantor::started(Epoch(1), None, looked, Mono::ZERO, Duration::ZERO);
+    fn initial_node(&self, index: usize, membership: u64, log: usize) -> Node {
+        let polled = (!self.has_never_polled(index, 0)).then_some(membership);
+        let mut grantor = Grantor::started(Epoch(1), None, polled, Mono::ZERO, Duration::ZERO);
         grantor.set_caught_up(Duration::ZERO);
         if self.rules == Rules::SilenceProves {
-            grantor.record_named_epoch(Epoch(1), BEGIN);
+            grantor.record_named_epoch(Epoch(1), START_TIME);
         }
         Node {
             applied: log,
@@ -91,14 +91,14 @@ impl LeaseModel {
             promoted: false,
             suspended: false,
             sends: Vec::new(),
-            believes: false,
+            assumes_lease: false,
             sends_left: 0,
         }
     }
 
     /// Builds an initial state. `early` is a bitmask of the nodes that have stored the joint
     /// membership.
-    fn first_state(&self, early: u64) -> State {
+    fn initial_state(&self, early: u64) -> State {
         let changes = &self.lease_ms[1..=self.lease_changed];
         let mut log: Vec<_> = changes.iter().map(|ms| Entry::LeaseMs(*ms)).collect();
         log.push(Entry::Revoke(Epoch(1)));
@@ -106,21 +106,21 @@ impl LeaseModel {
             epoch: Epoch(1),
             node: 0,
             nonce: Nonce(1),
-            timeline: INITIAL,
+            timeline: INITIAL_TIMELINE,
         }));
         let nodes = (0..self.nodes)
-            .map(|index| Arc::new(self.first_node(index, early >> index & 1, log.len())));
+            .map(|index| Arc::new(self.initial_node(index, early >> index & 1, log.len())));
         let mut state = State {
             tick: 0,
             nodes: nodes.collect(),
             log: Arc::new(log),
-            wire: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             restarts_left: self.restarts,
             named_one: false,
             silent: BTreeSet::new(),
             gates: Vec::new(),
             highest_held: Epoch::NONE,
-            wrong: None,
+            violation: None,
         };
         // The first primary applies the entry that names it.
         state.node(0).applied -= 1;
@@ -130,17 +130,17 @@ impl LeaseModel {
     }
 
     /// Whether this node's lease threads have not yet polled any membership.
-    fn has_never_looked(&self, index: usize, membership: u64) -> bool {
-        membership == 0 && self.taken_in_late.contains(&index)
+    fn has_never_polled(&self, index: usize, membership: u64) -> bool {
+        membership == 0 && self.joins_late.contains(&index)
     }
 
     fn act(&self, state: &mut State, action: Action) -> Option<()> {
-        let epoch = state.newest();
+        let epoch = state.newest_epoch();
         match action {
             Action::Tick => {
                 state.tick += 1;
                 if self.ticks.is_some() {
-                    (0..self.nodes).for_each(|index| self.number_a_send(state, index));
+                    (0..self.nodes).for_each(|index| self.prepare_renewal(state, index));
                 }
             }
             Action::Revoke => state.append(Entry::Revoke(epoch.next())),
@@ -148,7 +148,7 @@ impl LeaseModel {
                 if !state.is_revoked() {
                     state.append(Entry::Revoke(epoch.next()));
                 }
-                self.name(state, node);
+                self.name_primary(state, node);
             }
             Action::Promote(index) => self.promote(state, index)?,
             Action::ChangeLease => {
@@ -156,15 +156,15 @@ impl LeaseModel {
                 state.append(Entry::LeaseMs(self.lease_ms[changes as usize + 1]));
             }
             Action::Store(index, membership) => self.store_membership(state, index, membership),
-            Action::TakeBack(index) => {
-                self.seen.note(Fact::TakenBack);
-                let before = Self::before(state.nodes[index].membership);
+            Action::RollBack(index) => {
+                self.coverage.note(Fact::RolledBack);
+                let before = Self::previous_membership(state.nodes[index].membership);
                 self.store_membership(state, index, before);
             }
             Action::CommitVoters => {
                 state.append(Entry::Voters);
                 if state.changes() == self.changes {
-                    self.seen.note(Fact::VotersChanged);
+                    self.coverage.note(Fact::VotersChanged);
                 }
             }
             Action::Apply(index, end) => self.apply(state, index, end),
@@ -175,8 +175,8 @@ impl LeaseModel {
                 counted,
             } => {
                 let send = self.take_send(state, from, send)?;
-                let sent = self.sent(state, from, to, send)?;
-                if !counted && !self.opens(state, &sent) {
+                let sent = self.address_renewal(state, from, to, send)?;
+                if !counted && !self.would_open_gate(state, &sent) {
                     return None;
                 }
                 self.receive(state, &sent, counted);
@@ -197,7 +197,7 @@ impl LeaseModel {
         if self.rules == Rules::ReleasedBeforeEmpty {
             self.release(state, index, epoch);
         } else {
-            self.empty(state, index);
+            self.empty_tree(state, index);
         }
         Some(())
     }
@@ -209,27 +209,27 @@ impl Model for LeaseModel {
 
     fn init_states(&self) -> Vec<State> {
         let early = self.stored_early.iter();
-        early.map(|early| self.first_state(*early)).collect()
+        early.map(|early| self.initial_state(*early)).collect()
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if self.ticks.is_none_or(|ticks| state.tick < ticks) {
             actions.push(Action::Tick);
         }
-        self.replacements(state, actions);
-        self.memberships(state, actions);
+        self.add_log_actions(state, actions);
+        self.add_membership_actions(state, actions);
         for index in 0..self.nodes {
-            let readings = self.readings(state, index);
+            let readings = self.apply_targets(state, index);
             actions.extend(readings.map(|end| Action::Apply(index, end)));
-            self.of_holder(state, index, actions);
+            self.add_holder_actions(state, index, actions);
             if state.restarts_left > 0 && self.has_something_to_lose(state, index) {
                 actions.push(Action::Restart(index));
             }
-            if self.reports(state, index) {
+            if self.can_report_silence(state, index) {
                 actions.push(Action::Report(index));
             }
         }
-        actions.extend(state.wire.iter().cloned().map(Action::Deliver));
+        actions.extend(state.in_flight.iter().cloned().map(Action::Deliver));
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {

@@ -8,31 +8,33 @@ use crate::rules::Rules;
 
 use super::LeaseModel;
 use super::properties::{Fact, NAMES};
-use super::world::{Entry, Primary, State, Wrong};
+use super::world::{Entry, Primary, PromotionViolation, State};
 
 /// The timeline that `initdb` creates.
-pub(super) const INITIAL: TimelineId = TimelineId(1);
+pub(super) const INITIAL_TIMELINE: TimelineId = TimelineId(1);
 
 impl LeaseModel {
     /// Names this node's running process as the primary of the new epoch.
-    pub(super) fn name(&self, state: &mut State, node: usize) {
+    pub(super) fn name_primary(&self, state: &mut State, node: usize) {
         let before = lineage(state.primaries());
         let timeline = match self.rules {
             // It was partitioned while others were primary, and knows only its own timeline.
             Rules::TimelineFound => {
                 let mut own = state.primaries().filter(|primary| primary.node == node);
-                own.next_back().map_or(INITIAL, |own| own.timeline).next()
+                own.next_back()
+                    .map_or(INITIAL_TIMELINE, |own| own.timeline)
+                    .next()
             }
             _ => before.lineage.next_timeline([]),
         };
         state.append(Entry::Primary(Primary {
-            epoch: state.newest(),
+            epoch: state.newest_epoch(),
             node,
             nonce: state.nodes[node].nonce,
             timeline,
         }));
         if invariant::check_monotonic(&before, &lineage(state.primaries())).is_err() {
-            state.wrong = Some(Wrong::Timeline);
+            state.violation = Some(PromotionViolation::Timeline);
         }
         state.node(node).named = true;
         state.named_one |= node == 1;
@@ -57,10 +59,10 @@ impl LeaseModel {
             adopted: state.nodes[index].adopted,
         };
         if invariant::check_start(&start).is_err() {
-            state.wrong = Some(Wrong::Start);
+            state.violation = Some(PromotionViolation::Start);
         }
         state.node(index).promoted = true;
-        self.seen.note(Fact::Promoted);
+        self.coverage.note(Fact::Promoted);
         Some(())
     }
 }
@@ -68,16 +70,16 @@ impl LeaseModel {
 /// The replicated lineage after these primaries were named.
 fn lineage<'a>(primaries: impl Iterator<Item = &'a Primary>) -> ClusterState {
     let mut state = ClusterState {
-        lineage: Lineage::new(INITIAL),
+        lineage: Lineage::new(INITIAL_TIMELINE),
         ..ClusterState::default()
     };
     for primary in primaries {
         state.epoch = primary.epoch;
-        if primary.timeline > INITIAL {
+        if primary.timeline > INITIAL_TIMELINE {
             let fork = Fork {
                 epoch: primary.epoch,
                 node: None,
-                parent: INITIAL,
+                parent: INITIAL_TIMELINE,
                 fork_lsn: Lsn::ZERO,
                 fork_id: ForkId(primary.epoch.to_string()),
                 fork_row_lsn: None,

@@ -14,7 +14,7 @@ use pgha_core::{Epoch, MemberName, Mono, RaftId};
 use stateright::Property;
 
 use super::LeaseModel;
-use super::world::{Gate, State, Wrong};
+use super::world::{Gate, PromotionViolation, State};
 
 pub(super) static NAMES: LazyLock<[MemberName; 4]> =
     LazyLock::new(|| std::array::from_fn(|node| MemberName(format!("n{node}"))));
@@ -31,11 +31,13 @@ impl LeaseModel {
                     let member = &NAMES[gate.node];
                     invariant::check_one_lease(member, gate.epoch, model.views(state)).is_ok()
                 };
-                model.rights(state).count() < 2 && state.gates.iter().all(one)
+                model.valid_leases(state).count() < 2 && state.gates.iter().all(one)
             }),
             Property::always(
                 "P5 no earlier PostgreSQL runs",
-                |_: &Self, state: &State| !Self::runs_before(state, state.highest_held),
+                |_: &Self, state: &State| {
+                    !Self::is_earlier_primary_running(state, state.highest_held)
+                },
             ),
             Property::always("P5 granted by voters that adopted it", Self::is_adopted),
             Property::always("P6 epochs grow", |_: &Self, state: &State| {
@@ -43,11 +45,11 @@ impl LeaseModel {
                 epochs.all(|epoch| epoch >= state.highest_held)
             }),
             Property::always("P6 promoted with the lease", |_: &Self, state: &State| {
-                state.wrong != Some(Wrong::Start)
+                state.violation != Some(PromotionViolation::Start)
             }),
             Property::always(
                 "P6 no timeline assigned twice",
-                |_: &Self, state: &State| state.wrong != Some(Wrong::Timeline),
+                |_: &Self, state: &State| state.violation != Some(PromotionViolation::Timeline),
             ),
         ]
     }
@@ -62,7 +64,7 @@ impl LeaseModel {
                 if membership == 0 {
                     return false;
                 }
-                membership = Self::before(membership);
+                membership = Self::previous_membership(membership);
             }
             true
         })
@@ -78,7 +80,7 @@ impl LeaseModel {
             let (epoch, hold_at, close_at) = match (holder.hold(now), node.earlier) {
                 // The real gate holds traffic sooner, but no invariant relies on that.
                 (Hold::Held(until), _) if node.promoted => (epoch, until.close, until.close),
-                _ if node.believes => (epoch, Mono::NEVER, Mono::NEVER),
+                _ if node.assumes_lease => (epoch, Mono::NEVER, Mono::NEVER),
                 (_, Some(earlier)) if now < earlier.close => {
                     (earlier.epoch, earlier.close, earlier.close)
                 }
@@ -108,34 +110,34 @@ impl LeaseModel {
     }
 
     /// The epochs whose leases have not expired.
-    fn rights(&self, state: &State) -> impl Iterator<Item = Epoch> {
-        (0..self.nodes).filter_map(|index| self.right(state, index))
+    fn valid_leases(&self, state: &State) -> impl Iterator<Item = Epoch> {
+        (0..self.nodes).filter_map(|index| self.valid_lease(state, index))
     }
 
-    fn right(&self, state: &State, index: usize) -> Option<Epoch> {
+    fn valid_lease(&self, state: &State, index: usize) -> Option<Epoch> {
         let node = &state.nodes[index];
         let holder = node.holder.as_ref()?;
         let now = self.now(state);
         let lasts = holder.deadlines().is_some_and(|at| now < at.end);
-        let own = (node.believes || lasts).then(|| holder.epoch());
+        let own = (node.assumes_lease || lasts).then(|| holder.epoch());
         own.or_else(|| node.earlier.map(|earlier| earlier.epoch))
     }
 
     fn note(&self, state: &State) {
         if state.highest_held.0 == self.epochs {
-            self.seen.note(Fact::LastEpochHeld);
+            self.coverage.note(Fact::LastEpochHeld);
         }
-        self.seen.observe(|| self.observation(state));
+        self.coverage.observe(|| self.observation(state));
     }
 
     fn observation(&self, state: &State) -> Observation {
         let mut nodes: Vec<_> = (0..self.nodes)
-            .map(|index| (None, self.right(state, index)))
+            .map(|index| (None, self.valid_lease(state, index)))
             .collect();
         for gate in &state.gates {
             nodes[gate.node].0 = Some(gate.epoch);
         }
-        (state.tick, state.newest(), state.restarts_left, nodes)
+        (state.tick, state.newest_epoch(), state.restarts_left, nodes)
     }
 }
 
@@ -152,9 +154,9 @@ pub(crate) enum Fact {
     /// A voter refused a new holder during its wait after a restart or membership change.
     Waited,
     /// A voter refused because of an earlier grant.
-    PromisedToAnother,
+    GrantedToAnother,
     VotersChanged,
-    TakenBack,
+    RolledBack,
     Suspended,
     Resumed,
     LeaseChanged,
@@ -163,13 +165,13 @@ pub(crate) enum Fact {
 const FACTS: usize = Fact::LeaseChanged as usize + 1;
 
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Coverage {
     facts: [AtomicBool; FACTS],
     /// Every observation, if recording is enabled.
     observations: Option<Mutex<BTreeSet<Observation>>>,
 }
 
-impl Seen {
+impl Coverage {
     pub(super) fn observing() -> Self {
         Self {
             observations: Some(Mutex::default()),

@@ -15,7 +15,7 @@
 //! - **Releases reach all voters at once.** A released voter grants everything that it would grant
 //!   otherwise. For the same reason, a holder releases as soon as its lease expires.
 //! - **An epoch ends when the next primary is named, which is promoted as soon as it has its
-//!   lease**, unless [`apart`](LeaseModel::apart) is set. No node can do more between these steps
+//!   lease**, unless [`separate_steps`](LeaseModel::apart) is set. No node can do more between these steps
 //!   than before or after them, and a gate that opens later is open for less time.
 //! - **The log is applied only where it enables something**: a primary applies up to the entry that
 //!   names it. Learning only that an epoch has ended makes a node refuse more, and a voter adopts
@@ -39,25 +39,25 @@ use pgha_core::lease::Hold;
 use pgha_core::{Epoch, Nonce, RaftId};
 
 use super::LeaseModel;
-use super::world::{Entry, Message, Primary, Sent, State};
+use super::world::{Entry, Message, Primary, SentRenewal, State};
 
 /// The placeholder nonce of an entry that no process will act on.
-const NOBODY: Nonce = Nonce(0);
+const NO_PROCESS: Nonce = Nonce(0);
 
 impl LeaseModel {
     /// Drops state that has no further effect, or that only makes a node wait longer.
     pub(super) fn reduce(&self, state: &mut State) {
         self.promote_at_once(state);
-        self.end_holders(state);
-        self.judge_trees(state);
+        self.expire_holders(state);
+        self.enforce_deadlines(state);
         forget_harmless_messages(state);
-        self.forget_what_was_read(state);
-        self.forget_the_time(state);
+        self.normalize_log(state);
+        self.normalize_time(state);
     }
 
     fn promote_at_once(&self, state: &mut State) {
         for index in 0..self.nodes {
-            if !self.apart && self.may_promote(state, index) {
+            if !self.separate_steps && self.may_promote(state, index) {
                 self.promote(state, index);
             }
         }
@@ -65,7 +65,7 @@ impl LeaseModel {
 
     /// Marks the log as applied on nodes for which the rest is irrelevant, and erases the nonce of
     /// entries that no process can still act on.
-    fn forget_what_was_read(&self, state: &mut State) {
+    fn normalize_log(&self, state: &mut State) {
         if self.is_late() {
             return;
         }
@@ -73,24 +73,25 @@ impl LeaseModel {
             let applied = state.nodes[index].applied;
             if self.voters_may_change() {
                 self.settle(state, index);
-            } else if applied < state.log.len() && self.readings(state, index).next().is_none() {
+            } else if applied < state.log.len() && self.apply_targets(state, index).next().is_none()
+            {
                 state.node(index).applied = state.log.len();
             }
         }
         for at in 0..state.log.len() {
             if let Entry::Primary(primary) = state.log[at]
-                && primary.nonce != NOBODY
+                && primary.nonce != NO_PROCESS
                 && (state.nodes[primary.node].applied > at
-                    || !self.names(state, primary.node, &primary))
+                    || !self.is_named(state, primary.node, &primary))
             {
-                let nonce = NOBODY;
+                let nonce = NO_PROCESS;
                 Arc::make_mut(&mut state.log)[at] = Entry::Primary(Primary { nonce, ..primary });
             }
         }
     }
 
     /// Rebases all clocks to the start time if ticks are unbounded.
-    fn forget_the_time(&self, state: &mut State) {
+    fn normalize_time(&self, state: &mut State) {
         // A renewal by an older membership may be under way until the tick is over.
         let under_way = self.voters_may_change() && state.tick == 0;
         if self.ticks.is_some() || under_way {
@@ -112,28 +113,28 @@ impl LeaseModel {
                 *earlier = earlier.rebased(now, begin);
             }
             node.sends.clear();
-            self.number_a_send(state, index);
+            self.prepare_renewal(state, index);
         }
     }
 
     /// Drops a superseded holder once its lease has expired. A holder whose lease merely lapsed
     /// keeps renewing indefinitely, which covers one that stops after 30 seconds.
-    pub(super) fn end_holders(&self, state: &mut State) {
+    pub(super) fn expire_holders(&self, state: &mut State) {
         let now = self.now(state);
         for index in 0..self.nodes {
             let Some(mut holder) = state.nodes[index].holder.clone() else {
                 continue;
             };
             let hold = holder.hold(now);
-            self.end_earlier(state, index, hold);
-            let right = holder.deadlines().is_some_and(|at| now < at.end);
+            self.expire_earlier(state, index, hold);
+            let is_valid = holder.deadlines().is_some_and(|at| now < at.end);
             if matches!(hold, Hold::Superseded | Hold::Over) {
                 let epoch = holder.epoch();
                 let node = state.node(index);
                 node.sends.clear();
                 node.sends_left = 0;
                 // Nothing is released while PostgreSQL may still run.
-                let runs = right || node.believes || node.earlier.is_some();
+                let runs = is_valid || node.assumes_lease || node.earlier.is_some();
                 node.holder = runs.then_some(holder);
                 if node.holder.is_none() {
                     node.promoted = false;
@@ -145,7 +146,7 @@ impl LeaseModel {
 
     /// Clears the previous epoch once its PostgreSQL continues under the new lease, or its own
     /// lease expires.
-    fn end_earlier(&self, state: &mut State, index: usize, hold: Hold) {
+    fn expire_earlier(&self, state: &mut State, index: usize, hold: Hold) {
         let Some(earlier) = state.nodes[index].earlier else {
             return;
         };
@@ -159,7 +160,7 @@ impl LeaseModel {
 
     /// Whether the answer to this renewal opens the gate. For any other answer, counting it covers
     /// losing it.
-    pub(super) fn opens(&self, state: &State, sent: &Sent) -> bool {
+    pub(super) fn would_open_gate(&self, state: &State, sent: &SentRenewal) -> bool {
         let now = self.now(state);
         let Some(mut holder) = state.nodes[sent.from].holder.clone() else {
             return false;
@@ -177,14 +178,14 @@ impl LeaseModel {
     }
 
     /// Whether naming `node` avoids exploring a symmetric history twice.
-    pub(super) fn is_first_of_its_kind(&self, state: &State, node: usize) -> bool {
+    pub(super) fn is_canonical_candidate(&self, state: &State, node: usize) -> bool {
         node != 2 || self.voters_may_change() || state.named_one
     }
 }
 
 fn forget_harmless_messages(state: &mut State) {
     let nodes = &state.nodes;
-    state.wire.retain(|message| match message {
+    state.in_flight.retain(|message| match message {
         Message::Renewal(sent) => {
             let alive = nodes[sent.from].holder.as_ref();
             let wanted = alive.is_some_and(|holder| holder.epoch() == sent.epoch);

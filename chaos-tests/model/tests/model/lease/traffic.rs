@@ -12,7 +12,7 @@ use crate::rules::Rules;
 use super::LeaseModel;
 use super::log::adopt;
 use super::properties::Fact;
-use super::world::{Answer, Message, Node, Send, Sent, State};
+use super::world::{Answer, Message, Node, RenewalRound, SentRenewal, State};
 
 /// What the secrets of the epochs hash to.
 static HASHES: LazyLock<[ReleaseHash; 8]> =
@@ -21,7 +21,7 @@ static HASHES: LazyLock<[ReleaseHash; 8]> =
 impl LeaseModel {
     /// Allocates a renewal number for this node's holder, if it may send. With prompt delivery this
     /// happens at every tick and membership change; an undelivered renewal has no effect.
-    pub(super) fn number_a_send(&self, state: &mut State, index: usize) {
+    pub(super) fn prepare_renewal(&self, state: &mut State, index: usize) {
         if self.is_late() || (self.ticks.is_none() && !self.voters_may_change()) {
             return;
         }
@@ -32,7 +32,8 @@ impl LeaseModel {
             return;
         };
         let held = matches!(holder.hold(now), Hold::Held(_));
-        let same = |send: &Send| (send.at, send.membership, send.held) == (now, membership, held);
+        let same =
+            |send: &RenewalRound| (send.at, send.membership, send.held) == (now, membership, held);
         if node.sends.iter().any(same) {
             return;
         }
@@ -40,7 +41,7 @@ impl LeaseModel {
             return;
         };
         node.sends.retain(|send| send.membership != membership);
-        node.sends.push(Send {
+        node.sends.push(RenewalRound {
             number,
             at: now,
             membership,
@@ -54,7 +55,7 @@ impl LeaseModel {
         let now = self.now(state);
         let node = state.node(index);
         let holder = node.holder.as_mut()?;
-        let send = Send {
+        let send = RenewalRound {
             number: holder.send(now)?,
             at: now,
             membership: node.membership,
@@ -64,24 +65,29 @@ impl LeaseModel {
         node.sends_left -= 1;
         let voters = self.quorums(state, index).voters();
         for id in voters {
-            let sent = self.sent(state, index, id.0 as usize, send)?;
+            let sent = self.address_renewal(state, index, id.0 as usize, send)?;
             if sent.to == index {
                 self.receive(state, &sent, true);
             } else {
-                state.wire.insert(Message::Renewal(sent));
+                state.in_flight.insert(Message::Renewal(sent));
             }
         }
         Some(())
     }
 
     /// Returns a prepared renewal, or allocates one now.
-    pub(super) fn take_send(&self, state: &mut State, index: usize, send: usize) -> Option<Send> {
+    pub(super) fn take_send(
+        &self,
+        state: &mut State,
+        index: usize,
+        send: usize,
+    ) -> Option<RenewalRound> {
         let now = self.now(state);
         if self.ticks.is_some() || self.voters_may_change() {
             return Some(state.nodes[index].sends[send]);
         }
         let node = state.node(index);
-        Some(Send {
+        Some(RenewalRound {
             number: node.holder.as_mut()?.send(now)?,
             at: now,
             membership: node.membership,
@@ -100,9 +106,15 @@ impl LeaseModel {
         !learner || node.sends[send].held || self.rules == Rules::LearnersGrant
     }
 
-    pub(super) fn sent(&self, state: &State, from: usize, to: usize, send: Send) -> Option<Sent> {
+    pub(super) fn address_renewal(
+        &self,
+        state: &State,
+        from: usize,
+        to: usize,
+        send: RenewalRound,
+    ) -> Option<SentRenewal> {
         let holder = state.nodes[from].holder.as_ref()?;
-        Some(Sent {
+        Some(SentRenewal {
             from,
             to,
             epoch: holder.epoch(),
@@ -112,7 +124,7 @@ impl LeaseModel {
     }
 
     /// Delivers a renewal. Its answer is queued, counted at once, or lost.
-    pub(super) fn receive(&self, state: &mut State, sent: &Sent, counted: bool) {
+    pub(super) fn receive(&self, state: &mut State, sent: &SentRenewal, counted: bool) {
         let now = self.now(state);
         let asked = self.renewal(state, sent);
         let node = state.node(sent.to);
@@ -122,9 +134,9 @@ impl LeaseModel {
             verdict = node.grantor.renew(now, &asked);
         }
         match verdict {
-            Verdict::Refused(RenewalRefusal::StartWait) => self.seen.note(Fact::Waited),
+            Verdict::Refused(RenewalRefusal::StartWait) => self.coverage.note(Fact::Waited),
             Verdict::Refused(RenewalRefusal::Promised) => {
-                self.seen.note(Fact::PromisedToAnother);
+                self.coverage.note(Fact::GrantedToAnother);
             }
             Verdict::Granted | Verdict::AdoptFirst(_) | Verdict::Refused(_) => {}
         }
@@ -132,20 +144,20 @@ impl LeaseModel {
             && sent.from != sent.to
             && state.nodes[sent.from].suspended
         {
-            state.node(sent.from).believes = true;
+            state.node(sent.from).assumes_lease = true;
         }
         if verdict != Verdict::Granted {
             return;
         }
         let answer = sent.answer();
         if self.is_late() && sent.from != sent.to {
-            state.wire.insert(Message::Answer(answer));
+            state.in_flight.insert(Message::Answer(answer));
         } else if counted {
-            self.count(state, &answer);
+            self.count_grant(state, &answer);
         }
     }
 
-    fn count(&self, state: &mut State, answer: &Answer) {
+    fn count_grant(&self, state: &mut State, answer: &Answer) {
         let now = self.now(state);
         let node = state.node(answer.to);
         let Some(holder) = node.holder.as_mut().filter(|h| h.nonce() == answer.nonce) else {
@@ -161,20 +173,20 @@ impl LeaseModel {
                 let epoch = holder.epoch();
                 node.grantor.make_promise_unlimited(epoch);
             }
-            self.number_a_send(state, answer.to);
+            self.prepare_renewal(state, answer.to);
         }
     }
 
     pub(super) fn deliver(&self, state: &mut State, message: &Message) {
-        state.wire.remove(message);
+        state.in_flight.remove(message);
         match message {
             Message::Renewal(sent) => self.receive(state, sent, true),
-            Message::Answer(answer) => self.count(state, answer),
+            Message::Answer(answer) => self.count_grant(state, answer),
             Message::Release(to, epoch) => {
                 let secret = epoch.0.to_be_bytes();
                 let released = state.node(*to).grantor.release(*epoch, &secret);
                 if released == Release::First {
-                    self.seen.note(Fact::Released);
+                    self.coverage.note(Fact::Released);
                 }
             }
         }
@@ -182,7 +194,7 @@ impl LeaseModel {
 
     /// The renewal as the grantor receives it. A restart of the sender does not alter it, because
     /// models with late delivery never change settings.
-    fn renewal(&self, state: &State, sent: &Sent) -> Renewal<u64> {
+    fn renewal(&self, state: &State, sent: &SentRenewal) -> Renewal<u64> {
         let timing = state.nodes[sent.from]
             .holder
             .as_ref()
@@ -191,7 +203,7 @@ impl LeaseModel {
             epoch: sent.epoch,
             nonce: sent.nonce,
             timing,
-            start_wait: self.told_wait(state, sent.from),
+            start_wait: self.advertised_wait(state, sent.from),
             release_hash: HASHES[sent.epoch.0 as usize],
             flush_lsn: Lsn(0),
             membership: sent.send.membership,

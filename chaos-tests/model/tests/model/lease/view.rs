@@ -12,7 +12,7 @@ use super::LeaseModel;
 use super::world::{Entry, State};
 
 /// The start time, late enough that all relevant times are positive.
-pub(super) const BEGIN: Mono = Mono::from_millis(1_000_000);
+pub(super) const START_TIME: Mono = Mono::from_millis(1_000_000);
 
 /// The joint membership of a partitioned leader, stored by some nodes while the rest agree on
 /// another. It is never committed.
@@ -31,7 +31,7 @@ pub(crate) struct Tables {
 impl LeaseModel {
     pub(super) fn now(&self, state: &State) -> Mono {
         let tick = u32::try_from(state.tick).expect("few ticks");
-        BEGIN + self.tick * tick
+        START_TIME + self.tick * tick
     }
 
     /// The lease and the wait of the settings that a node has applied.
@@ -65,7 +65,7 @@ impl LeaseModel {
     }
 
     /// The start wait that a holder sends in its renewals.
-    pub(super) fn told_wait(&self, state: &State, node: usize) -> Duration {
+    pub(super) fn advertised_wait(&self, state: &State, node: usize) -> Duration {
         match self.rules {
             Rules::OwnSettingsCount | Rules::MembershipIdAlone => Duration::ZERO,
             _ => self.start_wait(state, node),
@@ -95,7 +95,7 @@ impl LeaseModel {
     }
 
     /// The membership that precedes this one.
-    pub(super) const fn before(membership: u64) -> u64 {
+    pub(super) const fn previous_membership(membership: u64) -> u64 {
         match membership {
             RIVAL => 0,
             _ => membership.saturating_sub(1),
@@ -131,7 +131,7 @@ impl LeaseModel {
             return Quorums::new(self.sets(effective).pop());
         }
         let settled = applied == effective;
-        let before = self.sets(Self::before(effective));
+        let before = self.sets(Self::previous_membership(effective));
         Quorums::for_holder(settled, &before, &self.sets(applied), &self.sets(effective))
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct Primary {
 /// The previous epoch's PostgreSQL, which may still run after its process was named for a later
 /// epoch whose lease it does not hold yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Earlier {
+pub(crate) struct EarlierEpoch {
     pub(crate) epoch: Epoch,
     /// When its gate closes.
     pub(crate) close: Mono,
@@ -41,7 +41,7 @@ pub(crate) struct Earlier {
     pub(crate) end: Mono,
 }
 
-impl Earlier {
+impl EarlierEpoch {
     /// Caps the deadlines at `ends`.
     pub(crate) fn until(self, ends: Option<Deadlines>) -> Self {
         let no_later = |at: Mono, end: Option<Mono>| end.map_or(at, |end| at.min(end));
@@ -72,7 +72,7 @@ impl Earlier {
 /// A message that may arrive at any time, or never.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Message {
-    Renewal(Sent),
+    Renewal(SentRenewal),
     Answer(Answer),
     /// The proof that nothing of an epoch is left.
     Release(usize, Epoch),
@@ -80,17 +80,17 @@ pub(crate) enum Message {
 
 /// A renewal to one grantor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Sent {
+pub(crate) struct SentRenewal {
     pub(crate) from: usize,
     pub(crate) to: usize,
     pub(crate) epoch: Epoch,
     pub(crate) nonce: Nonce,
-    pub(crate) send: Send,
+    pub(crate) send: RenewalRound,
 }
 
 /// The part of a renewal that is the same for every grantor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Send {
+pub(crate) struct RenewalRound {
     pub(crate) number: u64,
     pub(crate) at: Mono,
     pub(crate) membership: u64,
@@ -98,7 +98,7 @@ pub(crate) struct Send {
     pub(crate) held: bool,
 }
 
-impl Sent {
+impl SentRenewal {
     pub(crate) fn answer(&self) -> Answer {
         Answer {
             by: self.to,
@@ -120,11 +120,11 @@ pub(crate) struct Answer {
 impl Node {
     /// What runs at `now` under a lease that this process had: the epoch that it holds or held, or
     /// the one before.
-    pub(crate) fn runs(&self, now: Mono) -> Option<Earlier> {
+    pub(crate) fn running_epoch(&self, now: Mono) -> Option<EarlierEpoch> {
         let own = self.holder.as_ref().and_then(|holder| {
             let over = matches!(holder.clone().hold(now), Hold::Superseded | Hold::Over);
             let deadlines = holder.deadlines()?;
-            Some(Earlier {
+            Some(EarlierEpoch {
                 epoch: holder.epoch(),
                 close: if over { Mono::ZERO } else { deadlines.close },
                 end: deadlines.end,
@@ -147,15 +147,15 @@ pub(crate) struct Node {
     pub(crate) named: bool,
     pub(crate) grantor: Grantor<u64>,
     pub(crate) holder: Option<LeaseHolder<u64>>,
-    pub(crate) earlier: Option<Earlier>,
+    pub(crate) earlier: Option<EarlierEpoch>,
     /// Its PostgreSQL is the primary of the epoch that its holder is of.
     pub(crate) promoted: bool,
     /// Its guard keeps that PostgreSQL suspended.
     pub(crate) suspended: bool,
     /// Its holder's renewals that may still have an effect.
-    pub(crate) sends: Vec<Send>,
+    pub(crate) sends: Vec<RenewalRound>,
     /// It serves without a lease, as a broken rule allows.
-    pub(crate) believes: bool,
+    pub(crate) assumes_lease: bool,
     /// How many times its holder may still send, where that is limited.
     pub(crate) sends_left: u8,
 }
@@ -169,9 +169,9 @@ pub(crate) struct Gate {
     pub(crate) close_at: Mono,
 }
 
-/// See [`State::wrong`].
+/// See [`State::violation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Wrong {
+pub(crate) enum PromotionViolation {
     /// The lease was not held, or a later epoch adopted.
     Start,
     /// The timeline had been assigned to another epoch.
@@ -183,7 +183,7 @@ pub(crate) struct State {
     pub(crate) tick: u64,
     pub(crate) log: Arc<Vec<Entry>>,
     pub(crate) nodes: Vec<Arc<Node>>,
-    pub(crate) wire: BTreeSet<Message>,
+    pub(crate) in_flight: BTreeSet<Message>,
     pub(crate) restarts_left: u8,
     /// Whether node 1 was ever named.
     pub(crate) named_one: bool,
@@ -194,7 +194,7 @@ pub(crate) struct State {
     /// The highest epoch ever held.
     pub(crate) highest_held: Epoch,
     /// What was wrong with a promotion, if anything was.
-    pub(crate) wrong: Option<Wrong>,
+    pub(crate) violation: Option<PromotionViolation>,
 }
 
 impl State {
@@ -207,7 +207,7 @@ impl State {
     }
 
     /// The newest epoch of the log.
-    pub(crate) fn newest(&self) -> Epoch {
+    pub(crate) fn newest_epoch(&self) -> Epoch {
         let epochs = self.log.iter().rev();
         let mut epochs = epochs.filter_map(|entry| match entry {
             Entry::Revoke(epoch) | Entry::Primary(Primary { epoch, .. }) => Some(*epoch),
@@ -227,7 +227,7 @@ impl State {
     /// Whether the newest epoch has no primary yet.
     pub(crate) fn is_revoked(&self) -> bool {
         let named = self.primaries().next_back();
-        named.is_none_or(|primary| primary.epoch < self.newest())
+        named.is_none_or(|primary| primary.epoch < self.newest_epoch())
     }
 
     /// Counts the matching entries among the first `applied`.

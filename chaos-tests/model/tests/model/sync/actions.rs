@@ -25,26 +25,29 @@ pub(crate) enum Action {
 }
 
 impl SyncModel {
-    pub(super) fn possible(&self, state: &State, actions: &mut Vec<Action>) {
-        self.begins(state, actions);
+    pub(super) fn add_enabled_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        self.add_set_changes(state, actions);
         for index in 0..self.members {
-            self.of_primary(state, index, actions);
-            self.of_member(state, index, actions);
+            self.add_primary_actions(state, index, actions);
+            self.add_member_actions(state, index, actions);
         }
         if state.epoch <= self.promotions {
             for index in self.electable(state) {
-                let sets = self.sets.iter().filter(|set| self.suits(**set, index));
+                let sets = self
+                    .sets
+                    .iter()
+                    .filter(|set| self.is_valid_set(**set, index));
                 actions.extend(sets.map(|set| Action::Promote(index, *set)));
             }
         }
     }
 
-    fn begins(&self, state: &State, actions: &mut Vec<Action>) {
+    fn add_set_changes(&self, state: &State, actions: &mut Vec<Action>) {
         let serves = state.members[state.primary].serving.is_some();
         if serves && state.changes_left > 0 && state.change == Change::None {
             let follows = |set: &&Set| {
                 **set != state.newest
-                    && self.suits(**set, state.primary)
+                    && self.is_valid_set(**set, state.primary)
                     && (!self.single_steps || set.is_one_step_from(&state.newest))
             };
             let sets = self.sets.iter().filter(follows);
@@ -52,21 +55,21 @@ impl SyncModel {
         }
     }
 
-    fn of_primary(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
+    fn add_primary_actions(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
         let Some(primary) = &state.members[index].serving else {
             return;
         };
         if primary.opened && state.commits_left > 0 {
             actions.push(Action::Commit(index));
         }
-        if primary.backends != primary.told {
+        if primary.backends != primary.configured {
             actions.push(Action::ReloadCheckpointer(index));
         }
         for (standby, sender) in primary.senders.iter().enumerate() {
             let Some(sender) = sender else {
                 continue;
             };
-            if sender.set != primary.told {
+            if sender.set != primary.configured {
                 actions.push(Action::Reload(index, standby));
             }
             if self.loses_connections {
@@ -75,7 +78,7 @@ impl SyncModel {
         }
     }
 
-    fn of_member(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
+    fn add_member_actions(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
         let member = &state.members[index];
         if member.reported {
             return;
@@ -88,17 +91,17 @@ impl SyncModel {
         let primary = &state.members[state.primary];
         let is_member = !self.has_receiver || index != usize::from(RECEIVER);
         // A member that has diverged does not report.
-        if is_member && member.wal.is_within(&primary.wal) {
+        if is_member && member.wal.is_prefix_of(&primary.wal) {
             actions.push(Action::Report(index));
         }
         if let Some(serving) = &primary.serving
             && index != state.primary
             && member.follows != Some(state.primary)
         {
-            actions.push(Action::Connect(index, serving.told));
+            actions.push(Action::Connect(index, serving.configured));
             // The postmaster loads a set before the checkpointer does, and new walsenders inherit
             // it.
-            if serving.backends != serving.told {
+            if serving.backends != serving.configured {
                 actions.push(Action::Connect(index, serving.backends));
             }
         }
@@ -113,10 +116,10 @@ impl SyncModel {
             }
             Action::Flush(index) => {
                 let upstream = state.members[index].follows?;
-                let line = state.members[upstream].wal;
+                let upstream_wal = state.members[upstream].wal;
                 let member = &mut state.members[index];
                 let end = member.wal.end() + 1;
-                member.wal = line.up_to(end);
+                member.wal = upstream_wal.up_to(end);
                 let primary = state.members[upstream].serving.as_mut()?;
                 primary.senders[index].as_mut()?.flushed = end;
             }
@@ -127,18 +130,18 @@ impl SyncModel {
                     state.in_force.at_change_of_primary((*set).clone())
                 };
                 state.in_force = Arc::new(next);
-                state.change = Change::UnderWay;
+                state.change = Change::InProgress;
                 (state.from, state.newest) = (state.newest, set);
                 state.changes_left -= 1;
-                state.members[state.primary].serving.as_mut()?.told = set;
+                state.members[state.primary].serving.as_mut()?.configured = set;
             }
             Action::Reload(index, standby) => {
                 let primary = state.members[index].serving.as_mut()?;
-                primary.senders[standby].as_mut()?.set = primary.told;
+                primary.senders[standby].as_mut()?.set = primary.configured;
             }
             Action::ReloadCheckpointer(index) => {
                 let primary = state.members[index].serving.as_mut()?;
-                primary.backends = primary.told;
+                primary.backends = primary.configured;
             }
             Action::Disconnect(index, standby) => {
                 state.members[index].serving.as_mut()?.senders[standby] = None;

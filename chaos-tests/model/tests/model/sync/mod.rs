@@ -64,11 +64,11 @@ impl SyncModel {
             commits,
             promotions: 0,
         };
-        model.by_methods(&[Method::Quorum])
+        model.with_methods(&[Method::Quorum])
     }
 
     /// Uses all sets of these methods, in every distinct permutation.
-    fn by_methods(self, methods: &[Method]) -> Self {
+    fn with_methods(self, methods: &[Method]) -> Self {
         let fits = |set: &Set| {
             let receives = set.receiver().is_some();
             let lists_receiver = set.lists(&RECEIVER);
@@ -94,7 +94,7 @@ impl SyncModel {
             has_receiver: true,
             ..self
         };
-        all.by_methods(&[Method::Priority])
+        all.with_methods(&[Method::Priority])
     }
 
     /// With changes of several things at once, as at a change of primary.
@@ -105,7 +105,7 @@ impl SyncModel {
         }
     }
 
-    fn promoting(self, promotions: u8) -> Self {
+    fn with_promotions(self, promotions: u8) -> Self {
         Self { promotions, ..self }
     }
 
@@ -117,11 +117,11 @@ impl SyncModel {
     }
 
     /// Whether this primary may use the set.
-    fn suits(&self, set: Set, primary: usize) -> bool {
+    fn is_valid_set(&self, set: Set, primary: usize) -> bool {
         self.lists_primary || !set.lists(&(primary as u8))
     }
 
-    pub(crate) fn by(self, rules: Rules) -> Self {
+    pub(crate) fn with_rules(self, rules: Rules) -> Self {
         Self { rules, ..self }
     }
 }
@@ -131,9 +131,9 @@ impl Model for SyncModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let fits = self.sets.iter().filter(|set| self.suits(**set, 0));
+        let fits = self.sets.iter().filter(|set| self.is_valid_set(**set, 0));
         let state = |set: &Set| {
-            let mut state = State::first(self.members, *set, self.changes, self.commits);
+            let mut state = State::initial(self.members, *set, self.changes, self.commits);
             self.settle(&mut state);
             state
         };
@@ -141,7 +141,7 @@ impl Model for SyncModel {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        self.possible(state, actions);
+        self.add_enabled_actions(state, actions);
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {

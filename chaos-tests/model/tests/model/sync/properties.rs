@@ -30,7 +30,7 @@ fn promoted_after_a_change(model: &SyncModel, state: &State) -> bool {
     changed && state.some_acknowledged() && !model.electable(state).is_empty()
 }
 
-fn acknowledged_by_a_mixture(model: &SyncModel, state: &State) -> bool {
+fn acknowledged_by_mixed_sets(model: &SyncModel, state: &State) -> bool {
     let flushed = |index: usize| {
         let member = &state.members[index];
         let primary = state.members[member.follows?].serving.as_ref()?;
@@ -41,8 +41,8 @@ fn acknowledged_by_a_mixture(model: &SyncModel, state: &State) -> bool {
         let mut next = state.clone();
         model.act(&mut next, Action::Flush(index))?;
         model.settle(&mut next);
-        let line = next.members[index].wal;
-        Some(next.has_acknowledged(&line) && !state.has_acknowledged(&line))
+        let wal = next.members[index].wal;
+        Some(next.has_acknowledged(&wal) && !state.has_acknowledged(&wal))
     };
     (0..model.members).any(|index| flushed(index) == Some(true))
 }
@@ -62,7 +62,7 @@ fn fenced_primary_counts(model: &SyncModel, state: &State) -> bool {
     others && model.electable(&without).is_empty()
 }
 
-fn starts_again_in_place(model: &SyncModel, state: &State) -> bool {
+fn restarts_in_place(model: &SyncModel, state: &State) -> bool {
     model.electable(state).contains(&state.primary) && state.epoch <= model.promotions
 }
 
@@ -78,25 +78,25 @@ impl SyncModel {
         }
         if self.changes > 0 {
             let name = "a write is acknowledged by walsenders of different sets";
-            all.push(Property::sometimes(name, acknowledged_by_a_mixture));
+            all.push(Property::sometimes(name, acknowledged_by_mixed_sets));
         }
         let name = "the primary of the last epoch opens";
         all.push(Property::sometimes(name, last_epoch_opened));
         let name = "the fenced primary's report stands for others";
         all.push(Property::sometimes(name, fenced_primary_counts));
         let name = "a primary starts again in place";
-        all.push(Property::sometimes(name, starts_again_in_place));
+        all.push(Property::sometimes(name, restarts_in_place));
         all
     }
 }
 
-pub(super) const MOST_MEMBERS: usize = 4;
+pub(super) const MEMBERS_MAX: usize = 4;
 
 /// The index of the external receiver, in models that have one.
 pub(super) const RECEIVER: u8 = 2;
 
 /// The standby names that the core's walsenders borrow.
-pub(super) const NAMES: [u8; MOST_MEMBERS] = [0, 1, 2, 3];
+pub(super) const NAMES: [u8; MEMBERS_MAX] = [0, 1, 2, 3];
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Set(u16);

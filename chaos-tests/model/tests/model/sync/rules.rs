@@ -18,7 +18,7 @@ pub(crate) enum Rules {
     /// Enough reports of the new set.
     NewSetOnly,
     /// A change is done as soon as it is sent to PostgreSQL.
-    DoneWhenTold,
+    DoneAtReload,
     /// A change is done when every walsender acts on it, whatever the standbys have.
     DoneWithoutFlush,
     /// Leaving `async` is done when every walsender acts on it, whether backends wait or not.
@@ -77,12 +77,13 @@ impl SyncModel {
         };
         state.in_force = Arc::new(in_force);
         (state.from, state.newest) = (state.newest, to);
-        state.change = Change::UnderWay;
+        state.change = Change::InProgress;
     }
 
     pub(super) fn may_open(&self, primary: &Serving) -> bool {
         let begun_at = Lsn(primary.begun_at as u64);
-        self.rules == Rules::OpensAtOnce || may_open(&primary.told, &primary.senders(), begun_at)
+        self.rules == Rules::OpensAtOnce
+            || may_open(&primary.configured, &primary.senders(), begun_at)
     }
 
     /// The set that the checkpointer is taken to have read.
@@ -96,7 +97,7 @@ impl SyncModel {
     pub(super) fn is_acted_on(&self, state: &State, primary: &Serving) -> bool {
         let checkpointer = self.checkpointer(state, primary);
         let in_force = &state.in_force;
-        self.rules == Rules::DoneWhenTold || in_force.is_applied(&primary.senders(), &checkpointer)
+        self.rules == Rules::DoneAtReload || in_force.is_applied(&primary.senders(), &checkpointer)
     }
 
     pub(super) fn is_done(&self, state: &State, primary: &Serving) -> bool {
@@ -105,7 +106,7 @@ impl SyncModel {
         };
         let (checkpointer, written) = (self.checkpointer(state, primary), Lsn(at as u64));
         match self.rules {
-            Rules::DoneWhenTold | Rules::DoneWithoutFlush => true,
+            Rules::DoneAtReload | Rules::DoneWithoutFlush => true,
             _ => (state.in_force).is_done(&primary.senders(), &checkpointer, written),
         }
     }

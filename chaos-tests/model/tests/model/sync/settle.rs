@@ -19,7 +19,7 @@ impl SyncModel {
         let Some(primary) = state.members[state.primary].serving else {
             return;
         };
-        if state.change == Change::UnderWay && self.is_acted_on(state, &primary) {
+        if state.change == Change::InProgress && self.is_acted_on(state, &primary) {
             state.change = Change::Acted(state.members[state.primary].wal.end());
         }
         if self.is_done(state, &primary) {
@@ -45,12 +45,12 @@ impl SyncModel {
             return;
         }
         let senders = primary.senders();
-        let released = (0..senders.len()).filter_map(|judge| released_by(judge, &senders));
+        let released = (0..senders.len()).filter_map(|sender| released_by(sender, &senders));
         let released = released.max().map_or(0, |lsn| lsn.0 as usize);
         let waits = primary.backends.confirmations() > 0;
-        let told = if waits { released } else { wal.end() };
-        if told > primary.begun_at {
-            state.acknowledge(wal.up_to(told));
+        let acknowledged = if waits { released } else { wal.end() };
+        if acknowledged > primary.begun_at {
+            state.acknowledge(wal.up_to(acknowledged));
         }
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use pgha_core::Lsn;
 use pgha_core::sync::{InForce, Walsender};
 
-use super::properties::{MOST_MEMBERS, NAMES, Set};
+use super::properties::{MEMBERS_MAX, NAMES, Set};
 
-const LONGEST: usize = 6;
-const MOST_EPOCHS: usize = 4;
+const RECORDS_MAX: usize = 6;
+const EPOCHS_MAX: usize = 4;
 
 /// A WAL as the epoch that wrote each record, padded with zeros. An epoch has one primary, so two
 /// logs that agree at a position are equal up to there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Wal([u8; LONGEST]);
+pub(super) struct Wal([u8; RECORDS_MAX]);
 
 impl Wal {
     pub(super) fn end(&self) -> usize {
@@ -31,13 +31,13 @@ impl Wal {
     }
 
     /// The length of the common prefix.
-    pub(super) fn fork(&self, other: &Self) -> usize {
+    pub(super) fn common_length(&self, other: &Self) -> usize {
         let pairs = self.0.iter().zip(&other.0);
         pairs.take_while(|(a, b)| a == b && **a > 0).count()
     }
 
-    pub(super) fn is_within(&self, other: &Self) -> bool {
-        self.fork(other) == self.end()
+    pub(super) fn is_prefix_of(&self, other: &Self) -> bool {
+        self.common_length(other) == self.end()
     }
 }
 
@@ -58,10 +58,10 @@ pub(super) struct Serving {
     pub(super) begun_at: usize,
     pub(super) opened: bool,
     /// The newest set of its epoch.
-    pub(super) told: Set,
+    pub(super) configured: Set,
     /// The set that the checkpointer has loaded, which determines whether backends wait.
     pub(super) backends: Set,
-    pub(super) senders: [Option<Sender>; MOST_MEMBERS],
+    pub(super) senders: [Option<Sender>; MEMBERS_MAX],
 }
 
 impl Serving {
@@ -101,14 +101,14 @@ pub(super) struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Change {
     None,
-    UnderWay,
+    InProgress,
     /// Every walsender was seen to act on the newest set, and then the WAL ended here.
     Acted(usize),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
-    pub(super) members: [Member; MOST_MEMBERS],
+    pub(super) members: [Member; MEMBERS_MAX],
     pub(super) epoch: u8,
     /// The primary of this epoch, whether or not it still runs.
     pub(super) primary: usize,
@@ -121,11 +121,11 @@ pub(crate) struct State {
     pub(super) changes_left: u8,
     pub(super) commits_left: u8,
     /// The histories acknowledged to clients, omitting prefixes of others.
-    acknowledged: [Wal; MOST_EPOCHS],
+    acknowledged: [Wal; EPOCHS_MAX],
 }
 
 impl State {
-    pub(super) fn first(members: usize, set: Set, changes: u8, commits: u8) -> Self {
+    pub(super) fn initial(members: usize, set: Set, changes: u8, commits: u8) -> Self {
         let mut state = Self {
             members: Default::default(),
             epoch: 1,
@@ -153,7 +153,7 @@ impl State {
             epoch: self.epoch,
             begun_at: member.wal.end(),
             opened: false,
-            told: set,
+            configured: set,
             backends: set,
             senders: Default::default(),
         });
@@ -162,9 +162,9 @@ impl State {
     /// Rewinds a standby to the primary's history and starts streaming.
     pub(super) fn connect(&mut self, standby: usize, set: Set) {
         self.stop(standby);
-        let line = self.members[self.primary].wal;
+        let history = self.members[self.primary].wal;
         let member = &mut self.members[standby];
-        member.wal = line.up_to(member.wal.fork(&line));
+        member.wal = history.up_to(member.wal.common_length(&history));
         member.follows = Some(self.primary);
         let flushed = member.wal.end();
         let primary = self.members[self.primary].serving.as_mut();
@@ -181,31 +181,35 @@ impl State {
         }
     }
 
-    pub(super) fn acknowledge(&mut self, told: Wal) {
-        if self.has_acknowledged(&told) {
+    pub(super) fn acknowledge(&mut self, acked: Wal) {
+        if self.has_acknowledged(&acked) {
             return;
         }
         let known = self.acknowledged.iter_mut();
         known
-            .filter(|known| known.is_within(&told))
+            .filter(|known| known.is_prefix_of(&acked))
             .for_each(|known| *known = Wal::default());
         // The empty ones come first.
         self.acknowledged.sort_unstable();
-        self.acknowledged[0] = told;
+        self.acknowledged[0] = acked;
         self.acknowledged.sort_unstable();
     }
 
-    pub(super) fn has_acknowledged(&self, line: &Wal) -> bool {
-        self.acknowledged.iter().any(|told| line.is_within(told))
+    pub(super) fn has_acknowledged(&self, history: &Wal) -> bool {
+        self.acknowledged
+            .iter()
+            .any(|acked| history.is_prefix_of(acked))
     }
 
     pub(super) fn some_acknowledged(&self) -> bool {
-        self.acknowledged.iter().any(|told| told.end() > 0)
+        self.acknowledged.iter().any(|acked| acked.end() > 0)
     }
 
     /// Whether this member has every acknowledged write.
     pub(super) fn is_complete(&self, index: usize) -> bool {
         let wal = &self.members[index].wal;
-        self.acknowledged.iter().all(|told| told.is_within(wal))
+        self.acknowledged
+            .iter()
+            .all(|acked| acked.is_prefix_of(wal))
     }
 }
