@@ -39,7 +39,7 @@ impl Preload {
         let state = match known {
             Some((of, state)) if of == pid => state,
             _ => {
-                let state = pgha_reserve::state_in(pid)?;
+                let state = pgha_reserve::process_state(pid)?;
                 // A postmaster that has exited meanwhile has no mappings.
                 postmaster()?;
                 state

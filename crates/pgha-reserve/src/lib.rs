@@ -20,9 +20,9 @@ pub type Variables = [(String, String); 2];
 
 /// Writes the library to `directory` unless it is up to date, and returns the environment variables
 /// that make PostgreSQL load it.
-pub fn provide(directory: &Path, reserve: Reserve) -> Result<Variables, String> {
+pub fn install(directory: &Path, reserve: Reserve) -> Result<Variables, String> {
     let path = directory.join(FILE);
-    if !fs::read(&path).is_ok_and(|there| there == LIBRARY) {
+    if !fs::read(&path).is_ok_and(|existing| existing == LIBRARY) {
         // A running PostgreSQL keeps the file that it has loaded.
         write_atomically(&path, LIBRARY).map_err(|error| error.to_string())?;
     }
@@ -40,22 +40,22 @@ pub fn provide(directory: &Path, reserve: Reserve) -> Result<Variables, String> 
 
 /// Checks that `postgres` loads the library and has the symbols that it needs. The library has to
 /// confirm that, because some dynamic linkers ignore a preload silently.
-pub fn try_out(postgres: &Path, variables: &Variables) -> Result<(), String> {
+pub fn check_loads(postgres: &Path, variables: &Variables) -> Result<(), String> {
     let mut command = Command::new(postgres);
     command.arg("--version").envs(variables.clone());
     command.env("PGHA_FLOOR_CHECK", "1");
-    let ran = command.stdin(Stdio::null()).output();
-    let ran = ran.map_err(|error| format!("{}: {error}", postgres.display()))?;
-    let said = String::from_utf8_lossy(&ran.stderr);
-    let mut lines = said.lines().filter(|line| line.contains(FILE));
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("{}: {error}", postgres.display()))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let mut lines = stderr.lines().filter(|line| line.contains(FILE));
     // A wrapper script loads the library before the server does.
     match lines
         .next_back()
         .map(|line| (line, line.ends_with(": active")))
     {
         Some((line, false)) => Err(line.to_owned()),
-        _ if !ran.status.success() => {
-            Err(format!("`postgres --version` ended with {}", ran.status))
+        _ if !output.status.success() => {
+            Err(format!("`postgres --version` ended with {}", output.status))
         }
         Some(_) => Ok(()),
         None => Err(format!("{} ignores LD_PRELOAD", postgres.display())),
@@ -75,7 +75,7 @@ pub enum State {
 }
 
 /// Reads the state of the library from the memory mappings of a process.
-pub fn state_in(pid: u32) -> Result<State, String> {
+pub fn process_state(pid: u32) -> Result<State, String> {
     let path = format!("/proc/{pid}/maps");
     let maps = fs::read(&path).map_err(|error| format!("{path}: {error}"))?;
     let maps = String::from_utf8_lossy(&maps);
@@ -92,33 +92,33 @@ mod tests {
     use pgha_data::Installation;
 
     #[test]
-    fn a_library_that_postgresql_cannot_load_is_noticed_and_a_damaged_one_replaced() {
+    fn corrupt_library_is_detected_and_replaced() {
         let postgres = Installation::find(None).expect("one").binary("postgres");
         let directory = tempfile::tempdir().expect("a directory");
-        let variables = provide(directory.path(), Reserve::AUTO).expect("written");
+        let variables = install(directory.path(), Reserve::AUTO).expect("written");
         fs::write(directory.path().join(FILE), "damaged").expect("written");
-        let why = try_out(&postgres, &variables).expect_err("it is no library");
+        let why = check_loads(&postgres, &variables).expect_err("it is no library");
         assert!(why.contains(FILE), "{why}");
-        provide(directory.path(), Reserve::AUTO).expect("written");
-        assert_eq!(try_out(&postgres, &variables), Ok(()));
+        install(directory.path(), Reserve::AUTO).expect("written");
+        assert_eq!(check_loads(&postgres, &variables), Ok(()));
     }
 
     #[test]
-    fn silence_is_not_success() {
+    fn ignored_preload_is_an_error() {
         let postgres = Installation::find(None).expect("one").binary("postgres");
         let directory = tempfile::tempdir().expect("a directory");
-        let mut variables = provide(directory.path(), Reserve::AUTO).expect("written");
+        let mut variables = install(directory.path(), Reserve::AUTO).expect("written");
         variables[0].1.clear();
-        let why = try_out(&postgres, &variables).expect_err("nothing was loaded");
+        let why = check_loads(&postgres, &variables).expect_err("nothing was loaded");
         assert!(why.contains("ignores LD_PRELOAD"), "{why}");
-        assert_eq!(state_in(std::process::id()), Ok(State::Absent));
+        assert_eq!(process_state(std::process::id()), Ok(State::Absent));
     }
 
     #[test]
     fn a_missing_symbol_is_noticed_before_the_start_and_in_the_process() {
         let directory = tempfile::tempdir().expect("a directory");
-        let variables = provide(directory.path(), Reserve::AUTO).expect("written");
-        let why = try_out(Path::new("cat"), &variables).expect_err("it is not PostgreSQL");
+        let variables = install(directory.path(), Reserve::AUTO).expect("written");
+        let why = check_loads(Path::new("cat"), &variables).expect_err("it is not PostgreSQL");
         assert!(why.contains("does not export MyDatabaseId"), "{why}");
 
         let mut shell = Command::new("sh");
@@ -127,7 +127,7 @@ mod tests {
         let mut shell = shell.expect("started");
         let output = shell.stdout.as_mut().expect("a pipe");
         std::io::Read::read_exact(output, &mut [0]).expect("it runs");
-        assert_eq!(state_in(shell.id()), Ok(State::Loaded));
+        assert_eq!(process_state(shell.id()), Ok(State::Loaded));
         shell.wait().expect("exited");
     }
 }

@@ -166,11 +166,11 @@ impl LocalPostgres {
     /// The environment variables that load the reserve library. `None` if it does not work, in
     /// which case PostgreSQL starts without it.
     pub(super) fn floor(&self) -> Option<pgha_reserve::Variables> {
-        let provided = pgha_reserve::provide(&self.layout.run_dir, self.config.reserve?);
+        let provided = pgha_reserve::install(&self.layout.run_dir, self.config.reserve?);
         let known = self.known.loads_floor.lock().clone();
         let tried = provided.and_then(|variables| {
             if known != Some(Ok(())) {
-                pgha_reserve::try_out(&self.installation().binary("postgres"), &variables)?;
+                pgha_reserve::check_loads(&self.installation().binary("postgres"), &variables)?;
             }
             Ok(variables)
         });
