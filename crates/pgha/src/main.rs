@@ -119,14 +119,14 @@ fn main() -> ExitCode {
     environment::hide(pgha_config::secret_variables());
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return misunderstood(&error),
+        Err(error) => return report_usage_error(&error),
     };
     match cli.command {
-        Command::Run(args) => run(&args).unwrap_or_else(refused),
+        Command::Run(args) => run(&args).unwrap_or_else(report_config_error),
         Command::Setup(args) => setup::main(*args),
         Command::Adopt {
             args, from: None, ..
-        } => take_over(&args).unwrap_or_else(refused),
+        } => adopt_in_place(&args).unwrap_or_else(report_config_error),
         Command::Adopt {
             args,
             from: Some(from),
@@ -141,11 +141,11 @@ fn main() -> ExitCode {
                     args.output,
                 )
             };
-            load(&args.config).map_or_else(refused, adopt)
+            load(&args.config).map_or_else(report_config_error, adopt)
         }
         Command::Move(args) => pgha_major_upgrade::migration::main(&args),
         Command::CheckConfig { config, output } => {
-            check_config(&config, output).map_or_else(refused, |()| ExitCode::SUCCESS)
+            check_config(&config, output).map_or_else(report_config_error, |()| ExitCode::SUCCESS)
         }
         Command::Container { command } => container::main(&command),
         Command::Demo(args) => demo::main(&args),
@@ -181,7 +181,7 @@ fn main() -> ExitCode {
 }
 
 /// Prints help and version unchanged, and a usage error on one line like every other error.
-fn misunderstood(error: &clap::Error) -> ExitCode {
+fn report_usage_error(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if !error.use_stderr() || error.kind() == DisplayHelpOnMissingArgumentOrSubcommand {
         error.exit();
@@ -196,7 +196,7 @@ fn misunderstood(error: &clap::Error) -> ExitCode {
     ExitCode::from(EXIT_USAGE)
 }
 
-fn refused(error: ConfigError) -> ExitCode {
+fn report_config_error(error: ConfigError) -> ExitCode {
     eprintln!("pgha: {error}");
     ExitCode::from(EXIT_USAGE)
 }
@@ -231,7 +231,7 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
 }
 
 /// Prints what adoption will change. Without `--dry-run`, then runs the sidecar as `pgha run` does.
-fn take_over(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
+fn adopt_in_place(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
     pgha_config::refuse_root(nix::unistd::geteuid())?;
     let config = load(&args.config).or_else(|error| match args.dry_run {
         true => load(&args.config.for_local_check()).map_err(|_| error),

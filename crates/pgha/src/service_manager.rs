@@ -20,9 +20,9 @@ pub(crate) struct ServiceManager(UnixDatagram);
 
 impl ServiceManager {
     /// Connects to the notification socket. Returns `None` if no service manager is listening.
-    pub(crate) fn of_this_process() -> Option<Self> {
+    pub(crate) fn from_env() -> Option<Self> {
         let (_, socket) = environment::hidden().find(|(name, _)| name == NOTIFY_SOCKET)?;
-        match Self::at(&socket) {
+        match Self::connect(&socket) {
             Ok(manager) => Some(manager),
             Err(error) => {
                 tracing::warn!(%error, ?socket, "the service manager's socket cannot be used: it may end this sidecar");
@@ -31,7 +31,7 @@ impl ServiceManager {
         }
     }
 
-    fn at(socket: &OsStr) -> io::Result<Self> {
+    fn connect(socket: &OsStr) -> io::Result<Self> {
         let address = match socket.as_bytes() {
             [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
             _ => SocketAddr::from_pathname(socket)?,
@@ -44,7 +44,7 @@ impl ServiceManager {
     }
 
     /// Sets the text that `systemctl status` shows.
-    pub(crate) fn shows(&self, status: &str) {
+    pub(crate) fn notify_status(&self, status: &str) {
         // A line break would begin another message.
         let words: Vec<&str> = status.split_whitespace().collect();
         let line: String = words.join(" ").chars().take(STATUS_CHARS_MAX).collect();
@@ -91,10 +91,10 @@ mod tests {
         ];
         for (systemd, variable) in sockets {
             let systemd = systemd.expect("bound");
-            let manager = ServiceManager::at(&variable).expect("connected");
+            let manager = ServiceManager::connect(&variable).expect("connected");
             manager.notify(&NotifyState::Ready);
-            manager.shows("failed: FATAL\nREADY=0");
-            manager.shows(&"ä".repeat(5000));
+            manager.notify_status("failed: FATAL\nREADY=0");
+            manager.notify_status(&"ä".repeat(5000));
             manager.notify(&NotifyState::Watchdog);
             manager.notify(&NotifyState::Stopping);
             let mut buffer = [0; 4096];
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_has_role_state_and_why() {
+    fn the_status_has_role_state_and_reason() {
         let mut why = Rationale {
             role: Role::Replica,
             state: MemberState::Streaming,

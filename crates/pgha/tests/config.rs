@@ -52,7 +52,7 @@ fn the_report_is_also_json() {
 }
 
 #[test]
-fn what_is_refused_is_one_line_and_2() {
+fn an_error_is_one_line_with_exit_code_2() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), "clustr: x").expect("written");
     let path = file.path().to_str().expect("text");

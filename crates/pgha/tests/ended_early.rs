@@ -16,15 +16,15 @@ use nix::unistd::{Pid, User, geteuid};
 use pgha_data::BINARIES;
 
 /// Anything slower counts as a failure.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A directory owned by the user who runs the sidecar, which must not be root.
-struct World {
+struct Fixture {
     dir: tempfile::TempDir,
     user: Option<User>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::Builder::new()
             .prefix("pgha-early.")
@@ -34,36 +34,36 @@ impl World {
             let user = User::from_name("postgres").expect("users");
             user.expect("a user postgres to run as")
         });
-        let world = Self { dir, user };
+        let fixture = Self { dir, user };
         for path in ["", "data", "data/run"] {
-            let path = world.dir.path().join(path);
+            let path = fixture.dir.path().join(path);
             fs::create_dir_all(&path).expect("made");
-            world.own(&path, 0o700);
+            fixture.set_owner(&path, 0o700);
         }
         for name in BINARIES {
-            let path = world.dir.path().join(name);
+            let path = fixture.dir.path().join(name);
             fs::write(&path, "#!/bin/sh\necho 'postgres (PostgreSQL) 16.4'\n").expect("written");
-            world.own(&path, 0o755);
+            fixture.set_owner(&path, 0o755);
         }
         // That user may not have access to the build directory.
-        let program = world.dir.path().join("pgha");
+        let binary = fixture.dir.path().join("pgha");
         let copy = Command::new("cp")
             .arg(env!("CARGO_BIN_EXE_pgha"))
-            .arg(&program)
+            .arg(&binary)
             .status();
         assert!(copy.expect("cp").success());
-        world.own(&program, 0o755);
-        world
+        fixture.set_owner(&binary, 0o755);
+        fixture
     }
 
-    fn own(&self, path: &Path, mode: u32) {
+    fn set_owner(&self, path: &Path, mode: u32) {
         fs::set_permissions(path, Permissions::from_mode(mode)).expect("ours");
         if let Some(user) = &self.user {
             chown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw())).expect("root may");
         }
     }
 
-    fn sidecar(&self) -> Child {
+    fn spawn_sidecar(&self) -> Child {
         let mut command = Command::new(self.dir.path().join("pgha"));
         if let Some(user) = &self.user {
             command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
@@ -99,21 +99,23 @@ fn free_port() -> TcpListener {
 }
 
 /// Accepts the new sidecar's connection on the guard's socket.
-fn visitor(door: &UnixListener, sidecar: &mut Child) -> UnixStream {
-    door.set_nonblocking(true).expect("possible");
-    let deadline = Instant::now() + PATIENCE;
+fn accept_sidecar(listener: &UnixListener, sidecar: &mut Child) -> UnixStream {
+    listener.set_nonblocking(true).expect("possible");
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match door.accept() {
-            Ok((visitor, _)) => {
-                visitor.set_nonblocking(false).expect("possible");
-                visitor.set_read_timeout(Some(PATIENCE)).expect("possible");
-                return visitor;
+        match listener.accept() {
+            Ok((connection, _)) => {
+                connection.set_nonblocking(false).expect("possible");
+                connection
+                    .set_read_timeout(Some(TIMEOUT))
+                    .expect("possible");
+                return connection;
             }
             Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
         }
         if let Some(status) = sidecar.try_wait().expect("ours") {
-            let said = std::io::read_to_string(sidecar.stderr.take().expect("piped"));
-            panic!("it has not come to the door: {status}: {said:?}");
+            let stderr = std::io::read_to_string(sidecar.stderr.take().expect("piped"));
+            panic!("it has not come to the door: {status}: {stderr:?}");
         }
         assert!(Instant::now() < deadline, "nobody came to the door");
         std::thread::sleep(Duration::from_millis(10));
@@ -121,24 +123,26 @@ fn visitor(door: &UnixListener, sidecar: &mut Child) -> UnixStream {
 }
 
 #[test]
-fn a_sidecar_that_is_still_taking_over_ends_in_order() {
-    let world = World::new();
-    let socket = world.dir.path().join("data/run/guard.sock");
-    let door = UnixListener::bind(&socket).expect("bound");
-    world.own(&socket, 0o600);
-    let mut sidecar = world.sidecar();
-    let mut visitor = visitor(&door, &mut sidecar);
-    assert!(visitor.read(&mut [0; 256]).expect("asked to leave") > 0);
+fn a_sidecar_shuts_down_cleanly_during_takeover() {
+    let fixture = Fixture::new();
+    let socket = fixture.dir.path().join("data/run/guard.sock");
+    let listener = UnixListener::bind(&socket).expect("bound");
+    fixture.set_owner(&socket, 0o600);
+    let mut sidecar = fixture.spawn_sidecar();
+    let mut connection = accept_sidecar(&listener, &mut sidecar);
+    assert!(connection.read(&mut [0; 256]).expect("asked to leave") > 0);
 
     let pid = Pid::from_raw(i32::try_from(sidecar.id()).expect("a pid"));
     kill(pid, Signal::SIGTERM).expect("ours");
-    let said = sidecar.stderr.take().expect("piped");
-    let mut said = BufReader::new(said).lines().map(|line| line.expect("text"));
-    let heard = said.any(|line| line.contains("asked to end"));
+    let stderr = sidecar.stderr.take().expect("piped");
+    let mut stderr = BufReader::new(stderr)
+        .lines()
+        .map(|line| line.expect("text"));
+    let was_logged = stderr.any(|line| line.contains("asked to end"));
     // Simulate the guard's exit.
-    drop((visitor, door));
-    let rest: Vec<String> = said.collect();
+    drop((connection, listener));
+    let rest: Vec<String> = stderr.collect();
     let status = sidecar.wait().expect("ours");
-    assert!(heard && status.code() == Some(0), "{status}: {rest:?}");
+    assert!(was_logged && status.code() == Some(0), "{status}: {rest:?}");
     assert!(!rest.iter().any(|line| line.contains("is up")), "{rest:?}");
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use pgha_data::existing::{find_config_file, migrate_initial_rules, read_access, read_conf};
 
-use super::variables::{Place, Variables};
+use super::variables::{MemberDir, Variables};
 
 const LISTEN: &str = "listen_addresses";
 const PERMISSIONS: &str = "unix_socket_permissions";
@@ -17,7 +17,7 @@ const IDENT: &str = "ident_file";
 pub(super) const PARAMETERS: [&str; 4] = [LISTEN, PERMISSIONS, SOCKETS, IDENT];
 
 /// Returns the limits in the `postgresql.conf` of a data directory.
-pub(super) fn of_data(data: &Path) -> BTreeMap<String, String> {
+pub(super) fn read_limits(data: &Path) -> BTreeMap<String, String> {
     // The sidecar reports a file that cannot be read.
     let settings = find_config_file(data).and_then(|file| read_conf(&file).ok());
     let settings = settings.into_iter().flatten();
@@ -47,7 +47,7 @@ pub(super) fn migrate(variables: &Variables, data: &Path) -> anyhow::Result<()> 
 pub(super) fn apply(
     parameters: &BTreeMap<String, String>,
     variables: &mut Variables,
-    place: &Place,
+    member_dir: &MemberDir,
     port: u16,
 ) -> anyhow::Result<()> {
     if let Some(addresses) = parameters.get(LISTEN)
@@ -58,10 +58,10 @@ pub(super) fn apply(
             address == "localhost" || address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
         };
         ensure!(
-            variables.is_alone() && items(addresses).all(is_loopback),
+            variables.is_standalone() && items(addresses).all(is_loopback),
             "pgha: {LISTEN}={addresses:?} is not supported: set PGHA_PROXY_RW=ADDRESS:{port}, or pass -c {LISTEN}='*'"
         );
-        variables.fill([("PGHA_PROXY_RW", format!("127.0.0.1:{port}"))]);
+        variables.set_defaults([("PGHA_PROXY_RW", format!("127.0.0.1:{port}"))]);
     }
     if let Some(mode) = parameters.get(PERMISSIONS) {
         let radix = if mode.starts_with('0') { 8 } else { 10 };
@@ -75,11 +75,11 @@ pub(super) fn apply(
         && !items(directories).any(|directory| Path::new(directory) == variables.sockets())
     {
         // The sidecar needs a socket. Only its own account can enter the member's directory.
-        let private = || place.directory.display().to_string();
+        let private = || member_dir.directory.display().to_string();
         let directory = items(directories)
             .next()
             .map_or_else(private, str::to_owned);
-        variables.fill([("PGHA_PG_SOCKET_DIR", directory)]);
+        variables.set_defaults([("PGHA_PG_SOCKET_DIR", directory)]);
     }
     if let Some(file) = parameters
         .get(IDENT)
@@ -124,13 +124,13 @@ mod tests {
             (IDENT, "/dev/null", Some("")),
             (IDENT, maps.path().to_str().expect("text"), None),
         ] {
-            let place = Place {
+            let member_dir = MemberDir {
                 directory: "/data/member-1".into(),
                 name: None,
             };
             let mut variables = Variables::from(BTreeMap::new());
             let given = BTreeMap::from([(name.to_owned(), value.to_owned())]);
-            let applied = apply(&given, &mut variables, &place, 5432);
+            let applied = apply(&given, &mut variables, &member_dir, 5432);
             let set: String = variables.iter().map(|(_, value)| value.as_str()).collect();
             assert_eq!(
                 applied.ok().map(|()| set.as_str()),

@@ -12,9 +12,9 @@ use super::access;
 
 const SERVER: &str = "postgres";
 /// Options that make `postgres` print something and exit.
-const INFORMS: [&str; 6] = ["-?", "--help", "--describe-config", "-V", "--version", "-C"];
+const INFO_OPTIONS: [&str; 6] = ["-?", "--help", "--describe-config", "-V", "--version", "-C"];
 /// Short options for parameters.
-const SHORT: [(&str, &str); 4] = [
+const SHORT_OPTIONS: [(&str, &str); 4] = [
     ("-B", "shared_buffers"),
     ("-N", "max_connections"),
     ("-h", "listen_addresses"),
@@ -23,26 +23,26 @@ const SHORT: [(&str, &str); 4] = [
 
 /// What the container was asked to run.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum Invocation {
     /// A command to execute unchanged.
     Program(Vec<OsString>),
     /// A server with these parameters, in their order.
     Server(Vec<(String, String)>),
 }
 
-pub(super) fn parse(command: &[OsString]) -> anyhow::Result<Asked> {
+pub(super) fn parse(command: &[OsString]) -> anyhow::Result<Invocation> {
     let server = OsString::from(SERVER);
     let is_option = |word: &OsString| word.as_encoded_bytes().starts_with(b"-");
     let options = match command.split_first() {
         None => command,
         Some((first, _)) if is_option(first) => command,
         Some((first, rest)) if *first == server => rest,
-        Some(_) => return Ok(Asked::Program(command.to_vec())),
+        Some(_) => return Ok(Invocation::Program(command.to_vec())),
     };
-    let informs = |word: &OsString| INFORMS.iter().any(|known| word == known);
-    if options.iter().any(informs) {
+    let is_info_option = |word: &OsString| INFO_OPTIONS.iter().any(|known| word == known);
+    if options.iter().any(is_info_option) {
         let whole = std::iter::once(server).chain(options.iter().cloned());
-        return Ok(Asked::Program(whole.collect()));
+        return Ok(Invocation::Program(whole.collect()));
     }
     let mut words = options.iter().map(|word| word.to_string_lossy());
     let mut given = Vec::new();
@@ -51,7 +51,7 @@ pub(super) fn parse(command: &[OsString]) -> anyhow::Result<Asked> {
             let next = words.next();
             next.with_context(|| format!("pgha: {word} has no value"))
         };
-        let short = SHORT.iter().find(|(option, _)| *option == word);
+        let short = SHORT_OPTIONS.iter().find(|(option, _)| *option == word);
         let pair = if let Some((_, name)) = short {
             format!("{name}={}", value(&mut words)?)
         } else if word == "-c" {
@@ -69,7 +69,7 @@ pub(super) fn parse(command: &[OsString]) -> anyhow::Result<Asked> {
         let name = name.trim().to_ascii_lowercase().replace('-', "_");
         given.push((name, value.to_owned()));
     }
-    Ok(Asked::Server(given))
+    Ok(Invocation::Server(given))
 }
 
 /// The port for applications, where the arguments give one.
@@ -84,7 +84,7 @@ type Pairs = BTreeMap<String, String>;
 
 /// Settings from the arguments and from the files that they name.
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct ServerSettings {
     /// Parameters of this member.
     pub(super) own: Pairs,
     /// Parameters that must be the same on every member.
@@ -97,7 +97,10 @@ pub(super) struct Wanted {
 
 /// Splits the parameters by scope. Those that pgha manages are ignored with a warning, because the
 /// official image starts with the same arguments.
-pub(super) fn parameters(given: Vec<(String, String)>, is_alone: bool) -> anyhow::Result<Wanted> {
+pub(super) fn classify_parameters(
+    given: Vec<(String, String)>,
+    is_alone: bool,
+) -> anyhow::Result<ServerSettings> {
     let mut wanted = Pairs::new();
     for (name, value) in &given {
         if name == "config_file" {
@@ -128,7 +131,7 @@ pub(super) fn parameters(given: Vec<(String, String)>, is_alone: bool) -> anyhow
         .iter()
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
     let (shared, own) = taken.partition(|(name, _)| !is_alone && is_shared(name));
-    Ok(Wanted {
+    Ok(ServerSettings {
         own,
         shared,
         rules,
@@ -157,7 +160,7 @@ mod tests {
         words.into_iter().map(Into::into).collect()
     }
 
-    fn asked(line: &str) -> anyhow::Result<Asked> {
+    fn parse_line(line: &str) -> anyhow::Result<Invocation> {
         parse(&words(line))
     }
 
@@ -178,34 +181,34 @@ mod tests {
             ),
             ("", &[]),
         ] {
-            let server = Asked::Server(owned(parameters));
-            assert_eq!(asked(line).expect("a server"), server, "{line}");
+            let server = Invocation::Server(owned(parameters));
+            assert_eq!(parse_line(line).expect("a server"), server, "{line}");
         }
         for (line, program) in [
             ("psql -c 'SELECT 1'", "psql -c 'SELECT 1'"),
             ("postgres --version", "postgres --version"),
             ("--help", "postgres --help"),
         ] {
-            let program = Asked::Program(words(program));
-            assert_eq!(asked(line).expect("a program"), program);
+            let program = Invocation::Program(words(program));
+            assert_eq!(parse_line(line).expect("a program"), program);
         }
         for wrong in ["-c", "-c work_mem", "-S 1"] {
-            assert!(asked(wrong).is_err(), "{wrong}");
+            assert!(parse_line(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn what_pgha_owns_is_left_out_and_what_all_need_alike_is_apart() {
+    fn managed_parameters_are_dropped_and_shared_ones_separated() {
         let given = owned(&[
             ("fsync", "off"),
             ("port", "5432"),
             ("work_mem", "8MB"),
             ("max_connections", "50"),
         ]);
-        let wanted = parameters(given.clone(), false).expect("parameters");
+        let wanted = classify_parameters(given.clone(), false).expect("parameters");
         assert!(wanted.own.keys().eq(["work_mem"]));
         assert!(wanted.shared.keys().eq(["max_connections"]));
-        let wanted = parameters(given, true).expect("parameters");
+        let wanted = classify_parameters(given, true).expect("parameters");
         assert_eq!((wanted.own.len(), wanted.shared.len()), (2, 0));
     }
 
@@ -218,10 +221,10 @@ mod tests {
         let conf = files.path().join("postgresql.conf");
         std::fs::write(&conf, format!("hba_file = '{}'\n", hba.display())).expect("written");
         let given = |file: &Path| vec![("config_file".to_owned(), file.display().to_string())];
-        let wanted = parameters(given(&conf), true).expect("parameters");
+        let wanted = classify_parameters(given(&conf), true).expect("parameters");
         assert_eq!(wanted.rules.join("\n"), rules);
         std::fs::remove_file(&hba).expect("removed");
-        let without = parameters(given(&conf), true);
+        let without = classify_parameters(given(&conf), true);
         assert!(without.is_err(), "everybody would be let in");
     }
 }

@@ -17,15 +17,16 @@ use anyhow::ensure;
 use pgha_core::membership::VOTERS_MAX;
 
 use super::variables::Variables;
-use names::{Meaning, NAMES};
-use node::{Node, at_port};
+use names::{LEGACY_VARIABLES, Mapping};
+use node::{Node, member_address};
 
 /// pgha's own discovery variables. Setting one overrides the legacy ones.
-const OWN_WAYS: [&str; 4] = ["PGHA_PEERS", "PGHA_JOIN", "PGHA_DISCOVER", "PGHA_CONFIG"];
+const NATIVE_DISCOVERY_VARIABLES: [&str; 4] =
+    ["PGHA_PEERS", "PGHA_JOIN", "PGHA_DISCOVER", "PGHA_CONFIG"];
 
 /// The configuration derived from PostDock or docker-pgrepl variables.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Older {
+pub(super) struct Compat {
     /// Replacements for the legacy variables. Values set by the user take precedence.
     pub(super) variables: BTreeMap<&'static str, String>,
     /// Parameters of PostgreSQL.
@@ -34,11 +35,11 @@ pub(super) struct Older {
     pub(super) password: String,
     /// The shared password's variable, if it is unset although this node forms the cluster and has
     /// a superuser password. Its default is public.
-    pub(super) lacks: Option<&'static str>,
+    pub(super) missing_secret_variable: Option<&'static str>,
     /// This node forms the cluster, and all others join it.
     is_first: bool,
     /// Hosts of other nodes.
-    others: Vec<String>,
+    peers: Vec<String>,
     /// The node that this one streams from, possibly a replica.
     upstream: Option<String>,
     priority: Option<String>,
@@ -49,25 +50,25 @@ pub(super) struct Older {
     /// SQL for the first primary, which creates the roles that PostDock users log in as.
     sql: Option<String>,
     /// True if the node may start without a superuser password.
-    pub(super) draws_password: bool,
-    remarks: Vec<String>,
+    pub(super) generates_password: bool,
+    warnings: Vec<String>,
 }
 
 /// Returns the legacy variables that may also be given as `NAME_FILE`. Empty unless this is a
 /// legacy container.
-pub(super) fn names_in_files(variables: &Variables) -> Vec<&'static str> {
+pub(super) fn file_variable_names(variables: &Variables) -> Vec<&'static str> {
     let names = || variables.iter().map(|(name, _)| name);
     let is_there = |name: &str| {
         names().any(|given| given == name || given.strip_suffix("_FILE") == Some(name))
     };
-    let is_older = node::is_of_postdock(is_there) || node::is_of_pgrepl(names());
-    let names = NAMES.into_iter().filter(|_| is_older);
+    let is_legacy = node::is_postdock(is_there) || node::is_pgrepl(names());
+    let names = LEGACY_VARIABLES.into_iter().filter(|_| is_legacy);
     names.map(|(name, _)| name).collect()
 }
 
-impl Older {
+impl Compat {
     /// Reads the legacy variables. Returns `None` if the container has none.
-    pub(super) fn of(variables: &Variables) -> anyhow::Result<Option<Self>> {
+    pub(super) fn detect(variables: &Variables) -> anyhow::Result<Option<Self>> {
         let host = hostname::get().unwrap_or_default();
         let node = Node {
             variables,
@@ -75,52 +76,52 @@ impl Older {
             resolve: &node::resolve,
         };
         let found = Self::read(&node)?;
-        for remark in found.iter().flat_map(|older| &older.remarks) {
-            eprintln!("pgha: {remark}");
+        for warning in found.iter().flat_map(|compat| &compat.warnings) {
+            eprintln!("pgha: {warning}");
         }
         Ok(found)
     }
 
     fn read(node: &Node<'_>) -> anyhow::Result<Option<Self>> {
-        let mut older = Self::default();
-        if node::is_of_postdock(|name| node.given(name).is_some()) {
-            older.read_postdock(node)?;
-        } else if node::is_of_pgrepl(node.variables.iter().map(|(name, _)| name)) {
-            older.read_pgrepl(node);
+        let mut compat = Self::default();
+        if node::is_postdock(|name| node.var(name).is_some()) {
+            compat.read_postdock(node)?;
+        } else if node::is_pgrepl(node.variables.iter().map(|(name, _)| name)) {
+            compat.read_pgrepl(node);
         } else {
             return Ok(None);
         }
-        for (name, meaning) in NAMES {
-            let Some(value) = node.given(name) else {
+        for (name, meaning) in LEGACY_VARIABLES {
+            let Some(value) = node.var(name) else {
                 continue;
             };
             match meaning {
-                Meaning::Is(own) => drop(older.variables.insert(own, value)),
-                Meaning::Gone(why) => older.remark(format!("{name} has no effect: {why}")),
-                Meaning::Read => {}
+                Mapping::Alias(own) => drop(compat.variables.insert(own, value)),
+                Mapping::Ignored(why) => compat.warn(format!("{name} has no effect: {why}")),
+                Mapping::Handled => {}
             }
         }
         let is_given = |name: &&str| node.variables.get(name).is_some();
-        if OWN_WAYS.iter().any(is_given) {
-            if !older.no_load_balance.is_empty() {
-                older.remark(format!(
+        if NATIVE_DISCOVERY_VARIABLES.iter().any(is_given) {
+            if !compat.no_load_balance.is_empty() {
+                compat.warn(format!(
                     "the hosts and weights in BACKENDS have no effect beside {}",
-                    OWN_WAYS.join(", ")
+                    NATIVE_DISCOVERY_VARIABLES.join(", ")
                 ));
             }
             return Ok(Some(Self {
-                variables: older.variables,
-                parameters: older.parameters,
-                remarks: older.remarks,
+                variables: compat.variables,
+                parameters: compat.parameters,
+                warnings: compat.warnings,
                 ..Self::default()
             }));
         }
-        older.find(node)?;
-        Ok(Some(older))
+        compat.configure_discovery(node)?;
+        Ok(Some(compat))
     }
 
     /// Sets this node's advertised address, and how it finds the other nodes.
-    fn find(&mut self, node: &Node<'_>) -> anyhow::Result<()> {
+    fn configure_discovery(&mut self, node: &Node<'_>) -> anyhow::Result<()> {
         let mut address = node.network_name();
         if self.is_first {
             address = address.or_else(|| node.address());
@@ -130,7 +131,11 @@ impl Older {
                 node.host
             );
         } else {
-            let others: Vec<String> = self.others.iter().map(|other| at_port(other)).collect();
+            let others: Vec<String> = self
+                .peers
+                .iter()
+                .map(|other| member_address(other))
+                .collect();
             let others = others.join(",");
             if self.role.is_some() {
                 // All containers may have new addresses after a restart. A discovery name is
@@ -146,11 +151,11 @@ impl Older {
             Some(_) => ("PGREPL_TOKEN", postdock::DEFAULT_TOKEN),
             None => ("REPLICATION_PASSWORD", postdock::DEFAULT_PASSWORD),
         };
-        let is_given = |name: &str| node.given(name).is_some();
+        let is_given = |name: &str| node.var(name).is_some();
         if self.is_first && !is_given(name) && is_given("POSTGRES_PASSWORD") {
-            self.lacks = Some(name);
+            self.missing_secret_variable = Some(name);
         } else if self.password == default {
-            self.remark(format!(
+            self.warn(format!(
                 "everybody knows the default of {name}, by which the nodes prove themselves to each other: give all of them \
                  another one"
             ));
@@ -160,13 +165,14 @@ impl Older {
             cluster.or_insert_with(|| postdock::DEFAULT_CLUSTER.to_owned());
         }
         if let Some(address) = address {
-            self.variables.insert("PGHA_ADVERTISE", at_port(&address));
+            self.variables
+                .insert("PGHA_ADVERTISE", member_address(&address));
         }
         Ok(())
     }
 
-    fn remark(&mut self, text: impl Into<String>) {
-        self.remarks.push(text.into());
+    fn warn(&mut self, text: impl Into<String>) {
+        self.warnings.push(text.into());
     }
 }
 

@@ -13,22 +13,22 @@ use anyhow::{Context as _, bail, ensure};
 use nix::fcntl::{FcntlArg, FdFlag, Flock, FlockArg, fcntl};
 use nix::unistd::{Gid, User, getgrouplist, getgroups, setgid, setgroups, setuid};
 
-use super::variables::{Place, Variables};
+use super::variables::{MemberDir, Variables};
 
 const ACCOUNT: &str = "postgres";
 /// Name prefixes of the member directories in a volume.
-const MEMBERS: [&str; 2] = ["member-", "witness-"];
+const MEMBER_DIR_PREFIXES: [&str; 2] = ["member-", "witness-"];
 /// More members than any cluster has.
 const MEMBERS_MAX: u32 = 64;
 
 /// Makes the `postgres` user the owner of the mounted directories. Requires root.
-pub(super) fn give_to_postgres(variables: &Variables) -> anyhow::Result<User> {
+pub(super) fn chown_to_postgres(variables: &Variables) -> anyhow::Result<User> {
     let account = User::from_name(ACCOUNT)?;
     let account = account.context("pgha: there is no account postgres: add one, or give --user")?;
     for directory in std::iter::once(variables.data()).chain(variables.wal()) {
         let given = (|| {
             fs::create_dir_all(&directory)?;
-            give(&directory, &account)?;
+            chown_if_exists(&directory, &account)?;
             fs::set_permissions(&directory, Permissions::from_mode(0o700))
         })();
         given.with_context(|| {
@@ -38,27 +38,27 @@ pub(super) fn give_to_postgres(variables: &Variables) -> anyhow::Result<User> {
     }
     // On a read-only file system, the image's directory needs no change.
     let sockets = variables.sockets();
-    let _ = fs::create_dir_all(&sockets).and_then(|()| give(&sockets, &account));
+    let _ = fs::create_dir_all(&sockets).and_then(|()| chown_if_exists(&sockets, &account));
     Ok(account)
 }
 
 /// Changes the owner recursively. Missing files are ignored: other members that share the volume
 /// may remove them concurrently.
-fn give(path: &Path, account: &User) -> io::Result<()> {
-    match give_all(path, account) {
+fn chown_if_exists(path: &Path, account: &User) -> io::Result<()> {
+    match chown_recursively(path, account) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,
     }
 }
 
-fn give_all(path: &Path, account: &User) -> io::Result<()> {
+fn chown_recursively(path: &Path, account: &User) -> io::Result<()> {
     let found = fs::symlink_metadata(path)?;
     if found.uid() != account.uid.as_raw() {
         lchown(path, Some(account.uid.as_raw()), None)?;
     }
     if found.is_dir() {
         for entry in fs::read_dir(path)? {
-            give(&entry?.path(), account)?;
+            chown_if_exists(&entry?.path(), account)?;
         }
     }
     Ok(())
@@ -66,7 +66,7 @@ fn give_all(path: &Path, account: &User) -> io::Result<()> {
 
 /// Claims this member's directory. On a shared volume it takes the first unlocked one, so a
 /// recreated container reuses the data of its predecessor.
-pub(super) fn claim(variables: &Variables) -> anyhow::Result<(Place, Flock<File>)> {
+pub(super) fn claim(variables: &Variables) -> anyhow::Result<(MemberDir, Flock<File>)> {
     let volume = variables.data();
     let shares = variables.shares_volume();
     let kind = match variables.is_witness() {
@@ -77,8 +77,8 @@ pub(super) fn claim(variables: &Variables) -> anyhow::Result<(Place, Flock<File>
         let name = format!("{kind}-{number}");
         let directory = volume.join(&name);
         if let Some(lock) = try_lock(&directory)? {
-            let name = Some(name).filter(|_| shares || variables.is_alone());
-            return Ok((Place { directory, name }, lock));
+            let name = Some(name).filter(|_| shares || variables.is_standalone());
+            return Ok((MemberDir { directory, name }, lock));
         }
     }
     let volume = volume.display();
@@ -90,8 +90,8 @@ pub(super) fn claim(variables: &Variables) -> anyhow::Result<(Place, Flock<File>
 }
 
 /// Returns true if this is the name of a member's directory.
-pub(super) fn is_of_members(name: &str) -> bool {
-    MEMBERS.iter().any(|own| name.starts_with(own))
+pub(super) fn is_member_dir_name(name: &str) -> bool {
+    MEMBER_DIR_PREFIXES.iter().any(|own| name.starts_with(own))
 }
 
 /// Creates the directory and locks it. Returns `None` if another container has the lock.
@@ -135,7 +135,7 @@ pub(super) fn link_socket(settings: &BTreeMap<String, String>) -> anyhow::Result
 
 /// Switches to the given user. Uses both that user's groups and the container's, because keys and
 /// other files may belong to either.
-pub(super) fn go_on_as(account: &User) -> anyhow::Result<()> {
+pub(super) fn switch_user(account: &User) -> anyhow::Result<()> {
     let name = CString::new(account.name.as_str())?;
     let own = getgrouplist(&name, account.gid)?;
     let given = getgroups()?.into_iter().filter(|group| group.as_raw() != 0);

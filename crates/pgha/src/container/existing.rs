@@ -9,22 +9,22 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use pgha_data::{is_mount_point, mount_points};
 
-use super::directories::is_of_members;
+use super::directories::is_member_dir_name;
 use super::links;
-use super::variables::Place;
+use super::variables::MemberDir;
 
-const FIRST: &str = "member-1";
+const FIRST_MEMBER: &str = "member-1";
 const VERSION: &str = "PG_VERSION";
 /// The Raft directory, which exists from a member's first start.
 const RAFT: &str = "raft";
 /// Subdirectories that may lead to a data directory, in addition to version numbers: `18/docker`,
 /// `data/userdata`.
-const ON_THE_WAY: [&str; 7] = [
+const SEARCHED_DIRS: [&str; 7] = [
     "data", "docker", "main", "pgdata", "pgroot", "postgres", "userdata",
 ];
 const DEPTH_MAX: usize = 3;
 /// Configuration files that users mount into a data directory. They are read in place.
-const SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
+const CONFIG_FILES: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
 
 /// A PostgreSQL data directory that does not belong to a member.
 #[derive(Debug)]
@@ -32,23 +32,23 @@ pub(super) struct Database {
     directory: PathBuf,
     major: String,
     /// True if images normally keep their data here. Anywhere else it may be a mere copy.
-    is_in_place: bool,
+    is_standard_location: bool,
 }
 
 impl Database {
     /// Whether an image with PostgreSQL `major` serves it.
     pub(super) fn is_usable(&self, major: &str) -> bool {
-        self.is_in_place && self.is_of(major)
+        self.is_standard_location && self.matches_major(major)
     }
 
-    fn is_of(&self, major: &str) -> bool {
+    fn matches_major(&self, major: &str) -> bool {
         major.is_empty() || major.split(" and ").any(|own| own == self.major)
     }
 
     /// Why an image with PostgreSQL `major` does not serve it.
     pub(super) fn refusal(&self, major: &str) -> String {
         let (directory, found) = (self.directory.display(), &self.major);
-        match self.is_of(major) {
+        match self.matches_major(major) {
             true => format!(
                 "pgha: {directory} has a database, and may be a copy: set PGDATA to that directory to serve it, or move it out \
                  of the volume"
@@ -64,14 +64,14 @@ impl Database {
 /// Finds the data directories under `directory`, skipping member directories and nested mounts.
 pub(super) fn databases(directory: &Path, is_mounted: &dyn Fn(&Path) -> bool) -> Vec<Database> {
     let mut found = Vec::new();
-    look(directory, is_mounted, (true, DEPTH_MAX), &mut found);
+    collect_databases(directory, is_mounted, (true, DEPTH_MAX), &mut found);
     found
 }
 
-fn look(
+fn collect_databases(
     directory: &Path,
     is_mounted: &dyn Fn(&Path) -> bool,
-    (is_in_place, depth): (bool, usize),
+    (is_standard_location, depth): (bool, usize),
     found: &mut Vec<Database>,
 ) {
     if !links::exist(directory)
@@ -80,30 +80,34 @@ fn look(
         found.push(Database {
             directory: directory.to_owned(),
             major: version.trim().to_owned(),
-            is_in_place,
+            is_standard_location,
         });
         return;
     }
-    if depth == 0 || !is_in_place {
+    if depth == 0 || !is_standard_location {
         return;
     }
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if !is_of_members(&name) && !is_mounted(&entry.path()) {
-            let leads_on = name.parse::<u32>().is_ok() || ON_THE_WAY.contains(&&*name);
-            look(&entry.path(), is_mounted, (leads_on, depth - 1), found);
+        if !is_member_dir_name(&name) && !is_mounted(&entry.path()) {
+            let is_searched = name.parse::<u32>().is_ok() || SEARCHED_DIRS.contains(&&*name);
+            collect_databases(&entry.path(), is_mounted, (is_searched, depth - 1), found);
         }
     }
 }
 
 /// Moves an existing data directory into the first member's directory. Returns true if this member
 /// has data.
-pub(super) fn move_in(volume: &Path, major: &str, place: &Place) -> anyhow::Result<bool> {
-    let data = place.directory.join("postgres");
-    let is_first = place.directory.file_name() == Some(OsStr::new(FIRST));
-    if is_first && !data.exists() && !place.directory.join(RAFT).exists() {
+pub(super) fn move_existing_data(
+    volume: &Path,
+    major: &str,
+    member_dir: &MemberDir,
+) -> anyhow::Result<bool> {
+    let data = member_dir.directory.join("postgres");
+    let is_first = member_dir.directory.file_name() == Some(OsStr::new(FIRST_MEMBER));
+    if is_first && !data.exists() && !member_dir.directory.join(RAFT).exists() {
         let found = databases(volume, &is_mount_point);
         let usable: Vec<&Database> = found.iter().filter(|old| old.is_usable(major)).collect();
         let old = match (&usable[..], found.first()) {
@@ -124,11 +128,11 @@ pub(super) fn move_in(volume: &Path, major: &str, place: &Place) -> anyhow::Resu
 /// Moves the files, `PG_VERSION` last, so that the next start resumes a move that a crash
 /// interrupted.
 fn move_to(old: Option<&Path>, data: &Path) -> std::io::Result<()> {
-    let moving = data.with_extension("moving");
+    let staging = data.with_extension("moving");
     if let Some(old) = old {
         let mounted = mount_points().into_iter().find(|point| {
             let name = point.file_name().unwrap_or_default();
-            point.parent() == Some(old) && !SETTINGS.iter().any(|setting| name == *setting)
+            point.parent() == Some(old) && !CONFIG_FILES.iter().any(|setting| name == *setting)
         });
         if let Some(point) = mounted {
             return Err(std::io::Error::other(format!(
@@ -138,21 +142,21 @@ fn move_to(old: Option<&Path>, data: &Path) -> std::io::Result<()> {
         }
         let (from, to) = (old.display(), data.display());
         println!("pgha: moving the data of {from} to {to}");
-        fs::create_dir_all(&moving)?;
+        fs::create_dir_all(&staging)?;
         for entry in fs::read_dir(old)? {
             let name = entry?.file_name();
             let text = name.to_string_lossy();
-            let is_pghas = is_of_members(&text) || text.starts_with("secret");
+            let is_pghas = is_member_dir_name(&text) || text.starts_with("secret");
             let stays = is_pghas || text == "lost+found" || is_mount_point(&old.join(&name));
             if !stays && text != VERSION {
-                fs::rename(old.join(&name), moving.join(&name))?;
+                fs::rename(old.join(&name), staging.join(&name))?;
             }
         }
-        fs::rename(old.join(VERSION), moving.join(VERSION))?;
+        fs::rename(old.join(VERSION), staging.join(VERSION))?;
     }
-    if moving.join(VERSION).exists() {
-        fs::set_permissions(&moving, Permissions::from_mode(0o700))?;
-        fs::rename(moving, data)?;
+    if staging.join(VERSION).exists() {
+        fs::set_permissions(&staging, Permissions::from_mode(0o700))?;
+        fs::rename(staging, data)?;
     }
     Ok(())
 }
@@ -164,7 +168,7 @@ mod tests {
     #[test]
     fn data_of_the_official_image_moves_to_the_first_member_once() {
         let volume = tempfile::tempdir().expect("a directory");
-        let place = |name: &str| Place {
+        let place = |name: &str| MemberDir {
             directory: volume.path().join(name),
             name: None,
         };
@@ -172,33 +176,33 @@ mod tests {
         let at = |name: &str| volume.path().join(name);
         let write = |name: &str| fs::write(at(name), "18").expect("written");
         fs::create_dir_all(&first.directory).expect("a directory");
-        assert!(!move_in(volume.path(), "18", &first).expect("nothing there"));
+        assert!(!move_existing_data(volume.path(), "18", &first).expect("nothing there"));
         write("PG_VERSION");
         write("postgresql.conf");
         write("secret");
-        assert!(!move_in(volume.path(), "18", &second).expect("not its own"));
+        assert!(!move_existing_data(volume.path(), "18", &second).expect("not its own"));
         // Simulate a crash in the middle of the move.
-        let moving = first.directory.join("postgres.moving");
-        fs::create_dir(&moving).expect("a directory");
+        let staging = first.directory.join("postgres.moving");
+        fs::create_dir(&staging).expect("a directory");
         let conf = "postgresql.conf";
-        fs::rename(at(conf), moving.join(conf)).expect("moved");
-        assert!(move_in(volume.path(), "18", &first).expect("moved"));
+        fs::rename(at(conf), staging.join(conf)).expect("moved");
+        assert!(move_existing_data(volume.path(), "18", &first).expect("moved"));
         assert!(first.directory.join("postgres/postgresql.conf").exists());
         assert!(at("secret").exists() && !at("PG_VERSION").exists());
-        assert!(move_in(volume.path(), "18", &first).expect("still there"));
+        assert!(move_existing_data(volume.path(), "18", &first).expect("still there"));
     }
 
     #[test]
-    fn from_version_18_on_it_is_elsewhere() {
+    fn the_directory_layout_of_version_18_is_found() {
         let volume = tempfile::tempdir().expect("a directory");
         let old = volume.path().join("18/docker");
         fs::create_dir_all(&old).expect("a directory");
         fs::write(old.join(VERSION), "18").expect("written");
-        let place = Place {
-            directory: volume.path().join(FIRST),
+        let place = MemberDir {
+            directory: volume.path().join(FIRST_MEMBER),
             name: None,
         };
         fs::create_dir(&place.directory).expect("a directory");
-        assert!(move_in(volume.path(), "18", &place).expect("moved"));
+        assert!(move_existing_data(volume.path(), "18", &place).expect("moved"));
     }
 }

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_released_volume_gets_links_and_keeps_its_configuration() {
+    fn a_volume_of_an_earlier_release_gets_links_and_keeps_its_configuration() {
         let volume = tempfile::tempdir().expect("a directory");
         let (volume, data) = (volume.path(), volume.path().join(DATA));
         let read = |name| fs::read_to_string(volume.join(name)).expect("a file");

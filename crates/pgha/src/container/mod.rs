@@ -24,18 +24,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use pgha_runtime::environment::hidden;
 
-use arguments::Asked;
-use compat::Older;
+use arguments::Invocation;
+use compat::Compat;
 use variables::Variables;
 
 /// The variable with lines for `pg_hba.conf`.
-const RULES: &str = "PGHA_PG_SERVER_HBA";
+const HBA_VARIABLE: &str = "PGHA_PG_SERVER_HBA";
 const INIT: &str = "/usr/bin/tini";
 /// The shell's exit code for "command not found".
 const EXIT_NOT_FOUND: u8 = 127;
 const EXIT_CANNOT_RUN: u8 = 126;
 /// Prefix of commands that are built into pgha and have no binary of their own.
-const OWN_PROGRAM: &str = "pgha:";
+const BUILTIN_PREFIX: &str = "pgha:";
 
 const MISSING_PASSWORD: &str =
     "Error: Database is uninitialized and superuser password is not specified.
@@ -47,13 +47,13 @@ pub(crate) fn main(command: &[OsString]) -> ExitCode {
     if let Some((first, arguments)) = command.split_first()
         && let Some(program) = first
             .to_str()
-            .and_then(|name| name.strip_prefix(OWN_PROGRAM))
+            .and_then(|name| name.strip_prefix(BUILTIN_PREFIX))
     {
         return compat::tools::run(program, arguments);
     }
     let served = match arguments::parse(command) {
-        Ok(Asked::Program(program)) => return run(&program),
-        Ok(Asked::Server(given)) => serve(command, given),
+        Ok(Invocation::Program(program)) => return exec_command(&program),
+        Ok(Invocation::Server(given)) => exec_sidecar(command, given),
         Err(error) => Err(error),
     };
     let Err(error) = served;
@@ -61,7 +61,7 @@ pub(crate) fn main(command: &[OsString]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn run(command: &[OsString]) -> ExitCode {
+fn exec_command(command: &[OsString]) -> ExitCode {
     let (program, arguments) = command.split_first().expect("a program");
     let error = Command::new(program).args(arguments).envs(hidden()).exec();
     eprintln!("pgha: cannot run {}: {error}", program.display());
@@ -72,40 +72,41 @@ fn run(command: &[OsString]) -> ExitCode {
 }
 
 /// Prepares the volume and the environment, then replaces this process with the sidecar.
-fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<Infallible> {
-    let mut variables = Variables::of_this_process()?;
-    variables.read_files(compat::names_in_files(&variables))?;
+fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<Infallible> {
+    let mut variables = Variables::from_env()?;
+    variables.read_files(compat::file_variable_names(&variables))?;
     variables.set_data(&volume::find(&variables)?);
-    let own = std::env::current_exe().context("cannot find pgha")?;
+    let binary = std::env::current_exe().context("cannot find pgha")?;
     let is_root = nix::unistd::geteuid().is_root();
     // PID 1 must reap orphans, and receives only signals that it handles. tini solves both. It
     // starts after the switch of user, because with `cap_drop: ALL` root may not signal `postgres`.
     let needs_init = std::process::id() == 1 && Path::new(INIT).exists();
     if is_root || needs_init {
-        let mut again = Command::new(if needs_init { Path::new(INIT) } else { &own });
+        let mut reexec = Command::new(if needs_init { Path::new(INIT) } else { &binary });
         if needs_init {
-            again.arg("--").arg(&own);
+            reexec.arg("--").arg(&binary);
         }
         // Pass the secrets that were already read: the new user may not be able to read their
         // files.
-        again.env_clear().envs(variables.iter());
+        reexec.env_clear().envs(variables.iter());
         if is_root {
-            let account = directories::give_to_postgres(&variables)?;
-            directories::go_on_as(&account)?;
-            again.env("HOME", &account.dir);
+            let account = directories::chown_to_postgres(&variables)?;
+            directories::switch_user(&account)?;
+            reexec.env("HOME", &account.dir);
         }
-        let error = again.arg("container").args(command).exec();
+        let error = reexec.arg("container").args(command).exec();
         return Err(error).context("cannot go on as the account postgres");
     }
-    let older = Older::of(&variables)?.unwrap_or_default();
-    variables.fill(older.variables.clone());
-    let (place, lock) = directories::claim(&variables)?;
-    let has_data = existing::move_in(&variables.data(), &variables.major(), &place)?;
+    let compat = Compat::detect(&variables)?.unwrap_or_default();
+    variables.set_defaults(compat.variables.clone());
+    let (member_dir, lock) = directories::claim(&variables)?;
+    let has_data =
+        existing::move_existing_data(&variables.data(), &variables.major(), &member_dir)?;
     if has_data {
         println!(
             "\nPostgreSQL Database directory appears to contain a database; Skipping initialization\n"
         );
-    } else if variables.needs_password() && !older.draws_password {
+    } else if variables.needs_password() && !compat.generates_password {
         bail!(MISSING_PASSWORD);
     }
     if !has_data && variables.get("POSTGRES_HOST_AUTH_METHOD") == Some("trust") {
@@ -113,37 +114,39 @@ fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<I
             "pgha: POSTGRES_HOST_AUTH_METHOD=trust: every client that reaches the port logs in without a password"
         );
     }
-    let data = place.directory.join("postgres");
+    let data = member_dir.directory.join("postgres");
     links::create(&variables.data(), &data)?;
     access::migrate(&variables, &data)?;
-    let secret = secret::find(&variables, &older)?;
-    wait_for_name(&variables);
-    let orders = older.settle(&mut variables, &place, secret.as_deref())?;
+    let secret = secret::find_or_create(&variables, &compat)?;
+    wait_for_dns(&variables);
+    let tasks = compat.configure_bootstrap(&mut variables, &member_dir, secret.as_deref())?;
     let mounted = volume::mounted_settings(&variables.data());
-    let given = [older.parameters, mounted, given].concat();
+    let given = [compat.parameters, mounted, given].concat();
     let port = arguments::port(&given)?.unwrap_or_else(|| variables.port());
-    let mut limits = access::of_data(&data);
-    let wanted = arguments::parameters(given, variables.is_alone())?;
+    let mut limits = access::read_limits(&data);
+    let wanted = arguments::classify_parameters(given, variables.is_standalone())?;
     limits.extend(wanted.access);
-    access::apply(&limits, &mut variables, &place, port)?;
-    let mut settings = variables.settings(&place, secret.as_deref(), port, &wanted.shared);
+    access::apply(&limits, &mut variables, &member_dir, port)?;
+    let mut settings = variables.sidecar_env(&member_dir, secret.as_deref(), port, &wanted.shared);
     if !wanted.rules.is_empty() {
-        if variables.get(RULES).is_some() {
-            bail!("pgha: {RULES} and hba_file both give rules for logins: leave out one of them");
+        if variables.get(HBA_VARIABLE).is_some() {
+            bail!(
+                "pgha: {HBA_VARIABLE} and hba_file both give rules for logins: leave out one of them"
+            );
         }
-        settings.insert(RULES.to_owned(), wanted.rules.join("\n"));
+        settings.insert(HBA_VARIABLE.to_owned(), wanted.rules.join("\n"));
     }
     directories::link_socket(&settings)?;
-    show_log(&place.directory)?;
-    if let Some(orders) = orders {
-        orders.spawn(&own)?;
+    tail_postgres_log(&member_dir.directory)?;
+    if let Some(tasks) = tasks {
+        tasks.spawn(&binary)?;
     }
     // Only now: `tail` outlives the sidecar, and would block an entry script that starts the server
     // twice.
     directories::make_inheritable(&lock)?;
     let parameters = wanted.own.iter();
     let parameters = parameters.map(|(name, value)| format!("--pg-parameters={name}={value}"));
-    let error = Command::new(own)
+    let error = Command::new(binary)
         .arg("run")
         .args(parameters)
         .env_clear()
@@ -153,7 +156,7 @@ fn serve(command: &[OsString], given: Vec<(String, String)>) -> anyhow::Result<I
 }
 
 /// Copies PostgreSQL's log file to stderr, so that it appears in the container's log.
-fn show_log(directory: &Path) -> anyhow::Result<()> {
+fn tail_postgres_log(directory: &Path) -> anyhow::Result<()> {
     use std::os::fd::AsFd as _;
     let log = directory.join("run/postgres.log");
     let errors = io::stderr().as_fd().try_clone_to_owned()?;
@@ -169,18 +172,18 @@ fn show_log(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-const PAUSE: Duration = Duration::from_millis(200);
+const DNS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait for DNS. After that, the sidecar reports what is wrong with the name.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the discovery name resolves. Docker Swarm and Kubernetes publish a container's
 /// address only after it has started.
-fn wait_for_name(variables: &Variables) {
+fn wait_for_dns(variables: &Variables) {
     let Some(name) = variables.get("PGHA_DISCOVER") else {
         return;
     };
-    let end = Instant::now() + WAIT_MAX;
-    while Instant::now() < end && name.to_socket_addrs().is_err() {
-        sleep(PAUSE);
+    let deadline = Instant::now() + DNS_TIMEOUT;
+    while Instant::now() < deadline && name.to_socket_addrs().is_err() {
+        sleep(DNS_POLL_INTERVAL);
     }
 }

@@ -12,14 +12,14 @@ const SCRIPTS: &str = "/docker-entrypoint-initdb.d";
 const SOCKETS: &str = "/var/run/postgresql";
 const PORT: u16 = 5432;
 /// Variables that may also be given as `NAME_FILE`.
-const FROM_FILES: [&str; 4] = [
+const FILE_VARIABLES: [&str; 4] = [
     "POSTGRES_PASSWORD",
     "POSTGRES_USER",
     "POSTGRES_DB",
     "POSTGRES_INITDB_ARGS",
 ];
 /// Variables that imply that there are, or may be, other members.
-const OF_CLUSTERS: [&str; 5] = [
+const CLUSTER_VARIABLES: [&str; 5] = [
     "PGHA_PEERS",
     "PGHA_JOIN",
     "PGHA_DISCOVER",
@@ -34,7 +34,7 @@ const SHARED_VOLUME: &str = "PGHA_SHARED_VOLUME";
 
 /// Where this member's data is.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct MemberDir {
     pub(super) directory: PathBuf,
     /// The member's name, if no other volume can have a member of the same name.
     pub(super) name: Option<String>,
@@ -51,7 +51,7 @@ impl From<BTreeMap<String, String>> for Variables {
 }
 
 impl Variables {
-    pub(super) fn of_this_process() -> anyhow::Result<Self> {
+    pub(super) fn from_env() -> anyhow::Result<Self> {
         let all = std::env::vars_os().chain(hidden());
         let texts = all.filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -61,14 +61,14 @@ impl Variables {
 
     /// Replaces each `NAME_FILE` variable by the contents of its file.
     fn read(mut variables: BTreeMap<String, String>) -> anyhow::Result<Self> {
-        for name in FROM_FILES {
+        for name in FILE_VARIABLES {
             let by_file = format!("{name}_FILE");
             let file = variables.remove(&by_file).filter(|file| !file.is_empty());
             let Some(file) = file else { continue };
             if variables.get(name).is_some_and(|value| !value.is_empty()) {
                 bail!("error: both {name} and {by_file} are set (but are exclusive)");
             }
-            variables.insert(name.to_owned(), text_of(&by_file, &file)?);
+            variables.insert(name.to_owned(), read_variable_file(&by_file, &file)?);
         }
         Ok(Self(variables))
     }
@@ -79,14 +79,18 @@ impl Variables {
             let by_file = format!("{name}_FILE");
             // PostDock has defaults in its image, which the file replaces.
             if let Some(file) = self.0.remove(&by_file).filter(|file| !file.is_empty()) {
-                self.0.insert(name.to_owned(), text_of(&by_file, &file)?);
+                self.0
+                    .insert(name.to_owned(), read_variable_file(&by_file, &file)?);
             }
         }
         Ok(())
     }
 
     /// Sets the variables that the user has not set.
-    pub(super) fn fill(&mut self, defaults: impl IntoIterator<Item = (&'static str, String)>) {
+    pub(super) fn set_defaults(
+        &mut self,
+        defaults: impl IntoIterator<Item = (&'static str, String)>,
+    ) {
         for (name, value) in defaults {
             if self.get(name).is_none() {
                 self.0.insert(name.to_owned(), value);
@@ -147,8 +151,10 @@ impl Variables {
         self.get("POSTGRES_INITDB_WALDIR").map(PathBuf::from)
     }
 
-    pub(super) fn is_alone(&self) -> bool {
-        OF_CLUSTERS.iter().all(|name| self.get(name).is_none())
+    pub(super) fn is_standalone(&self) -> bool {
+        CLUSTER_VARIABLES
+            .iter()
+            .all(|name| self.get(name).is_none())
     }
 
     pub(super) fn is_witness(&self) -> bool {
@@ -179,9 +185,9 @@ impl Variables {
 
     /// Builds the sidecar's environment, keeping any pgha variables that the user set. `shared`
     /// holds the parameters that must be the same on every member.
-    pub(super) fn settings(
+    pub(super) fn sidecar_env(
         &self,
-        place: &Place,
+        member_dir: &MemberDir,
         secret_file: Option<&Path>,
         port: u16,
         shared: &BTreeMap<String, String>,
@@ -191,21 +197,23 @@ impl Variables {
             settings.remove(name);
         }
         // A standalone server is reachable only through its application port.
-        let ip = match self.is_alone() {
+        let ip = match self.is_standalone() {
             true => "127.0.0.1",
             false => "0.0.0.0",
         };
         let user = self.user().to_owned();
         let postgres = format!("{ip}:{}", port.wrapping_add(1));
         let shown = |path: &Path| Some(path.display().to_string());
-        let password = self.owned("POSTGRES_PASSWORD");
-        let client_auth = self.owned("POSTGRES_HOST_AUTH_METHOD");
-        let database = self.owned("POSTGRES_DB").unwrap_or_else(|| user.clone());
+        let password = self.get_owned("POSTGRES_PASSWORD");
+        let client_auth = self.get_owned("POSTGRES_HOST_AUTH_METHOD");
+        let database = self
+            .get_owned("POSTGRES_DB")
+            .unwrap_or_else(|| user.clone());
         let scripts = Path::new(SCRIPTS).is_dir().then(|| SCRIPTS.to_owned());
         let resolves = self.get("PGHA_DISCOVER").map(|_| ALL_ADDRESSES.to_owned());
         let defaults = [
-            ("PGHA_DATA_DIR", shown(&place.directory)),
-            ("PGHA_NAME", place.name.clone()),
+            ("PGHA_DATA_DIR", shown(&member_dir.directory)),
+            ("PGHA_NAME", member_dir.name.clone()),
             ("PGHA_LISTEN", Some(format!("{ip}:7400"))),
             ("PGHA_PROXY_RW", Some(format!("0.0.0.0:{port}"))),
             ("PGHA_PG_LISTEN", Some(postgres)),
@@ -226,7 +234,7 @@ impl Variables {
                 settings.insert(name.to_owned(), value);
             }
         }
-        let initial = self.owned("PGHA_INITIAL").into_iter();
+        let initial = self.get_owned("PGHA_INITIAL").into_iter();
         let shared = shared.iter();
         let shared = shared.map(|(name, value)| format!("postgres.parameters.{name}={value}"));
         let initial: Vec<String> = initial.chain(shared).collect();
@@ -234,7 +242,7 @@ impl Variables {
         settings
     }
 
-    fn owned(&self, name: &str) -> Option<String> {
+    fn get_owned(&self, name: &str) -> Option<String> {
         self.get(name).map(str::to_owned)
     }
 
@@ -246,14 +254,14 @@ impl Variables {
             Some(format!("--{name}={value}"))
         };
         let locale = option("locale", "LANG");
-        let given = self.owned("POSTGRES_INITDB_ARGS");
+        let given = self.get_owned("POSTGRES_INITDB_ARGS");
         let wal = option("waldir", "POSTGRES_INITDB_WALDIR");
         let args: Vec<String> = [locale, given, wal].into_iter().flatten().collect();
         args.join(" ")
     }
 }
 
-fn text_of(variable: &str, file: &str) -> anyhow::Result<String> {
+fn read_variable_file(variable: &str, file: &str) -> anyhow::Result<String> {
     let path = Path::new(file);
     let text = match variable {
         "POSTGRES_PASSWORD_FILE" => read_value(path).map(|value| value.expose().to_owned()),

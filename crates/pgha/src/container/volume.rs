@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use pgha_data::mount_points;
 
-use super::directories::is_of_members;
+use super::directories::is_member_dir_name;
 use super::existing::{Database, databases};
 use super::variables::Variables;
 
 const HOME: &str = "/var/lib/postgresql";
 /// Where the images of Bitnami, Red Hat, Timescale and Zalando, and Crunchy have their data.
-const OF_OTHERS: [&str; 4] = [
+const OTHER_IMAGE_PATHS: [&str; 4] = [
     "/bitnami/postgresql",
     "/var/lib/pgsql",
     "/home/postgres",
@@ -28,11 +28,11 @@ const ANONYMOUS_DIGITS: usize = 64;
 struct Mount {
     point: PathBuf,
     /// True if the mount outlives the container.
-    is_kept: bool,
+    is_persistent: bool,
     is_writable: bool,
 }
 
-struct Search {
+struct VolumeSearch {
     mounts: Vec<Mount>,
     home: PathBuf,
     major: String,
@@ -43,8 +43,8 @@ struct Search {
 /// Returns the directory to use as `PGDATA`: the volume, or a directory in it.
 pub(super) fn find(variables: &Variables) -> anyhow::Result<PathBuf> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let mounts = table.lines().filter_map(Mount::read);
-    let search = Search {
+    let mounts = table.lines().filter_map(Mount::parse);
+    let search = VolumeSearch {
         mounts: mounts.filter(|mount| mount.point.is_dir()).collect(),
         home: HOME.into(),
         major: variables.major(),
@@ -72,8 +72,8 @@ pub(super) fn mounted_settings(volume: &Path) -> Vec<(String, String)> {
 
 impl Mount {
     /// Reads a line of `/proc/self/mountinfo` (man 5 proc).
-    fn read(line: &str) -> Option<Self> {
-        let (own, of_system) = line.split_once(" - ")?;
+    fn parse(line: &str) -> Option<Self> {
+        let (own, filesystem) = line.split_once(" - ")?;
         let fields: Vec<&str> = own.split(' ').collect();
         let [_, _, _, root, point, options, ..] = fields[..] else {
             return None;
@@ -81,58 +81,62 @@ impl Mount {
         let is_anonymous = |name: &str| {
             name.len() == ANONYMOUS_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit())
         };
-        let is_in_memory = of_system.starts_with("tmpfs ") || of_system.starts_with("ramfs ");
+        let is_in_memory = filesystem.starts_with("tmpfs ") || filesystem.starts_with("ramfs ");
         Some(Self {
             point: point.replace("\\040", " ").into(),
-            is_kept: point != "/" && !is_in_memory && !root.split('/').any(is_anonymous),
+            is_persistent: point != "/" && !is_in_memory && !root.split('/').any(is_anonymous),
             is_writable: options.split(',').any(|option| option == "rw"),
         })
     }
 }
 
-impl Search {
+impl VolumeSearch {
     /// Chooses the directory, given `PGDATA`. If that is the image's default, a volume at another
     /// known data path takes precedence.
-    fn volume(&self, asked: &Path) -> anyhow::Result<PathBuf> {
-        if asked == self.image_place() {
-            return self.of_image();
+    fn volume(&self, requested: &Path) -> anyhow::Result<PathBuf> {
+        if requested == self.default_pgdata() {
+            return self.detect_volume();
         }
-        if has_members(asked) || !self.databases(asked).is_empty() {
-            return Ok(asked.to_owned());
+        if has_members(requested) || !self.databases(requested).is_empty() {
+            return Ok(requested.to_owned());
         }
         let mut others = self.mounts.iter().map(|mount| &mount.point);
-        if let Some(other) = others.find(|place| self.is_for_data(place) && self.is_used(place)) {
+        if let Some(other) = others
+            .find(|candidate| self.is_data_path(candidate) && self.has_usable_database(candidate))
+        {
             bail!(
                 "pgha: PGDATA = {} has no database, and the volume at {} has one: set PGDATA to the directory that has it, \
                  or mount another volume",
-                asked.display(),
+                requested.display(),
                 other.display()
             );
         }
-        self.checked(asked)
+        self.check_persistent(requested)
     }
 
     /// The image's default `PGDATA`, where Docker always mounts a volume.
-    fn image_place(&self) -> PathBuf {
+    fn default_pgdata(&self) -> PathBuf {
         self.home.join("data")
     }
 
-    fn of_image(&self) -> anyhow::Result<PathBuf> {
-        let image_place = self.image_place();
+    fn detect_volume(&self) -> anyhow::Result<PathBuf> {
+        let default_pgdata = self.default_pgdata();
         let usual = match self.is_mounted(&self.home) {
             true => &self.home,
-            false => &image_place,
+            false => &default_pgdata,
         };
-        if has_members(usual) && self.is_kept(usual) {
+        if has_members(usual) && self.is_persistent(usual) {
             return Ok(usual.clone());
         }
         let others = self.mounts.iter().map(|mount| &mount.point);
-        let others = others.filter(|point| *point != usual && self.is_for_data(point));
-        let places: Vec<&PathBuf> = std::iter::once(usual).chain(others).collect();
-        let used = places.iter().filter(|place| self.is_used(place));
+        let others = others.filter(|point| *point != usual && self.is_data_path(point));
+        let candidates: Vec<&PathBuf> = std::iter::once(usual).chain(others).collect();
+        let used = candidates
+            .iter()
+            .filter(|candidate| self.has_usable_database(candidate));
         let used: Vec<&PathBuf> = used.copied().collect();
-        if let [place] = used[..] {
-            return Ok(place.clone());
+        if let [candidate] = used[..] {
+            return Ok(candidate.clone());
         }
         if let [one, another, ..] = used[..] {
             bail!(
@@ -142,56 +146,72 @@ impl Search {
                 another.display()
             );
         }
-        if let Some(other) = places.iter().flat_map(|place| self.databases(place)).next() {
+        if let Some(other) = candidates
+            .iter()
+            .flat_map(|candidate| self.databases(candidate))
+            .next()
+        {
             bail!(other.refusal(&self.major));
         }
         // Only a user's volume outlives the container. Prefer the official image's path.
         let official = match self.major.parse::<u32>() {
-            Ok(..18) => image_place.clone(),
+            Ok(..18) => default_pgdata.clone(),
             _ => self.home.join(&self.major).join("docker"),
         };
-        let is_volume = |place: &&PathBuf| {
-            let mut mounts = self.mounts.iter().filter(|mount| mount.point == **place);
-            mounts.any(|mount| mount.is_kept && mount.is_writable)
+        let is_volume = |candidate: &&PathBuf| {
+            let mut mounts = self
+                .mounts
+                .iter()
+                .filter(|mount| mount.point == **candidate);
+            mounts.any(|mount| mount.is_persistent && mount.is_writable)
         };
-        let chosen = places.into_iter().filter(is_volume).max_by_key(|place| {
-            let depth = place.components().count();
-            (official.starts_with(place), **place == image_place, depth)
-        });
+        let chosen = candidates
+            .into_iter()
+            .filter(is_volume)
+            .max_by_key(|candidate| {
+                let depth = candidate.components().count();
+                (
+                    official.starts_with(candidate),
+                    **candidate == default_pgdata,
+                    depth,
+                )
+            });
         match chosen {
-            Some(place) => Ok(place.clone()),
-            None => self.checked(&image_place),
+            Some(candidate) => Ok(candidate.clone()),
+            None => self.check_persistent(&default_pgdata),
         }
     }
 
     /// Refuses to create a database on ephemeral storage if the user has mounted a volume for it.
-    fn checked(&self, place: &Path) -> anyhow::Result<PathBuf> {
-        if self.is_kept(place) {
-            return Ok(place.to_owned());
+    fn check_persistent(&self, candidate: &Path) -> anyhow::Result<PathBuf> {
+        if self.is_persistent(candidate) {
+            return Ok(candidate.to_owned());
         }
         let is_meant = |mount: &&Mount| {
             let mut wal = self.wal.iter();
             let has_wal = wal.any(|wal| wal.starts_with(&mount.point));
             let is_empty = mount.point.starts_with(&self.home) && self.is_empty(&mount.point);
-            let is_usable = mount.is_kept && mount.is_writable && !has_wal;
+            let is_usable = mount.is_persistent && mount.is_writable && !has_wal;
             is_usable && (is_empty || !self.databases(&mount.point).is_empty())
         };
         if let Some(mount) = self.mounts.iter().find(is_meant) {
             bail!(
                 "pgha: a new database in {} would go with the container, and there is a volume at {}: mount it at {}, or set \
                  PGDATA to a directory in it",
-                place.display(),
+                candidate.display(),
                 mount.point.display(),
-                self.image_place().display()
+                self.default_pgdata().display()
             );
         }
-        Ok(place.to_owned())
+        Ok(candidate.to_owned())
     }
 
     /// Returns true if images keep their data at this path. The official one uses `data`, and
     /// `18/docker` since version 18.
-    fn is_for_data(&self, point: &Path) -> bool {
-        let is_of_others = OF_OTHERS.iter().any(|place| point.starts_with(place));
+    fn is_data_path(&self, point: &Path) -> bool {
+        let is_of_others = OTHER_IMAGE_PATHS
+            .iter()
+            .any(|candidate| point.starts_with(candidate));
         let Ok(below) = point.strip_prefix(&self.home) else {
             return is_of_others;
         };
@@ -200,17 +220,17 @@ impl Search {
     }
 
     /// Returns true if the directory has a database that this image can serve.
-    fn is_used(&self, place: &Path) -> bool {
+    fn has_usable_database(&self, candidate: &Path) -> bool {
         let is_usable = |found: &Database| found.is_usable(&self.major);
-        has_members(place) || self.databases(place).iter().any(is_usable)
+        has_members(candidate) || self.databases(candidate).iter().any(is_usable)
     }
 
     /// Returns true if files written to `path` outlive the container.
-    fn is_kept(&self, path: &Path) -> bool {
+    fn is_persistent(&self, path: &Path) -> bool {
         let mounts = self.mounts.iter();
         let around = mounts.filter(|mount| path.starts_with(&mount.point));
         let nearest = around.max_by_key(|mount| mount.point.components().count());
-        nearest.is_some_and(|mount| mount.is_kept)
+        nearest.is_some_and(|mount| mount.is_persistent)
     }
 
     fn databases(&self, directory: &Path) -> Vec<Database> {
@@ -236,7 +256,7 @@ impl Search {
 fn has_members(volume: &Path) -> bool {
     let mut entries = fs::read_dir(volume).into_iter().flatten().flatten();
     entries.any(|entry| {
-        let is_member = is_of_members(&entry.file_name().to_string_lossy());
+        let is_member = is_member_dir_name(&entry.file_name().to_string_lossy());
         is_member && fs::read_dir(entry.path()).is_ok_and(|mut inside| inside.next().is_some())
     })
 }
@@ -276,12 +296,12 @@ mod tests {
             let home = self.0.path();
             let mount = |point: &&str| Mount {
                 point: home.join(point).components().collect(),
-                is_kept: named.contains(point),
+                is_persistent: named.contains(point),
                 is_writable: true,
             };
             let image = [IMAGE];
             let image = image.iter().filter(|point| !named.contains(point));
-            let search = Search {
+            let search = VolumeSearch {
                 mounts: image.chain(named).map(mount).collect(),
                 home: home.to_owned(),
                 major: "18".to_owned(),
@@ -357,16 +377,16 @@ mod tests {
     }
 
     #[test]
-    fn mounts_are_told_apart() {
+    fn mounts_are_classified() {
         let id = "0123456789abcdef".repeat(4);
         let read = |root: &str, system: &str| {
             let line =
                 format!("1 2 8:1 {root} /my\\040data rw,relatime master:1 - {system} /dev/sda rw");
-            Mount::read(&line).expect("a mount")
+            Mount::parse(&line).expect("a mount")
         };
         let named = read("/var/lib/docker/volumes/db/_data", "ext4");
-        assert!(named.is_kept && named.is_writable && named.point == Path::new("/my data"));
-        assert!(!read(&format!("/var/lib/docker/volumes/{id}/_data"), "ext4").is_kept);
-        assert!(!read("/", "tmpfs").is_kept);
+        assert!(named.is_persistent && named.is_writable && named.point == Path::new("/my data"));
+        assert!(!read(&format!("/var/lib/docker/volumes/{id}/_data"), "ext4").is_persistent);
+        assert!(!read("/", "tmpfs").is_persistent);
     }
 }

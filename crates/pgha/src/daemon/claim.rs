@@ -21,19 +21,19 @@ use pgha_raft::{Store, StoreError};
 
 use super::identity;
 use super::leftovers::Leftovers;
-use super::ports::Bound;
+use super::ports::BoundPorts;
 
 /// A store quarantined within this time is taken to be the direct predecessor of the new one.
-const MAKES_ROOM_FOR: Duration = Duration::from_secs(60);
+const RECENT_QUARANTINE_AGE: Duration = Duration::from_secs(60);
 
 /// The resources that this sidecar holds exclusively.
 pub(super) struct Claimed {
     /// None on a witness.
     server: Option<Arc<LocalPostgres>>,
-    pub(super) bound: Bound,
+    pub(super) bound: BoundPorts,
     pub(super) store: Store,
     /// An earlier store was quarantined, and this one is new.
-    damaged: bool,
+    was_quarantined: bool,
     existing: Existing,
     pub(super) leftovers: Leftovers,
 }
@@ -41,7 +41,7 @@ pub(super) struct Claimed {
 impl Claimed {
     /// Whether this member has never belonged to a cluster, as far as its directory shows.
     pub(super) fn is_new(&self) -> bool {
-        self.store.binding().is_none() && !self.damaged
+        self.store.binding().is_none() && !self.was_quarantined
     }
 
     /// Claims the node, failing before anything is changed. Then starts to clean up after an
@@ -50,8 +50,8 @@ impl Claimed {
         tree::become_subreaper().context("cannot become a subreaper")?;
         tree::reap_inherited().context("cannot see the end of earlier children")?;
         let server = local_postgres(config)?;
-        let bound = Bound::bind(config)?;
-        let (store, damaged) = open_store(config)?;
+        let bound = BoundPorts::bind(config)?;
+        let (store, was_quarantined) = open_store(config)?;
         if let Some(binding) = store.binding() {
             if is_stored_as(&config.cluster, &binding.cluster) {
                 // The backup stanza and more derive from the name, so the configuration is loaded
@@ -66,32 +66,32 @@ impl Claimed {
             identity::check(config, &binding)?;
         }
         let adopted = store.has_committed().then(|| store.adopted_epoch());
-        let leftovers = Leftovers::look_after(config, server.clone(), adopted);
+        let leftovers = Leftovers::spawn(config, server.clone(), adopted);
         // A new member's data may become the cluster's initial data, so read it only after
         // PostgreSQL has stopped.
         if adopted.is_none() {
-            leftovers.settled().await?;
+            leftovers.wait().await?;
             if let Some(server) = server.as_ref().filter(|_| store.binding().is_none()) {
                 // A cluster that was never formed did not use this data.
                 Marker::accept_data(&server.layout.run_dir)?;
             }
         }
-        let (looks, is_member) = (server.clone(), adopted.is_some());
-        let look = move || Existing::look(looks.as_ref(), is_member);
-        let existing = tokio::task::spawn_blocking(look).await??;
+        let (postgres, is_member) = (server.clone(), adopted.is_some());
+        let inspect = move || Existing::look(postgres.as_ref(), is_member);
+        let existing = tokio::task::spawn_blocking(inspect).await??;
         rundir::write_pid(config)?;
         Ok(Self {
             server,
             bound,
             store,
-            damaged,
+            was_quarantined,
             existing,
             leftovers,
         })
     }
 
     /// Builds the member's context, whether or not it belongs to a cluster yet.
-    pub(super) fn context(
+    pub(super) fn build_context(
         &mut self,
         config: Arc<Config>,
         started: Mono,
@@ -100,13 +100,13 @@ impl Claimed {
         let formation = Formation::new(
             Arc::clone(&config),
             self.store.clone(),
-            self.damaged,
+            self.was_quarantined,
             Store::ruled_out_by(&config.raft_dir()).unwrap_or_default(),
             std::mem::take(&mut self.existing),
         );
         let (server, stats) = (self.server.clone(), self.bound.ports.stats());
         let access = Arc::new(access);
-        let visits = self.bound.note_clients(&config);
+        let visits = self.bound.track_clients(&config);
         let context = Context::new(config, started, access, formation, server, stats);
         if let Some(visits) = visits {
             let _ = context.visits.set(visits);
@@ -146,8 +146,11 @@ fn open_store(config: &Config) -> anyhow::Result<(Store, bool)> {
         other => other?,
     };
     let moved = Store::quarantined_dirs(&dir);
-    let damaged = store.binding().is_none() && !moved.is_empty();
-    if let Some(last) = moved.last().filter(|last| !was_there && is_of_before(last)) {
+    let was_quarantined = store.binding().is_none() && !moved.is_empty();
+    if let Some(last) = moved
+        .last()
+        .filter(|last| !was_there && is_old_quarantine(last))
+    {
         tracing::warn!(
             "the Raft store {} is new, and this is a member: the store was deleted, or is on another disk. {} is an earlier \
              one, which is not used. This member joins the cluster anew from the others, under a new raft id",
@@ -155,13 +158,13 @@ fn open_store(config: &Config) -> anyhow::Result<(Store, bool)> {
             last.display()
         );
     }
-    Ok((store, damaged))
+    Ok((store, was_quarantined))
 }
 
 /// Returns true if the store was moved aside long ago, not by the process that restarted into this
 /// one.
-fn is_of_before(moved: &Path) -> bool {
+fn is_old_quarantine(moved: &Path) -> bool {
     let changed = std::fs::metadata(moved).map(|found| found.ctime());
     let now = jiff::Timestamp::now().as_second();
-    changed.is_ok_and(|at| now - at > MAKES_ROOM_FOR.as_secs().cast_signed())
+    changed.is_ok_and(|at| now - at > RECENT_QUARANTINE_AGE.as_secs().cast_signed())
 }

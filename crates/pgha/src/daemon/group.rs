@@ -18,16 +18,16 @@ use pgha_notify::log_primary_changes;
 use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
 use pgha_runtime::environment::CONTAINER;
 
-const CREATE_MAX: Duration = Duration::from_secs(5);
-const CREATE_PAUSE: Duration = Duration::from_millis(100);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
+const CREATE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This member's part in the Raft group.
-pub(super) struct Group {
+pub(super) struct RaftGroup {
     pub(super) raft: Arc<RaftNode>,
     pub(super) binding: Binding,
 }
 
-impl Group {
+impl RaftGroup {
     /// Starts Raft on a store that is bound to a cluster.
     pub(super) async fn start(
         store: &Store,
@@ -54,9 +54,12 @@ impl Group {
 
 /// Merges an adopted server's parameters, and those of its settings that the configuration leaves
 /// at their default.
-fn keep(settings: &mut Settings, of_server: impl IntoIterator<Item = (String, String)>) {
+fn merge_adopted_settings(
+    settings: &mut Settings,
+    adopted: impl IntoIterator<Item = (String, String)>,
+) {
     let (given, default) = (settings.values(), Settings::default().values());
-    for (name, value) in of_server {
+    for (name, value) in adopted {
         if !KEYS.iter().any(|key| key.name == name) {
             settings.postgres_parameters.entry(name).or_insert(value);
         } else if given.get(&name) == default.get(&name) {
@@ -68,7 +71,7 @@ fn keep(settings: &mut Settings, of_server: impl IntoIterator<Item = (String, St
 
 /// Returns the default memory sizing. A container without a limit shares its host with others that
 /// pgha cannot see.
-fn usual_sizes() -> Sizes {
+fn default_sizes() -> Sizes {
     let has_limit = Memory::detect().is_some_and(|memory| memory.is_limit);
     match std::env::var_os(CONTAINER).is_some() && !has_limit {
         true => Sizes::Postgres,
@@ -78,22 +81,26 @@ fn usual_sizes() -> Sizes {
 
 /// Writes the cluster's first entry while this member is the Raft leader. Returns once the entry is
 /// there.
-pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
+pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
     let (mut state, mut role) = (raft.state(), raft.role());
     while !state.borrow_and_update().state.is_created() {
-        let leads = role.borrow_and_update().is_leader;
-        if let (true, Some(agreed)) = (leads, context.formation.agreed()) {
+        let is_leader = role.borrow_and_update().is_leader;
+        if let (true, Some(agreed)) = (is_leader, context.formation.agreed()) {
             let binding = raft.store().binding();
             let Some(binding) = binding else { return };
             let mut settings = context.node.config.initial.clone();
             settings.require_secret = context.node.access.has_secret();
-            let knows = agreed.level >= Level::THIRD;
-            settings.client_addresses = context.node.config.client_addresses.unwrap_or(knows);
+            let has_third_level = agreed.level >= Level::THIRD;
+            settings.client_addresses = context
+                .node
+                .config
+                .client_addresses
+                .unwrap_or(has_third_level);
             // An adopted server keeps its current sizes.
-            if knows && agreed.adopted.is_none() {
-                settings.sizes = context.node.config.sizes.unwrap_or_else(usual_sizes);
+            if has_third_level && agreed.adopted.is_none() {
+                settings.sizes = context.node.config.sizes.unwrap_or_else(default_sizes);
             }
-            keep(&mut settings, agreed.parameters);
+            merge_adopted_settings(&mut settings, agreed.parameters);
             let create = Create {
                 cluster: binding.cluster,
                 cluster_id: binding.cluster_id,
@@ -103,13 +110,13 @@ pub(super) async fn found(raft: Arc<RaftNode>, context: Arc<Context>) {
                 replication_secret: Secret::new(format!("{:032x}", rand::random::<u128>())),
                 adopted: agreed.adopted,
             };
-            if let Err(error) = raft.propose(Command::Create(create), CREATE_MAX).await {
+            if let Err(error) = raft.propose(Command::Create(create), CREATE_TIMEOUT).await {
                 tracing::debug!(%error, "the cluster's first entry was not written");
             }
         }
         tokio::select! {
-            _ = tokio::time::timeout(CREATE_PAUSE, state.changed()) => {}
-            Ok(()) = role.changed(), if !leads => {}
+            _ = tokio::time::timeout(CREATE_RETRY_INTERVAL, state.changed()) => {}
+            Ok(()) = role.changed(), if !is_leader => {}
         }
     }
 }
@@ -125,7 +132,7 @@ impl Lease {
     pub(super) fn start(
         context: &Context,
         store: &Store,
-        group: &Group,
+        group: &RaftGroup,
         slot: &LeaseSlot,
     ) -> anyhow::Result<Self> {
         let binding = &group.binding;

@@ -16,7 +16,7 @@ use pgha_raft::{Binding, RaftNode};
 use super::retire_store;
 
 /// How long PostgreSQL may take to stop on a removed member.
-const LAST_STOP_MAX: Duration = Duration::from_secs(10);
+const REMOVAL_STOP_DELAY: Duration = Duration::from_secs(10);
 
 /// Refuses the store of another member or cluster.
 pub(super) fn check(config: &Config, binding: &Binding) -> anyhow::Result<()> {
@@ -43,14 +43,18 @@ pub(super) fn check(config: &Config, binding: &Binding) -> anyhow::Result<()> {
 
 /// Watches the cluster state, and returns the mismatch if this process cannot be the member
 /// recorded there. Changed addresses are reported to the cluster instead.
-pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId) -> String {
+pub(super) async fn wait_for_mismatch(
+    raft: &RaftNode,
+    context: &Context,
+    raft_id: RaftId,
+) -> String {
     let config = &context.node.config;
     let mut state = raft.state();
     loop {
         let known = state.borrow_and_update().state.clone();
         if known.removal(raft_id).is_some() {
             // PostgreSQL has time to stop cleanly: the agent sees the same state.
-            tokio::time::sleep(LAST_STOP_MAX).await;
+            tokio::time::sleep(REMOVAL_STOP_DELAY).await;
             // The others may remove its vote and stop contacting it. In that case it polls them.
             let mut role = raft.role();
             let left = role.wait_for(|role| may_leave(&known, raft_id, role.voter_sets()));
@@ -59,13 +63,15 @@ pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId)
             }
             context.gate.close();
             let removed = Outcome::Removed(raft_id);
-            retire_store::leave_as(removed, config.raft_dir(), retire_store::STARTING_MAX).await;
+            retire_store::keep_or_retire(removed, config.raft_dir(), retire_store::STARTUP_TIMEOUT)
+                .await;
         }
         let own = known.members.iter().find(|(_, m)| m.raft_id == raft_id);
         if let Some((name, member)) = own {
             let is_moved = member.addresses != config.addresses();
-            let moves_in_vain = || moves_in_vain(&known, config, member).filter(|_| is_moved);
-            if let Some(what) = difference(config, member).or_else(moves_in_vain) {
+            let unsupported =
+                || unsupported_address_change(&known, config, member).filter(|_| is_moved);
+            if let Some(what) = kind_mismatch(config, member).or_else(unsupported) {
                 return format!("{name} is known to the others with {what}");
             }
             if is_moved {
@@ -79,8 +85,12 @@ pub(super) async fn differs(raft: &RaftNode, context: &Context, raft_id: RaftId)
 }
 
 /// Returns an error message if the feature level is too low to change a member's addresses.
-fn moves_in_vain(state: &ClusterState, config: &Config, known: &Member) -> Option<String> {
-    let changed = changed(&known.addresses, &config.addresses());
+fn unsupported_address_change(
+    state: &ClusterState,
+    config: &Config,
+    known: &Member,
+) -> Option<String> {
+    let changed = changed_addresses(&known.addresses, &config.addresses());
     (state.level < Level::SECOND).then(|| {
         format!(
             "other addresses: {}. Start it as before, or, to have it come back with the new ones, move {} \
@@ -91,7 +101,7 @@ fn moves_in_vain(state: &ClusterState, config: &Config, known: &Member) -> Optio
     })
 }
 
-fn difference(config: &Config, known: &Member) -> Option<String> {
+fn kind_mismatch(config: &Config, known: &Member) -> Option<String> {
     let was_witness = known.kind == MemberKind::Witness;
     (config.witness != was_witness).then(|| {
         format!(
@@ -101,7 +111,7 @@ fn difference(config: &Config, known: &Member) -> Option<String> {
     })
 }
 
-fn changed(known: &Addresses, now: &Addresses) -> Vec<String> {
+fn changed_addresses(known: &Addresses, now: &Addresses) -> Vec<String> {
     let read_write = (&known.proxy_read_write, &now.proxy_read_write);
     let read_only = (&known.proxy_read_only, &now.proxy_read_only);
     [

@@ -15,11 +15,11 @@ use pgha_node::rundir;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::shutdown::is_asked;
+use super::shutdown::is_shutdown_requested;
 
-const EMPTY_MAX: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const RETIRE: Retire = Retire {
     fast: Duration::from_secs(10),
@@ -31,45 +31,45 @@ const RETIRE: Retire = Retire {
 pub(super) struct Leftovers {
     outcome: watch::Receiver<Option<Result<(), String>>>,
     running: Arc<Mutex<Option<Running>>>,
-    ending: Option<(Arc<Config>, Arc<LocalPostgres>)>,
+    stop_target: Option<(Arc<Config>, Arc<LocalPostgres>)>,
 }
 
 impl Leftovers {
     /// Starts the task, which does nothing on a witness. A voter has `adopted` an epoch and may
     /// keep a standby running. On a voter the task also keeps retrying to stop processes whose
     /// storage hangs, because a primary may depend on this sidecar's grants.
-    pub(super) fn look_after(
+    pub(super) fn spawn(
         config: &Arc<Config>,
         server: Option<Arc<LocalPostgres>>,
         adopted: Option<Epoch>,
     ) -> Self {
-        let (tell, outcome) = watch::channel(None);
+        let (sender, outcome) = watch::channel(None);
         let running = Arc::default();
-        let ending = server.map(|server| (Arc::clone(config), server));
+        let stop_target = server.map(|server| (Arc::clone(config), server));
         let left = Self {
             outcome,
             running: Arc::clone(&running),
-            ending: ending.clone(),
+            stop_target: stop_target.clone(),
         };
         let runtime = Handle::current();
         tokio::task::spawn_blocking(move || {
-            let outcome = ending.map_or(Ok(()), |(config, server)| {
+            let outcome = stop_target.map_or(Ok(()), |(config, server)| {
                 if let Some(epoch) = adopted
-                    && let Some(standby) = runtime.block_on(goes_on(&server, epoch))
+                    && let Some(standby) = runtime.block_on(adopt_standby(&server, epoch))
                 {
                     *running.lock() = Some(standby);
                     return Ok(());
                 }
-                end(&config, &server, adopted.is_some())
+                stop_processes(&config, &server, adopted.is_some())
             });
-            tell.send_replace(Some(outcome.map_err(|error| format!("{error:#}"))));
+            sender.send_replace(Some(outcome.map_err(|error| format!("{error:#}"))));
         });
         left
     }
 
     /// Waits until none of the old processes runs, except for the standby that is returned. Only
     /// then may PostgreSQL be started.
-    pub(super) async fn settled(&self) -> anyhow::Result<Option<Running>> {
+    pub(super) async fn wait(&self) -> anyhow::Result<Option<Running>> {
         let mut view = self.outcome.clone();
         let outcome = view.wait_for(Option::is_some).await?.clone();
         outcome.unwrap_or(Ok(())).map_err(|why| anyhow!(why))?;
@@ -78,13 +78,16 @@ impl Leftovers {
 
     /// Waits for the task before this process exits. A standby that no agent took over is stopped
     /// on a requested shutdown, and keeps running after a failure.
-    pub(super) async fn leave(self) -> anyhow::Result<()> {
-        let running = self.settled().await?;
-        let Some((config, server)) = self.ending.filter(|_| running.is_some() && is_asked()) else {
+    pub(super) async fn finish(self) -> anyhow::Result<()> {
+        let running = self.wait().await?;
+        let Some((config, server)) = self
+            .stop_target
+            .filter(|_| running.is_some() && is_shutdown_requested())
+        else {
             return Ok(());
         };
         drop(running);
-        tokio::task::spawn_blocking(move || end(&config, &server, false)).await?
+        tokio::task::spawn_blocking(move || stop_processes(&config, &server, false)).await?
     }
 
     fn take_running(&self) -> Option<Running> {
@@ -93,7 +96,7 @@ impl Leftovers {
     }
 }
 
-async fn goes_on(server: &LocalPostgres, epoch: Epoch) -> Option<Running> {
+async fn adopt_standby(server: &LocalPostgres, epoch: Epoch) -> Option<Running> {
     match server.adopt(epoch).await {
         Ok(running) => running,
         Err(why) => {
@@ -107,19 +110,19 @@ async fn goes_on(server: &LocalPostgres, epoch: Epoch) -> Option<Running> {
     }
 }
 
-fn end(config: &Config, server: &LocalPostgres, votes: bool) -> anyhow::Result<()> {
+fn stop_processes(config: &Config, server: &LocalPostgres, votes: bool) -> anyhow::Result<()> {
     let options = server.guard_options()?;
-    let order = TakeOver {
+    let request = TakeOver {
         run_dir: server.layout.run_dir.clone(),
         scope: options.scope(),
         retire: RETIRE,
-        empty_timeout: EMPTY_MAX,
+        empty_timeout: EXIT_TIMEOUT,
     };
     let taken = loop {
-        match pgha_guard::take_over(&order) {
-            Err(error) if votes && !is_asked() => {
+        match pgha_guard::take_over(&request) {
+            Err(error) if votes && !is_shutdown_requested() => {
                 tracing::error!(%error, "what an earlier sidecar left does not end: it is tried again");
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(RETRY_INTERVAL);
             }
             taken => break taken?,
         }

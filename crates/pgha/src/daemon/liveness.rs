@@ -10,28 +10,28 @@ use pgha_node::context::Context;
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 
-use super::shutdown::ended;
+use super::shutdown::wait_for_shutdown;
 use crate::service_manager::{ServiceManager, status_line};
 
 /// How often to report. The service manager's watchdog timeout must exceed `agent_stall_ms` plus
 /// this.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports readiness to the service manager, then status changes, agent liveness and shutdown. A
 /// frozen agent stops the watchdog pings, which gets the sidecar restarted.
-pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Receiver<bool>) {
-    let Some(manager) = ServiceManager::of_this_process() else {
+pub(super) async fn notify_service_manager(context: Arc<Context>, shutdown: watch::Receiver<bool>) {
+    let Some(manager) = ServiceManager::from_env() else {
         return;
     };
     manager.notify(&NotifyState::Ready);
-    let (mut shown, mut ending) = (String::new(), false);
+    let (mut shown, mut is_stopping) = (String::new(), false);
     loop {
         let status = match context.node.joined() {
             Some(joined) => status_line(&joined.published.borrow().why),
             None => context.node.waiting.borrow().1.clone(),
         };
         if status != shown {
-            manager.shows(&status);
+            manager.notify_status(&status);
             shown = status;
         }
         // Before there is an agent, this task shows that the process is not frozen.
@@ -39,27 +39,27 @@ pub(super) async fn service_manager(context: Arc<Context>, shutdown: watch::Rece
         if context.node.joined().is_none() || agent_age() <= context.node.config.stall_timeout() {
             manager.notify(&NotifyState::Watchdog);
         }
-        if ending {
-            tokio::time::sleep(LOOK).await;
-        } else if tokio::time::timeout(LOOK, ended(shutdown.clone()))
+        if is_stopping {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        } else if tokio::time::timeout(POLL_INTERVAL, wait_for_shutdown(shutdown.clone()))
             .await
             .is_ok()
         {
-            ending = true;
+            is_stopping = true;
             manager.notify(&NotifyState::Stopping);
         }
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const WATCHDOG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reports a missing watchdog device. The guard lets no primary run without it.
-pub(super) async fn watchdog(context: Arc<Context>) {
+pub(super) async fn check_watchdog_device(context: Arc<Context>) {
     let Some(device) = &context.node.config.watchdog else {
         return;
     };
     loop {
-        let trouble = watchdog_obstacle(device).map(|why| Finding {
+        let finding = watchdog_obstacle(device).map(|why| Finding {
             text: format!(
                 "watchdog.device = {}: {why}. This member does not become primary",
                 device.display()
@@ -67,7 +67,7 @@ pub(super) async fn watchdog(context: Arc<Context>) {
             hint: "load the module of the device, for example `modprobe softdog`, and let this user write to it"
                 .to_owned(),
         });
-        context.node.troubles.note("watchdog", trouble);
-        tokio::time::sleep(LOOK_EVERY).await;
+        context.node.troubles.note("watchdog", finding);
+        tokio::time::sleep(WATCHDOG_POLL_INTERVAL).await;
     }
 }

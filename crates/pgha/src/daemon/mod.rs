@@ -40,8 +40,8 @@ use tokio::sync::watch;
 
 use crate::container::secret;
 use claim::Claimed;
-use group::{Group, Lease};
-use ports::Front;
+use group::{Lease, RaftGroup};
+use ports::Frontend;
 
 /// Runs the sidecar until shutdown or a fatal error.
 pub(crate) fn run(config: Config) -> ExitCode {
@@ -64,10 +64,10 @@ pub(crate) fn run(config: Config) -> ExitCode {
         .build();
     let runtime = match runtime.context("no threads") {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&error).into(),
+        Err(error) => return log_failure(&error).into(),
     };
     let outcome = runtime.block_on(serve(Arc::new(config)));
-    let code = outcome.map_or_else(|error| failed(&error), |()| 0);
+    let code = outcome.map_or_else(|error| log_failure(&error), |()| 0);
     // A task still waiting for the disk panics when it finds the timers gone. The shutdown was
     // clean by then, so keep the exit code.
     std::panic::set_hook(Box::new(move |_| {
@@ -79,7 +79,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
 }
 
 /// Logs the error and returns the exit code.
-fn failed(error: &anyhow::Error) -> u8 {
+fn log_failure(error: &anyhow::Error) -> u8 {
     tracing::error!("{error:#}");
     1
 }
@@ -88,30 +88,30 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let started = clock::now();
     // Install signal handlers first. Without them a shutdown request kills this process, and an
     // earlier sidecar's PostgreSQL may be slow to stop.
-    let (shutdown, hurry) = shutdown::signals()?;
-    let replacement = replace::requests()?;
-    let reload = shutdown::hangups()?;
+    let (shutdown, repeated_shutdown) = shutdown::handle_signals()?;
+    let replacement = replace::listen_for_sigusr2()?;
+    let reload = shutdown::listen_for_sighup()?;
     pgha_disk::make_room_to_start(&config);
     let held = rundir::prepare(&config)?;
     pooler::stop_orphans(&config).await;
     let mut claimed = Claimed::claim(&config).await?;
     let leftovers = claimed.leftovers.clone();
-    let context = Arc::new(claimed.context(config, started)?);
-    tokio::spawn(shutdown::reload(reload, Arc::clone(&context)));
-    let outcome = take_part(&context, claimed, shutdown, hurry, replacement).await;
+    let context = Arc::new(claimed.build_context(config, started)?);
+    tokio::spawn(shutdown::reload_on_sighup(reload, Arc::clone(&context)));
+    let outcome = run_member(&context, claimed, shutdown, repeated_shutdown, replacement).await;
     // However early this process exits, the next one must not find a half-stopped PostgreSQL.
-    let left = leftovers.leave().await;
+    let left = leftovers.finish().await;
     pgha_major_upgrade::end(&context.node).await;
     drop(held);
     outcome.and(left)
 }
 
 /// Runs this member on the claimed node until shutdown.
-async fn take_part(
+async fn run_member(
     context: &Arc<Context>,
     claimed: Claimed,
     shutdown: watch::Receiver<bool>,
-    hurry: watch::Receiver<u64>,
+    repeated_shutdown: watch::Receiver<u64>,
     replacement: Signal,
 ) -> anyhow::Result<()> {
     if *shutdown.borrow() {
@@ -121,12 +121,12 @@ async fn take_part(
     let is_new = claimed.is_new();
     let features = Features::new(context);
     let pooler_fence = claimed.bound.ports.pooler_fence();
-    let front = Front::open(context, &features, claimed.bound)?;
-    tokio::spawn(liveness::service_manager(
+    let frontend = Frontend::open(context, &features, claimed.bound)?;
+    tokio::spawn(liveness::notify_service_manager(
         Arc::clone(context),
         shutdown.clone(),
     ));
-    tokio::spawn(liveness::watchdog(Arc::clone(context)));
+    tokio::spawn(liveness::check_watchdog_device(Arc::clone(context)));
     tracing::info!(
         name = %config.name, cluster = config.cluster, listen = %config.listeners.grpc,
         "the sidecar is up"
@@ -140,43 +140,50 @@ async fn take_part(
     }
     let outcome = tokio::select! {
         outcome = context.formation.run(&context.node.waiting) => outcome?,
-        () = shutdown::ended(shutdown.clone()) => {
-            front.clients.dismiss().await;
+        () = shutdown::wait_for_shutdown(shutdown.clone()) => {
+            frontend.clients.shut_down().await;
             return Ok(());
         }
     };
     let entry =
-        retire_store::leave_as(outcome, config.raft_dir(), retire_store::STARTING_MAX).await;
+        retire_store::keep_or_retire(outcome, config.raft_dir(), retire_store::STARTUP_TIMEOUT)
+            .await;
     note_name(&config.data_dir, &config.name);
-    let group = Group::start(&claimed.store, &front.raft, entry).await?;
-    let waits = |reason, text: &str| context.node.waiting.send_replace((reason, text.to_owned()));
-    waits(Reason::Forming, "the Raft group is starting");
+    let group = RaftGroup::start(&claimed.store, &frontend.raft, entry).await?;
+    let set_waiting =
+        |reason, text: &str| context.node.waiting.send_replace((reason, text.to_owned()));
+    set_waiting(Reason::Forming, "the Raft group is starting");
     let (raft, binding) = (&group.raft, &group.binding);
     let (own_raft, own_context) = (|| Arc::clone(raft), || Arc::clone(context));
     access::follow(&context.node.access, raft, &config.data_dir);
-    tokio::spawn(group::found(own_raft(), own_context()));
+    tokio::spawn(group::create_cluster(own_raft(), own_context()));
     tokio::spawn(follow_members(own_raft(), own_context()));
     tokio::spawn(admission::watch(own_raft(), own_context()));
-    let stands_still = stall::watch(own_raft(), binding.raft_id, own_context());
-    tokio::spawn(stands_still);
-    let lease = Lease::start(context, &claimed.store, &group, &front.lease)?;
+    let stall_watch = stall::watch(own_raft(), binding.raft_id, own_context());
+    tokio::spawn(stall_watch);
+    let lease = Lease::start(context, &claimed.store, &group, &frontend.lease)?;
     let holder = || lease.holder.clone();
-    let next =
-        retire_store::leave_when_ruled_out(own_raft(), binding.generation, own_context(), holder());
-    tokio::spawn(next);
-    let asked =
-        retire_store::leave_when_replaced(own_raft(), own_context(), holder(), entry.is_known);
-    tokio::spawn(asked);
+    let ruled_out = retire_store::retire_when_superseded(
+        own_raft(),
+        binding.generation,
+        own_context(),
+        holder(),
+    );
+    tokio::spawn(ruled_out);
+    let replaced =
+        retire_store::retire_when_replaced(own_raft(), own_context(), holder(), entry.is_known);
+    tokio::spawn(replaced);
     let own_store = Arc::new(OwnStore::new(own_raft(), context.node.nonce));
-    let proved = retire_store::leave_when_rolled_back(own_store.proof(), own_context(), holder());
-    tokio::spawn(proved);
-    front.clients.belong_to(&binding.cluster_id);
-    waits(
+    let rolled_back =
+        retire_store::retire_when_rolled_back(own_store.proof(), own_context(), holder());
+    tokio::spawn(rolled_back);
+    frontend.clients.set_cluster(&binding.cluster_id);
+    set_waiting(
         Reason::Starting,
         "PostgreSQL of an earlier sidecar is being ended",
     );
-    let running = claimed.leftovers.settled().await?;
-    let mut agent = assemble(context, raft, own_store, lease, running, shutdown.clone())?;
+    let running = claimed.leftovers.wait().await?;
+    let mut agent = build_agent(context, raft, own_store, lease, running, shutdown.clone())?;
     if let Some(backups) = &features.backups {
         let catch_up = pgha_backup::catch_up(&context.node, backups);
         agent.spares_the_primary(pgha_backup::copies(&context.node, backups), catch_up);
@@ -185,12 +192,15 @@ async fn take_part(
     let routing = features::start(context, &features, &pooler_fence)?;
     secret::watch(context);
     let callbacks = Callbacks::start(&context.node);
-    let _given_back_at_the_end = virtual_ip::start(&routing)?;
-    tokio::spawn(shutdown::pass_on(hurry, agent.events()));
+    let _virtual_ip = virtual_ip::start(&routing)?;
+    tokio::spawn(shutdown::forward_repeated_requests(
+        repeated_shutdown,
+        agent.events(),
+    ));
     tokio::spawn(replace::watch(replacement, Arc::clone(context)));
-    let own = identity::differs(raft, context, binding.raft_id);
-    let end = shutdown::end(raft, agent, &context.gate, shutdown, own).await;
-    front.clients.dismiss().await;
+    let mismatch = identity::wait_for_mismatch(raft, context, binding.raft_id);
+    let end = shutdown::run_until_exit(raft, agent, &context.gate, shutdown, mismatch).await;
+    frontend.clients.shut_down().await;
     if let Some(callbacks) = callbacks {
         callbacks.end().await;
     }
@@ -199,7 +209,7 @@ async fn take_part(
 
 /// Creates the agent. No PostgreSQL is running at this point, except for a standby that is taken
 /// over.
-fn assemble(
+fn build_agent(
     context: &Arc<Context>,
     raft: &Arc<RaftNode>,
     own_store: Arc<OwnStore>,

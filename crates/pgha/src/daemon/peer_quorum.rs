@@ -10,39 +10,39 @@ use pgha_core::{MemberName, RaftId};
 use pgha_guard::clock;
 use pgha_node::context::Joined;
 
-const PAUSE: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for grants, in addition to a restarted voter's start delay.
-const GRANTS_MAX: Duration = Duration::from_secs(20);
+const GRANTS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Consecutive checks that must succeed, because the last report of a member that is being replaced
 /// stays valid briefly.
-const LOOKS: u32 = 3;
+const CONSECUTIVE_CHECKS: u32 = 3;
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Look {
+enum PeerQuorum {
     /// A quorum of the voters supports the primary without this member.
-    Spared,
+    Reached,
     /// The other voters are a quorum, but too few of them support the primary.
     NotYet,
     /// The other voters are no quorum, even if all of them support the primary.
-    Never,
+    Impossible,
 }
 
 /// Waits until enough other voters support the primary. Fails if the primary would lose its lease.
-pub(super) async fn quorum_without_me(joined: &Joined, me: &MemberName) -> anyhow::Result<()> {
+pub(super) async fn wait_for_peer_quorum(joined: &Joined, me: &MemberName) -> anyhow::Result<()> {
     let start_wait = joined.raft.state().borrow().state.settings.start_wait();
-    let until = clock::now() + start_wait + GRANTS_MAX;
-    let mut looks = 0;
+    let until = clock::now() + start_wait + GRANTS_TIMEOUT;
+    let mut successes = 0;
     loop {
-        match look(joined, me) {
-            Look::Spared => looks += 1,
-            Look::NotYet => looks = 0,
-            Look::Never => {
+        match check_peers(joined, me) {
+            PeerQuorum::Reached => successes += 1,
+            PeerQuorum::NotYet => successes = 0,
+            PeerQuorum::Impossible => {
                 tracing::warn!("without this member no quorum supports a primary: writes may wait");
                 return Ok(());
             }
         }
-        if looks >= LOOKS {
+        if successes >= CONSECUTIVE_CHECKS {
             return Ok(());
         }
         if clock::now() >= until {
@@ -54,44 +54,44 @@ pub(super) async fn quorum_without_me(joined: &Joined, me: &MemberName) -> anyho
             );
             return Ok(());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn look(joined: &Joined, me: &MemberName) -> Look {
+fn check_peers(joined: &Joined, me: &MemberName) -> PeerQuorum {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();
-    let heard = joined.peers.heard();
+    let received = joined.peers.heard();
     let (now, lease) = (clock::now(), view.state.settings.lease().lease());
     let epoch = view.state.primary().filter(|record| record.opened);
     let epoch = epoch.map(|record| record.epoch);
-    let supports = |heard: &ReceivedReport| {
-        let grant = &heard.report.grant;
-        let lives = heard.refused_at.is_none() && now < heard.at + lease / 2;
-        lives && Some(grant.epoch) == epoch && grant.promised && !grant.silent
+    let supports = |received: &ReceivedReport| {
+        let grant = &received.report.grant;
+        let is_alive = received.refused_at.is_none() && now < received.at + lease / 2;
+        is_alive && Some(grant.epoch) == epoch && grant.promised && !grant.silent
     };
     let name = |id: &RaftId| role.members.get(id).map(|peer| &peer.name);
     let is_me = |id: &RaftId| name(id) == Some(me);
-    let heard_of = |id: &RaftId| heard.get(name(id)?);
-    let does = |id: &RaftId| heard_of(id).is_some_and(supports);
+    let report_of = |id: &RaftId| received.get(name(id)?);
+    let is_supporter = |id: &RaftId| report_of(id).is_some_and(supports);
     let sets = role.committed_voters.iter().chain(&role.effective_voters);
-    judge(sets, is_me, does)
+    check_voter_sets(sets, is_me, is_supporter)
 }
 
-fn judge<'a>(
+fn check_voter_sets<'a>(
     sets: impl Iterator<Item = &'a BTreeSet<RaftId>>,
     is_me: impl Fn(&RaftId) -> bool,
     supports: impl Fn(&RaftId) -> bool,
-) -> Look {
-    let mut found = Look::Spared;
+) -> PeerQuorum {
+    let mut found = PeerQuorum::Reached;
     for set in sets {
         let others: Vec<&RaftId> = set.iter().filter(|id| !is_me(id)).collect();
         let quorum = set.len() / 2 + 1;
         if others.len() < quorum {
-            return Look::Never;
+            return PeerQuorum::Impossible;
         }
         if others.into_iter().filter(|id| supports(id)).count() < quorum {
-            found = Look::NotYet;
+            found = PeerQuorum::NotYet;
         }
     }
     found
@@ -102,22 +102,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_others_have_to_be_a_quorum_of_each_half() {
+    fn peers_must_form_a_quorum_of_each_joint_voter_set() {
         let set = |ids: &[u64]| -> BTreeSet<RaftId> { ids.iter().copied().map(RaftId).collect() };
-        let look = |sets: &[BTreeSet<RaftId>], support: &[u64]| {
-            judge(sets.iter(), |id| id.0 == 1, |id| support.contains(&id.0))
+        let check = |sets: &[BTreeSet<RaftId>], support: &[u64]| {
+            check_voter_sets(sets.iter(), |id| id.0 == 1, |id| support.contains(&id.0))
         };
         let three = [set(&[1, 2, 3])];
-        assert_eq!(look(&three, &[2, 3]), Look::Spared);
+        assert_eq!(check(&three, &[2, 3]), PeerQuorum::Reached);
         assert_eq!(
-            look(&three, &[1, 2]),
-            Look::NotYet,
+            check(&three, &[1, 2]),
+            PeerQuorum::NotYet,
             "one was replaced lately"
         );
-        assert_eq!(look(&[set(&[1, 2])], &[2]), Look::Never);
+        assert_eq!(check(&[set(&[1, 2])], &[2]), PeerQuorum::Impossible);
         let joint = [set(&[1, 2, 3]), set(&[2, 3, 4])];
-        assert_eq!(look(&joint, &[2, 3]), Look::Spared);
-        assert_eq!(look(&joint, &[3, 4]), Look::NotYet);
-        assert_eq!(look(&[set(&[2, 3])], &[2, 3]), Look::Spared, "a learner");
+        assert_eq!(check(&joint, &[2, 3]), PeerQuorum::Reached);
+        assert_eq!(check(&joint, &[3, 4]), PeerQuorum::NotYet);
+        assert_eq!(
+            check(&[set(&[2, 3])], &[2, 3]),
+            PeerQuorum::Reached,
+            "a learner"
+        );
     }
 }

@@ -17,13 +17,13 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The bound ports: once this exists, no port can turn out to be taken.
-pub(super) struct Bound {
+pub(super) struct BoundPorts {
     pub(super) grpc: TcpListener,
     pub(super) http: TcpListener,
     pub(super) ports: Ports,
 }
 
-impl Bound {
+impl BoundPorts {
     pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
         let listeners = &config.listeners;
         let limits = Limits {
@@ -43,7 +43,7 @@ impl Bound {
     }
 
     /// Starts recording each session's client address, for `pgha.clients()`.
-    pub(super) fn note_clients(&mut self, config: &Config) -> Option<Arc<Visits>> {
+    pub(super) fn track_clients(&mut self, config: &Config) -> Option<Arc<Visits>> {
         if config.witness {
             return None;
         }
@@ -65,20 +65,20 @@ fn bind(key: &str, address: std::net::SocketAddr) -> anyhow::Result<TcpListener>
 }
 
 /// How long shutdown waits for open connections.
-const DISMISS_MAX: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The running ports for applications. Until there is a cluster, they hold and refuse connections
 /// as they do without a primary.
-pub(super) struct Clients {
+pub(super) struct ClientPorts {
     cluster: Arc<OnceLock<ClusterTag>>,
-    end: CancellationToken,
+    cancel: CancellationToken,
     running: JoinHandle<()>,
 }
 
-impl Clients {
+impl ClientPorts {
     /// Accepts connections, and holds them until there is a route.
-    pub(super) fn admit(ports: Ports, context: &Context) -> Self {
-        let end = CancellationToken::new();
+    pub(super) fn start(ports: Ports, context: &Context) -> Self {
+        let cancel = CancellationToken::new();
         let cluster = Arc::default();
         let wiring = Wiring {
             gate: Arc::clone(&context.gate),
@@ -86,10 +86,10 @@ impl Clients {
             routes: context.routes.subscribe(),
             cluster: Arc::clone(&cluster),
         };
-        let running = ports.run(wiring, end.clone());
+        let running = ports.run(wiring, cancel.clone());
         Self {
             cluster,
-            end,
+            cancel,
             running: tokio::spawn(async move {
                 if let Err(error) = running.await {
                     tracing::error!(%error, "the ports accept no client any more: restart the sidecar");
@@ -99,45 +99,45 @@ impl Clients {
     }
 
     /// Sets the cluster: from now on connections go to and come from the other members.
-    pub(super) fn belong_to(&self, cluster_id: &ClusterId) {
+    pub(super) fn set_cluster(&self, cluster_id: &ClusterId) {
         self.cluster.get_or_init(|| ClusterTag::of(cluster_id));
     }
 
     /// Closes the ports and their connections.
-    pub(super) async fn dismiss(self) {
-        self.end.cancel();
-        let _ = tokio::time::timeout(DISMISS_MAX, self.running).await;
+    pub(super) async fn shut_down(self) {
+        self.cancel.cancel();
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.running).await;
     }
 }
 
 /// The running listeners, with slots for the services that start later. Until this member belongs
 /// to a cluster, they report what it is waiting for.
-pub(super) struct Front {
+pub(super) struct Frontend {
     pub(super) raft: RaftService,
     pub(super) lease: LeaseSlot,
-    pub(super) clients: Clients,
+    pub(super) clients: ClientPorts,
 }
 
-impl Front {
+impl Frontend {
     /// Starts serving gRPC and HTTP, and holding PostgreSQL clients.
     pub(super) fn open(
         context: &Arc<Context>,
         features: &Arc<Features>,
-        bound: Bound,
+        bound: BoundPorts,
     ) -> anyhow::Result<Self> {
-        let front = Self {
+        let frontend = Self {
             raft: RaftService::new(),
             lease: LeaseSlot::default(),
-            clients: Clients::admit(bound.ports, context),
+            clients: ClientPorts::start(bound.ports, context),
         };
         grpc::start(
             bound.grpc,
             context,
             features,
-            front.raft.clone(),
-            front.lease.clone(),
+            frontend.raft.clone(),
+            frontend.lease.clone(),
         )?;
         http::start(bound.http, context, features)?;
-        Ok(front)
+        Ok(frontend)
     }
 }

@@ -17,15 +17,15 @@ use pgha_runtime::restart;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_stream::StreamExt as _;
 
-use super::peer_quorum::quorum_without_me;
-use super::shutdown::is_asked;
+use super::peer_quorum::wait_for_peer_quorum;
+use super::shutdown::is_shutdown_requested;
 
 /// How long to wait for this member to stream after a handover, or to finish cloning.
-const FOLLOWS_MAX: Duration = Duration::from_secs(600);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Handles SIGUSR2, which by default would kill the sidecar. A signal that arrives before this
 /// member has joined stays pending until then.
-pub(super) fn requests() -> anyhow::Result<Signal> {
+pub(super) fn listen_for_sigusr2() -> anyhow::Result<Signal> {
     Ok(signal(SignalKind::user_defined2())?)
 }
 
@@ -34,7 +34,7 @@ pub(super) fn requests() -> anyhow::Result<Signal> {
 pub(super) async fn watch(mut requests: Signal, context: Arc<Context>) {
     while requests.recv().await.is_some() {
         tracing::info!("SIGUSR2: asked to make room for the program that is installed now");
-        if let Err(why) = make_room(&context).await {
+        if let Err(why) = replace_process(&context).await {
             let why = format!("{why:#}");
             tracing::error!(
                 why,
@@ -44,27 +44,30 @@ pub(super) async fn watch(mut requests: Signal, context: Arc<Context>) {
     }
 }
 
-async fn make_room(context: &Arc<Context>) -> anyhow::Result<()> {
+async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
     let joined = context.node.joined().context("it has no cluster yet")?;
     let level = joined.raft.state().borrow().state.level;
     restart::check(level).await?;
     let me = &context.node.config.name;
-    let was_primary = serves(joined, me).is_some();
+    let was_primary = primary_epoch(joined, me).is_some();
     if was_primary {
         // Check the other voters before the handover as well: the next primary needs their support.
-        quorum_without_me(joined, me).await?;
+        wait_for_peer_quorum(joined, me).await?;
         hand_over(context, joined).await?;
     }
     await_replica(joined, was_primary).await?;
-    quorum_without_me(joined, me).await?;
+    wait_for_peer_quorum(joined, me).await?;
     leave_the_lead(joined, me).await;
-    ensure!(!is_asked(), "it was asked to end");
-    ensure!(serves(joined, me).is_none(), "it has just become primary");
+    ensure!(!is_shutdown_requested(), "it was asked to end");
+    ensure!(
+        primary_epoch(joined, me).is_none(),
+        "it has just become primary"
+    );
     restart::again()
 }
 
 /// The epoch in which this member is the primary.
-fn serves(joined: &Joined, me: &MemberName) -> Option<Epoch> {
+fn primary_epoch(joined: &Joined, me: &MemberName) -> Option<Epoch> {
     let view = joined.raft.state().borrow().clone();
     let record = view.state.primary().filter(|record| record.node == *me);
     record.map(|record| record.epoch)
@@ -73,8 +76,8 @@ fn serves(joined: &Joined, me: &MemberName) -> Option<Epoch> {
 /// Hands over like a manual switchover to a named replica, which waits for that replica even on a
 /// busy machine and promotes no other. A refusal changes nothing, so the next replica is tried.
 async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()> {
-    let heard = joined.peers.heard();
-    let reports = heard.values().map(|heard| &heard.report);
+    let received = joined.peers.heard();
+    let reports = received.values().map(|received| &received.report);
     let mut replicas: Vec<_> = reports
         .filter(|report| report.state == MemberState::Streaming)
         .collect();
@@ -82,10 +85,10 @@ async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()
     let mut refused = "no replica streams".to_owned();
     for replica in replicas {
         // Another member has already taken over.
-        let Some(epoch) = serves(joined, &context.node.config.name) else {
+        let Some(epoch) = primary_epoch(joined, &context.node.config.name) else {
             return Ok(());
         };
-        let outcome = switch(context, &replica.name, epoch).await?;
+        let outcome = switch_over(context, &replica.name, epoch).await?;
         match outcome.kind() {
             Kind::Done => return Ok(()),
             Kind::Refused => refused = outcome.text,
@@ -96,22 +99,22 @@ async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()
 }
 
 /// Requests a switchover from the primary of `epoch`, never from a later one.
-async fn switch(
+async fn switch_over(
     context: &Arc<Context>,
     to: &MemberName,
     epoch: Epoch,
 ) -> anyhow::Result<v1::Outcome> {
-    let order = v1::SwitchoverRequest {
+    let request = v1::SwitchoverRequest {
         to: Some(to.to_string()),
         seen_epoch: Some(epoch.0),
         ..v1::SwitchoverRequest::default()
     };
     let failed = |status: tonic::Status| anyhow!("{}", status.message());
-    let told = PrimaryChange::Switchover(order)
+    let stream = PrimaryChange::Switchover(request)
         .request(&context.node)
         .await;
-    let mut told = told.map_err(failed)?.into_inner();
-    while let Some(progress) = told.next().await {
+    let mut stream = stream.map_err(failed)?.into_inner();
+    while let Some(progress) = stream.next().await {
         // The transport's message would not help the operator: the connection was to the Raft
         // leader, which may be in the middle of its own replacement.
         let progress = progress.map_err(|status| {
@@ -136,7 +139,7 @@ async fn await_replica(joined: &Joined, was_primary: bool) -> anyhow::Result<()>
         MemberState::Streaming => true,
         _ => !was_primary,
     });
-    let ready = tokio::time::timeout(FOLLOWS_MAX, ready).await;
-    ready.with_context(|| format!("it does not follow within {FOLLOWS_MAX:?}"))??;
+    let ready = tokio::time::timeout(FOLLOW_TIMEOUT, ready).await;
+    ready.with_context(|| format!("it does not follow within {FOLLOW_TIMEOUT:?}"))??;
     Ok(())
 }

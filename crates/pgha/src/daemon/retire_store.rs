@@ -17,22 +17,22 @@ use super::shutdown;
 
 /// Timeout for moving the store while PostgreSQL may be running: a slow disk must not keep it
 /// alive.
-const RUNNING_MAX: Duration = Duration::from_secs(1);
+const RUNNING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for moving the store during startup. It is generous, because the next process would find
 /// the disk just as slow.
-pub(super) const STARTING_MAX: Duration = Duration::from_secs(30);
+pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Retires the store of a member that may be serving. Closes the gate before any disk IO. The guard
 /// stops PostgreSQL when this process exits.
-async fn stop(why: Outcome, context: &Context, lease: &HolderHandle) {
+async fn fence_and_retire(why: Outcome, context: &Context, lease: &HolderHandle) {
     context.gate.close();
     lease.drop_lease();
-    leave_as(why, context.node.config.raft_dir(), RUNNING_MAX).await;
+    keep_or_retire(why, context.node.config.raft_dir(), RUNNING_TIMEOUT).await;
 }
 
 /// Returns the member's entry if it may keep its store. Otherwise logs why, moves the store aside
 /// and restarts. On failure the process exits, and the next one decides about the same store again.
-pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Duration) -> Entry {
+pub(super) async fn keep_or_retire(outcome: Outcome, raft_dir: PathBuf, within: Duration) -> Entry {
     let mut ruled_out = None;
     match outcome {
         Outcome::Member(entry) => return entry,
@@ -72,7 +72,7 @@ pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Durati
         Ok(Ok(Ok(moved_to))) => {
             let moved_to = moved_to.display();
             tracing::warn!("the Raft store was moved to {moved_to}, nothing was deleted");
-            if shutdown::is_asked() {
+            if shutdown::is_shutdown_requested() {
                 restart::exit(0);
             }
             restart::again();
@@ -85,27 +85,27 @@ pub(super) async fn leave_as(outcome: Outcome, raft_dir: PathBuf, within: Durati
 }
 
 /// Interval between requests to the other members, which may all be down.
-const ASK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a quorum after which the member counts as partitioned. Longer than an election.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
+const PARTITION_DELAY: Duration = Duration::from_secs(5);
 
 /// Retires a store that was rolled back to an old copy. The member has forgotten its promises and
 /// votes since then, so it rejoins as if it had lost its store (P9). Waits indefinitely for another
 /// member's proof: those that remember a later state may have been unreachable at startup.
-pub(super) async fn leave_when_rolled_back(
+pub(super) async fn retire_when_rolled_back(
     mut proof: watch::Receiver<Option<WentBack>>,
     context: Arc<Context>,
     lease: HolderHandle,
 ) {
     if let Ok(Some(proof)) = proof.wait_for(Option::is_some).await.map(|proof| *proof) {
-        stop(Outcome::WentBack(proof), &context, &lease).await;
+        fence_and_retire(Outcome::WentBack(proof), &context, &lease).await;
     }
 }
 
 /// Polls the other members until one confirms this member's Raft id, and again after any long loss
 /// of quorum. If the id was replaced, or the member was removed while partitioned, it would not
 /// find out otherwise, because no member contacts the old id.
-pub(super) async fn leave_when_replaced(
+pub(super) async fn retire_when_replaced(
     raft: Arc<RaftNode>,
     context: Arc<Context>,
     lease: HolderHandle,
@@ -117,23 +117,23 @@ pub(super) async fn leave_when_replaced(
             if role.wait_for(|role| !role.quorum_fresh).await.is_err() {
                 return;
             }
-            tokio::time::sleep(CUT_OFF_AFTER).await;
+            tokio::time::sleep(PARTITION_DELAY).await;
             if role.borrow().quorum_fresh {
                 continue;
             }
         }
-        tokio::time::sleep(ASK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         match context.formation.resumed().await {
             Outcome::Member(entry) => is_known |= entry.is_known,
             other => break other,
         }
     };
-    stop(outcome, &context, &lease).await;
+    fence_and_retire(outcome, &context, &lease).await;
 }
 
 /// Retires the store once another member reports a later generation. The quorum was then recovered
 /// without this member, and anything it does in the old generation happens outside the cluster.
-pub(super) async fn leave_when_ruled_out(
+pub(super) async fn retire_when_superseded(
     raft: Arc<RaftNode>,
     mine: Generation,
     context: Arc<Context>,
@@ -141,6 +141,6 @@ pub(super) async fn leave_when_ruled_out(
 ) {
     let mut seen = raft.generation_seen();
     if let Ok(newer) = seen.wait_for(|seen| *seen > mine).await.map(|seen| *seen) {
-        stop(Outcome::RuledOut(newer), &context, &lease).await;
+        fence_and_retire(Outcome::RuledOut(newer), &context, &lease).await;
     }
 }

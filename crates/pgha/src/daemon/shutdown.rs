@@ -13,59 +13,62 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
 /// After this long, a sidecar that is shutting down exits even if it could not hand over.
-const STOP_MAX: Duration = Duration::from_secs(30);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the agent's task to finish.
-const AGENT_ENDS_MAX: Duration = Duration::from_secs(1);
+const AGENT_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-static ASKED: AtomicBool = AtomicBool::new(false);
+static SHUTDOWN_REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// Returns true if shutdown was requested. A re-executed process would not know of the request.
-pub(super) fn is_asked() -> bool {
-    ASKED.load(Ordering::Acquire)
+pub(super) fn is_shutdown_requested() -> bool {
+    SHUTDOWN_REQUESTED.load(Ordering::Acquire)
 }
 
 /// Handles SIGTERM and SIGINT. Returns two channels: whether shutdown was requested, and the number
 /// of repeated requests.
-pub(super) fn signals() -> anyhow::Result<(watch::Receiver<bool>, watch::Receiver<u64>)> {
+pub(super) fn handle_signals() -> anyhow::Result<(watch::Receiver<bool>, watch::Receiver<u64>)> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let (shutdown, shutdown_view) = watch::channel(false);
-    let (hurry, hurry_view) = watch::channel(0);
+    let (repeats, repeats_view) = watch::channel(0);
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
-            ASKED.store(true, Ordering::Release);
+            SHUTDOWN_REQUESTED.store(true, Ordering::Release);
             if shutdown.send_replace(true) {
                 tracing::warn!("asked again to end");
-                hurry.send_modify(|count| *count += 1);
+                repeats.send_modify(|count| *count += 1);
             } else {
                 tracing::info!("asked to end");
             }
         }
     });
-    Ok((shutdown_view, hurry_view))
+    Ok((shutdown_view, repeats_view))
 }
 
-pub(super) async fn ended(mut shutdown: watch::Receiver<bool>) {
-    if shutdown.wait_for(|asked| *asked).await.is_err() {
+pub(super) async fn wait_for_shutdown(mut shutdown: watch::Receiver<bool>) {
+    if shutdown.wait_for(|requested| *requested).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
 /// Forwards repeated shutdown requests to the agent.
-pub(super) async fn pass_on(mut hurry: watch::Receiver<u64>, events: mpsc::UnboundedSender<Event>) {
-    while hurry.changed().await.is_ok() {
+pub(super) async fn forward_repeated_requests(
+    mut repeats: watch::Receiver<u64>,
+    events: mpsc::UnboundedSender<Event>,
+) {
+    while repeats.changed().await.is_ok() {
         let _ = events.send(Event::Hurry);
     }
 }
 
 /// Runs the agent until it has stopped everything, the shutdown times out, Raft fails, or
 /// `misplaced` reports that this process cannot be the member that owns the store.
-pub(super) async fn end(
+pub(super) async fn run_until_exit(
     raft: &Arc<RaftNode>,
     agent: Agent,
     gate: &Gate,
@@ -76,11 +79,11 @@ pub(super) async fn end(
     let mut agent = tokio::spawn(agent.run());
     let outcome = tokio::select! {
         outcome = &mut agent => return outcome.context("the agent ended")?,
-        () = async { ended(shutdown).await; tokio::time::sleep(STOP_MAX).await } => {
-            tracing::warn!("no other member took over, or PostgreSQL did not stop, within {STOP_MAX:?}: the sidecar ends all the same");
+        () = async { wait_for_shutdown(shutdown).await; tokio::time::sleep(SHUTDOWN_TIMEOUT).await } => {
+            tracing::warn!("no other member took over, or PostgreSQL did not stop, within {SHUTDOWN_TIMEOUT:?}: the sidecar ends all the same");
             Ok(())
         }
-        why = fatally(&mut fatal) => Err(anyhow!("{why}")),
+        why = wait_for_fatal_error(&mut fatal) => Err(anyhow!("{why}")),
         why = misplaced => Err(anyhow!("{why}")),
     };
     // When the agent stops, the guard assumes that this process has exited and releases the lease.
@@ -88,13 +91,13 @@ pub(super) async fn end(
     gate.close();
     // An agent still running during runtime shutdown would panic at its next timer.
     agent.abort();
-    let _ended = tokio::time::timeout(AGENT_ENDS_MAX, agent).await;
+    let _ended = tokio::time::timeout(AGENT_EXIT_TIMEOUT, agent).await;
     outcome
 }
 
 /// Waits for a fatal Raft error. Never returns if Raft was stopped deliberately, because this
 /// process is then about to be replaced.
-async fn fatally(fatal: &mut watch::Receiver<Option<RaftFailure>>) -> String {
+async fn wait_for_fatal_error(fatal: &mut watch::Receiver<Option<RaftFailure>>) -> String {
     let why = match fatal.wait_for(Option::is_some).await {
         Ok(why) => why.as_ref().map(ToString::to_string),
         Err(_) => None,
@@ -106,12 +109,12 @@ async fn fatally(fatal: &mut watch::Receiver<Option<RaftFailure>>) -> String {
 }
 
 /// Handles SIGHUP, which by default would kill the sidecar, and the primary with it.
-pub(super) fn hangups() -> anyhow::Result<Signal> {
+pub(super) fn listen_for_sighup() -> anyhow::Result<Signal> {
     Ok(signal(SignalKind::hangup())?)
 }
 
 /// Reloads PostgreSQL's configuration on each SIGHUP, like `pgha-ctl reload`.
-pub(super) async fn reload(mut requests: Signal, context: Arc<Context>) {
+pub(super) async fn reload_on_sighup(mut requests: Signal, context: Arc<Context>) {
     while requests.recv().await.is_some() {
         match context
             .node

@@ -13,9 +13,9 @@ use pgha_node::context::Context;
 use pgha_raft::{RaftNode, RoleView};
 
 /// How often the Raft leader checks its agent.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the transfer to one voter.
-const TRANSFER_MAX: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Transfers leadership whenever this member is the Raft leader and its agent has not started, or
 /// has stalled for longer than `agent_stall_ms`.
@@ -23,7 +23,7 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
     let stall = context.node.config.stall_timeout();
     let mut role = raft.role();
     while role.wait_for(|role| role.is_leader).await.is_ok() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let runs = context.node.joined();
         if runs.is_some() && context.holder.agent_age(clock::now()) <= stall {
             continue;
@@ -33,11 +33,13 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
             None => "does not run yet",
         };
         tracing::error!("the agent {what}: the Raft lead is handed over");
-        let heard = runs.map(|joined| joined.peers.heard()).unwrap_or_default();
-        let heard = heard.into_iter().map(|(name, heard)| (name, heard.at));
-        let others = successors(&role.borrow().clone(), me, &heard.collect());
+        let last_seen = runs.map(|joined| joined.peers.heard()).unwrap_or_default();
+        let last_seen = last_seen
+            .into_iter()
+            .map(|(name, last_seen)| (name, last_seen.at));
+        let others = successors(&role.borrow().clone(), me, &last_seen.collect());
         for other in others {
-            match raft.transfer_leadership(other, TRANSFER_MAX).await {
+            match raft.transfer_leadership(other, TRANSFER_TIMEOUT).await {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%other, %error, "it does not take the lead"),
             }
@@ -46,8 +48,8 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
 }
 
 /// Returns the other voters, most recently seen first, as those are the most likely to be alive.
-fn successors(role: &RoleView, me: RaftId, heard: &BTreeMap<MemberName, Mono>) -> Vec<RaftId> {
-    let at = |id: &RaftId| heard.get(&role.members.get(id)?.name).copied();
+fn successors(role: &RoleView, me: RaftId, last_seen: &BTreeMap<MemberName, Mono>) -> Vec<RaftId> {
+    let at = |id: &RaftId| last_seen.get(&role.members.get(id)?.name).copied();
     let mut others: Vec<RaftId> = role.voters.iter().copied().filter(|id| *id != me).collect();
     others.sort_by_key(|id| Reverse(at(id)));
     others
@@ -60,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_was_heard_last_is_asked_first() {
+    fn the_most_recently_seen_voter_is_tried_first() {
         let peer = |id: u64| {
             let peer = Peer {
                 name: MemberName(format!("n{id}")),
@@ -73,9 +75,9 @@ mod tests {
             voters: (1..=4).map(RaftId).collect(),
             ..RoleView::default()
         };
-        let heard = [("n2", 10), ("n4", 30), ("n1", 40)];
-        let heard = heard.map(|(name, at)| (MemberName::from(name), Mono::from_millis(at)));
-        let asked = successors(&role, RaftId(1), &heard.into());
-        assert_eq!(asked, [RaftId(4), RaftId(2), RaftId(3)]);
+        let last_seen = [("n2", 10), ("n4", 30), ("n1", 40)];
+        let last_seen = last_seen.map(|(name, at)| (MemberName::from(name), Mono::from_millis(at)));
+        let candidates = successors(&role, RaftId(1), &last_seen.into());
+        assert_eq!(candidates, [RaftId(4), RaftId(2), RaftId(3)]);
     }
 }

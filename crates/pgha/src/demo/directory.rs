@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
 /// How long killed processes may take to exit.
-const ENDS_WITHIN: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The demo's directory, locked until this is dropped.
 pub(super) struct Directory {
@@ -45,7 +45,7 @@ impl Directory {
             );
         }
         let directory = Self { path, _lock: lock };
-        directory.end_processes()?;
+        directory.kill_processes()?;
         for entry in fs::read_dir(&directory.path)? {
             let path = entry?.path();
             let removed = match path.is_dir() {
@@ -71,8 +71,8 @@ impl Directory {
     }
 
     /// Kills the processes that run on the data in this directory, as the data is thrown away.
-    pub(super) fn end_processes(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + ENDS_WITHIN;
+    pub(super) fn kill_processes(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + KILL_TIMEOUT;
         loop {
             let left = self.processes();
             if left.is_empty() {
@@ -109,11 +109,11 @@ impl Directory {
             return false;
         }
         let inside = format!("{}/n", self.path.display());
-        let words = fs::read(proc.join("cmdline")).unwrap_or_default();
+        let cmdline = fs::read(proc.join("cmdline")).unwrap_or_default();
         // The command line of a zombie is empty.
-        let names_it = String::from_utf8_lossy(&words).contains(&inside);
-        let stands_in =
+        let names_it = String::from_utf8_lossy(&cmdline).contains(&inside);
+        let has_cwd_inside =
             fs::read_link(proc.join("cwd")).is_ok_and(|cwd| cwd.starts_with(&self.path));
-        !words.is_empty() && (names_it || stands_in)
+        !cmdline.is_empty() && (names_it || has_cwd_inside)
     }
 }

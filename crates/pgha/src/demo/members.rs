@@ -15,7 +15,7 @@ use nix::unistd::{Pid, User, chown, geteuid};
 use tokio::process::{Child, Command};
 
 use super::directory::Directory;
-use super::say;
+use super::print_text;
 
 const PASSWORD: &str = "password";
 const SECRET: &str = "secret";
@@ -26,14 +26,14 @@ pub(super) const READ_WRITE: u16 = 6500;
 pub(super) const READ_ONLY: u16 = 6600;
 const POSTGRES: u16 = 5500;
 /// How long the sidecars may take to exit. The data is not worth waiting for a clean shutdown.
-const ENDS_WITHIN: Duration = Duration::from_secs(4);
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 /// A sidecar that exits sooner than this counts as a failed start.
-const LIVES_FOR: Duration = Duration::from_secs(5);
-const SHORT_LIVES_MAX: u32 = 3;
+const UPTIME_MIN: Duration = Duration::from_secs(5);
+const FAILED_STARTS_MAX: u32 = 3;
 
 pub(super) struct Members {
     pub(super) directory: Directory,
-    program: PathBuf,
+    binary: PathBuf,
     /// The user that runs the members, if this process runs as root.
     account: Option<User>,
     pub(super) password: String,
@@ -46,25 +46,25 @@ struct Sidecar {
     number: u16,
     process: Child,
     since: Instant,
-    short_lives: u32,
+    failed_starts: u32,
 }
 
 impl Members {
     pub(super) fn prepare(directory: Directory) -> anyhow::Result<Self> {
-        let mut program = std::env::current_exe()?;
+        let mut binary = std::env::current_exe()?;
         let account = account()?;
         if account.is_some() {
             // The members' user may lack access to the directory of a binary built by root.
             let copy = directory.path().join("pgha");
-            fs::copy(&program, &copy)?;
+            fs::copy(&binary, &copy)?;
             fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
-            program = copy;
+            binary = copy;
         }
         let letter = |_| char::from(b'a' + rand::random::<u8>() % 26);
         let password: String = (0..18).map(letter).collect();
         let members = Self {
             directory,
-            program,
+            binary,
             account,
             password,
             offset: free_offset()?,
@@ -81,26 +81,26 @@ impl Members {
         let mut file = OpenOptions::new();
         let file = file.write(true).create_new(true).mode(0o600);
         file.open(&path)?.write_all(text.as_bytes())?;
-        self.give(&path)
+        self.set_owner(&path)
     }
 
     pub(super) fn start_all(&mut self) -> anyhow::Result<()> {
         for number in NUMBERS {
             let home = self.directory.path().join(format!("n{number}"));
             fs::create_dir(&home)?;
-            self.give(&home)?;
+            self.set_owner(&home)?;
             let process = self.start(number)?;
             self.running.push(Sidecar {
                 number,
                 process,
                 since: Instant::now(),
-                short_lives: 0,
+                failed_starts: 0,
             });
         }
         Ok(())
     }
 
-    fn give(&self, path: &PathBuf) -> anyhow::Result<()> {
+    fn set_owner(&self, path: &PathBuf) -> anyhow::Result<()> {
         match &self.account {
             Some(user) => Ok(chown(path, Some(user.uid), Some(user.gid))?),
             None => Ok(()),
@@ -122,7 +122,7 @@ impl Members {
             // Change the account first, with a `setpriv` of its own: it would undo `--pdeathsig`.
             command.args(ids).args(["--init-groups", "setpriv"]);
         }
-        command.args(["--pdeathsig", "TERM"]).arg(&self.program);
+        command.args(["--pdeathsig", "TERM"]).arg(&self.binary);
         let at = |base: u16| self.address(base, number);
         let peers = NUMBERS.map(|n| format!("n{n}={}", self.address(GRPC, n)));
         let flags = [
@@ -155,19 +155,19 @@ impl Members {
 
     /// Restarts sidecars that have exited, like a service manager. Fails if one repeatedly cannot
     /// start.
-    pub(super) fn restart_fallen(&mut self) -> anyhow::Result<()> {
+    pub(super) fn restart_exited(&mut self) -> anyhow::Result<()> {
         for index in 0..self.running.len() {
             let sidecar = &mut self.running[index];
             if sidecar.process.try_wait()?.is_none() {
                 continue;
             }
             let number = sidecar.number;
-            let lived = sidecar.since.elapsed() >= LIVES_FOR;
-            sidecar.short_lives = if lived { 0 } else { sidecar.short_lives + 1 };
-            if sidecar.short_lives == SHORT_LIVES_MAX {
-                bail!("n{number} does not start: {}", self.last_words(number));
+            let lived = sidecar.since.elapsed() >= UPTIME_MIN;
+            sidecar.failed_starts = if lived { 0 } else { sidecar.failed_starts + 1 };
+            if sidecar.failed_starts == FAILED_STARTS_MAX {
+                bail!("n{number} does not start: {}", self.last_log_line(number));
             }
-            say(&format!(
+            print_text(&format!(
                 "the sidecar of n{number} has ended: it is started again, as by a service manager\n"
             ));
             let process = self.start(number)?;
@@ -178,14 +178,14 @@ impl Members {
         Ok(())
     }
 
-    fn last_words(&self, number: u16) -> String {
+    fn last_log_line(&self, number: u16) -> String {
         let log = self.directory.path().join(format!("n{number}.log"));
         let text = fs::read_to_string(log).unwrap_or_default();
         text.lines().last().unwrap_or("its log is empty").to_owned()
     }
 
     /// Sends SIGTERM to the sidecars, and soon afterwards kills whatever remains.
-    pub(super) async fn end(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
         for sidecar in &self.running {
             if let Some(pid) = sidecar.process.id() {
                 let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
@@ -196,8 +196,8 @@ impl Members {
                 let _ = sidecar.process.wait().await;
             }
         };
-        let _ = tokio::time::timeout(ENDS_WITHIN, all).await;
-        self.directory.end_processes()
+        let _ = tokio::time::timeout(STOP_TIMEOUT, all).await;
+        self.directory.kill_processes()
     }
 
     fn file(&self, name: &str) -> String {
@@ -209,14 +209,14 @@ impl Members {
     }
 
     /// Returns every member's address for one kind of port, comma-separated.
-    pub(super) fn all(&self, base: u16) -> String {
+    pub(super) fn addresses(&self, base: u16) -> String {
         NUMBERS.map(|number| self.address(base, number)).join(",")
     }
 
     /// Points `pgha-ctl` and libpq clients at the demo cluster. Removes the user's own libpq
     /// variables (`PGSERVICE`, `PGSSLMODE` and others), which would take precedence or be rejected
     /// here.
-    pub(super) fn lead_here(&self, command: &mut Command) {
+    pub(super) fn set_client_env(&self, command: &mut Command) {
         let names = std::env::vars_os().map(|(name, _)| name);
         let libpq = |name: &OsString| {
             let name = name.as_encoded_bytes();
@@ -231,7 +231,7 @@ impl Members {
     fn environment(&self) -> [(&'static str, String); 6] {
         let ports = NUMBERS.map(|number| (READ_WRITE + self.offset + number).to_string());
         [
-            ("PGHA_ENDPOINTS", self.all(GRPC)),
+            ("PGHA_ENDPOINTS", self.addresses(GRPC)),
             ("PGHOST", NUMBERS.map(|_| "127.0.0.1").join(",")),
             ("PGPORT", ports.join(",")),
             ("PGUSER", "postgres".to_owned()),
@@ -249,7 +249,7 @@ fn account() -> anyhow::Result<Option<User>> {
     let user = User::from_name("postgres")?.context(
         "PostgreSQL refuses root, and there is no user postgres to run it: adduser --system --group postgres",
     )?;
-    say("PostgreSQL refuses root: the members run as the user postgres\n");
+    print_text("PostgreSQL refuses root: the members run as the user postgres\n");
     Ok(Some(user))
 }
 

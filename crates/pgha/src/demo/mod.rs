@@ -18,9 +18,9 @@ use directory::Directory;
 use members::{GRPC, Members, READ_ONLY, READ_WRITE};
 
 /// How long the cluster may take to become healthy, on a busy machine.
-const FORMS_WITHIN: &str = "90";
+const FORMATION_TIMEOUT_SECONDS: &str = "90";
 /// Time between two checks of the sidecars.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What to do with the cluster.
 #[derive(Debug, Args)]
@@ -36,10 +36,10 @@ pub(crate) fn main(args: &DemoArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let ended = runtime
+    let result = runtime
         .context("no runtime")
         .and_then(|runtime| runtime.block_on(run(args)));
-    ended.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("pgha demo: {error:#}");
         ExitCode::FAILURE
     })
@@ -50,62 +50,65 @@ async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let mut interrupts = Interrupts::listen()?;
     let directory = Directory::claim()?;
     let shown = directory.path().display();
-    say(&format!("starting three members in {shown}\n"));
+    print_text(&format!("starting three members in {shown}\n"));
     let mut members = Members::prepare(directory)?;
-    let shown = show(args, &ctl, &mut members, &mut interrupts).await;
-    say("ending the members\n");
-    members.end().await?;
+    let shown = run_cluster(args, &ctl, &mut members, &mut interrupts).await;
+    print_text("ending the members\n");
+    members.stop().await?;
     let directory = &members.directory;
     match &shown {
         Ok(_) => directory.remove()?,
-        Err(_) => say(&format!("the logs are kept: {}\n", directory.logs())),
+        Err(_) => print_text(&format!("the logs are kept: {}\n", directory.logs())),
     }
     shown
 }
 
-async fn show(
+async fn run_cluster(
     args: &DemoArgs,
     ctl: &PathBuf,
     members: &mut Members,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<ExitCode> {
     members.start_all()?;
-    for words in [&["--timeout", FORMS_WITHIN, "wait"][..], &["status"]] {
+    for words in [
+        &["--timeout", FORMATION_TIMEOUT_SECONDS, "wait"][..],
+        &["status"],
+    ] {
         let mut command = Command::new(ctl);
-        members.lead_here(command.args(words).kill_on_drop(true));
-        match beside(command.spawn()?, members, interrupts).await? {
+        members.set_client_env(command.args(words).kill_on_drop(true));
+        match wait_for_child(command.spawn()?, members, interrupts).await? {
             None => return Ok(ExitCode::SUCCESS),
             Some(status) if !status.success() => bail!("the members formed no healthy cluster"),
             Some(_) => {}
         }
     }
     let Some((program, rest)) = args.command.split_first() else {
-        say(&suggestions(ctl, members));
+        print_text(&suggestions(ctl, members));
         interrupts.wait(members).await?;
         return Ok(ExitCode::SUCCESS);
     };
     let mut command = Command::new(program);
-    members.lead_here(command.args(rest).kill_on_drop(true));
+    members.set_client_env(command.args(rest).kill_on_drop(true));
     let child = command
         .env("PGHA_DEMO_DIR", members.directory.path())
         .spawn()
         .with_context(|| format!("cannot run {}", program.display()))?;
-    let status = beside(child, members, interrupts).await?;
+    let status = wait_for_child(child, members, interrupts).await?;
     let code = status.and_then(|status| status.code()).unwrap_or(1);
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
 }
 
 /// Waits for a child process, restarting members that exit meanwhile. Returns `None` if the demo is
 /// interrupted.
-async fn beside(
+async fn wait_for_child(
     mut child: Child,
     members: &mut Members,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<Option<ExitStatus>> {
     tokio::select! {
         status = child.wait() => Ok(Some(status?)),
-        ended = interrupts.wait(members) => {
-            ended?;
+        result = interrupts.wait(members) => {
+            result?;
             // The child got the same Ctrl-C. Wait for its last output.
             let _ = tokio::time::timeout(Duration::from_secs(1), child.wait()).await;
             let _ = child.kill().await;
@@ -135,7 +138,7 @@ impl Interrupts {
                 _ = interrupt.recv() => return Ok(()),
                 _ = terminate.recv() => return Ok(()),
                 _ = hangup.recv() => return Ok(()),
-                () = tokio::time::sleep(LOOK_PAUSE) => members.restart_fallen()?,
+                () = tokio::time::sleep(POLL_INTERVAL) => members.restart_exited()?,
             }
         }
     }
@@ -153,7 +156,7 @@ fn find_ctl() -> anyhow::Result<PathBuf> {
 
 /// Prints to stdout. A closed pipe (`pgha demo | head`) is ignored, so that the demo still cleans
 /// up.
-fn say(text: &str) {
+fn print_text(text: &str) {
     let mut output = std::io::stdout().lock();
     let _ = output.write_all(text.as_bytes());
     let _ = output.flush();
@@ -186,9 +189,9 @@ Logs: {}
 
 Ctrl-C ends the demo and removes {home}.
 ",
-        members.all(READ_WRITE),
-        members.all(READ_ONLY),
-        members.all(GRPC),
+        members.addresses(READ_WRITE),
+        members.addresses(READ_ONLY),
+        members.addresses(GRPC),
         directory.logs(),
     )
 }

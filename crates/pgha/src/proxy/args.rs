@@ -33,7 +33,7 @@ pub(crate) struct ProxyArgs {
         value_name = "IP:PORT",
         default_value = "127.0.0.1:5432"
     )]
-    listen: Door,
+    listen: ListenAddress,
     /// Where applications connect to read from the replicas, or `none`.
     #[arg(
         long,
@@ -41,7 +41,7 @@ pub(crate) struct ProxyArgs {
         value_name = "IP:PORT",
         default_value = "127.0.0.1:7432"
     )]
-    listen_read_only: Door,
+    listen_read_only: ListenAddress,
     /// Offer the read-write port as a unix socket in this directory too. Nothing is encrypted on the way to the members then.
     #[arg(long, env = "PGHA_SOCKET_DIR", value_name = "DIRECTORY")]
     pub(super) socket_dir: Option<PathBuf>,
@@ -80,9 +80,9 @@ pub(crate) struct ProxyArgs {
 
 /// Where to listen, if at all.
 #[derive(Clone, Copy, Debug)]
-struct Door(Option<SocketAddr>);
+struct ListenAddress(Option<SocketAddr>);
 
-impl FromStr for Door {
+impl FromStr for ListenAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -95,7 +95,7 @@ impl FromStr for Door {
 
 /// Replaces a Kubernetes service link by the default. If a Service `pgha-health` exists, Kubernetes
 /// sets `PGHA_HEALTH_PORT` in every container.
-fn own<'a>(text: &'a str, usual: &'a str) -> &'a str {
+fn ignore_service_link<'a>(text: &'a str, usual: &'a str) -> &'a str {
     match text.starts_with("tcp://") {
         true => usual,
         false => text,
@@ -121,11 +121,11 @@ impl ProxyArgs {
 
     /// The read-write and the read-only port.
     pub(super) fn listeners(&self) -> [Option<Listen>; 2] {
-        let doors = [
+        let addresses = [
             (&self.listen, "--listen"),
             (&self.listen_read_only, "--listen-read-only"),
         ];
-        doors.map(|(door, flag)| Some((door.0?, flag)))
+        addresses.map(|(address, flag)| Some((address.0?, flag)))
     }
 
     /// The members, or what is wrong with the command line.
@@ -140,8 +140,8 @@ impl ProxyArgs {
                 "--socket-dir needs --listen, as its connections take that port".to_owned(),
             );
         }
-        let read_only_port = own(&self.read_only_port, READ_ONLY_PORT);
-        let health_port = own(&self.health_port, HEALTH_PORT);
+        let read_only_port = ignore_service_link(&self.read_only_port, READ_ONLY_PORT);
+        let health_port = ignore_service_link(&self.health_port, HEALTH_PORT);
         let endpoints = endpoints::parse(&self.servers, read_only_port, health_port)?;
         let own = self.listen.0.filter(|own| {
             let here = own.ip().is_loopback() || own.ip().is_unspecified();
@@ -172,14 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_kubernetes_are_no_ports() {
+    fn kubernetes_service_variables_are_ignored() {
         let of_service = parse("--servers db1 --health-port tcp://10.96.0.9:8008");
         let usual = parse("--servers db1");
         assert_eq!(of_service.endpoints(), usual.endpoints());
     }
 
     #[test]
-    fn old_names_of_flags_go_on_working() {
+    fn old_flag_names_still_work() {
         for flags in [
             "--endpoints db1 --hold 2 --http 127.0.0.1:8009",
             "--servers db1 --hold-ms 2000 --http-listen 127.0.0.1:8009",

@@ -8,44 +8,47 @@ use std::time::Duration;
 use pgha_core::{Epoch, MemberName};
 use pgha_proxy::{Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
 
-use super::probe::{Health, Seen};
-use super::resolver::Place;
+use super::probe::{Health, ProbeResult};
+use super::resolver::MemberAddress;
 
 /// After this many consecutive unanswered polls, a host counts as lost and its sessions are closed.
-const SILENT_LOOKS: u32 = 2;
+const MISSED_POLLS: u32 = 2;
 /// The limit on unanswered polls while no other member is primary: the whole network may be down,
 /// and sessions resume when it is back. Each such poll takes two seconds.
-const SILENT_LOOKS_MAX: u32 = 15;
+const MISSED_POLLS_MAX: u32 = 15;
 
 struct Member {
-    place: Place,
-    seen: Option<Seen>,
-    silent_looks: u32,
+    address: MemberAddress,
+    last_probe: Option<ProbeResult>,
+    missed_polls: u32,
     /// How many of the latest missed polls happened while another member was primary.
-    silent_beside_primary: u32,
+    missed_with_other_primary: u32,
 }
 
 impl Member {
     const fn health(&self) -> Option<&Health> {
-        match &self.seen {
-            Some(Seen::Health(health)) => Some(health),
+        match &self.last_probe {
+            Some(ProbeResult::Health(health)) => Some(health),
             _ => None,
         }
     }
 
     fn is_open(&self) -> bool {
-        matches!(self.seen, Some(Seen::Health(_) | Seen::Open))
+        matches!(
+            self.last_probe,
+            Some(ProbeResult::Health(_) | ProbeResult::Open)
+        )
     }
 
     fn is_readable(&self) -> bool {
         self.health().is_some_and(|health| health.is_readable)
     }
 
-    fn reader(&self) -> ReadOnlyTarget {
+    fn read_only_target(&self) -> ReadOnlyTarget {
         ReadOnlyTarget {
-            member: MemberName::from(self.place.to_string().as_str()),
+            member: MemberName::from(self.address.to_string().as_str()),
             address: ReadOnlyAddress::Member {
-                port: self.place.read_only,
+                port: self.address.read_only,
             },
             weight: 1,
         }
@@ -56,7 +59,7 @@ pub(super) struct Cluster {
     members: Vec<Member>,
     hold: Duration,
     /// Whether to send client addresses to members, by the PROXY protocol.
-    introduces: bool,
+    sends_proxy_header: bool,
     /// A local counter. Incrementing it closes the remaining sessions.
     epoch: Epoch,
     /// Addresses that were the first choice for new sessions under the current primary.
@@ -67,11 +70,11 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) const fn new(hold: Duration, introduces: bool) -> Self {
+    pub(super) const fn new(hold: Duration, sends_proxy_header: bool) -> Self {
         Self {
             members: Vec::new(),
             hold,
-            introduces,
+            sends_proxy_header,
             epoch: Epoch(1),
             used: BTreeSet::new(),
             used_before: BTreeSet::new(),
@@ -80,46 +83,46 @@ impl Cluster {
     }
 
     /// Updates the member addresses, keeping the state of those that remain.
-    pub(super) fn set_places(&mut self, places: Vec<Place>) {
+    pub(super) fn set_addresses(&mut self, addresses: Vec<MemberAddress>) {
         let mut before = std::mem::take(&mut self.members);
-        let member = |place| {
-            let known = before.iter().position(|member| member.place == place);
+        let member = |address| {
+            let known = before.iter().position(|member| member.address == address);
             known.map_or_else(
                 || Member {
-                    place: Place::clone(&place),
-                    seen: None,
-                    silent_looks: 0,
-                    silent_beside_primary: 0,
+                    address: MemberAddress::clone(&address),
+                    last_probe: None,
+                    missed_polls: 0,
+                    missed_with_other_primary: 0,
                 },
                 |known| before.swap_remove(known),
             )
         };
-        self.members = places.into_iter().map(member).collect();
+        self.members = addresses.into_iter().map(member).collect();
     }
 
-    pub(super) fn note(&mut self, place: &Place, seen: Seen) {
-        let is_other = |(member, _): &(&Member, _)| member.place != *place;
+    pub(super) fn record_probe(&mut self, address: &MemberAddress, result: ProbeResult) {
+        let is_other = |(member, _): &(&Member, _)| member.address != *address;
         let other_is_primary = self.primaries().iter().any(is_other);
         let known = self.members.iter_mut();
-        let Some(member) = known.into_iter().find(|member| member.place == *place) else {
+        let Some(member) = known.into_iter().find(|member| member.address == *address) else {
             return;
         };
-        member.silent_looks = match seen {
-            Seen::Silent => member.silent_looks + 1,
-            Seen::Health(_) | Seen::Open | Seen::Refused => 0,
+        member.missed_polls = match result {
+            ProbeResult::Silent => member.missed_polls + 1,
+            ProbeResult::Health(_) | ProbeResult::Open | ProbeResult::Refused => 0,
         };
-        member.silent_beside_primary = match seen {
-            Seen::Silent if other_is_primary => member.silent_beside_primary + 1,
+        member.missed_with_other_primary = match result {
+            ProbeResult::Silent if other_is_primary => member.missed_with_other_primary + 1,
             _ => 0,
         };
-        member.seen = Some(seen);
-        let port = member.place.read_write;
-        let is_gone =
-            member.silent_beside_primary >= SILENT_LOOKS || member.silent_looks >= SILENT_LOOKS_MAX;
+        member.last_probe = Some(result);
+        let port = member.address.read_write;
+        let is_gone = member.missed_with_other_primary >= MISSED_POLLS
+            || member.missed_polls >= MISSED_POLLS_MAX;
         let is_lost = is_gone && self.used.contains(&port);
         // A responsive member closes the sessions to a former primary itself, and keeps those that
         // it routed to the new one.
-        let is_left = self.used_before.remove(&port) && member.silent_looks > 0;
+        let is_left = self.used_before.remove(&port) && member.missed_polls > 0;
         if is_lost || is_left {
             self.epoch = self.epoch.next();
             self.used.clear();
@@ -138,17 +141,22 @@ impl Cluster {
     /// Where connections go now.
     pub(super) fn routes(&mut self) -> Routes {
         let primaries = self.primaries();
-        let newest = primaries.first().map(|(member, _)| member.place.read_write);
+        let newest = primaries
+            .first()
+            .map(|(member, _)| member.address.read_write);
         if newest.is_some() && newest != self.primary {
             self.primary = newest;
             self.used_before.append(&mut self.used);
         }
         let mut open: Vec<&Member> = self.members.iter().filter(|m| m.is_open()).collect();
         open.sort_by_key(|member| {
-            let is_primary = Some(member.place.read_write) == newest;
+            let is_primary = Some(member.address.read_write) == newest;
             (!is_primary, member.health().is_none())
         });
-        let ports: Vec<SocketAddr> = open.iter().map(|member| member.place.read_write).collect();
+        let ports: Vec<SocketAddr> = open
+            .iter()
+            .map(|member| member.address.read_write)
+            .collect();
         self.used.extend(ports.first());
         let (fit, unfit): (Vec<&Member>, Vec<&Member>) =
             open.iter().partition(|member| member.is_readable());
@@ -158,7 +166,8 @@ impl Cluster {
             true => (unfit, fit),
             false => (fit, unfit),
         };
-        let readers = |members: Vec<&Member>| members.into_iter().map(Member::reader).collect();
+        let readers =
+            |members: Vec<&Member>| members.into_iter().map(Member::read_only_target).collect();
         let (why, epoch) = ("no member answers".to_owned(), self.epoch);
         let read_write = match ports.is_empty() {
             true => Route::Hold { why },
@@ -173,7 +182,7 @@ impl Cluster {
             hold_timeout: self.hold,
             fallback_to_primary: false,
             origins: Origins {
-                introduces: self.introduces,
+                introduces: self.sends_proxy_header,
                 ..Origins::default()
             },
         }
@@ -181,12 +190,16 @@ impl Cluster {
 
     /// Describes where new connections go. Without a primary, returns `None` until every member has
     /// been polled, as the next poll may change it.
-    pub(super) fn target(&self) -> Option<String> {
+    pub(super) fn describe_target(&self) -> Option<String> {
         if let Some((member, health)) = self.primaries().first() {
-            let (name, place) = (&health.name, &member.place);
-            return Some(format!("connections go to the primary {name} at {place}"));
+            let (name, address) = (&health.name, &member.address);
+            return Some(format!("connections go to the primary {name} at {address}"));
         }
-        if self.members.iter().any(|member| member.seen.is_none()) {
+        if self
+            .members
+            .iter()
+            .any(|member| member.last_probe.is_none())
+        {
             return None;
         }
         let open = |health: bool| {
@@ -196,7 +209,7 @@ impl Cluster {
         Some(match open(true).or_else(|| open(false)) {
             Some(member) => format!(
                 "no member says that it is primary: connections go to {}, which leads on to the primary or waits for it",
-                member.place
+                member.address
             ),
             None => "no member answers: connections wait".to_owned(),
         })
@@ -204,14 +217,14 @@ impl Cluster {
 
     /// Returns two members that both claim to be primary, which never lasts long within one
     /// cluster.
-    pub(super) fn rivals(&self) -> Option<(String, String)> {
+    pub(super) fn conflicting_primaries(&self) -> Option<(String, String)> {
         let primaries = self.primaries();
         let (first, one) = primaries.first()?;
         let mut others = primaries.iter();
         // A member may have several addresses.
         let (second, _) =
             others.find(|(_, other)| (&other.name, other.epoch) != (&one.name, one.epoch))?;
-        Some((first.place.to_string(), second.place.to_string()))
+        Some((first.address.to_string(), second.address.to_string()))
     }
 }
 

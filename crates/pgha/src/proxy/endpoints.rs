@@ -3,7 +3,7 @@
 use pgha_config::HostPort;
 
 /// A member's default read-write port.
-const READ_WRITE: u16 = 5432;
+const DEFAULT_READ_WRITE_PORT: u16 = 5432;
 /// More than any cluster has members.
 const ENDPOINTS_MAX: usize = 64;
 
@@ -34,12 +34,12 @@ pub(super) fn parse(
             "--servers has {count} members, at most {ENDPOINTS_MAX} are possible: name some of them"
         ));
     }
-    let read_only = ports("--read-only-port", read_only, items.len())?;
-    let health = ports("--health-port", health, items.len())?;
+    let read_only = parse_ports("--read-only-port", read_only, items.len())?;
+    let health = parse_ports("--health-port", health, items.len())?;
     let mut endpoints: Vec<Endpoint> = Vec::new();
     for ((item, read_only), health) in items.into_iter().zip(read_only).zip(health) {
         let endpoint = Endpoint {
-            read_write: member(item)?,
+            read_write: parse_member(item)?,
             read_only,
             health,
         };
@@ -50,15 +50,15 @@ pub(super) fn parse(
     Ok(endpoints)
 }
 
-fn member(item: &str) -> Result<HostPort, String> {
+fn parse_member(item: &str) -> Result<HostPort, String> {
     let address = |text: String| text.parse::<HostPort>().ok();
     // An IPv6 address without a port may lack its brackets.
-    let bare = || address(format!("[{item}]:{READ_WRITE}"));
-    let without_port = || address(format!("{item}:{READ_WRITE}")).or_else(bare);
+    let bare = || address(format!("[{item}]:{DEFAULT_READ_WRITE_PORT}"));
+    let without_port = || address(format!("{item}:{DEFAULT_READ_WRITE_PORT}")).or_else(bare);
     let found = address(item.to_owned()).or_else(without_port);
     let found = found.ok_or_else(|| {
         format!(
-            "--servers: {item:?} is no member, expected a name or an address, with a port if it is not {READ_WRITE}: db1, \
+            "--servers: {item:?} is no member, expected a name or an address, with a port if it is not {DEFAULT_READ_WRITE_PORT}: db1, \
              db1:5432, 10.0.0.1 or [2001:db8::1]:5432"
         )
     })?;
@@ -77,7 +77,7 @@ fn member(item: &str) -> Result<HostPort, String> {
     }
 }
 
-fn ports(flag: &str, text: &str, count: usize) -> Result<Vec<u16>, String> {
+fn parse_ports(flag: &str, text: &str, count: usize) -> Result<Vec<u16>, String> {
     let items = text.split(',').map(str::trim);
     let items = items.filter(|item| !item.is_empty());
     let ports = items.map(|item| item.parse().ok().filter(|port| *port != 0));
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn members_as_people_write_them() {
+    fn common_address_formats_are_accepted() {
         for (text, expected) in [
             ("db1,db2,db3", &["db1:5432", "db2:5432", "db3:5432"][..]),
             (" db1 , db2,\n", &["db1:5432", "db2:5432"]),
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_one_line_that_says_what_to_write() {
+    fn an_error_is_one_line_with_a_hint() {
         let many = vec!["db1"; ENDPOINTS_MAX + 1].join(",");
         for (text, words) in [
             ("", "db1,db2,db3"),

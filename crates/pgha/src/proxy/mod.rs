@@ -49,13 +49,13 @@ use crate::EXIT_USAGE;
 use crate::service_manager::ServiceManager;
 use cluster::Cluster;
 use endpoints::Endpoint;
-use resolver::Names;
+use resolver::Resolver;
 use watch::watch;
 
 pub(crate) use args::ProxyArgs;
 
 /// How long sessions may take to finish their transaction at shutdown.
-const GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
     let endpoints = match args.endpoints() {
@@ -73,11 +73,11 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let ended = runtime
+    let result = runtime
         .context("no runtime")
         .and_then(|runtime| runtime.block_on(run(args, endpoints)));
     logging::end();
-    match ended {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("pgha: {error:#}");
@@ -92,7 +92,7 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     pgha_proxy::raise_file_limit();
     let limits = Limits {
-        shutdown_grace: GRACE,
+        shutdown_grace: SHUTDOWN_GRACE,
         ..Limits::default()
     };
     // A client of the unix socket has two more descriptors.
@@ -106,7 +106,7 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     };
     let (routes, receiver) = tokio::sync::watch::channel(Arc::new(first));
     if let Some(address) = args.http_listen {
-        start(address, ports.stats(), receiver.clone()).await?;
+        start_http(address, ports.stats(), receiver.clone()).await?;
     }
     // These ports have no PostgreSQL of their own, and take no connection from another member.
     let wiring = Wiring {
@@ -115,75 +115,81 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
         routes: receiver,
         cluster: Arc::new(OnceLock::new()),
     };
-    let end = CancellationToken::new();
-    let mut serving = std::pin::pin!(ports.run(wiring, end.clone()));
+    let cancel = CancellationToken::new();
+    let mut serving = std::pin::pin!(ports.run(wiring, cancel.clone()));
     let _socket = match (&args.socket_dir, read_write) {
         (Some(directory), Some((port, _))) => {
             Some(socket::open(directory, port, socket_clients_max).await?)
         }
         _ => None,
     };
-    let manager = ServiceManager::of_this_process();
+    let manager = ServiceManager::from_env();
     if let Some(manager) = &manager {
         manager.notify(&NotifyState::Ready);
     }
-    let names = Names::new(endpoints, [read_write, read_only]);
+    let resolver = Resolver::new(endpoints, [read_write, read_only]);
     let cluster = Cluster::new(hold, args.send_proxy);
     tokio::select! {
-        ended = &mut serving => return Ok(ended?),
-        never = watch(names, cluster, routes, manager.as_ref()) => match never {},
+        result = &mut serving => return Ok(result?),
+        never = watch(resolver, cluster, routes, manager.as_ref()) => match never {},
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    tracing::info!("asked to end: sessions end after their transactions, within {GRACE:?}");
+    tracing::info!(
+        "asked to end: sessions end after their transactions, within {SHUTDOWN_GRACE:?}"
+    );
     if let Some(manager) = &manager {
         manager.notify(&NotifyState::Stopping);
     }
-    end.cancel();
+    cancel.cancel();
     Ok(serving.await?)
 }
 
 /// Limit on concurrent HTTP clients. Further ones wait to be accepted.
-const CLIENTS_MAX: usize = 32;
+const HTTP_CLIENTS_MAX: usize = 32;
 /// Timeout for one request and its response.
-const EXCHANGE_MAX: Duration = Duration::from_secs(10);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-type Health = tokio::sync::watch::Receiver<Arc<Routes>>;
+type RoutesReceiver = tokio::sync::watch::Receiver<Arc<Routes>>;
 
 /// Starts serving `/metrics` and `/health`.
-async fn start(address: SocketAddr, stats: Arc<Stats>, routes: Health) -> anyhow::Result<()> {
+async fn start_http(
+    address: SocketAddr,
+    stats: Arc<Stats>,
+    routes: RoutesReceiver,
+) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener =
         listener.with_context(|| format!("cannot listen on --http {address}: change it"))?;
     let router = Router::new()
         .route("/metrics", get(async move || ports_answer(&stats)))
         .route("/health", get(health).with_state(routes));
-    tokio::spawn(serve(listener, router));
+    tokio::spawn(serve_http(listener, router));
     Ok(())
 }
 
-async fn serve(listener: TcpListener, router: Router) {
-    let room = Arc::new(Semaphore::new(CLIENTS_MAX));
-    while let Ok(place) = Arc::clone(&room).acquire_owned().await {
+async fn serve_http(listener: TcpListener, router: Router) {
+    let permits = Arc::new(Semaphore::new(HTTP_CLIENTS_MAX));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
+            sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let service = TowerToHyperService::new(router.clone());
         tokio::spawn(async move {
-            let mut answers = http1::Builder::new();
-            let answers = answers.keep_alive(false);
-            let exchange = answers.serve_connection(TokioIo::new(stream), service);
+            let mut builder = http1::Builder::new();
+            let builder = builder.keep_alive(false);
+            let exchange = builder.serve_connection(TokioIo::new(stream), service);
             // A client that left, or was too slow, needs no answer.
-            let _ = timeout(EXCHANGE_MAX, exchange).await;
-            drop(place);
+            let _ = timeout(HTTP_TIMEOUT, exchange).await;
+            drop(permit);
         });
     }
 }
 
 /// Returns 200 while there is a member to route to.
-async fn health(State(routes): State<Health>) -> (StatusCode, String) {
+async fn health(State(routes): State<RoutesReceiver>) -> (StatusCode, String) {
     match &routes.borrow().read_write {
         Route::Hold { why } => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         _ => (StatusCode::OK, "ok\n".to_owned()),

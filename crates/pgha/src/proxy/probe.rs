@@ -14,16 +14,16 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::resolver::Place;
+use super::resolver::MemberAddress;
 
 /// Timeout for all health checks of a member together, and for connecting to its application port.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size limit for a health check's response.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
 /// The result of probing a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum ProbeResult {
     /// The member answers health checks.
     Health(Health),
     /// The health checks do not answer, but the application port accepts connections.
@@ -47,25 +47,27 @@ pub(super) struct Health {
 
 /// Probes a member, and remembers whether its health checks use TLS.
 #[derive(Default)]
-pub(super) struct Lookout {
+pub(super) struct Prober {
     tls: bool,
 }
 
-impl Lookout {
-    pub(super) async fn look(&mut self, place: &Place) -> Seen {
-        match timeout(ANSWER_MAX, self.ask(place.health)).await {
-            Ok(Ok(health)) => return Seen::Health(health),
-            Ok(Err(error)) => tracing::debug!("health checks of {place}: {error:#}"),
-            Err(_) => tracing::debug!("health checks of {place}: no answer in {ANSWER_MAX:?}"),
+impl Prober {
+    pub(super) async fn probe(&mut self, address: &MemberAddress) -> ProbeResult {
+        match timeout(PROBE_TIMEOUT, self.fetch_health(address.health)).await {
+            Ok(Ok(health)) => return ProbeResult::Health(health),
+            Ok(Err(error)) => tracing::debug!("health checks of {address}: {error:#}"),
+            Err(_) => tracing::debug!("health checks of {address}: no answer in {PROBE_TIMEOUT:?}"),
         }
-        match timeout(ANSWER_MAX, TcpStream::connect(place.read_write)).await {
-            Ok(Ok(_)) => Seen::Open,
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Seen::Refused,
-            Ok(Err(_)) | Err(_) => Seen::Silent,
+        match timeout(PROBE_TIMEOUT, TcpStream::connect(address.read_write)).await {
+            Ok(Ok(_)) => ProbeResult::Open,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                ProbeResult::Refused
+            }
+            Ok(Err(_)) | Err(_) => ProbeResult::Silent,
         }
     }
 
-    async fn ask(&mut self, port: SocketAddr) -> anyhow::Result<Health> {
+    async fn fetch_health(&mut self, port: SocketAddr) -> anyhow::Result<Health> {
         let stream = TcpStream::connect(port).await?;
         let (status, health) = if self.tls {
             // The certificate is not verified: an impostor here could do no more than one on the
@@ -75,9 +77,9 @@ impl Lookout {
             let stream = TLS.connect(port.ip().into(), stream).await;
             // The member may have been reconfigured.
             self.tls = stream.is_ok();
-            checks(stream?, port).await?
+            run_checks(stream?, port).await?
         } else {
-            checks(stream, port).await?
+            run_checks(stream, port).await?
         };
         // A TLS port answers plain HTTP with 400.
         self.tls |= status == StatusCode::BAD_REQUEST;
@@ -86,20 +88,20 @@ impl Lookout {
 }
 
 #[derive(Deserialize)]
-struct Check {
+struct CheckResponse {
     name: String,
     epoch: Option<u64>,
 }
 
 /// Requests `/primary` and `/replica`. Returns the first status, and the health if the responses
 /// are a member's.
-async fn checks(
+async fn run_checks(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     port: SocketAddr,
 ) -> anyhow::Result<(StatusCode, Option<Health>)> {
     let mut connection = Connection::open(stream, port, BODY_BYTES_MAX).await?;
     let (status, body) = connection.get("/primary").await?;
-    let Ok(check) = serde_json::from_str::<Check>(&body) else {
+    let Ok(check) = serde_json::from_str::<CheckResponse>(&body) else {
         return Ok((status, None));
     };
     let is_primary = status == StatusCode::OK;
@@ -162,27 +164,27 @@ mod tests {
     async fn health_checks_are_read_with_tls_and_without() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("bound");
-        let place = Place {
+        let address = MemberAddress {
             host: "db2".to_owned(),
             read_write: port,
             read_only: port,
             health: port,
         };
-        let healthy = Seen::Health(Health {
+        let healthy = ProbeResult::Health(Health {
             name: "n2".to_owned(),
             epoch: 3,
             is_primary: false,
             is_readable: true,
         });
-        let mut lookout = Lookout::default();
+        let mut prober = Prober::default();
         let https = Https::self_signed("n2").expect("a certificate");
         // The member is reconfigured twice. The probe that notices still reaches its application
         // port.
         for (https, expected) in [
             (None, &healthy),
-            (Some(&https), &Seen::Open),
+            (Some(&https), &ProbeResult::Open),
             (Some(&https), &healthy),
-            (None, &Seen::Open),
+            (None, &ProbeResult::Open),
             (None, &healthy),
         ] {
             let https = https.cloned();
@@ -191,13 +193,13 @@ mod tests {
                 answer(stream, https).await;
                 std::future::pending::<()>().await;
             };
-            let seen = tokio::select! {
-                seen = lookout.look(&place) => seen,
+            let result = tokio::select! {
+                result = prober.probe(&address) => result,
                 () = accept => unreachable!("it goes on"),
             };
-            assert_eq!(seen, *expected);
+            assert_eq!(result, *expected);
             // The connection to the port for applications.
-            if seen == Seen::Open {
+            if result == ProbeResult::Open {
                 listener.accept().await.expect("a client");
             }
         }

@@ -12,13 +12,13 @@ use tokio::time::timeout;
 
 use super::endpoints::Endpoint;
 
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A name service may answer with any number of addresses.
-const PLACES_MAX: usize = 64;
+const ADDRESSES_MAX: usize = 64;
 
 /// A member at one of its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct MemberAddress {
     /// The host as given on the command line.
     pub(super) host: String,
     pub(super) read_write: SocketAddr,
@@ -26,7 +26,7 @@ pub(super) struct Place {
     pub(super) health: SocketAddr,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for MemberAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host == self.read_write.ip().to_string() {
             return write!(f, "{}", self.read_write);
@@ -37,25 +37,25 @@ impl fmt::Display for Place {
 
 /// An endpoint with its last successful resolution, so that a DNS outage does not compound a
 /// member's outage.
-struct Name {
+struct ResolvedEndpoint {
     endpoint: Endpoint,
     found: Vec<SocketAddr>,
     /// The error that was logged last.
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
-pub(super) struct Names {
-    names: Vec<Name>,
+pub(super) struct Resolver {
+    names: Vec<ResolvedEndpoint>,
     own: Vec<SocketAddr>,
 }
 
-impl Names {
+impl Resolver {
     /// `own` are this process's listeners. Connecting to one of them would loop endlessly.
     pub(super) fn new(endpoints: Vec<Endpoint>, own: [Option<Listen>; 2]) -> Self {
-        let name = |endpoint| Name {
+        let name = |endpoint| ResolvedEndpoint {
             endpoint,
             found: Vec::new(),
-            trouble: None,
+            last_error: None,
         };
         Self {
             names: endpoints.into_iter().map(name).collect(),
@@ -64,54 +64,54 @@ impl Names {
     }
 
     /// The members in the order of the endpoints, each address once.
-    pub(super) async fn places(&mut self) -> Vec<Place> {
+    pub(super) async fn resolve_all(&mut self) -> Vec<MemberAddress> {
         join_all(self.names.iter_mut().map(|name| name.resolve(&self.own))).await;
-        let mut places: Vec<Place> = Vec::new();
-        for place in self.names.iter().flat_map(Name::places) {
-            let is_known = |known: &Place| known.read_write == place.read_write;
-            if places.len() < PLACES_MAX && !places.iter().any(is_known) {
-                places.push(place);
+        let mut members: Vec<MemberAddress> = Vec::new();
+        for member in self.names.iter().flat_map(ResolvedEndpoint::addresses) {
+            let is_known = |known: &MemberAddress| known.read_write == member.read_write;
+            if members.len() < ADDRESSES_MAX && !members.iter().any(is_known) {
+                members.push(member);
             }
         }
-        places
+        members
     }
 }
 
-impl Name {
+impl ResolvedEndpoint {
     async fn resolve(&mut self, own: &[SocketAddr]) {
         let address = self.endpoint.read_write.to_string();
-        let trouble = match timeout(ANSWER_MAX, lookup_host(&address)).await {
+        let problem = match timeout(DNS_TIMEOUT, lookup_host(&address)).await {
             Ok(Ok(found)) => {
                 // Sort, because DNS may return a different order each time.
                 let mut found: Vec<SocketAddr> = found.collect();
                 found.sort_unstable();
                 let all = found.len();
-                found.retain(|address| !own.iter().any(|own| leads_back(*address, *own)));
-                let leads_back = found.len() < all;
+                found.retain(|address| !own.iter().any(|own| is_own_listener(*address, *own)));
+                let has_loop = found.len() < all;
                 self.found = found;
-                leads_back.then(|| "it leads back to this process: name the members".to_owned())
+                has_loop.then(|| "it leads back to this process: name the members".to_owned())
             }
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => {
                 let why = "the name service does not answer in";
-                Some(format!("{why} {ANSWER_MAX:?}"))
+                Some(format!("{why} {DNS_TIMEOUT:?}"))
             }
         };
-        if trouble != self.trouble {
-            if let Some(trouble) = &trouble {
-                tracing::warn!("--endpoints: {address}: {trouble}");
+        if problem != self.last_error {
+            if let Some(problem) = &problem {
+                tracing::warn!("--endpoints: {address}: {problem}");
             }
-            self.trouble = trouble;
+            self.last_error = problem;
         }
     }
 
-    fn places(&self) -> impl Iterator<Item = Place> {
+    fn addresses(&self) -> impl Iterator<Item = MemberAddress> {
         let Endpoint {
             read_write,
             read_only,
             health,
         } = &self.endpoint;
-        self.found.iter().map(|found| Place {
+        self.found.iter().map(|found| MemberAddress {
             host: read_write.host().to_owned(),
             read_write: *found,
             read_only: SocketAddr::new(found.ip(), *read_only),
@@ -120,13 +120,13 @@ impl Name {
     }
 }
 
-fn leads_back(address: SocketAddr, own: SocketAddr) -> bool {
-    let all = own.ip().is_unspecified() && is_of_this_host(address.ip());
+fn is_own_listener(address: SocketAddr, own: SocketAddr) -> bool {
+    let all = own.ip().is_unspecified() && is_local_address(address.ip());
     address.port() == own.port() && (address.ip() == own.ip() || all)
 }
 
 /// Only an address of this host can be bound.
-fn is_of_this_host(address: IpAddr) -> bool {
+fn is_local_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
@@ -135,34 +135,34 @@ mod tests {
     use super::super::endpoints;
     use super::*;
 
-    fn names(text: &str, own: &str) -> Names {
+    fn names(text: &str, own: &str) -> Resolver {
         let endpoints = endpoints::parse(&[text.to_owned()], "2", "3").expect(text);
-        Names::new(endpoints, [own.parse().ok().map(|own| (own, "")), None])
+        Resolver::new(endpoints, [own.parse().ok().map(|own| (own, "")), None])
     }
 
     #[tokio::test]
-    async fn each_address_is_there_once_and_this_process_is_not() {
+    async fn duplicates_and_own_listeners_are_excluded() {
         let mut names = names(
             "127.0.0.2:1,localhost:1,127.0.0.1:1,127.0.0.3:5",
             "0.0.0.0:5",
         );
-        let places = names.places().await;
-        let shown: Vec<String> = places.iter().map(Place::to_string).collect();
+        let members = names.resolve_all().await;
+        let shown: Vec<String> = members.iter().map(MemberAddress::to_string).collect();
         assert_eq!(shown[..2], ["127.0.0.2:1", "localhost (127.0.0.1:1)"]);
         assert!(
-            shown.iter().all(|place| !place.ends_with(":5")),
+            shown.iter().all(|member| !member.ends_with(":5")),
             "{shown:?}"
         );
-        assert_eq!(places[0].read_only.to_string(), "127.0.0.2:2");
-        assert_eq!(places[0].health.to_string(), "127.0.0.2:3");
+        assert_eq!(members[0].read_only.to_string(), "127.0.0.2:2");
+        assert_eq!(members[0].health.to_string(), "127.0.0.2:3");
     }
 
     #[tokio::test]
-    async fn a_name_outlives_its_service() {
+    async fn addresses_survive_a_dns_outage() {
         let mut names = names("no-such-host.invalid", "127.0.0.1:5432");
-        assert_eq!(names.places().await, []);
+        assert_eq!(names.resolve_all().await, []);
         let address: SocketAddr = "10.0.0.1:5432".parse().expect("an address");
         names.names[0].found.push(address);
-        assert_eq!(names.places().await[0].read_write, address);
+        assert_eq!(names.resolve_all().await[0].read_write, address);
     }
 }

@@ -16,7 +16,7 @@ use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The socket file, removed on drop.
 pub(super) struct Socket(PathBuf);
@@ -57,22 +57,22 @@ pub(super) async fn open(
 }
 
 async fn accept(listener: UnixListener, port: SocketAddr, clients_max: usize) {
-    let room = Arc::new(Semaphore::new(clients_max));
-    while let Ok(place) = Arc::clone(&room).acquire_owned().await {
+    let permits = Arc::new(Semaphore::new(clients_max));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         let Ok((client, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
+            sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         tokio::spawn(async move {
-            if let Err(error) = pass_on(client, port).await {
+            if let Err(error) = forward(client, port).await {
                 tracing::debug!(%error, "a client of the unix socket");
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-async fn pass_on(mut client: UnixStream, port: SocketAddr) -> io::Result<()> {
+async fn forward(mut client: UnixStream, port: SocketAddr) -> io::Result<()> {
     let mut server = TcpStream::connect(port).await?;
     server.set_nodelay(true)?;
     copy_bidirectional(&mut client, &mut server).await?;
@@ -98,9 +98,9 @@ mod tests {
         let mut client = UnixStream::connect(&path).await.expect("accepted");
         client.write_all(b"hello").await.expect("sent");
         let (mut server, _) = listener.accept().await.expect("a connection");
-        let mut said = [0; 5];
-        server.read_exact(&mut said).await.expect("passed on");
-        assert_eq!(&said, b"hello");
+        let mut received = [0; 5];
+        server.read_exact(&mut received).await.expect("passed on");
+        assert_eq!(&received, b"hello");
         let second = open(directory.path(), port, 1).await.map(drop);
         let refusal = second.expect_err("it is taken").to_string();
         assert!(refusal.contains("--socket-dir"), "{refusal}");

@@ -11,57 +11,61 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::cluster::Cluster;
-use super::probe::{Lookout, Seen};
-use super::resolver::{Names, Place};
+use super::probe::{ProbeResult, Prober};
+use super::resolver::{MemberAddress, Resolver};
 use crate::service_manager::ServiceManager;
 
 /// Interval between polls of a member. New connections do not wait for it, because members forward
 /// them.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
-const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Two primaries for longer than this cannot be explained by a stale answer.
-const RIVALS_MAX: Duration = Duration::from_secs(10);
+const CONFLICT_WARNING_DELAY: Duration = Duration::from_secs(10);
 /// Capacity of the update queue. Senders wait when it is full.
-const NEWS_MAX: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 
-enum News {
-    Places(Vec<Place>),
-    Seen(Place, Seen),
+enum Update {
+    Resolved(Vec<MemberAddress>),
+    Probed(MemberAddress, ProbeResult),
 }
 
 /// Keeps the routes up to date. Never returns.
 pub(super) async fn watch(
-    mut names: Names,
+    mut resolver: Resolver,
     mut cluster: Cluster,
     routes: watch::Sender<Arc<Routes>>,
     manager: Option<&ServiceManager>,
 ) -> Infallible {
-    let (news, mut heard) = mpsc::channel(NEWS_MAX);
-    let sender = news.clone();
+    let (updates, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let sender = updates.clone();
     let _resolving = AbortOnDropHandle::new(tokio::spawn(async move {
         while sender
-            .send(News::Places(names.places().await))
+            .send(Update::Resolved(resolver.resolve_all().await))
             .await
             .is_ok()
         {
-            sleep(RESOLVE_PAUSE).await;
+            sleep(RESOLVE_INTERVAL).await;
         }
     }));
-    let mut lookouts = BTreeMap::new();
+    let mut pollers = BTreeMap::new();
     let mut target = None;
-    let mut rivals = Rivals::default();
+    let mut conflict = PrimaryConflict::default();
     loop {
-        match heard.recv().await {
-            Some(News::Places(places)) => {
-                lookouts.retain(|place, _| places.contains(place));
-                for place in &places {
-                    let look =
-                        || AbortOnDropHandle::new(tokio::spawn(look(place.clone(), news.clone())));
-                    lookouts.entry(place.clone()).or_insert_with(look);
+        match receiver.recv().await {
+            Some(Update::Resolved(addresses)) => {
+                pollers.retain(|address, _| addresses.contains(address));
+                for address in &addresses {
+                    let spawn_poller = || {
+                        AbortOnDropHandle::new(tokio::spawn(poll_member(
+                            address.clone(),
+                            updates.clone(),
+                        )))
+                    };
+                    pollers.entry(address.clone()).or_insert_with(spawn_poller);
                 }
-                cluster.set_places(places);
+                cluster.set_addresses(addresses);
             }
-            Some(News::Seen(place, seen)) => cluster.note(&place, seen),
+            Some(Update::Probed(address, result)) => cluster.record_probe(&address, result),
             // Unreachable while this function holds a sender.
             None => std::future::pending().await,
         }
@@ -73,46 +77,50 @@ pub(super) async fn watch(
             }
             is_new
         });
-        let now = cluster.target();
+        let now = cluster.describe_target();
         if let Some(text) = &now
             && now != target
         {
             tracing::info!("{text}");
             if let Some(manager) = manager {
-                manager.shows(text);
+                manager.notify_status(text);
             }
             target = now;
         }
-        rivals.note(cluster.rivals());
+        conflict.observe(cluster.conflicting_primaries());
     }
 }
 
-async fn look(place: Place, news: mpsc::Sender<News>) {
-    let mut lookout = Lookout::default();
+async fn poll_member(address: MemberAddress, updates: mpsc::Sender<Update>) {
+    let mut prober = Prober::default();
     loop {
-        let seen = lookout.look(&place).await;
-        if news.send(News::Seen(place.clone(), seen)).await.is_err() {
+        let result = prober.probe(&address).await;
+        if updates
+            .send(Update::Probed(address.clone(), result))
+            .await
+            .is_err()
+        {
             return;
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Warns if the endpoints belong to two different clusters.
 #[derive(Default)]
-struct Rivals {
+struct PrimaryConflict {
     since: Option<Instant>,
     warned: bool,
 }
 
-impl Rivals {
-    fn note(&mut self, found: Option<(String, String)>) {
+impl PrimaryConflict {
+    fn observe(&mut self, found: Option<(String, String)>) {
         let Some((one, other)) = found else {
             *self = Self::default();
             return;
         };
         let since = *self.since.get_or_insert_with(Instant::now);
-        if since.elapsed() >= RIVALS_MAX && !self.warned {
+        if since.elapsed() >= CONFLICT_WARNING_DELAY && !self.warned {
             self.warned = true;
             tracing::warn!(
                 "{one} and {other} are both primary: --endpoints names members of two clusters, name those of one"

@@ -59,7 +59,7 @@ pub(super) fn ask(
             config.set("name", vec![name]);
         }
     }
-    if !has_company(config) {
+    if !has_peer_source(config) {
         let members = question(
             "All members of the new cluster, this one included, as NAME=ADDRESS,NAME=ADDRESS,... \
              or the address of one member of a cluster that is there",
@@ -124,14 +124,14 @@ fn ask_secret(
     }
 }
 
-fn has_company(config: &ConfigArgs) -> bool {
+fn has_peer_source(config: &ConfigArgs) -> bool {
     let keys = ["peers", "join", "discover"];
     keys.iter().any(|key| config.get(key).is_some())
 }
 
 /// Adds the default name and ports. Fails if no members are given.
 pub(super) fn complete(config: &mut ConfigArgs) -> anyhow::Result<()> {
-    if !has_company(config) {
+    if !has_peer_source(config) {
         bail!(
             "the members are missing: give all of a new cluster by --peers NAME=ADDRESS,NAME=ADDRESS,... (this one alone \
              for a cluster of one), or a member of a cluster that is there by --join ADDRESS"
@@ -166,8 +166,8 @@ fn with_port(item: &str) -> String {
 }
 
 /// Asks before anything is changed.
-pub(super) fn confirm(asks: bool) -> anyhow::Result<()> {
-    if !asks {
+pub(super) fn confirm(is_interactive: bool) -> anyhow::Result<()> {
+    if !is_interactive {
         return Ok(());
     }
     ensure!(
@@ -190,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    fn asked(typed: &str) -> (ConfigArgs, anyhow::Result<Option<Secrets>>) {
+    fn answer_with(typed: &str) -> (ConfigArgs, anyhow::Result<Option<Secrets>>) {
         let mut config = ConfigArgs::default();
         let secret = ask(&mut config, true, &mut typed.as_bytes(), &mut Vec::new());
         (config, secret)
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn three_answers_make_a_member() {
         let secrets = Secrets::from(ClusterSecret::draw());
-        let (mut config, secret) = asked(&format!(
+        let (mut config, secret) = answer_with(&format!(
             "db1\ndb1=10.0.0.1, db2=db2:7500,db3=fd00::3\n{}",
             *secrets.text()
         ));
@@ -218,14 +218,14 @@ mod tests {
             ("a\na=a\n\n\n", ""),
             ("a\nb.example.com\n\n\n", ""),
         ] {
-            let (config, _) = asked(typed);
+            let (config, _) = answer_with(typed);
             assert_eq!(config.get("initial").unwrap_or_default().concat(), expected);
         }
     }
 
     #[test]
     fn an_address_alone_is_a_cluster_to_join() {
-        let (mut config, secret) = asked("\ndb1.example.com\ny\n\n");
+        let (mut config, secret) = answer_with("\ndb1.example.com\ny\n\n");
         assert_eq!(secret.expect("none"), None);
         complete(&mut config).expect("complete");
         assert_eq!(config.get("join").expect("given"), ["db1.example.com:7400"]);
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn without_members_the_refusal_has_both_flags() {
-        let (mut config, _) = asked("n1\n\n\n");
+        let (mut config, _) = answer_with("n1\n\n\n");
         let error = complete(&mut config).expect_err("refused").to_string();
         assert!(
             error.contains("--peers") && error.contains("--join"),

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tempfile::NamedTempFile;
 
 /// The effective values of a validated configuration.
-pub(super) struct Checked {
+pub(super) struct CheckedConfig {
     /// Ports of this host that pgha needs, with their keys.
     pub(super) ports: Vec<(&'static str, u16)>,
     /// Where PostgreSQL's data is, or will be.
@@ -35,7 +35,7 @@ pub(super) fn check(
     config: &ConfigArgs,
     secrets: Option<&Secrets>,
     account: &User,
-) -> anyhow::Result<Checked> {
+) -> anyhow::Result<CheckedConfig> {
     let mut config = config.clone();
     // The secret file does not exist yet.
     config.unset("secret_file");
@@ -65,13 +65,13 @@ pub(super) fn check(
     }
     let output = command.output().context("`pgha check-config`")?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        bail!("{}", said.trim().trim_start_matches("pgha: "));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        bail!("{}", stderr.trim().trim_start_matches("pgha: "));
     }
-    read(&serde_json::from_slice(&output.stdout)?)
+    parse_report(&serde_json::from_slice(&output.stdout)?)
 }
 
-fn read(report: &Value) -> anyhow::Result<Checked> {
+fn parse_report(report: &Value) -> anyhow::Result<CheckedConfig> {
     let value = |key: &str| report["keys"][key]["value"].as_str().unwrap_or_default();
     let port = |key: &'static str| {
         let port = value(key).rsplit(':').next().unwrap_or_default();
@@ -84,7 +84,7 @@ fn read(report: &Value) -> anyhow::Result<Checked> {
         keys.push("postgres.listen");
     }
     let warnings = report["warnings"].as_array().into_iter().flatten();
-    Ok(Checked {
+    Ok(CheckedConfig {
         ports: keys.into_iter().map(port).collect::<Result<_, _>>()?,
         postgres_data: value("postgres.data_dir").into(),
         socket_dir: has_postgres.then(|| value("postgres.socket_dir").into()),

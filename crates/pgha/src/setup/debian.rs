@@ -7,11 +7,11 @@ use std::process::Command;
 
 use anyhow::bail;
 
-use super::check::Checked;
+use super::check::CheckedConfig;
 use super::system;
 
 /// The first OID of user objects, which also names their files (`FirstNormalObjectId`).
-const FIRST_OF_USERS: u32 = 16384;
+const FIRST_NORMAL_OID: u32 = 16384;
 
 /// A cluster, as `pg_lsclusters` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,13 +47,16 @@ fn parse(line: &str) -> Option<Cluster> {
 
 /// Returns the clusters that setup stops permanently: the one being adopted, and empty ones on a
 /// needed port. Fails on any other conflict.
-pub(super) fn in_the_way(all: &[Cluster], checked: &Checked) -> anyhow::Result<Vec<Cluster>> {
+pub(super) fn clusters_to_stop(
+    all: &[Cluster],
+    checked: &CheckedConfig,
+) -> anyhow::Result<Vec<Cluster>> {
     let mut found = Vec::new();
-    for cluster in all.iter().filter(|cluster| cluster.runs_or_will()) {
-        let moves_in = cluster.data_dir == checked.postgres_data;
+    for cluster in all.iter().filter(|cluster| cluster.is_running_or_enabled()) {
+        let is_adopted = cluster.data_dir == checked.postgres_data;
         let taken = checked.ports.iter().find(|(_, port)| *port == cluster.port);
         match taken {
-            _ if moves_in => found.push(cluster.clone()),
+            _ if is_adopted => found.push(cluster.clone()),
             None => {}
             Some(_) if is_fresh(&cluster.data_dir) => found.push(cluster.clone()),
             Some((key, port)) => bail!(
@@ -75,7 +78,7 @@ fn is_fresh(data_dir: &Path) -> bool {
         let digits: String = name.chars().take_while(char::is_ascii_digit).collect();
         !digits
             .parse::<u32>()
-            .is_ok_and(|number| number >= FIRST_OF_USERS)
+            .is_ok_and(|number| number >= FIRST_NORMAL_OID)
     };
     let list = |directory: &Path| -> std::io::Result<Vec<PathBuf>> {
         fs::read_dir(directory)?
@@ -96,7 +99,7 @@ impl Cluster {
         format!("/etc/postgresql/{self}/start.conf").into()
     }
 
-    fn runs_or_will(&self) -> bool {
+    fn is_running_or_enabled(&self) -> bool {
         let start = fs::read_to_string(self.start_conf()).unwrap_or_default();
         self.is_online || start.lines().any(|line| line.trim() == "auto")
     }
@@ -116,7 +119,7 @@ impl Cluster {
     }
 
     /// Describes what [`Self::stop`] does.
-    pub(super) fn told(&self, checked: &Checked) -> String {
+    pub(super) fn describe_stop(&self, checked: &CheckedConfig) -> String {
         let data_dir = self.data_dir.display();
         let data = match self.data_dir == checked.postgres_data {
             true => format!("pgha runs its data in {data_dir}"),
@@ -137,8 +140,8 @@ impl std::fmt::Display for Cluster {
 mod tests {
     use super::*;
 
-    fn checked(postgres_data: &str) -> Checked {
-        Checked {
+    fn checked(postgres_data: &str) -> CheckedConfig {
+        CheckedConfig {
             ports: vec![("proxy.read_write", 5432), ("postgres.listen", 5433)],
             postgres_data: postgres_data.into(),
             socket_dir: None,
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_cluster_makes_room_and_one_with_data_is_named() {
+    fn an_empty_cluster_is_stopped_and_one_with_data_is_reported() {
         let directory = tempfile::tempdir().expect("a directory");
         let data = directory.path().display().to_string();
         let listed = format!("15 main 5432 online postgres {data} /var/log/postgresql/15.log");
@@ -159,7 +162,7 @@ mod tests {
         let mut all = vec![main.clone()];
         all.extend(others.iter().filter_map(|line| parse(line)));
         assert_eq!(all.len(), 3);
-        let stopped = |moves_in: &str| in_the_way(&all, &checked(moves_in));
+        let stopped = |moves_in: &str| clusters_to_stop(&all, &checked(moves_in));
         let database = directory.path().join("base/5");
         fs::create_dir_all(&database).expect("made");
         fs::write(database.join("13441_fsm"), "").expect("written");
@@ -172,12 +175,12 @@ mod tests {
         let error = stopped("/var/lib/pgha/postgres")
             .expect_err("data")
             .to_string();
-        for way_out in [
+        for hint in [
             "proxy.read_write = 5432",
             "--pg-data-dir",
             "systemctl stop postgresql@15-main",
         ] {
-            assert!(error.contains(way_out), "{error}");
+            assert!(error.contains(hint), "{error}");
         }
     }
 }

@@ -11,7 +11,7 @@ use nix::unistd::User;
 use pgha_config::DATA_DIR;
 use pgha_data::is_mount_point;
 
-use super::check::Checked;
+use super::check::CheckedConfig;
 use super::system;
 
 /// The unit's sandboxing options, with the paths that each makes unwritable.
@@ -22,34 +22,34 @@ const SANDBOX: [(&str, &[&str]); 2] = [
 
 /// A directory that the service's user will own.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ServiceDir {
     path: PathBuf,
-    is_there: bool,
+    exists: bool,
 }
 
 /// Returns the directories that need preparing: the sidecar's, and the parent of PostgreSQL's data
 /// directory.
 pub(super) fn to_prepare(
     data_dir: &Path,
-    checked: &Checked,
+    checked: &CheckedConfig,
     account: &User,
-) -> anyhow::Result<Vec<Place>> {
+) -> anyhow::Result<Vec<ServiceDir>> {
     refuse_sandboxed("data_dir", data_dir)?;
-    let mut places = Vec::new();
+    let mut dirs = Vec::new();
     // systemd creates the default directory with the right owner (`StateDirectory`).
     if data_dir != Path::new(DATA_DIR) {
-        let place = judge(data_dir, account, true).with_context(|| {
+        let dir = check_directory(data_dir, account, true).with_context(|| {
             format!(
                 "data_dir = {} is refused: take a directory of its own, such as {}",
                 data_dir.display(),
                 data_dir.join("pgha").display()
             )
         })?;
-        places.extend(place);
+        dirs.extend(dir);
     }
     let data = &checked.postgres_data;
     if checked.socket_dir.is_none() || data.starts_with(data_dir) {
-        return Ok(places);
+        return Ok(dirs);
     }
     refuse_sandboxed("postgres.data_dir", data)?;
     // A new data directory is created next to the old one, and renamed into place.
@@ -59,31 +59,35 @@ pub(super) fn to_prepare(
         data.display(),
         data.join("postgres").display()
     );
-    let around = data.parent().unwrap_or(data);
+    let parent = data.parent().unwrap_or(data);
     // Directories such as `/srv` remain owned by root.
-    let place = judge(around, account, is_mount_point(around)).with_context(|| {
+    let dir = check_directory(parent, account, is_mount_point(parent)).with_context(|| {
         format!(
             "postgres.data_dir = {} is refused, as pgha also writes beside it: take {}, or `chown {} {}`",
             data.display(),
-            around.join("pgha/postgres").display(),
+            parent.join("pgha/postgres").display(),
             account.name,
-            around.display()
+            parent.display()
         )
     })?;
-    places.extend(place);
-    Ok(places)
+    dirs.extend(dir);
+    Ok(dirs)
 }
 
 /// Returns `None` if the user already owns the directory. An existing one may be taken over only if
 /// it holds no files of other users.
-fn judge(path: &Path, account: &User, may_take: bool) -> anyhow::Result<Option<Place>> {
-    let place = |is_there| {
+fn check_directory(
+    path: &Path,
+    account: &User,
+    may_take: bool,
+) -> anyhow::Result<Option<ServiceDir>> {
+    let dir = |exists| {
         let path = path.to_owned();
-        Ok(Some(Place { path, is_there }))
+        Ok(Some(ServiceDir { path, exists }))
     };
     let found = match fs::metadata(path) {
         Ok(found) => found,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return place(false),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return dir(false),
         Err(error) => return Err(error).with_context(|| path.display().to_string()),
     };
     let uid = account.uid.as_raw();
@@ -110,7 +114,7 @@ fn judge(path: &Path, account: &User, may_take: bool) -> anyhow::Result<Option<P
             );
         }
     }
-    place(true)
+    dir(true)
 }
 
 fn refuse_sandboxed(key: &str, path: &Path) -> anyhow::Result<()> {
@@ -128,15 +132,15 @@ fn refuse_sandboxed(key: &str, path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Place {
+impl ServiceDir {
     /// Describes what [`Self::prepare`] does to an existing directory.
-    pub(super) fn told(&self, account: &User) -> Option<String> {
-        self.is_there
+    pub(super) fn describe(&self, account: &User) -> Option<String> {
+        self.exists
             .then(|| format!("give {} to {}", self.path.display(), account.name))
     }
 
     pub(super) fn prepare(&self, account: &User) -> anyhow::Result<()> {
-        system::own_dir(&self.path, (account.uid.as_raw(), account.gid.as_raw()))
+        system::make_private_dir(&self.path, (account.uid.as_raw(), account.gid.as_raw()))
     }
 }
 
@@ -159,22 +163,24 @@ mod tests {
         let (own, other) = accounts();
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path();
-        assert_eq!(judge(path, &own, true).expect("its own"), None);
+        assert_eq!(check_directory(path, &own, true).expect("its own"), None);
         fs::create_dir(path.join("lost+found")).expect("made");
-        let free = judge(path, &other, true)
+        let free = check_directory(path, &other, true)
             .expect("free")
             .expect("to prepare");
         assert_eq!(
-            free.told(&other),
+            free.describe(&other),
             Some(format!("give {} to {}", path.display(), other.name))
         );
         fs::write(path.join("letters"), "").expect("written");
-        judge(path, &other, false).expect_err("not to be taken");
-        let error = judge(path, &other, true).expect_err("in use").to_string();
+        check_directory(path, &other, false).expect_err("not to be taken");
+        let error = check_directory(path, &other, true)
+            .expect_err("in use")
+            .to_string();
         assert!(error.contains("letters"), "{error}");
-        let missing = judge(&path.join("new"), &other, false)
+        let missing = check_directory(&path.join("new"), &other, false)
             .expect("free")
             .expect("to prepare");
-        assert_eq!(missing.told(&other), None);
+        assert_eq!(missing.describe(&other), None);
     }
 }

@@ -22,7 +22,7 @@ use crate::{EXIT_USAGE, print};
 use plan::Plan;
 
 /// The service's configuration file.
-const CONFIG: &str = "/etc/pgha/pgha.yml";
+const CONFIG_PATH: &str = "/etc/pgha/pgha.yml";
 /// The account of the service. PostgreSQL refuses root.
 const ACCOUNT: &str = "postgres";
 
@@ -44,29 +44,29 @@ pub(crate) struct SetupArgs {
 
 /// Exits with 2 if nothing was changed, and with 1 if a step has failed.
 pub(crate) fn main(args: SetupArgs) -> ExitCode {
-    let (dry_run, asks) = (args.dry_run, !args.yes);
+    let (dry_run, is_interactive) = (args.dry_run, !args.yes);
     let plan = match prepare(args) {
         Ok(plan) => plan,
-        Err(error) => return failed(&error, EXIT_USAGE),
+        Err(error) => return report_failure(&error, EXIT_USAGE),
     };
-    print(&plan.told());
+    print(&plan.describe());
     if dry_run {
-        print(&format!("\n{CONFIG}:\n{}", plan.file()));
+        print(&format!("\n{CONFIG_PATH}:\n{}", plan.config_text()));
         return ExitCode::SUCCESS;
     }
-    if let Err(error) = answers::confirm(asks) {
-        return failed(&error, EXIT_USAGE);
+    if let Err(error) = answers::confirm(is_interactive) {
+        return report_failure(&error, EXIT_USAGE);
     }
-    match plan.carry_out() {
+    match plan.execute() {
         Ok(next) => {
             print(&next);
             ExitCode::SUCCESS
         }
-        Err(error) => failed(&error, 1),
+        Err(error) => report_failure(&error, 1),
     }
 }
 
-fn failed(error: &anyhow::Error, code: u8) -> ExitCode {
+fn report_failure(error: &anyhow::Error, code: u8) -> ExitCode {
     eprintln!("pgha: {error:#}");
     ExitCode::from(code)
 }
@@ -76,19 +76,19 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     let mut config = args.config;
     ensure!(
         args.dry_run || geteuid().is_root(),
-        "setup writes {CONFIG} and starts a service: run it as root, or add --dry-run to look only"
+        "setup writes {CONFIG_PATH} and starts a service: run it as root, or add --dry-run to look only"
     );
     ensure!(
         config.file.is_none(),
-        "--config is for `pgha run`: copy that file to {CONFIG}, give it `peers` and `secret_file` where it has none, then \
+        "--config is for `pgha run`: copy that file to {CONFIG_PATH}, give it `peers` and `secret_file` where it has none, then \
          `systemctl enable --now pgha`"
     );
     ensure!(
-        args.replace || !Path::new(CONFIG).exists(),
-        "{CONFIG} is there already: `systemctl start pgha` starts this member, and --replace sets it up anew"
+        args.replace || !Path::new(CONFIG_PATH).exists(),
+        "{CONFIG_PATH} is there already: `systemctl start pgha` starts this member, and --replace sets it up anew"
     );
     if !args.dry_run {
-        system::find_service()?;
+        system::require_service()?;
     }
     let what = "which runs PostgreSQL: pgha's package makes it, and so does that of PostgreSQL";
     let account = User::from_name(ACCOUNT)?;
@@ -132,10 +132,10 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
             secret_path.display()
         );
     }
-    let others_lack_it = !is_given && running.is_none();
-    let in_the_way = debian::in_the_way(&debian::clusters(), &checked)?;
-    let places = directories::to_prepare(&data_dir, &checked, &account)?;
-    let spares_memory = system::take_memory(&account);
+    let must_share_secret = !is_given && running.is_none();
+    let clusters_to_stop = debian::clusters_to_stop(&debian::clusters(), &checked)?;
+    let directories = directories::to_prepare(&data_dir, &checked, &account)?;
+    let disables_remove_ipc = system::is_ipc_removed_at_logout(&account);
     if secrets.is_some() {
         config.set("secret_file", vec![secret_path.display().to_string()]);
     }
@@ -144,10 +144,10 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
         account,
         data_dir,
         secrets,
-        others_lack_it,
-        in_the_way,
-        places,
-        spares_memory,
+        must_share_secret,
+        clusters_to_stop,
+        directories,
+        disables_remove_ipc,
         checked,
     })
 }

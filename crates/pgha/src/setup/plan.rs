@@ -8,10 +8,10 @@ use nix::unistd::User;
 use pgha_config::ConfigArgs;
 use pgha_tls::Secrets;
 
-use super::check::Checked;
+use super::check::CheckedConfig;
 use super::debian::Cluster;
-use super::directories::Place;
-use super::{CONFIG, system};
+use super::directories::ServiceDir;
+use super::{CONFIG_PATH, system};
 
 /// Everything that the steps need. Nothing was changed so far.
 pub(super) struct Plan {
@@ -21,32 +21,38 @@ pub(super) struct Plan {
     /// `None` if certificates are used instead.
     pub(super) secrets: Option<Secrets>,
     /// True if the secret did not come from another host, so the others may not have it yet.
-    pub(super) others_lack_it: bool,
-    pub(super) in_the_way: Vec<Cluster>,
-    pub(super) places: Vec<Place>,
+    pub(super) must_share_secret: bool,
+    pub(super) clusters_to_stop: Vec<Cluster>,
+    pub(super) directories: Vec<ServiceDir>,
     /// True if systemd would otherwise delete PostgreSQL's shared memory.
-    pub(super) spares_memory: bool,
-    pub(super) checked: Checked,
+    pub(super) disables_remove_ipc: bool,
+    pub(super) checked: CheckedConfig,
 }
 
 impl Plan {
     /// Describes the steps, one per line.
-    pub(super) fn told(&self) -> String {
-        let stopped = self.in_the_way.iter();
-        let mut steps: Vec<String> = stopped.map(|cluster| cluster.told(&self.checked)).collect();
+    pub(super) fn describe(&self) -> String {
+        let stopped = self.clusters_to_stop.iter();
+        let mut steps: Vec<String> = stopped
+            .map(|cluster| cluster.describe_stop(&self.checked))
+            .collect();
         let account = &self.account;
-        steps.extend(self.places.iter().filter_map(|place| place.told(account)));
-        if self.spares_memory {
-            steps.push(system::told_of_memory(account));
+        steps.extend(
+            self.directories
+                .iter()
+                .filter_map(|dir| dir.describe(account)),
+        );
+        if self.disables_remove_ipc {
+            steps.push(system::describe_remove_ipc(account));
         }
         if self.secrets.is_some() {
             let file = self.data_dir.join("secret");
             steps.push(format!("write the cluster's secret to {}", file.display()));
         }
         if self.has_virtual_address() {
-            steps.push(system::told_of_capabilities());
+            steps.push(system::describe_capabilities());
         }
-        steps.push(format!("write the configuration to {CONFIG}"));
+        steps.push(format!("write the configuration to {CONFIG_PATH}"));
         steps.push("start the service pgha, now and at each boot".to_owned());
         let steps = steps.iter().map(|step| format!("  {step}\n"));
         let warnings = self.checked.warnings.iter();
@@ -64,7 +70,7 @@ impl Plan {
     }
 
     /// The configuration to write.
-    pub(super) fn file(&self) -> String {
+    pub(super) fn config_text(&self) -> String {
         format!(
             "# Written by `pgha setup`. A change acts after `systemctl kill --kill-who=main --signal=USR2 pgha`: a replica\n\
              # keeps running, a primary hands over first. All keys: /usr/share/doc/pgha/docs/reference/configuration.md\n{}",
@@ -73,36 +79,36 @@ impl Plan {
     }
 
     /// Executes the plan, and returns the operator's next steps.
-    pub(super) fn carry_out(self) -> anyhow::Result<String> {
-        for cluster in &self.in_the_way {
+    pub(super) fn execute(self) -> anyhow::Result<String> {
+        for cluster in &self.clusters_to_stop {
             cluster.stop()?;
         }
         let (uid, gid) = (self.account.uid.as_raw(), self.account.gid.as_raw());
-        if self.spares_memory {
-            system::spare_memory()?;
+        if self.disables_remove_ipc {
+            system::disable_remove_ipc()?;
         }
-        for place in &self.places {
-            place.prepare(&self.account)?;
+        for dir in &self.directories {
+            dir.prepare(&self.account)?;
         }
         if !self.data_dir.exists() {
-            system::own_dir(&self.data_dir, (uid, gid))?;
+            system::make_private_dir(&self.data_dir, (uid, gid))?;
         }
         if let Some(secrets) = &self.secrets {
             let file = self.data_dir.join("secret");
             system::write(&file, &secrets.text(), (uid, gid), 0o600)?;
         }
-        system::grant(self.has_virtual_address())?;
-        let config = Path::new(CONFIG);
+        system::set_capabilities(self.has_virtual_address())?;
+        let config = Path::new(CONFIG_PATH);
         if config.exists() {
             fs::rename(config, config.with_extension("yml.before"))?;
         }
         // Not world-readable: passwords may be added later.
-        system::write(config, &self.file(), (0, gid), 0o640)?;
-        let does = system::start_service()?;
+        system::write(config, &self.config_text(), (0, gid), 0o640)?;
+        let status = system::start_service()?;
         let secret = self.data_dir.join("secret");
-        let is_new = self.secrets.is_some() && self.others_lack_it;
+        let is_new = self.secrets.is_some() && self.must_share_secret;
         let secret = is_new.then_some(secret.as_path());
-        let mut text = next_steps(&self.config, &self.checked, secret, &does);
+        let mut text = next_steps(&self.config, &self.checked, secret, &status);
         if is_new
             && self
                 .config
@@ -119,13 +125,18 @@ impl Plan {
 }
 
 /// Flags that must be the same on every member of a new cluster.
-const SHARED: [(&str, &str); 2] = [("cluster", "--cluster"), ("initial", "--initial")];
+const SHARED_FLAGS: [(&str, &str); 2] = [("cluster", "--cluster"), ("initial", "--initial")];
 
 /// Describes the operator's next steps. `secret` is the secret file, if the other hosts may not
 /// have it yet. The commands never contain the secret, because shells keep a history.
-fn next_steps(config: &ConfigArgs, checked: &Checked, secret: Option<&Path>, does: &str) -> String {
+fn next_steps(
+    config: &ConfigArgs,
+    checked: &CheckedConfig,
+    secret: Option<&Path>,
+    status: &str,
+) -> String {
     let name = config.get("name").unwrap_or_default().concat();
-    let mut text = format!("\n{name} answers: {does}\n");
+    let mut text = format!("\n{name} answers: {status}\n");
     let peers = config.get("peers").unwrap_or_default();
     let others = peers.iter().filter_map(|peer| peer.split_once('='));
     let others = others.map(|(other, _)| other);
@@ -139,11 +150,11 @@ fn next_steps(config: &ConfigArgs, checked: &Checked, secret: Option<&Path>, doe
             "\nNow the other hosts, as root. Each asks for the cluster's secret, which `cat {}` shows here:\n\n",
             secret.display()
         );
-        let shared = SHARED.iter().flat_map(|(key, flag)| {
+        let shared = SHARED_FLAGS.iter().flat_map(|(key, flag)| {
             let items = config.get(key).unwrap_or_default();
             items
                 .iter()
-                .map(move |item| format!(" {flag} {}", quoted(item)))
+                .map(move |item| format!(" {flag} {}", shell_quote(item)))
         });
         let shared: String = shared.collect();
         let peers = peers.join(",");
@@ -167,7 +178,7 @@ fn next_steps(config: &ConfigArgs, checked: &Checked, secret: Option<&Path>, doe
 }
 
 /// Quotes a word for a shell.
-fn quoted(text: &str) -> String {
+fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
@@ -182,7 +193,7 @@ mod tests {
         config.set("peers", vec!["a=a:7400".to_owned(), "b=b:7400".to_owned()]);
         config.set("initial", vec!["postgres.parameters.a=it's".to_owned()]);
         let secret = Path::new("/data/secret");
-        let checked = Checked {
+        let checked = CheckedConfig {
             ports: vec![("postgres.listen", 5433)],
             postgres_data: "/data".into(),
             socket_dir: Some("/run/pgha".into()),

@@ -12,7 +12,7 @@ use nix::unistd::User;
 const SERVICE: &str = "pgha";
 
 /// Fails if the service is not installed.
-pub(super) fn find_service() -> anyhow::Result<()> {
+pub(super) fn require_service() -> anyhow::Result<()> {
     let shown = Command::new("systemctl").args(["cat", SERVICE]).output();
     ensure!(
         shown.is_ok_and(|output| output.status.success()),
@@ -27,14 +27,14 @@ pub(super) fn shell(command: &str) -> anyhow::Result<()> {
     ensure!(
         output.status.success(),
         "`{command}` failed: {}",
-        said(&output)
+        stderr_line(&output)
     );
     Ok(())
 }
 
-fn said(output: &Output) -> String {
-    let said = String::from_utf8_lossy(&output.stderr);
-    said.split_whitespace().collect::<Vec<_>>().join(" ")
+fn stderr_line(output: &Output) -> String {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    stderr.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Creates a root-owned directory and its missing parents with mode 0755, because root's umask
@@ -52,7 +52,7 @@ fn make_dir(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Makes a directory private to one user, creating it if necessary.
-pub(super) fn own_dir(path: &Path, owner: (u32, u32)) -> anyhow::Result<()> {
+pub(super) fn make_private_dir(path: &Path, owner: (u32, u32)) -> anyhow::Result<()> {
     make_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o700))
         .and_then(|()| chown(path, Some(owner.0), Some(owner.1)))
@@ -62,16 +62,16 @@ pub(super) fn own_dir(path: &Path, owner: (u32, u32)) -> anyhow::Result<()> {
 /// Writes a file atomically by a rename, creating its directory if necessary.
 pub(super) fn write(path: &Path, text: &str, owner: (u32, u32), mode: u32) -> anyhow::Result<()> {
     path.parent().map_or(Ok(()), make_dir)?;
-    let beside = path.with_extension("new");
+    let temporary = path.with_extension("new");
     let write = || {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&beside)?;
+        let mut file = options.open(&temporary)?;
         file.write_all(text.as_bytes())?;
-        chown(&beside, Some(owner.0), Some(owner.1))?;
-        fs::set_permissions(&beside, Permissions::from_mode(mode))?;
+        chown(&temporary, Some(owner.0), Some(owner.1))?;
+        fs::set_permissions(&temporary, Permissions::from_mode(mode))?;
         file.sync_all()?;
-        fs::rename(&beside, path)
+        fs::rename(&temporary, path)
     };
     write().with_context(|| format!("{} cannot be written", path.display()))
 }
@@ -111,8 +111,8 @@ const SYSTEM_UID_MAX: u32 = 999;
 /// Returns true if systemd would delete PostgreSQL's shared memory when the user's last session
 /// closes, which makes queries fail. System users are exempt, but `adduser postgres` creates a
 /// regular one.
-pub(super) fn take_memory(account: &User) -> bool {
-    let asked = || {
+pub(super) fn is_ipc_removed_at_logout(account: &User) -> bool {
+    let query = || {
         let manager =
             "org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager";
         let mut command = Command::new("busctl");
@@ -120,18 +120,18 @@ pub(super) fn take_memory(account: &User) -> bool {
         command.arg("RemoveIPC").output()
     };
     account.uid.as_raw() > SYSTEM_UID_MAX
-        && asked().is_ok_and(|output| output.stdout.trim_ascii() == b"b true")
+        && query().is_ok_and(|output| output.stdout.trim_ascii() == b"b true")
 }
 
-/// Describes what [`spare_memory`] does.
-pub(super) fn told_of_memory(account: &User) -> String {
+/// Describes what [`disable_remove_ipc`] does.
+pub(super) fn describe_remove_ipc(account: &User) -> String {
     format!(
         "let systemd leave shared memory alone when {} logs out: {LOGIND}",
         account.name
     )
 }
 
-pub(super) fn spare_memory() -> anyhow::Result<()> {
+pub(super) fn disable_remove_ipc() -> anyhow::Result<()> {
     let text = "# Written by `pgha setup`: the account that runs PostgreSQL has no number of the system.\n[Login]\nRemoveIPC=no\n";
     write(Path::new(LOGIND), text, (0, 0), 0o644)?;
     shell("systemctl restart systemd-logind")
@@ -147,14 +147,14 @@ CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW
 RestrictAddressFamilies=AF_PACKET
 ";
 
-/// Describes what [`grant`] does.
-pub(super) fn told_of_capabilities() -> String {
+/// Describes what [`set_capabilities`] does.
+pub(super) fn describe_capabilities() -> String {
     format!("let the service hold the virtual address: {CAPABILITIES}")
 }
 
 /// Grants the service the capabilities for a virtual IP, or removes those from an earlier setup.
 /// The packaged unit has none.
-pub(super) fn grant(are_needed: bool) -> anyhow::Result<()> {
+pub(super) fn set_capabilities(are_needed: bool) -> anyhow::Result<()> {
     let path = Path::new(CAPABILITIES);
     if are_needed {
         write(path, CAPABILITIES_TEXT, (0, 0), 0o644)?;

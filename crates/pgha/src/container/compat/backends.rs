@@ -11,7 +11,7 @@ pub(super) struct Backends {
     /// The tag `no_load_balance` of each host: true for weight 0.
     pub(super) no_load_balance: BTreeMap<String, bool>,
     /// A warning for each value that has no effect.
-    pub(super) remarks: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 pub(super) fn parse(text: &str) -> anyhow::Result<Backends> {
@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Backends> {
         };
         let mut ignore = |what: String, why: &str| {
             backends
-                .remarks
+                .warnings
                 .push(format!("{what} in BACKENDS has no effect: {why}"));
         };
         let Some(host) = field(1) else {
@@ -61,7 +61,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Backends> {
     }
     if weights.windows(2).any(|pair| pair[0].0 != pair[1].0) {
         let weights: Vec<String> = weights.into_iter().map(|(_, text)| text).collect();
-        backends.remarks.push(format!(
+        backends.warnings.push(format!(
             "the ratio of the weights in BACKENDS ({}) has no effect: port 7432 balances sessions evenly over the replicas with a \
              weight above 0",
             weights.join(", ")
@@ -75,20 +75,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_field_is_honoured_or_named() {
+    fn each_field_is_honoured_or_warned_about() {
         let plain = parse("0:a:5432:1.0:/data:ALLOW_TO_FAILOVER, 1:b::::,2:c::0,").expect("valid");
         assert_eq!(plain.hosts, ["a", "b", "c"]);
         assert!(plain.no_load_balance.into_values().eq([false, false, true]));
-        assert_eq!(plain.remarks, [""; 0]);
+        assert_eq!(plain.warnings, [""; 0]);
         let other = parse("0:a:6000:3::DISALLOW_TO_FAILOVER,1:b,c").expect("valid");
-        let remarks = other.remarks.join("\n");
+        let warnings = other.warnings.join("\n");
         for part in [
             "port 6000 of a",
             "DISALLOW_TO_FAILOVER of a",
             "a=3, b=1",
             "\"c\"",
         ] {
-            assert!(remarks.contains(part), "{remarks}");
+            assert!(warnings.contains(part), "{warnings}");
         }
         assert!(parse("0:a::-1").is_err() && parse("0:a::NaN").is_err());
     }

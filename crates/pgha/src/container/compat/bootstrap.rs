@@ -15,15 +15,15 @@ use pgha_proto::v1::hello_reply::State;
 use pgha_tls::{Dialer, Keyring, Secrets};
 use tokio::net::TcpListener;
 
-use super::Older;
-use super::node::{PORT, at_port};
-use super::startup_tasks::Orders;
-use crate::container::variables::{Place, Variables};
+use super::Compat;
+use super::node::{PORT, member_address};
+use super::startup_tasks::StartupTasks;
+use crate::container::variables::{MemberDir, Variables};
 
 /// A file that the sidecar writes once it is a member.
-const MEMBERS: &str = "members.json";
+const MEMBERS_FILE: &str = "members.json";
 /// A cluster calls each of its members several times within this time.
-const LISTEN: Duration = Duration::from_secs(2);
+const LISTEN_DURATION: Duration = Duration::from_secs(2);
 
 /// The conclusion drawn from the other nodes' replies.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,36 +37,45 @@ type Replies = BTreeMap<MemberName, Option<v1::HelloReply>>;
 
 /// Returns the addresses for joining a cluster, or none if this node should form it. Blocks until
 /// that is certain.
-fn find_doors(listen: &str, secret: &Path, partners: Vec<String>) -> anyhow::Result<Vec<String>> {
+fn find_join_addresses(
+    listen: &str,
+    secret: &Path,
+    partners: Vec<String>,
+) -> anyhow::Result<Vec<String>> {
     let secrets: Secrets = read_text(secret, SECRET_BYTES_MAX)?.parse()?;
     let keyring = Arc::new(Keyring::of(Some(&secrets), "new-node", None)?);
     let or_open = Arc::default();
     pgha_tls::present(Dialer::Member { keyring, or_open });
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build()?;
-    let found = runtime.block_on(look(listen, &partners))?;
-    Ok(found.map_or_else(Vec::new, |door| {
-        println!("pgha: there is a cluster at {door}: this node joins it");
-        std::iter::once(door).chain(partners).collect()
+    let found = runtime.block_on(discover_cluster(listen, &partners))?;
+    Ok(found.map_or_else(Vec::new, |endpoint| {
+        println!("pgha: there is a cluster at {endpoint}: this node joins it");
+        std::iter::once(endpoint).chain(partners).collect()
     }))
 }
 
-async fn look(listen: &str, partners: &[String]) -> anyhow::Result<Option<String>> {
+async fn discover_cluster(listen: &str, partners: &[String]) -> anyhow::Result<Option<String>> {
     let port = TcpListener::bind(listen).await;
     let port = port.with_context(|| format!("pgha: cannot listen at {listen}"))?;
     let mut callers = BTreeSet::new();
-    let mut known = String::new();
+    let mut last_reason = String::new();
     loop {
-        let _ = tokio::time::timeout(LISTEN, listen_to(&port, &mut callers)).await;
-        let doors = partners.iter().chain(&callers);
-        let doors = doors.map(|door| (MemberName(door.clone()), door.clone()));
-        let replies = ask_peers(&doors.collect(), &v1::HelloRequest::default(), ANSWER_MAX).await;
-        match judge(partners, &replies) {
-            Verdict::Join(door) => return Ok(Some(door)),
+        let _ = tokio::time::timeout(LISTEN_DURATION, record_callers(&port, &mut callers)).await;
+        let endpoints = partners.iter().chain(&callers);
+        let endpoints = endpoints.map(|endpoint| (MemberName(endpoint.clone()), endpoint.clone()));
+        let replies = ask_peers(
+            &endpoints.collect(),
+            &v1::HelloRequest::default(),
+            ANSWER_MAX,
+        )
+        .await;
+        match evaluate_replies(partners, &replies) {
+            Verdict::Join(endpoint) => return Ok(Some(endpoint)),
             Verdict::Form => return Ok(None),
-            Verdict::Wait(why) if why != known => {
+            Verdict::Wait(why) if why != last_reason => {
                 println!("pgha: waiting before a cluster is formed: {why}");
-                known = why;
+                last_reason = why;
             }
             Verdict::Wait(_) => {}
         }
@@ -74,25 +83,25 @@ async fn look(listen: &str, partners: &[String]) -> anyhow::Result<Option<String
 }
 
 /// Records the addresses that connect to this node. Never returns.
-async fn listen_to(port: &TcpListener, callers: &mut BTreeSet<String>) {
+async fn record_callers(port: &TcpListener, callers: &mut BTreeSet<String>) {
     loop {
         if let Ok((_, address)) = port.accept().await {
-            callers.insert(at_port(&address.ip().to_canonical().to_string()));
+            callers.insert(member_address(&address.ip().to_canonical().to_string()));
         }
     }
 }
 
 /// Decides whether to join, form or wait. To rule out an unseen cluster with a quorum, a majority
 /// of the nodes must report that they belong to none.
-fn judge(partners: &[String], replies: &Replies) -> Verdict {
+fn evaluate_replies(partners: &[String], replies: &Replies) -> Verdict {
     let answers = replies.iter();
-    let answers = answers.filter_map(|(door, reply)| Some((door, reply.as_ref()?)));
+    let answers = answers.filter_map(|(endpoint, reply)| Some((endpoint, reply.as_ref()?)));
     let answers: Vec<_> = answers.collect();
     let is_member = |reply: &v1::HelloReply| reply.state() == State::Member;
-    if let Some((door, _)) = answers.iter().find(|(_, reply)| is_member(reply)) {
-        return Verdict::Join(door.to_string());
+    if let Some((endpoint, _)) = answers.iter().find(|(_, reply)| is_member(reply)) {
+        return Verdict::Join(endpoint.to_string());
     }
-    for (door, reply) in &answers {
+    for (endpoint, reply) in &answers {
         let data = reply.data_directory.as_ref();
         let has_data = data.is_some_and(|data| data.system_identifier != 0);
         let why = match reply.state() {
@@ -100,9 +109,9 @@ fn judge(partners: &[String], replies: &Replies) -> Verdict {
             State::Nothing => continue,
             _ => "belonged to a cluster, and has lost its Raft store",
         };
-        return Verdict::Wait(format!("{door} {why}"));
+        return Verdict::Wait(format!("{endpoint} {why}"));
     }
-    let is_silent = |door: &&String| !answers.iter().any(|(known, _)| known.0 == **door);
+    let is_silent = |endpoint: &&String| !answers.iter().any(|(known, _)| known.0 == **endpoint);
     let silent = partners.iter().filter(is_silent);
     let silent: Vec<&str> = silent.map(String::as_str).collect();
     let nodes = partners.len() + 1;
@@ -116,16 +125,16 @@ fn judge(partners: &[String], replies: &Replies) -> Verdict {
     ))
 }
 
-impl Older {
+impl Compat {
     /// Sets the variables that make the node form or join the cluster. Returns the tasks to run
     /// after startup.
-    pub(in crate::container) fn settle(
+    pub(in crate::container) fn configure_bootstrap(
         &self,
         variables: &mut Variables,
-        place: &Place,
+        member_dir: &MemberDir,
         secret: Option<&Path>,
-    ) -> anyhow::Result<Option<Orders>> {
-        if !self.is_first && self.others.is_empty() {
+    ) -> anyhow::Result<Option<StartupTasks>> {
+        if !self.is_first && self.peers.is_empty() {
             return Ok(None);
         }
         let secret = secret.context(
@@ -134,24 +143,25 @@ impl Older {
         let listen = variables.get("PGHA_LISTEN").map(str::to_owned);
         let listen = listen.unwrap_or_else(|| format!("0.0.0.0:{PORT}"));
         let port = listen.rsplit(':').next().and_then(|port| port.parse().ok());
-        let mut doors: Vec<String> = self.others.iter().map(|host| at_port(host)).collect();
-        let is_member = place.directory.join(MEMBERS).exists();
+        let mut endpoints: Vec<String> =
+            self.peers.iter().map(|host| member_address(host)).collect();
+        let is_member = member_dir.directory.join(MEMBERS_FILE).exists();
         if self.is_first {
             if !is_member {
-                doors = find_doors(&listen, secret, doors)?;
+                endpoints = find_join_addresses(&listen, secret, endpoints)?;
             }
-            if !doors.is_empty() {
-                variables.fill([("PGHA_JOIN", doors.join(","))]);
+            if !endpoints.is_empty() {
+                variables.set_defaults([("PGHA_JOIN", endpoints.join(","))]);
             }
         }
-        let makes_roles = doors.is_empty() || is_member;
-        Ok(Some(Orders {
+        let makes_roles = endpoints.is_empty() || is_member;
+        Ok(Some(StartupTasks {
             port: port.unwrap_or(PORT),
-            directory: place.directory.clone(),
+            directory: member_dir.directory.clone(),
             secret_file: secret.to_owned(),
             sql: self.sql.clone().filter(|_| makes_roles),
             no_load_balance: self.no_load_balance.clone(),
-            doors: if is_member { Vec::new() } else { doors },
+            join_addresses: if is_member { Vec::new() } else { endpoints },
             upstream: self.upstream.clone(),
             priority: self.priority.clone(),
             role: self.role.clone(),
@@ -164,19 +174,19 @@ mod tests {
     use super::*;
 
     fn verdict(answers: &[(&str, Option<State>)]) -> Verdict {
-        let partners = answers.iter().map(|(door, _)| (*door).to_owned());
-        let replies = answers.iter().map(|(door, state)| {
+        let partners = answers.iter().map(|(endpoint, _)| (*endpoint).to_owned());
+        let replies = answers.iter().map(|(endpoint, state)| {
             let reply = state.map(|state| v1::HelloReply {
                 state: state.into(),
                 ..v1::HelloReply::default()
             });
-            (MemberName::from(*door), reply)
+            (MemberName::from(*endpoint), reply)
         });
-        judge(&partners.collect::<Vec<_>>(), &replies.collect())
+        evaluate_replies(&partners.collect::<Vec<_>>(), &replies.collect())
     }
 
     #[test]
-    fn a_cluster_is_formed_where_there_can_be_no_other() {
+    fn a_cluster_is_formed_only_if_no_other_can_exist() {
         let nothing = Some(State::Nothing);
         assert_eq!(verdict(&[]), Verdict::Form);
         assert_eq!(verdict(&[("b", nothing), ("c", None)]), Verdict::Form);

@@ -5,9 +5,9 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use serde::Deserialize;
 
-const PROGRAM: &str = "pgha-ctl";
+const BINARY: &str = "pgha-ctl";
 /// Timeout of one request.
-const ANSWER_SECONDS: &str = "5";
+const TIMEOUT_SECONDS: &str = "5";
 
 /// The endpoint and credentials for `pgha-ctl`.
 pub(super) struct Ctl {
@@ -18,22 +18,22 @@ pub(super) struct Ctl {
 
 impl Ctl {
     /// The sidecar of this container.
-    pub(super) fn own(port: u16) -> Self {
+    pub(super) fn local(port: u16) -> Self {
         Self {
             endpoint: format!("127.0.0.1:{port}"),
             secret_file: None,
         }
     }
 
-    pub(super) fn at(endpoint: String, secret_file: PathBuf) -> Self {
+    pub(super) fn remote(endpoint: String, secret_file: PathBuf) -> Self {
         Self {
             endpoint,
             secret_file: Some(secret_file),
         }
     }
 
-    fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(PROGRAM);
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(BINARY);
         for name in ["PGHA_ENDPOINTS", "PGHA_SECRET_FILE", "PGHA_IDENTITY"] {
             command.env_remove(name);
         }
@@ -41,30 +41,30 @@ impl Ctl {
         if let Some(file) = &self.secret_file {
             command.arg("--secret-file").arg(file);
         }
-        command.args(words).stdin(Stdio::null());
+        command.args(args).stdin(Stdio::null());
         command
     }
 
     /// Runs a command. Returns its stdout, or its stderr on failure.
-    pub(super) fn ask(&self, words: &[&str]) -> Result<String, String> {
-        let done = self.command(words).output();
-        let done = done.map_err(|error| format!("{PROGRAM}: {error}"))?;
+    pub(super) fn capture(&self, args: &[&str]) -> Result<String, String> {
+        let output = self.command(args).output();
+        let output = output.map_err(|error| format!("{BINARY}: {error}"))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        match done.status.success() {
-            true => Ok(text(&done.stdout)),
-            false => Err(text(&done.stderr)),
+        match output.status.success() {
+            true => Ok(text(&output.stdout)),
+            false => Err(text(&output.stderr)),
         }
     }
 
     /// Runs a command with its output on this terminal.
-    pub(super) fn show(&self, words: &[&str]) -> std::io::Result<ExitStatus> {
-        self.command(words).status()
+    pub(super) fn run(&self, args: &[&str]) -> std::io::Result<ExitStatus> {
+        self.command(args).status()
     }
 
     /// Returns the cluster status, or `None` if no member answers.
     pub(super) fn status(&self) -> Option<Status> {
-        let words = ["--timeout", ANSWER_SECONDS, "--output", "json", "status"];
-        let text = self.ask(&words).ok()?;
+        let args = ["--timeout", TIMEOUT_SECONDS, "--output", "json", "status"];
+        let text = self.capture(&args).ok()?;
         serde_json::from_str(&text).ok()
     }
 }
@@ -97,7 +97,7 @@ impl Status {
     }
 
     /// Number of servers that can serve reads.
-    pub(super) fn serving(&self) -> usize {
+    pub(super) fn serving_count(&self) -> usize {
         let data = self.members.iter().filter(|member| member.kind == "data");
         let serves = |member: &&Member| matches!(&*member.state, "running" | "streaming");
         data.filter(serves).count()

@@ -2,71 +2,75 @@
 
 /// How pgha treats a legacy variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum Mapping {
     /// Equivalent to this pgha variable.
-    Is(&'static str),
+    Alias(&'static str),
     /// Handled specially, as the README describes.
-    Read,
+    Handled,
     /// Ignored, for this reason.
-    Gone(&'static str),
+    Ignored(&'static str),
 }
 
-use Meaning::{Gone, Is, Read};
+use Mapping::{Alias, Handled, Ignored};
 
-const FAILURE: &str = "`pgha-ctl settings set lease_ms=...` says how soon a primary is given up";
-const PATIENCE: &str = "a start, a copy and a recovery may take as long as they need";
-const FILES: &str = "the cluster remembers which member is primary";
-const LOGINS: &str = "clients log in to PostgreSQL itself, with the roles of the database";
-const PORTS: &str = "members reach each other on ports 7400 and 5433";
-const REWIND: &str =
+const HINT_FAILOVER: &str =
+    "`pgha-ctl settings set lease_ms=...` says how soon a primary is given up";
+const HINT_NO_TIMEOUT: &str = "a start, a copy and a recovery may take as long as they need";
+const HINT_ROLE_FILES: &str = "the cluster remembers which member is primary";
+const HINT_LOGINS: &str = "clients log in to PostgreSQL itself, with the roles of the database";
+const HINT_PORTS: &str = "members reach each other on ports 7400 and 5433";
+const HINT_REWIND: &str =
     "a former primary is rewound, and its data is copied anew only where that is needed";
-const STOP: &str = "a stop hands over first, and then ends all sessions";
-const PCP: &str = "`pgha-ctl` shows and changes the cluster in the place of PCP";
+const HINT_STOP: &str = "a stop hands over first, and then ends all sessions";
+const HINT_PCP: &str = "`pgha-ctl` shows and changes the cluster in the place of PCP";
 
-pub(super) const NAMES: [(&str, Meaning); 43] = [
-    ("CLUSTER_NAME", Is("PGHA_CLUSTER")),
-    ("NODE_NAME", Is("PGHA_NAME")),
-    ("CLUSTER_NODE_NETWORK_NAME", Read),
-    ("REPLICATION_PRIMARY_HOST", Read),
-    ("PARTNER_NODES", Read),
-    ("NODE_PRIORITY", Read),
-    ("REPLICATION_USER", Read),
-    ("REPLICATION_PASSWORD", Read),
-    ("REPLICATION_DB", Read),
-    ("CONFIGS", Read),
-    ("CONFIGS_DELIMITER_SYMBOL", Read),
-    ("CONFIGS_ASSIGNMENT_SYMBOL", Read),
-    ("USE_REPLICATION_SLOTS", Read),
-    ("LOG_LEVEL", Read),
-    ("BACKENDS", Read),
-    ("REQUIRE_MIN_BACKENDS", Read),
-    ("PGREPL_ROLE", Read),
-    ("PGREPL_MASTER_IP", Read),
-    ("PGREPL_TOKEN", Read),
-    ("NODE_ID", Gone("members are known by their names")),
-    ("REPLICATION_PRIMARY_PORT", Gone(PORTS)),
-    ("PGREPL_MASTER_PORT", Gone(PORTS)),
-    ("CLEAN_OVER_REWIND", Gone(REWIND)),
-    ("SSH_ENABLE", Gone("members need no SSH")),
-    ("CONNECT_TIMEOUT", Gone(FAILURE)),
-    ("RECONNECT_ATTEMPTS", Gone(FAILURE)),
-    ("RECONNECT_INTERVAL", Gone(FAILURE)),
-    ("MASTER_RESPONSE_TIMEOUT", Gone(FAILURE)),
-    ("REPMGR_DEGRADED_MONITORING_TIMEOUT", Gone(FAILURE)),
-    ("REPMGR_WAIT_POSTGRES_START_TIMEOUT", Gone(PATIENCE)),
-    ("LAUNCH_RECOVERY_CHECK_INTERVAL", Gone(PATIENCE)),
-    ("WAIT_BACKEND_TIMEOUT", Gone(PATIENCE)),
-    ("STOPPING_TIMEOUT", Gone(STOP)),
-    ("MASTER_ROLE_LOCK_FILE_NAME", Gone(FILES)),
-    ("STANDBY_ROLE_LOCK_FILE_NAME", Gone(FILES)),
-    ("INITIAL_NODE_TYPE", Gone(FILES)),
-    ("DB_USERS", Gone(LOGINS)),
-    ("CHECK_USER", Gone(LOGINS)),
-    ("CHECK_PASSWORD", Gone(LOGINS)),
-    ("CHECK_PGCONNECT_TIMEOUT", Gone(LOGINS)),
-    ("PCP_USER", Gone(PCP)),
-    ("PCP_PASSWORD", Gone(PCP)),
-    ("PGREPL_DEBUG", Gone("set PGHA_LOG_LEVEL=debug")),
+pub(super) const LEGACY_VARIABLES: [(&str, Mapping); 43] = [
+    ("CLUSTER_NAME", Alias("PGHA_CLUSTER")),
+    ("NODE_NAME", Alias("PGHA_NAME")),
+    ("CLUSTER_NODE_NETWORK_NAME", Handled),
+    ("REPLICATION_PRIMARY_HOST", Handled),
+    ("PARTNER_NODES", Handled),
+    ("NODE_PRIORITY", Handled),
+    ("REPLICATION_USER", Handled),
+    ("REPLICATION_PASSWORD", Handled),
+    ("REPLICATION_DB", Handled),
+    ("CONFIGS", Handled),
+    ("CONFIGS_DELIMITER_SYMBOL", Handled),
+    ("CONFIGS_ASSIGNMENT_SYMBOL", Handled),
+    ("USE_REPLICATION_SLOTS", Handled),
+    ("LOG_LEVEL", Handled),
+    ("BACKENDS", Handled),
+    ("REQUIRE_MIN_BACKENDS", Handled),
+    ("PGREPL_ROLE", Handled),
+    ("PGREPL_MASTER_IP", Handled),
+    ("PGREPL_TOKEN", Handled),
+    ("NODE_ID", Ignored("members are known by their names")),
+    ("REPLICATION_PRIMARY_PORT", Ignored(HINT_PORTS)),
+    ("PGREPL_MASTER_PORT", Ignored(HINT_PORTS)),
+    ("CLEAN_OVER_REWIND", Ignored(HINT_REWIND)),
+    ("SSH_ENABLE", Ignored("members need no SSH")),
+    ("CONNECT_TIMEOUT", Ignored(HINT_FAILOVER)),
+    ("RECONNECT_ATTEMPTS", Ignored(HINT_FAILOVER)),
+    ("RECONNECT_INTERVAL", Ignored(HINT_FAILOVER)),
+    ("MASTER_RESPONSE_TIMEOUT", Ignored(HINT_FAILOVER)),
+    ("REPMGR_DEGRADED_MONITORING_TIMEOUT", Ignored(HINT_FAILOVER)),
+    (
+        "REPMGR_WAIT_POSTGRES_START_TIMEOUT",
+        Ignored(HINT_NO_TIMEOUT),
+    ),
+    ("LAUNCH_RECOVERY_CHECK_INTERVAL", Ignored(HINT_NO_TIMEOUT)),
+    ("WAIT_BACKEND_TIMEOUT", Ignored(HINT_NO_TIMEOUT)),
+    ("STOPPING_TIMEOUT", Ignored(HINT_STOP)),
+    ("MASTER_ROLE_LOCK_FILE_NAME", Ignored(HINT_ROLE_FILES)),
+    ("STANDBY_ROLE_LOCK_FILE_NAME", Ignored(HINT_ROLE_FILES)),
+    ("INITIAL_NODE_TYPE", Ignored(HINT_ROLE_FILES)),
+    ("DB_USERS", Ignored(HINT_LOGINS)),
+    ("CHECK_USER", Ignored(HINT_LOGINS)),
+    ("CHECK_PASSWORD", Ignored(HINT_LOGINS)),
+    ("CHECK_PGCONNECT_TIMEOUT", Ignored(HINT_LOGINS)),
+    ("PCP_USER", Ignored(HINT_PCP)),
+    ("PCP_PASSWORD", Ignored(HINT_PCP)),
+    ("PGREPL_DEBUG", Ignored("set PGHA_LOG_LEVEL=debug")),
 ];
 
 #[cfg(test)]
@@ -74,9 +78,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_has_every_name() {
+    fn the_readme_lists_every_variable() {
         let page = include_str!("../../../../../deploy/compose/README.md");
-        for (name, _) in NAMES {
+        for (name, _) in LEGACY_VARIABLES {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }
     }

@@ -8,7 +8,7 @@ use crate::container::variables::Variables;
 pub(super) const PORT: u16 = 7400;
 /// A container that sets all variables of one row is a PostDock node. Other names may be the user's
 /// own.
-const SIGNS: [&[&str]; 9] = [
+const POSTDOCK_MARKERS: [&[&str]; 9] = [
     &["CLUSTER_NODE_NETWORK_NAME"],
     &["REPLICATION_PRIMARY_HOST"],
     &["PARTNER_NODES"],
@@ -19,7 +19,7 @@ const SIGNS: [&[&str]; 9] = [
     &["BACKENDS", "CHECK_USER"],
     &["PCP_USER", "DB_USERS"],
 ];
-const PGREPL: &str = "PGREPL_";
+const PGREPL_PREFIX: &str = "PGREPL_";
 
 pub(super) struct Node<'a> {
     pub(super) variables: &'a Variables,
@@ -28,19 +28,19 @@ pub(super) struct Node<'a> {
     pub(super) resolve: &'a dyn Fn(&str) -> Vec<IpAddr>,
 }
 
-pub(super) fn is_of_postdock(is_given: impl Fn(&str) -> bool) -> bool {
-    SIGNS
+pub(super) fn is_postdock(is_given: impl Fn(&str) -> bool) -> bool {
+    POSTDOCK_MARKERS
         .iter()
         .any(|names| names.iter().all(|name| is_given(name)))
 }
 
-pub(super) fn is_of_pgrepl<'a>(mut names: impl Iterator<Item = &'a String>) -> bool {
-    names.any(|name| name.starts_with(PGREPL))
+pub(super) fn is_pgrepl<'a>(mut names: impl Iterator<Item = &'a String>) -> bool {
+    names.any(|name| name.starts_with(PGREPL_PREFIX))
 }
 
 impl Node<'_> {
     /// Returns a variable without the whitespace and quotes that `--env-file` preserves.
-    pub(super) fn given(&self, name: &str) -> Option<String> {
+    pub(super) fn var(&self, name: &str) -> Option<String> {
         let mut value = self.variables.get(name)?.trim();
         for quote in ['"', '\''] {
             let inner = value.strip_prefix(quote);
@@ -50,23 +50,23 @@ impl Node<'_> {
         (!value.is_empty()).then(|| value.to_owned())
     }
 
-    pub(super) fn given_or(&self, name: &str, default: &str) -> String {
-        self.given(name).unwrap_or_else(|| default.to_owned())
+    pub(super) fn var_or(&self, name: &str, default: &str) -> String {
+        self.var(name).unwrap_or_else(|| default.to_owned())
     }
 
     /// Hosts from a list, without their ports.
     pub(super) fn hosts(&self, name: &str) -> Vec<String> {
-        let text = self.given(name).unwrap_or_default();
+        let text = self.var(name).unwrap_or_default();
         let items = text.split([',', ' ', ';']).map(str::trim);
         let items = items.filter(|item| !item.is_empty());
         items.map(|item| host_of(item).to_owned()).collect()
     }
 
     pub(super) fn network_name(&self) -> Option<String> {
-        self.given("CLUSTER_NODE_NETWORK_NAME")
+        self.var("CLUSTER_NODE_NETWORK_NAME")
     }
 
-    pub(super) fn is_me(&self, other: &str) -> bool {
+    pub(super) fn is_local_host(&self, other: &str) -> bool {
         let name = self.network_name();
         let name = name.as_deref().unwrap_or(self.host);
         let own = (self.resolve)(self.host);
@@ -96,7 +96,7 @@ pub(super) fn resolve(host: &str) -> Vec<IpAddr> {
 }
 
 /// Returns the address at which peers reach the member on this host.
-pub(super) fn at_port(host: &str) -> String {
+pub(super) fn member_address(host: &str) -> String {
     match host.contains(':') {
         true => format!("[{host}]:{PORT}"),
         false => format!("{host}:{PORT}"),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use anyhow::{anyhow, ensure};
 
 use super::node::Node;
-use super::{Older, backends};
+use super::{Compat, backends};
 
 pub(super) const DEFAULT_PASSWORD: &str = "replication_pass";
 const DEFAULT_USER: &str = "replication_user";
@@ -16,18 +16,18 @@ pub(super) const DEFAULT_CLUSTER: &str = "pg_cluster";
 const PRIORITY_MAX: u64 = 1000;
 const DEFAULT_POOLER: &str = "pgpool";
 
-impl Older {
+impl Compat {
     pub(super) fn read_postdock(&mut self, node: &Node<'_>) -> anyhow::Result<()> {
-        let primary = node.given("REPLICATION_PRIMARY_HOST");
-        let primary = primary.filter(|host| !node.is_me(host));
+        let primary = node.var("REPLICATION_PRIMARY_HOST");
+        let primary = primary.filter(|host| !node.is_local_host(host));
         let partners = node.hosts("PARTNER_NODES");
-        let backends = backends::parse(&node.given("BACKENDS").unwrap_or_default())?;
-        self.remarks.extend(backends.remarks);
+        let backends = backends::parse(&node.var("BACKENDS").unwrap_or_default())?;
+        self.warnings.extend(backends.warnings);
         self.no_load_balance = backends.no_load_balance;
         let is_pooler = !backends.hosts.is_empty();
-        let is_node = primary.is_some() || node.given("CLUSTER_NODE_NETWORK_NAME").is_some();
+        let is_node = primary.is_some() || node.var("CLUSTER_NODE_NETWORK_NAME").is_some();
         ensure!(
-            is_pooler || is_node || node.given("PCP_USER").is_none(),
+            is_pooler || is_node || node.var("PCP_USER").is_none(),
             "pgha: BACKENDS is missing: with PCP_USER this container stands for Pgpool, and has to know the nodes, as in \
              BACKENDS=0:pgmaster,1:pgslave1"
         );
@@ -35,27 +35,27 @@ impl Older {
         // A node with partners follows whichever of them is primary.
         self.upstream = primary.clone().filter(|_| partners.is_empty());
         for host in primary.into_iter().chain(partners).chain(backends.hosts) {
-            if !node.is_me(&host) && !self.others.contains(&host) {
-                self.others.push(host);
+            if !node.is_local_host(&host) && !self.peers.contains(&host) {
+                self.peers.push(host);
             }
         }
-        self.password = node.given_or("REPLICATION_PASSWORD", DEFAULT_PASSWORD);
+        self.password = node.var_or("REPLICATION_PASSWORD", DEFAULT_PASSWORD);
         let network_name = node.network_name();
         let network_name = network_name.filter(|name| name.parse::<IpAddr>().is_err());
         if let Some(name) = &network_name {
             let label = name.split('.').next().unwrap_or(name);
             self.variables.insert("PGHA_NAME", label.to_owned());
         }
-        let slots = node.given("USE_REPLICATION_SLOTS").unwrap_or_default();
+        let slots = node.var("USE_REPLICATION_SLOTS").unwrap_or_default();
         if ["0", "false", "off", "no"].contains(&slots.to_ascii_lowercase().as_str()) {
             let settings = "use_slots=false".to_owned();
             self.variables.insert("PGHA_INITIAL", settings);
         }
-        if let Some(level) = node.given("LOG_LEVEL") {
+        if let Some(level) = node.var("LOG_LEVEL") {
             let level = log_level(&level).to_owned();
             self.variables.insert("PGHA_LOG_LEVEL", level);
         }
-        self.priority = node.given("NODE_PRIORITY").filter(|_| !is_pooler);
+        self.priority = node.var("NODE_PRIORITY").filter(|_| !is_pooler);
         let given = self.priority.as_ref().and_then(|given| given.parse().ok());
         if given.is_some_and(|given: u64| given > PRIORITY_MAX) {
             self.priority = Some(PRIORITY_MAX.to_string());
@@ -64,33 +64,33 @@ impl Older {
             self.variables.insert("PGHA_WITNESS", "true".to_owned());
             let name = DEFAULT_POOLER.to_owned();
             self.variables.insert("PGHA_NAME", name);
-            if node.given("CONFIGS").is_some() {
-                self.remark("CONFIGS has no effect beside BACKENDS: there is no Pgpool here");
+            if node.var("CONFIGS").is_some() {
+                self.warn("CONFIGS has no effect beside BACKENDS: there is no Pgpool here");
             }
             return Ok(());
         }
         if self.is_first {
-            let user = node.given_or("REPLICATION_USER", DEFAULT_USER);
-            let database = node.given_or("REPLICATION_DB", DEFAULT_DATABASE);
-            self.sql = Some(roles(&user, &self.password, &database));
+            let user = node.var_or("REPLICATION_USER", DEFAULT_USER);
+            let database = node.var_or("REPLICATION_DB", DEFAULT_DATABASE);
+            self.sql = Some(create_roles_sql(&user, &self.password, &database));
         }
         self.read_configs(node)
     }
 
     fn read_configs(&mut self, node: &Node<'_>) -> anyhow::Result<()> {
-        let Some(text) = node.given("CONFIGS") else {
+        let Some(text) = node.var("CONFIGS") else {
             return Ok(());
         };
         if node.variables.get("PGHA_PG_PARAMETERS").is_some() {
-            self.remark("CONFIGS has no effect beside PGHA_PG_PARAMETERS");
+            self.warn("CONFIGS has no effect beside PGHA_PG_PARAMETERS");
             return Ok(());
         }
-        let delimiter = node.given_or("CONFIGS_DELIMITER_SYMBOL", ",");
-        let assignment = node.given_or("CONFIGS_ASSIGNMENT_SYMBOL", ":");
+        let delimiter = node.var_or("CONFIGS_DELIMITER_SYMBOL", ",");
+        let assignment = node.var_or("CONFIGS_ASSIGNMENT_SYMBOL", ":");
         let read = parse_configs(&text, &delimiter, &assignment);
         let read = read.map_err(|what| anyhow!("pgha: {what}"))?;
         self.parameters = read.parameters;
-        self.remarks.extend(read.remarks);
+        self.warnings.extend(read.warnings);
         Ok(())
     }
 }
@@ -107,7 +107,7 @@ fn log_level(level: &str) -> &'static str {
 
 /// Returns SQL that creates, if missing, the role and database that monitoring scripts use, and the
 /// superuser for `gosu postgres psql`.
-fn roles(user: &str, password: &str, database: &str) -> String {
+fn create_roles_sql(user: &str, password: &str, database: &str) -> String {
     let [user, password, database] =
         [user, password, database].map(|text| text.replace('\'', "''"));
     format!(
@@ -122,7 +122,7 @@ WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = '{database}') \\gexec
 }
 
 /// Parameters from PostDock's PostgreSQL versions that current versions reject.
-const GONE: [&str; 6] = [
+const REMOVED_PARAMETERS: [&str; 6] = [
     "default_with_oids",
     "min_parallel_relation_size",
     "operator_precedence_warning",
@@ -131,7 +131,7 @@ const GONE: [&str; 6] = [
     "vacuum_cleanup_index_scale_factor",
 ];
 /// Libraries that the image of PostDock loads for itself.
-const LIBRARIES: [&str; 2] = ["repmgr", "repmgr_funcs"];
+const REPMGR_LIBRARIES: [&str; 2] = ["repmgr", "repmgr_funcs"];
 const SEGMENT_MB: u64 = 16;
 
 /// The parsed `CONFIGS` variable: PostgreSQL parameters as `name:value,name:value`.
@@ -139,7 +139,7 @@ const SEGMENT_MB: u64 = 16;
 pub(super) struct Configs {
     pub(super) parameters: Vec<(String, String)>,
     /// Warnings about ignored parameters.
-    pub(super) remarks: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// Parses `CONFIGS`. Outside quotes, any character of `delimiters` separates pairs, and the first
@@ -163,7 +163,7 @@ pub(super) fn parse_configs(
             )
         })?;
         let name = name.trim().to_ascii_lowercase();
-        let value = unquoted(value.trim());
+        let value = unquote(value.trim());
         match name.as_str() {
             "wal_keep_segments" => {
                 let segments: u64 = value.parse().map_err(|_| {
@@ -174,13 +174,15 @@ pub(super) fn parse_configs(
             }
             "shared_preload_libraries" => {
                 let libraries = value.split(',').map(str::trim);
-                let own: Vec<&str> = libraries.filter(|name| !LIBRARIES.contains(name)).collect();
+                let own: Vec<&str> = libraries
+                    .filter(|name| !REPMGR_LIBRARIES.contains(name))
+                    .collect();
                 read.parameters.push((name, own.join(",")));
             }
-            gone if GONE.contains(&gone) => {
+            removed if REMOVED_PARAMETERS.contains(&removed) => {
                 let why = "PostgreSQL has it no more";
-                let remark = format!("{name} in CONFIGS has no effect: {why}");
-                read.remarks.push(remark);
+                let warning = format!("{name} in CONFIGS has no effect: {why}");
+                read.warnings.push(warning);
             }
             _ => read.parameters.push((name, value)),
         }
@@ -192,7 +194,7 @@ pub(super) fn parse_configs(
 }
 
 /// Removes `postgresql.conf` quoting from a value.
-fn unquoted(value: &str) -> String {
+fn unquote(value: &str) -> String {
     let inner = value
         .strip_prefix('\'')
         .and_then(|rest| rest.strip_suffix('\''));
@@ -201,27 +203,27 @@ fn unquoted(value: &str) -> String {
 
 pub(super) const DEFAULT_TOKEN: &str = "abc123";
 /// The Docker link alias that docker-pgrepl users give to the primary.
-const LINK: &str = "postgres";
+const PRIMARY_LINK: &str = "postgres";
 
-impl Older {
+impl Compat {
     pub(super) fn read_pgrepl(&mut self, node: &Node<'_>) {
-        let role = node.given_or("PGREPL_ROLE", "PRIMARY");
+        let role = node.var_or("PGREPL_ROLE", "PRIMARY");
         self.is_first = !role.eq_ignore_ascii_case("STANDBY");
-        self.draws_password = true;
+        self.generates_password = true;
         let role = if self.is_first { "PRIMARY" } else { "STANDBY" };
         self.role = Some(role.to_owned());
-        self.password = node.given_or("PGREPL_TOKEN", DEFAULT_TOKEN);
+        self.password = node.var_or("PGREPL_TOKEN", DEFAULT_TOKEN);
         if !self.is_first {
             // Prefer the link's name: unlike its address variable, it stays valid when the primary
             // restarts.
             let linked = || {
-                let address = node.given("POSTGRES_PORT_5432_TCP_ADDR");
-                address.filter(|_| (node.resolve)(LINK).is_empty())
+                let address = node.var("POSTGRES_PORT_5432_TCP_ADDR");
+                address.filter(|_| (node.resolve)(PRIMARY_LINK).is_empty())
             };
-            let primary = node.given("PGREPL_MASTER_IP").or_else(linked);
-            let primary = primary.unwrap_or_else(|| LINK.to_owned());
+            let primary = node.var("PGREPL_MASTER_IP").or_else(linked);
+            let primary = primary.unwrap_or_else(|| PRIMARY_LINK.to_owned());
             self.upstream = Some(primary.clone());
-            self.others = vec![primary];
+            self.peers = vec![primary];
         }
     }
 }
@@ -231,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_read_as_people_write_them() {
+    fn configs_accepts_common_formats() {
         for (text, [delimiters, assignments], wanted) in [
             (
                 "listen_addresses:'*';max_replication_slots:5",

@@ -15,16 +15,16 @@ const EXIT_NOT_RUNNING: u8 = 3;
 
 /// Runs the named tool.
 pub(in crate::container) fn run(program: &str, arguments: &[OsString]) -> ExitCode {
-    let words = arguments.iter().map(|word| word.to_string_lossy());
-    let words: Vec<_> = words.collect();
-    let words: Vec<&str> = words.iter().map(|word| &**word).collect();
-    let own = Ctl::own(PORT);
+    let args = arguments.iter().map(|word| word.to_string_lossy());
+    let args: Vec<_> = args.collect();
+    let args: Vec<&str> = args.iter().map(|word| &**word).collect();
+    let ctl = Ctl::local(PORT);
     match program {
-        startup_tasks::PROGRAM => startup_tasks::run(),
-        "pg_ctl" => pg_ctl(&own, &words),
-        "repmgr" => match words[..] {
-            ["cluster", "show", ..] => shown(own.show(&["status"])),
-            ["standby", "promote" | "switchover", ..] => promote(&own, own.status()),
+        startup_tasks::COMMAND_NAME => startup_tasks::run(),
+        "pg_ctl" => pg_ctl(&ctl, &args),
+        "repmgr" => match args[..] {
+            ["cluster", "show", ..] => exit_code(ctl.run(&["status"])),
+            ["standby", "promote" | "switchover", ..] => promote(&ctl, ctl.status()),
             _ => refuse(
                 "there is no repmgr here: `pgha-ctl --help` has the commands that take its place",
             ),
@@ -33,25 +33,25 @@ pub(in crate::container) fn run(program: &str, arguments: &[OsString]) -> ExitCo
             "there is no repmgr here, and no table of its nodes: `pgha-ctl status` shows them",
         ),
         // A primary that the others do not follow has already fenced itself.
-        "is_major_master.sh" => told(own.status().is_some(), "the sidecar answers"),
+        "is_major_master.sh" => report_check(ctl.status().is_some(), "the sidecar answers"),
         "has_write_node.sh" => {
-            let leads = |status: Status| status.quorum && status.primary.is_some();
-            told(own.status().is_some_and(leads), "there is a primary")
+            let has_primary = |status: Status| status.quorum && status.primary.is_some();
+            report_check(ctl.status().is_some_and(has_primary), "there is a primary")
         }
         "has_enough_backends.sh" => {
-            let given = words.first().map(|word| (*word).to_owned());
+            let given = args.first().map(|word| (*word).to_owned());
             let wanted = given.or_else(|| std::env::var("REQUIRE_MIN_BACKENDS").ok());
             let wanted = wanted.and_then(|text| text.trim().parse().ok());
             let wanted: usize = wanted.unwrap_or(0);
-            let found = own.status().map_or(0, |status| status.serving());
+            let found = ctl.status().map_or(0, |status| status.serving_count());
             let what = format!("{found} servers run, of {wanted} that are required");
-            told(found >= wanted, &what)
+            report_check(found >= wanted, &what)
         }
         _ => refuse(&format!("{program} is not known here")),
     }
 }
 
-fn told(holds: bool, what: &str) -> ExitCode {
+fn report_check(holds: bool, what: &str) -> ExitCode {
     println!("{what}: {}", if holds { "yes" } else { "no" });
     match holds {
         true => ExitCode::SUCCESS,
@@ -64,7 +64,7 @@ fn refuse(text: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn shown(done: std::io::Result<ExitStatus>) -> ExitCode {
+fn exit_code(done: std::io::Result<ExitStatus>) -> ExitCode {
     match done {
         Ok(status) => ExitCode::from(u8::try_from(status.code().unwrap_or(1)).unwrap_or(1)),
         Err(error) => refuse(&format!("pgha-ctl: {error}")),
@@ -73,13 +73,13 @@ fn shown(done: std::io::Result<ExitStatus>) -> ExitCode {
 
 /// Emulates `pg_ctl` for the server that pgha manages. Other data directories go to the real
 /// `pg_ctl`.
-fn pg_ctl(own: &Ctl, words: &[&str]) -> ExitCode {
-    let mode = words.iter().find(|word| MODES.contains(word));
+fn pg_ctl(ctl: &Ctl, args: &[&str]) -> ExitCode {
+    let mode = args.iter().find(|word| MODES.contains(word));
     let volume = std::env::var("PGDATA").unwrap_or_default();
     let mut directory = None;
-    for (index, word) in words.iter().enumerate() {
+    for (index, word) in args.iter().enumerate() {
         match *word {
-            "-D" | "--pgdata" => directory = words.get(index + 1).copied(),
+            "-D" | "--pgdata" => directory = args.get(index + 1).copied(),
             word => {
                 let long = word.strip_prefix("--pgdata=");
                 directory = long.or_else(|| word.strip_prefix("-D")).or(directory);
@@ -87,13 +87,13 @@ fn pg_ctl(own: &Ctl, words: &[&str]) -> ExitCode {
         }
     }
     let is_another = directory.is_some_and(|given| !Path::new(given).starts_with(&volume));
-    let status = own.status();
+    let status = ctl.status();
     let (Some(mode), Some(status), false) = (mode, status, is_another) else {
-        return of_postgres(words);
+        return exec_real_pg_ctl(args);
     };
     let me = status.answered_by.clone();
     match *mode {
-        "promote" => promote(own, Some(status)),
+        "promote" => promote(ctl, Some(status)),
         "status" => match status.state(&me) {
             Some(state @ ("running" | "streaming" | "promoting")) => {
                 println!("pg_ctl: server is running ({me}, {state})");
@@ -104,7 +104,7 @@ fn pg_ctl(own: &Ctl, words: &[&str]) -> ExitCode {
                 ExitCode::from(EXIT_NOT_RUNNING)
             }
         },
-        "reload" => shown(own.show(&["reload", &me])),
+        "reload" => exit_code(ctl.run(&["reload", &me])),
         mode => refuse(&format!(
             "pgha runs this PostgreSQL: type `pgha-ctl {mode} {me}`"
         )),
@@ -113,15 +113,15 @@ fn pg_ctl(own: &Ctl, words: &[&str]) -> ExitCode {
 
 const MODES: [&str; 6] = ["promote", "status", "reload", "restart", "stop", "start"];
 
-fn of_postgres(words: &[&str]) -> ExitCode {
+fn exec_real_pg_ctl(args: &[&str]) -> ExitCode {
     let major = std::env::var("PG_MAJOR").unwrap_or_default();
     let program = format!("/usr/lib/postgresql/{major}/bin/pg_ctl");
-    let error = Command::new(&program).args(words).exec();
+    let error = Command::new(&program).args(args).exec();
     refuse(&format!("cannot run {program}: {error}"))
 }
 
 /// Promotes this container's member by switchover or failover, depending on the cluster's state.
-fn promote(own: &Ctl, status: Option<Status>) -> ExitCode {
+fn promote(ctl: &Ctl, status: Option<Status>) -> ExitCode {
     let Some(status) = status else {
         return refuse("the sidecar of this container does not answer");
     };
@@ -133,14 +133,14 @@ fn promote(own: &Ctl, status: Option<Status>) -> ExitCode {
              pgha-ctl quorum recover --confirm {id}"
         ));
     }
-    let leads = |name: &str| matches!(status.state(name), Some("running" | "streaming"));
-    let order = match status.primary.as_deref() {
+    let is_up = |name: &str| matches!(status.state(name), Some("running" | "streaming"));
+    let operation = match status.primary.as_deref() {
         Some(primary) if primary == me => {
             return refuse("pg_ctl: cannot promote server; server is not in standby mode");
         }
-        Some(primary) if leads(primary) => "switchover",
+        Some(primary) if is_up(primary) => "switchover",
         _ => "failover",
     };
-    println!("pgha-ctl {order} --to {me}");
-    shown(own.show(&[order, "--to", me, "--yes"]))
+    println!("pgha-ctl {operation} --to {me}");
+    exit_code(ctl.run(&[operation, "--to", me, "--yes"]))
 }

@@ -9,17 +9,17 @@ fn variables(given: &[(&str, &str)]) -> anyhow::Result<Variables> {
 }
 
 fn settings(given: &[(&str, &str)]) -> BTreeMap<String, String> {
-    let place = Place {
+    let member_dir = MemberDir {
         directory: "/data/member-1".into(),
         name: Some("member-1".to_owned()),
     };
     let shared = BTreeMap::from([("max_connections".to_owned(), "50".to_owned())]);
     let given = variables(given).expect("variables");
-    given.settings(&place, None, given.port(), &shared)
+    given.sidecar_env(&member_dir, None, given.port(), &shared)
 }
 
 #[test]
-fn variables_of_the_official_image_are_those_of_pgha() {
+fn official_image_variables_are_mapped() {
     let found = settings(&[
         ("POSTGRES_USER", "app"),
         ("POSTGRES_PASSWORD", "secret"),
@@ -48,7 +48,7 @@ fn variables_of_the_official_image_are_those_of_pgha() {
 }
 
 #[test]
-fn pghas_own_variables_go_first_and_members_are_reached() {
+fn pgha_variables_take_precedence_and_members_listen_on_all_addresses() {
     let found = settings(&[
         ("PGHA_DISCOVER", "db:7400"),
         ("PGHA_PG_SUPERUSER", "root"),

@@ -1,8 +1,8 @@
 use super::*;
 
-fn place(number: u8) -> Place {
+fn address(number: u8) -> MemberAddress {
     let port = |port| SocketAddr::from(([10, 0, 0, number], port));
-    Place {
+    MemberAddress {
         host: format!("db{number}"),
         read_write: port(5432),
         read_only: port(7432),
@@ -10,8 +10,8 @@ fn place(number: u8) -> Place {
     }
 }
 
-fn health(number: u8, epoch: u64, is_primary: bool) -> Seen {
-    Seen::Health(Health {
+fn health(number: u8, epoch: u64, is_primary: bool) -> ProbeResult {
+    ProbeResult::Health(Health {
         name: format!("n{number}"),
         epoch,
         is_primary,
@@ -22,9 +22,9 @@ fn health(number: u8, epoch: u64, is_primary: bool) -> Seen {
 /// Three members; the first is primary of epoch 7.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::new(Duration::ZERO, false);
-    cluster.set_places((1..=3).map(place).collect());
+    cluster.set_addresses((1..=3).map(address).collect());
     for number in 1..=3 {
-        cluster.note(&place(number), health(number, 7, number == 1));
+        cluster.record_probe(&address(number), health(number, 7, number == 1));
     }
     cluster
 }
@@ -53,54 +53,54 @@ fn readers(targets: &[ReadOnlyTarget]) -> Vec<u8> {
 }
 
 #[test]
-fn a_new_primary_comes_first_and_keeps_the_sessions_that_members_led_to_it() {
+fn a_new_primary_comes_first_and_keeps_forwarded_sessions() {
     let mut cluster = cluster();
     assert_eq!(read_write(&mut cluster), (vec![1, 2, 3], 1));
     // One missed health check does not affect the sessions.
-    cluster.note(&place(1), Seen::Open);
+    cluster.record_probe(&address(1), ProbeResult::Open);
     assert_eq!(read_write(&mut cluster), (vec![2, 3, 1], 1));
-    cluster.note(&place(1), health(1, 7, true));
+    cluster.record_probe(&address(1), health(1, 7, true));
     assert_eq!(read_write(&mut cluster), (vec![1, 2, 3], 1));
     // The former primary's stale answer is still recorded.
-    cluster.note(&place(3), health(3, 8, true));
+    cluster.record_probe(&address(3), health(3, 8, true));
     assert_eq!(read_write(&mut cluster), (vec![3, 1, 2], 1));
-    let target = cluster.target().expect("a primary");
+    let target = cluster.describe_target().expect("a primary");
     assert!(
         target.ends_with("primary n3 at db3 (10.0.0.3:5432)"),
         "{target}"
     );
-    assert!(cluster.rivals().is_some());
-    cluster.note(&place(1), Seen::Refused);
+    assert!(cluster.conflicting_primaries().is_some());
+    cluster.record_probe(&address(1), ProbeResult::Refused);
     assert_eq!(read_write(&mut cluster), (vec![3, 2], 1));
-    assert_eq!(cluster.rivals(), None);
+    assert_eq!(cluster.conflicting_primaries(), None);
 }
 
 #[test]
-fn a_new_primary_ends_what_is_left_at_a_former_one_that_is_silent() {
+fn a_new_primary_closes_sessions_to_a_silent_former_one() {
     let mut cluster = cluster();
     cluster.routes();
-    cluster.note(&place(3), health(3, 8, true));
+    cluster.record_probe(&address(3), health(3, 8, true));
     assert_eq!(read_write(&mut cluster), (vec![3, 1, 2], 1));
-    cluster.note(&place(1), Seen::Silent);
+    cluster.record_probe(&address(1), ProbeResult::Silent);
     assert_eq!(read_write(&mut cluster), (vec![3, 2], 2));
 }
 
 #[test]
-fn sessions_with_a_silent_host_end_once() {
+fn sessions_to_a_silent_host_are_closed_once() {
     let mut cluster = cluster();
     cluster.routes();
     // No other member is the primary: the network may be down, or the cluster waits for this one.
-    for _ in 1..SILENT_LOOKS_MAX {
-        cluster.note(&place(1), Seen::Silent);
+    for _ in 1..MISSED_POLLS_MAX {
+        cluster.record_probe(&address(1), ProbeResult::Silent);
         assert_eq!(read_write(&mut cluster), (vec![2, 3], 1));
     }
     for _ in 0..2 {
-        cluster.note(&place(1), Seen::Silent);
+        cluster.record_probe(&address(1), ProbeResult::Silent);
         assert_eq!(read_write(&mut cluster), (vec![2, 3], 2));
     }
     // No session went there.
     for _ in 0..3 {
-        cluster.note(&place(3), Seen::Silent);
+        cluster.record_probe(&address(3), ProbeResult::Silent);
         assert_eq!(read_write(&mut cluster), (vec![2], 2));
     }
 }
@@ -109,28 +109,28 @@ fn sessions_with_a_silent_host_end_once() {
 fn members_are_used_without_their_health_checks() {
     let mut cluster = cluster();
     for number in 1..=3 {
-        cluster.note(&place(number), Seen::Open);
+        cluster.record_probe(&address(number), ProbeResult::Open);
     }
     let routes = cluster.routes();
     assert_eq!(readers(&routes.read_only), [1, 2, 3]);
     assert_eq!(read_write(&mut cluster), (vec![1, 2, 3], 1));
-    let target = cluster.target().expect("a member");
+    let target = cluster.describe_target().expect("a member");
     assert!(
         target.contains("db1 (10.0.0.1:5432), which leads on"),
         "{target}"
     );
-    cluster.set_places(vec![place(2)]);
-    cluster.note(&place(1), Seen::Open);
+    cluster.set_addresses(vec![address(2)]);
+    cluster.record_probe(&address(1), ProbeResult::Open);
     assert_eq!(read_write(&mut cluster), (vec![2], 1));
-    cluster.note(&place(2), Seen::Refused);
+    cluster.record_probe(&address(2), ProbeResult::Refused);
     assert!(matches!(cluster.routes().read_write, Route::Hold { .. }));
-    let target = cluster.target();
+    let target = cluster.describe_target();
     assert_eq!(
         target.as_deref(),
         Some("no member answers: connections wait")
     );
-    cluster.set_places(vec![place(1), place(2)]);
-    assert_eq!(cluster.target(), None);
+    cluster.set_addresses(vec![address(1), address(2)]);
+    assert_eq!(cluster.describe_target(), None);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn reads_go_to_replicas_while_there_are_any() {
     assert_eq!(readers(&routes.read_only), [2, 3]);
     assert_eq!(readers(&routes.unfit_to_read), [1]);
     for number in 2..=3 {
-        cluster.note(&place(number), Seen::Refused);
+        cluster.record_probe(&address(number), ProbeResult::Refused);
     }
     assert_eq!(readers(&cluster.routes().read_only), [1]);
 }
