@@ -257,6 +257,6 @@ fn must_be_stopped(node: &Node) -> Result<(), String> {
 fn start_anew() {
     tokio::spawn(async {
         tokio::time::sleep(LAST_WORD).await;
-        restart::again();
+        restart::reexec();
     });
 }

@@ -46,7 +46,7 @@ use pgha_node::rpc::progress::ProgressFn;
 use pgha_pgbackrest::archive::Archiving;
 use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
 use pgha_postgres::session::SIDECAR_ROLE;
-use pgha_runtime::environment::own_program;
+use pgha_runtime::environment::own_binary;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -300,7 +300,7 @@ fn now() -> i64 {
 /// The pgBackRest configuration for this member.
 fn conf(config: &Config, own: &BackupConfig) -> Conf {
     let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
-    let (program, socket) = (quoted(&own_program()), quoted(&remote::socket(config)));
+    let (program, socket) = (quoted(&own_binary()), quoted(&remote::socket(config)));
     let server = || Server {
         data_dir: config.postgres.data_dir.clone(),
         port: config.postgres.listen.port(),

@@ -8,7 +8,7 @@ use pgha_data::config::UserParameters;
 use pgha_pgbackrest::{
     Keep, Options, Repository, Schedule, Times, add_option, parse_option, read_file,
 };
-use pgha_runtime::environment::own_program;
+use pgha_runtime::environment::own_binary;
 
 use crate::error::ConfigError;
 use crate::postgres::PARAMETERS;
@@ -113,7 +113,7 @@ fn archive_parameters(directory: &Path, cluster: &str, wal_max: u64) -> BTreeMap
     };
     let command = format!(
         "exec {} archive-wal --stanza '{cluster}' --wal-max {wal_max} {} %p",
-        quoted(&own_program()),
+        quoted(&own_binary()),
         quoted(directory)
     );
     // Replicas archive too, and keep WAL until the repository has it: a new primary may have to

@@ -234,7 +234,7 @@ fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
         if let Some(path) = &path {
             let expected = "expected an executable file";
             let refused = |what| ConfigError::refused(key, format!("{path:?}: {what}; {expected}"));
-            scripts::check(path).map_err(refused)?;
+            scripts::check_executable(path).map_err(refused)?;
         }
         Ok(path)
     };
@@ -244,19 +244,19 @@ fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
     );
     let mut command = |key| {
         resolver
-            .optional(key, scripts::command)
+            .optional(key, scripts::parse_command)
             .map(Option::unwrap_or_default)
     };
     let on_start = command("scripts.on_start")?;
     let on_stop = command("scripts.on_stop")?;
     let on_role_change = command("scripts.on_role_change")?;
-    let max = resolver.millis("scripts.max_ms", 100..=25_000)?;
+    let timeout = resolver.millis("scripts.max_ms", 100..=25_000)?;
     const CALLBACK_MAX: &str = "scripts.callback_max_ms";
-    let callback_max = if resolver.is_given(CALLBACK_MAX) {
+    let callback_timeout = if resolver.is_given(CALLBACK_MAX) {
         resolver.millis(CALLBACK_MAX, 100..=86_400_000)?
     } else {
-        resolver.record(CALLBACK_MAX, max.as_millis());
-        max
+        resolver.record(CALLBACK_MAX, timeout.as_millis());
+        timeout
     };
     Ok(Scripts {
         before_stop,
@@ -268,8 +268,8 @@ fn parse_scripts(resolver: &mut Resolver) -> Result<Scripts, ConfigError> {
             "primary" | "master" => Ok(text.to_owned()),
             _ => Err("expected primary or master".to_owned()),
         })?,
-        max,
-        callback_max,
+        timeout,
+        callback_timeout,
     })
 }
 

@@ -171,7 +171,7 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
         Role::Replica => "replica",
     };
     match scripts
-        .call_back(command(node, action), [action, word, cluster], superseded)
+        .run_callback(command(node, action), [action, word, cluster], superseded)
         .await
     {
         // An address may still point to another host.

@@ -93,7 +93,7 @@ pub fn start(
     // Errors are shown by `status` and `doctor`.
     let _ = read(node, &targets, &path, &name);
     let (shared, changes) = (Arc::clone(node), targets.subscribe());
-    files.follow(move || read(&shared, &targets, &path, &name))?;
+    files.watch(move || read(&shared, &targets, &path, &name))?;
     tokio::spawn(recorder::run(Arc::clone(node), problems));
     tokio::spawn(run(Arc::clone(node), changes));
     Ok(())
@@ -133,7 +133,7 @@ async fn send(target: &Target, messages: &[Message]) -> Result<usize, SendError>
         Channel::Script(path) => {
             let json = serde_json::to_vec(&messages.first()).unwrap_or_default();
             let within = pgha_notify_targets::ANSWERS_WITHIN;
-            let run = scripts::run_with(&path, json, within).await;
+            let run = scripts::run_with_input(&path, json, within).await;
             run.map_err(|error| SendError::Failed(format!("{}: {error:#}", path.display())))
         }
     };

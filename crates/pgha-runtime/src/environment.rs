@@ -53,20 +53,20 @@ pub fn started_as() -> OsString {
 }
 
 /// The path of the pgha binary, for commands that PostgreSQL and others run.
-pub fn own_program() -> PathBuf {
+pub fn own_binary() -> PathBuf {
     let name = started_as();
-    installed(&name).unwrap_or_else(|| name.into())
+    installed_binary(&name).unwrap_or_else(|| name.into())
 }
 
 /// Finds the binary currently installed under `name`. The kernel only reports the running one,
 /// which after a rollout may be the old binary, moved aside or a link's former target.
-pub fn installed(name: &OsStr) -> Option<PathBuf> {
+pub fn installed_binary(name: &OsStr) -> Option<PathBuf> {
     if name.as_bytes().contains(&b'/') {
         return std::path::absolute(name).ok();
     }
     let directories = std::env::var_os("PATH")?;
     let mut found = std::env::split_paths(&directories).map(|directory| directory.join(name));
-    found.find(|program| program.is_file())
+    found.find(|binary| binary.is_file())
 }
 
 #[cfg(test)]
@@ -76,12 +76,14 @@ mod tests {
     /// The running binary is the wrong one: an operator moves it aside, or points a link to the new
     /// version.
     #[test]
-    fn after_an_upgrade_the_file_that_is_installed_goes_on() {
+    fn resolves_the_installed_binary_after_a_rollout() {
         let dir = tempfile::tempdir().expect("a directory");
         let link = dir.path().join("pgha");
         std::os::unix::fs::symlink("/opt/pgha-0.2.0/pgha", &link).expect("linked");
-        assert_eq!(installed(link.as_os_str()), Some(link));
-        assert!(installed(OsStr::new("sh")).is_some_and(|program| program.ends_with("bin/sh")));
-        assert_eq!(installed(OsStr::new("no-such-program")), None);
+        assert_eq!(installed_binary(link.as_os_str()), Some(link));
+        assert!(
+            installed_binary(OsStr::new("sh")).is_some_and(|binary| binary.ends_with("bin/sh"))
+        );
+        assert_eq!(installed_binary(OsStr::new("no-such-program")), None);
     }
 }

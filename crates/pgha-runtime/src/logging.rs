@@ -17,7 +17,7 @@ const QUIET: &str = "openraft=off,sled=warn,h2=warn,hyper=warn,tower=warn,tonic=
 const LINES_MAX: usize = 4096;
 
 /// How long an exiting process waits for queued lines to be written.
-const END_MAX: Duration = Duration::from_millis(1500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Whether the log format is JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
@@ -76,13 +76,13 @@ pub fn field(value: Option<&str>) -> Option<&str> {
 }
 
 /// A field value that appears only in JSON logs, because the message already conveys it.
-pub fn for_programs(value: &str) -> Option<&str> {
+pub fn json_only(value: &str) -> Option<&str> {
     IS_JSON.load(Ordering::Relaxed).then_some(value)
 }
 
 /// Flushes the queued lines, for about a second at most. Call this before the process exits or is
 /// replaced; nothing is logged afterwards.
-pub fn end() {
+pub fn shutdown() {
     let Some(writer) = WRITER.lock().take() else {
         return;
     };
@@ -93,5 +93,5 @@ pub fn end() {
         drop(writer);
         let _ = ended.send(());
     });
-    let _ = end.recv_timeout(END_MAX);
+    let _ = end.recv_timeout(FLUSH_TIMEOUT);
 }

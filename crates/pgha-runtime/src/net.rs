@@ -9,10 +9,10 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 /// Timeout for TCP and TLS together: two long round trips and a lost packet.
-const CONNECT_MAX: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Connect timeout for an operator's request, which is not retried: a handshake with a busy host
 /// can be slow.
-const ORDER_MAX: Duration = Duration::from_secs(3);
+const OPERATION_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The address by which a process of this host reaches a port.
 pub fn reachable(port: SocketAddr) -> SocketAddr {
@@ -47,7 +47,9 @@ pub async fn connect(address: &str, within: Duration) -> Result<Channel, Status>
 /// Connects to `address` through `dialer`. The error is the root cause.
 pub async fn open(dialer: &pgha_tls::Dialer, address: &str) -> Result<Channel, String> {
     let endpoint = endpoint(address).ok_or("it is no address")?;
-    let opened = dialer.open(&endpoint.connect_timeout(ORDER_MAX)).await;
+    let opened = dialer
+        .open(&endpoint.connect_timeout(OPERATION_CONNECT_TIMEOUT))
+        .await;
     opened.map_err(|error| {
         let mut cause: &dyn Error = &error;
         while let Some(source) = cause.source() {
@@ -59,7 +61,7 @@ pub async fn open(dialer: &pgha_tls::Dialer, address: &str) -> Result<Channel, S
 
 fn endpoint(address: &str) -> Option<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-    Some(endpoint.connect_timeout(CONNECT_MAX))
+    Some(endpoint.connect_timeout(CONNECT_TIMEOUT))
 }
 
 /// Whether the connection was refused. Unlike a timeout, that proves that the process is gone.

@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_read_only_mappings_of_programs_are_copied() {
+    fn only_read_only_mappings_of_binaries_are_copied() {
         let maps = "1000-3000 r--p 00000000 fe:00 7 /usr/bin/pgha\n\
                     3000-9000 r-xp 00002000 fe:00 7 /usr/bin/pgha\n\
                     9000-a000 rw-p 00008000 fe:00 7 /usr/bin/pgha\n\

@@ -11,17 +11,17 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use pgha_core::Level;
 
-use crate::environment::{hidden, installed, started_as};
+use crate::environment::{hidden, installed_binary, started_as};
 use crate::logging;
 
-const CHECK_MAX: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replaces this sidecar with a new one immediately, whatever its state. Sockets, locks and the
 /// gate are closed. PostgreSQL is left as after a kill: a primary's guard kills its tree, and a
 /// replica's waits for the new sidecar.
-pub fn again() -> ! {
+pub fn reexec() -> ! {
     tracing::info!("the sidecar starts anew");
-    logging::end();
+    logging::shutdown();
     // A failure only matters if a second request arrives at the same time.
     let _ = pgha_guard::ignore_reexec_signal();
     // If this fails, PostgreSQL leaves no core dumps either.
@@ -31,8 +31,8 @@ pub fn again() -> ! {
     let name = started_as();
     // Fall back to the running binary if that file is gone: quorum recovery must not depend on the
     // installation.
-    let program = installed(&name).filter(|program| program.is_file());
-    let error = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()))
+    let binary = installed_binary(&name).filter(|binary| binary.is_file());
+    let error = Command::new(binary.unwrap_or_else(|| "/proc/self/exe".into()))
         .arg0(&name)
         .args(std::env::args_os().skip(1))
         .envs(hidden())
@@ -44,63 +44,64 @@ pub fn again() -> ! {
     std::process::exit(1);
 }
 
-/// Checks that the binary that [`again`] would start exists, accepts this process's configuration,
+/// Checks that the binary that [`reexec`] would start exists, accepts this process's configuration,
 /// and supports the cluster's feature level.
 pub async fn check(level: Level) -> anyhow::Result<()> {
     let name = started_as();
-    let program = installed(&name).with_context(|| format!("{} is not found", name.display()))?;
+    let binary =
+        installed_binary(&name).with_context(|| format!("{} is not found", name.display()))?;
     // The arguments of `run` are those of `check-config`.
     let args: Vec<OsString> = std::env::args_os().skip(2).collect();
-    takes(&program, &args).await?;
-    knows(&program, level).await
+    check_config(&binary, &args).await?;
+    check_feature_level(&binary, level).await
 }
 
 /// Checks that the binary supports `level`. One that is too old would reject the store and exit,
 /// and two such members would cost the quorum.
-async fn knows(program: &Path, level: Level) -> anyhow::Result<()> {
-    let asked = ["knows-level".into(), level.to_string().into()];
+async fn check_feature_level(binary: &Path, level: Level) -> anyhow::Result<()> {
+    let args = ["knows-level".into(), level.to_string().into()];
     // Release 0.1.0 supports the first level, but lacks this subcommand.
     ensure!(
-        level.is_first() || output(program, &asked).await?.status.success(),
+        level.is_first() || output(binary, &args).await?.status.success(),
         "{} is too old for this cluster, which is at feature level {level}: install the version that the other members \
          run, or a later one",
-        program.display()
+        binary.display()
     );
     Ok(())
 }
 
-async fn output(program: &Path, args: &[OsString]) -> anyhow::Result<Output> {
-    let mut command = tokio::process::Command::new(program);
+async fn output(binary: &Path, args: &[OsString]) -> anyhow::Result<Output> {
+    let mut command = tokio::process::Command::new(binary);
     command.args(args).envs(hidden());
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let program = program.display();
-    let ended = tokio::time::timeout(CHECK_MAX, command.output()).await;
-    let ended = ended.with_context(|| format!("{program} does not answer"))?;
-    ended.with_context(|| format!("{program} cannot be run"))
+    let binary = binary.display();
+    let ended = tokio::time::timeout(CHECK_TIMEOUT, command.output()).await;
+    let ended = ended.with_context(|| format!("{binary} does not answer"))?;
+    ended.with_context(|| format!("{binary} cannot be run"))
 }
 
-async fn takes(program: &Path, args: &[OsString]) -> anyhow::Result<()> {
-    let checked = output(program, &[&["check-config".into()], args].concat()).await?;
-    let program = program.display();
+async fn check_config(binary: &Path, args: &[OsString]) -> anyhow::Result<()> {
+    let checked = output(binary, &[&["check-config".into()], args].concat()).await?;
+    let binary = binary.display();
     // A crash is not the configuration's fault: a truncated binary crashes before it reads
     // anything.
     ensure!(
         checked.status.code().is_some(),
-        "{program} crashes ({}): install it again",
+        "{binary} crashes ({}): install it again",
         checked.status
     );
-    let said = String::from_utf8_lossy(&checked.stderr);
+    let stderr = String::from_utf8_lossy(&checked.stderr);
     ensure!(
         checked.status.success(),
-        "{program} refuses the configuration: {}",
-        said.trim()
+        "{binary} refuses the configuration: {}",
+        stderr.trim()
     );
     Ok(())
 }
 
 /// Flushes the log and exits.
 pub fn exit(code: i32) -> ! {
-    logging::end();
+    logging::shutdown();
     std::process::exit(code);
 }
 
@@ -112,11 +113,11 @@ mod tests {
 
     /// This process is replaced only by a binary that accepts the configuration.
     #[tokio::test]
-    async fn a_program_that_does_not_take_the_configuration_is_refused() {
+    async fn binary_that_rejects_the_configuration_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let refusal = async |program: &str| {
+        let refusal = async |binary: &str| {
             let args = ["--data-dir", "/data"].map(OsString::from);
-            let outcome = takes(&dir.path().join(program), &args).await;
+            let outcome = check_config(&dir.path().join(binary), &args).await;
             outcome.map_err(|error| format!("{error:#}"))
         };
         let why = refusal("pgha").await.expect_err("missing");
@@ -150,10 +151,12 @@ mod tests {
         // Like release 0.1.0, which lacks `knows-level`.
         script("old", r#"[ "$1" = check-config ]"#);
         let old = dir.path().join("old");
-        assert!(knows(&old, Level::FIRST).await.is_ok());
-        let why = knows(&old, Level::SECOND).await.expect_err("too old");
+        assert!(check_feature_level(&old, Level::FIRST).await.is_ok());
+        let why = check_feature_level(&old, Level::SECOND)
+            .await
+            .expect_err("too old");
         assert!(why.to_string().contains("feature level 7"), "{why}");
-        let known = knows(&dir.path().join("content"), Level::SECOND).await;
+        let known = check_feature_level(&dir.path().join("content"), Level::SECOND).await;
         assert!(known.is_ok());
     }
 }

@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tokio::time::sleep;
 
 /// How much of a script's standard error is reported; the rest is read and discarded.
-const TOLD_MAX: u64 = 2048;
+const STDERR_BYTES_MAX: u64 = 2048;
 
 /// The scripts of this member.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -32,9 +32,9 @@ pub struct Scripts {
     /// The role name that callbacks receive for a primary.
     pub primary_role: String,
     /// Timeout for each script.
-    pub max: Duration,
+    pub timeout: Duration,
     /// How long a callback may take while no other one is waiting.
-    pub callback_max: Duration,
+    pub callback_timeout: Duration,
 }
 
 /// An executable and its leading arguments, as in Patroni. Empty if unset.
@@ -50,13 +50,13 @@ impl std::fmt::Display for Callback {
 
 /// A hook that runs before a role change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
+pub enum ScriptHook {
     BeforeStop,
     PrePromote,
 }
 
-impl Occasion {
-    const fn word(self) -> &'static str {
+impl ScriptHook {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::BeforeStop => "before_stop",
             Self::PrePromote => "pre_promote",
@@ -66,23 +66,23 @@ impl Occasion {
 
 impl Scripts {
     /// Runs the hook's script, if any, with the hook, member and cluster names as arguments.
-    pub async fn run(&self, occasion: Occasion, member: &str, cluster: &str) -> anyhow::Result<()> {
-        let script = match occasion {
-            Occasion::BeforeStop => &self.before_stop,
-            Occasion::PrePromote => &self.pre_promote,
+    pub async fn run(&self, hook: ScriptHook, member: &str, cluster: &str) -> anyhow::Result<()> {
+        let script = match hook {
+            ScriptHook::BeforeStop => &self.before_stop,
+            ScriptHook::PrePromote => &self.pre_promote,
         };
         let Some(script) = script else { return Ok(()) };
-        let word = occasion.word();
-        run_until(word, script, &[word, member, cluster], async {
-            sleep(self.max).await;
-            self.max
+        let name = hook.as_str();
+        run_until(name, script, &[name, member, cluster], async {
+            sleep(self.timeout).await;
+            self.timeout
         })
         .await
     }
 
     /// Runs `command`, unless it is empty, with the arguments of Patroni's callbacks. Once
-    /// `superseded` completes, the limit drops from `callback_max` to `max`.
-    pub async fn call_back(
+    /// `superseded` completes, the limit drops from `callback_timeout` to `max`.
+    pub async fn run_callback(
         &self,
         command: &Callback,
         arguments: [&str; 3],
@@ -94,9 +94,9 @@ impl Scripts {
         let all: Vec<_> = first.iter().map(String::as_str).chain(arguments).collect();
         let limit = async {
             let began = Instant::now();
-            let cut_short = async { tokio::join!(superseded, sleep(self.max)) };
-            let _ = tokio::time::timeout(self.callback_max, cut_short).await;
-            began.elapsed().min(self.callback_max)
+            let cut_short = async { tokio::join!(superseded, sleep(self.timeout)) };
+            let _ = tokio::time::timeout(self.callback_timeout, cut_short).await;
+            began.elapsed().min(self.callback_timeout)
         };
         run_until(arguments[0], Path::new(script), &all, limit).await
     }
@@ -105,24 +105,24 @@ impl Scripts {
 /// Runs a script, and kills it when `limit` completes. `limit` yields the elapsed time for the
 /// error message.
 async fn run_until(
-    word: &str,
+    name: &str,
     script: &Path,
     arguments: &[&str],
     limit: impl Future<Output = Duration>,
 ) -> anyhow::Result<()> {
-    tracing::info!(script = %script.display(), "running scripts.{word}");
+    tracing::info!(script = %script.display(), "running scripts.{name}");
     let outcome = tokio::select! {
         outcome = run(script, arguments, None) => outcome,
         time = limit => Err(anyhow::anyhow!("it was killed after {time:.0?}")),
     };
-    outcome.with_context(|| format!("scripts.{word} = {}", script.display()))
+    outcome.with_context(|| format!("scripts.{name} = {}", script.display()))
 }
 
 /// A running script's process group, killed on drop if the waiting job is cancelled. Cleared once
 /// the script exits, because its id may then be reused.
-struct Group(Option<Pid>);
+struct ProcessGroup(Option<Pid>);
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             let _ = killpg(group, Signal::SIGKILL);
@@ -131,9 +131,13 @@ impl Drop for Group {
 }
 
 /// Runs a script with `input` on standard input, and kills it on timeout.
-pub async fn run_with(script: &Path, input: Vec<u8>, max: Duration) -> anyhow::Result<()> {
-    let ended = tokio::time::timeout(max, run(script, &[], Some(input))).await;
-    ended.with_context(|| format!("it was killed after {max:?}"))?
+pub async fn run_with_input(
+    script: &Path,
+    input: Vec<u8>,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let ended = tokio::time::timeout(timeout, run(script, &[], Some(input))).await;
+    ended.with_context(|| format!("it was killed after {timeout:?}"))?
 }
 
 async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyhow::Result<()> {
@@ -151,13 +155,16 @@ async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyho
         .spawn()
         .context("it does not start")?;
     let id = child.id().and_then(|id| i32::try_from(id).ok());
-    let mut group = Group(id.map(Pid::from_raw));
+    let mut group = ProcessGroup(id.map(Pid::from_raw));
     let mut errors = child.stderr.take().context("no standard error")?;
     let reader = tokio::spawn(async move {
-        let mut told = Vec::new();
-        let _ = (&mut errors).take(TOLD_MAX).read_to_end(&mut told).await;
+        let mut output = Vec::new();
+        let _ = (&mut errors)
+            .take(STDERR_BYTES_MAX)
+            .read_to_end(&mut output)
+            .await;
         let _ = tokio::io::copy(&mut errors, &mut tokio::io::sink()).await;
-        told
+        output
     });
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         // A script may work without reading its input.
@@ -169,24 +176,24 @@ async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyho
         return Ok(());
     }
     // A process that the script left behind may hold standard error open.
-    let told = tokio::time::timeout(Duration::from_millis(100), reader).await;
-    let told = told.ok().and_then(Result::ok).unwrap_or_default();
-    let told = String::from_utf8_lossy(&told);
-    let lines: Vec<&str> = told.lines().collect();
+    let output = tokio::time::timeout(Duration::from_millis(100), reader).await;
+    let output = output.ok().and_then(Result::ok).unwrap_or_default();
+    let output = String::from_utf8_lossy(&output);
+    let lines: Vec<&str> = output.lines().collect();
     anyhow::bail!("{status}: {}", lines.join("; "))
 }
 
 /// Splits a command as a shell would. An executable without a directory is searched for in `PATH`.
-pub fn command(text: &str) -> Result<Callback, String> {
+pub fn parse_command(text: &str) -> Result<Callback, String> {
     let words = shlex::split(text).ok_or("a quote is not closed")?;
-    let program = words.first().ok_or("it names no program")?;
+    let executable = words.first().ok_or("it names no program")?;
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_there = |directory: PathBuf| check(&directory.join(program)).is_ok();
-    if program.starts_with('/') {
-        check(Path::new(program))?;
-    } else if program.contains('/') || !std::env::split_paths(&path).any(is_there) {
+    let has_executable = |directory: PathBuf| check_executable(&directory.join(executable)).is_ok();
+    if executable.starts_with('/') {
+        check_executable(Path::new(executable))?;
+    } else if executable.contains('/') || !std::env::split_paths(&path).any(has_executable) {
         return Err(format!(
-            "{program} is no program of PATH: give its whole path"
+            "{executable} is no program of PATH: give its whole path"
         ));
     }
     Ok(Callback(words))
@@ -194,7 +201,7 @@ pub fn command(text: &str) -> Result<Callback, String> {
 
 /// Checks that `path` is executable, so that the error shows at startup rather than during a
 /// failover.
-pub fn check(path: &Path) -> Result<(), String> {
+pub fn check_executable(path: &Path) -> Result<(), String> {
     let found = std::fs::metadata(path).map_err(|error| error.to_string())?;
     let may_run = found.is_file() && found.permissions().mode() & 0o111 != 0;
     may_run
@@ -208,7 +215,7 @@ mod tests {
 
     use super::*;
 
-    fn scripts(dir: &Path, text: &str, max: Duration) -> Scripts {
+    fn scripts(dir: &Path, text: &str, timeout: Duration) -> Scripts {
         let path = dir.join("a script");
         // Another test's child may inherit a file that this process has open for writing, and Linux
         // refuses to execute such a file.
@@ -216,27 +223,27 @@ mod tests {
         fs::write(&draft, format!("#!/bin/sh\n{text}\n")).unwrap();
         let mut install = std::process::Command::new("install");
         assert!(install.arg(draft).arg(&path).status().unwrap().success());
-        check(&path).unwrap();
+        check_executable(&path).unwrap();
         Scripts {
             pre_promote: Some(path),
-            max,
+            timeout,
             ..Scripts::default()
         }
     }
 
     async fn run(scripts: &Scripts) -> Result<(), String> {
-        let ran = scripts.run(Occasion::PrePromote, "n1", "orders").await;
+        let ran = scripts.run(ScriptHook::PrePromote, "n1", "orders").await;
         ran.map_err(|error| format!("{error:#}"))
     }
 
     #[tokio::test]
-    async fn a_script_gets_its_arguments_and_its_failure_is_told() {
+    async fn script_gets_its_arguments_and_failure_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let minute = Duration::from_secs(60);
         let text = format!("echo \"$*\" > '{}/told'", dir.path().display());
         assert_eq!(run(&scripts(dir.path(), &text, minute)).await, Ok(()));
-        let told = fs::read_to_string(dir.path().join("told")).unwrap();
-        assert_eq!(told, "pre_promote n1 orders\n");
+        let output = fs::read_to_string(dir.path().join("told")).unwrap();
+        assert_eq!(output, "pre_promote n1 orders\n");
         let failing = scripts(dir.path(), "echo no fence >&2; exit 3", minute);
         let error = run(&failing).await.unwrap_err();
         assert!(error.contains("exit status: 3: no fence"), "{error}");
@@ -261,32 +268,32 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_run_is_refused() {
+    fn non_executable_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(check(dir.path()).is_err());
-        assert!(check(&dir.path().join("nothing")).is_err());
+        assert!(check_executable(dir.path()).is_err());
+        assert!(check_executable(&dir.path().join("nothing")).is_err());
         let plain = dir.path().join("plain");
         fs::write(&plain, "").unwrap();
         fs::set_permissions(&plain, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(check(&plain).is_err());
+        assert!(check_executable(&plain).is_err());
     }
 
     #[tokio::test]
     async fn a_callback_runs_long_unless_another_one_waits() {
         let scripts = Scripts {
-            max: Duration::from_millis(1),
-            callback_max: Duration::from_secs(600),
+            timeout: Duration::from_millis(1),
+            callback_timeout: Duration::from_secs(600),
             ..Scripts::default()
         };
         let arguments = ["on_start", "replica", "orders"];
-        let slow = command("sh -c 'sleep 0.2'").unwrap();
+        let slow = parse_command("sh -c 'sleep 0.2'").unwrap();
         scripts
-            .call_back(&slow, arguments, std::future::pending::<()>())
+            .run_callback(&slow, arguments, std::future::pending::<()>())
             .await
             .unwrap();
-        let hung = command("sh -c 'sleep 60'").unwrap();
+        let hung = parse_command("sh -c 'sleep 60'").unwrap();
         let error = scripts
-            .call_back(&hung, arguments, async {})
+            .run_callback(&hung, arguments, async {})
             .await
             .unwrap_err();
         assert!(format!("{error:#}").contains("killed"), "{error:#}");

@@ -13,10 +13,10 @@ pub async fn next(period: Duration) {
 
 /// The time until the next multiple of `period`; never zero.
 pub fn until_next(period: Duration) -> Duration {
-    rest(clock::now(), period)
+    remaining(clock::now(), period)
 }
 
-fn rest(now: Mono, period: Duration) -> Duration {
+fn remaining(now: Mono, period: Duration) -> Duration {
     let nanos = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX).max(1);
     Duration::from_nanos(nanos - now.as_nanos() % nanos)
 }
@@ -26,11 +26,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_that_begin_apart_end_together() {
+    fn sleeps_are_aligned_to_the_period() {
         let period = Duration::from_millis(200);
         let at = |ms: u64| Mono::from_nanos(ms * 1_000_000);
-        assert_eq!(rest(at(1010), period), Duration::from_millis(190));
-        assert_eq!(rest(at(1150), period), Duration::from_millis(50));
-        assert_eq!(rest(at(1200), period), period);
+        assert_eq!(remaining(at(1010), period), Duration::from_millis(190));
+        assert_eq!(remaining(at(1150), period), Duration::from_millis(50));
+        assert_eq!(remaining(at(1200), period), period);
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Some files, and their content when it was last read.
 pub struct WatchedFiles {
     files: Vec<PathBuf>,
-    taken: Content,
+    loaded: Content,
     last: Content,
 }
 
@@ -21,22 +21,26 @@ type Content = Vec<Option<[u8; 32]>>;
 impl WatchedFiles {
     /// Records the current content. A reader that opens the files afterwards misses no change.
     pub fn new(files: Vec<PathBuf>) -> Self {
-        let taken = content(&files);
-        let last = taken.clone();
-        Self { files, taken, last }
+        let loaded = content(&files);
+        let last = loaded.clone();
+        Self {
+            files,
+            loaded,
+            last,
+        }
     }
 
     /// Calls `read` after each change, for the life of the process. An error is logged, and the
     /// next change triggers a retry. Uses a dedicated thread, so that a hung file system blocks
     /// nothing else.
-    pub fn follow(
+    pub fn watch(
         mut self,
         read: impl Fn() -> Result<(), String> + Send + 'static,
     ) -> std::io::Result<()> {
         let thread = std::thread::Builder::new().name("watched-files".to_owned());
         let follow = move || {
             loop {
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
                 if !self.have_changed() {
                     continue;
                 }
@@ -55,9 +59,9 @@ impl WatchedFiles {
         let now = content(&self.files);
         let is_settled = now == self.last;
         self.last = now;
-        let have_changed = is_settled && self.last != self.taken;
+        let have_changed = is_settled && self.last != self.loaded;
         if have_changed {
-            self.taken.clone_from(&self.last);
+            self.loaded.clone_from(&self.last);
         }
         have_changed
     }
@@ -79,7 +83,7 @@ mod tests {
     /// As Kubernetes does it: the files are links into a directory, and a link to that directory is
     /// replaced.
     #[test]
-    fn a_change_is_seen_once_and_when_it_is_over() {
+    fn change_is_reported_once_after_it_settles() {
         let dir = tempfile::tempdir().expect("a directory");
         let at = |name: &str| dir.path().join(name);
         for (version, text) in [("1", "old"), ("2", "new")] {

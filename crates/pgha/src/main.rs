@@ -226,7 +226,7 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
         tracing::warn!("{warning}");
     }
     let code = daemon::run(config);
-    logging::end();
+    logging::shutdown();
     Ok(code)
 }
 

@@ -120,7 +120,7 @@ fn tokens(config: &HttpConfig) -> anyhow::Result<Option<Arc<Tokens>>> {
     let tokens = Tokens::read(&path).with_context(|| format!("http.token_file {path:?}"))?;
     let tokens = Arc::new(tokens);
     let changed = Arc::clone(&tokens);
-    watched.follow(move || {
+    watched.watch(move || {
         let read = changed.change(&path);
         read.map_err(|error| format!("http.token_file {path:?}: {error}"))
     })?;
@@ -141,7 +141,7 @@ fn https(context: &Context) -> anyhow::Result<Option<Https>> {
     let watched = WatchedFiles::new(vec![files.certificate.clone(), files.key.clone()]);
     let certificate = Arc::new(ServerCertificate::read(files)?);
     let changed = Arc::clone(&certificate);
-    watched.follow(move || changed.change().map_err(|error| error.to_string()))?;
+    watched.watch(move || changed.change().map_err(|error| error.to_string()))?;
     Ok(Some(Https::showing(certificate)))
 }
 

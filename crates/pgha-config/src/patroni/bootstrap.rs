@@ -144,7 +144,7 @@ fn callbacks_and_binaries(file: &mut Translator) {
             continue;
         };
         // Patroni also starts if the executable is missing.
-        match pgha_runtime::scripts::command(&command) {
+        match pgha_runtime::scripts::parse_command(&command) {
             Ok(_) => {
                 file.set_key(pgha_key, command);
                 // Patroni has no limit. An hour still reveals a script that hangs.

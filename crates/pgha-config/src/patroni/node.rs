@@ -54,7 +54,7 @@ pub(super) fn translate(file: &mut Translator) {
             continue;
         };
         if pgha_name.starts_with("scripts.")
-            && let Err(why) = parse_path(&value).and_then(|path| scripts::check(&path))
+            && let Err(why) = parse_path(&value).and_then(|path| scripts::check_executable(&path))
         {
             // Patroni's scripts may have arguments.
             let hint = "a program without arguments: put the command into a script";

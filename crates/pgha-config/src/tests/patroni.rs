@@ -304,7 +304,7 @@ postgresql:
     let config = load(PEERS, &[], file).expect("accepted");
     assert_eq!(config.log.filter, "warn");
     assert_eq!(config.scripts.on_role_change.0, ["/bin/true", "-x", "a b"]);
-    assert_eq!(config.scripts.callback_max.as_secs(), 3600);
+    assert_eq!(config.scripts.callback_timeout.as_secs(), 3600);
     let reported = warnings(&config);
     assert_contains(
         &reported,

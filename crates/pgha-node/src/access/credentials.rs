@@ -30,7 +30,7 @@ pub(super) fn follow(files: &OwnFiles, name: &MemberName) -> anyhow::Result<Arc<
     let watched = WatchedFiles::new(all.map(Clone::clone).into());
     let own = Arc::new(OwnCertificate::read(files.clone(), name.as_str())?);
     let changed = Arc::clone(&own);
-    watched.follow(move || changed.change().map_err(|error| error.to_string()))?;
+    watched.watch(move || changed.change().map_err(|error| error.to_string()))?;
     let shown = Arc::clone(&own);
     tokio::spawn(async move {
         loop {
@@ -161,7 +161,7 @@ impl SecretFile {
         goes_on_with: impl Fn(&Secrets) -> Result<(), String> + Send + 'static,
     ) -> std::io::Result<()> {
         let files = WatchedFiles::new(vec![self.0.clone()]);
-        files.follow(move || goes_on_with(&self.read()?))
+        files.watch(move || goes_on_with(&self.read()?))
     }
 }
 

@@ -81,7 +81,7 @@ impl Formation {
                 // peers and drops the binding.
                 tokio::spawn(async {
                     tokio::time::sleep(LAST_WORD).await;
-                    restart::again();
+                    restart::reexec();
                 });
                 return Err("this member had begun another cluster, in which nothing was written: it starts anew".to_owned());
             }

@@ -157,7 +157,7 @@ impl Formation {
                 self.store.unbind().await?;
                 if self.existing.is_rejected() {
                     // The next process inspects this member's data again.
-                    restart::again();
+                    restart::reexec();
                 }
                 Ok(None)
             }

@@ -18,7 +18,7 @@ use pgha_data::{Installation, InstallationError, Layout, compatibility};
 use pgha_guard::GuardOptions;
 use pgha_postgres::session::collation::Compared;
 use pgha_postgres::session::{Identified, SessionOptions};
-use pgha_runtime::scripts::Occasion;
+use pgha_runtime::scripts::ScriptHook;
 use tokio::sync::Notify;
 
 use super::STATEMENT_MAX;
@@ -126,7 +126,7 @@ impl LocalPostgres {
     }
 
     /// Runs the user's script for the occasion, if there is one.
-    pub async fn run_script(&self, occasion: Occasion) -> anyhow::Result<()> {
+    pub async fn run_script(&self, occasion: ScriptHook) -> anyhow::Result<()> {
         let Config {
             scripts,
             name,

@@ -61,7 +61,7 @@ impl Claimed {
                     binding.cluster.as_bytes(),
                 )?;
                 drop(store);
-                pgha_runtime::restart::again();
+                pgha_runtime::restart::reexec();
             }
             identity::check(config, &binding)?;
         }

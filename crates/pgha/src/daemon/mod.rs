@@ -50,7 +50,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default(panic);
-        logging::end();
+        logging::shutdown();
         std::process::abort();
     }));
     pgha_proxy::raise_file_limit();
@@ -71,7 +71,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
     // A task still waiting for the disk panics when it finds the timers gone. The shutdown was
     // clean by then, so keep the exit code.
     std::panic::set_hook(Box::new(move |_| {
-        logging::end();
+        logging::shutdown();
         std::process::exit(code.into());
     }));
     runtime.shutdown_timeout(Duration::from_millis(200));

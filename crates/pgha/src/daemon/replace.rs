@@ -63,7 +63,7 @@ async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
         primary_epoch(joined, me).is_none(),
         "it has just become primary"
     );
-    restart::again()
+    restart::reexec()
 }
 
 /// The epoch in which this member is the primary.

@@ -75,7 +75,7 @@ pub(super) async fn keep_or_retire(outcome: Outcome, raft_dir: PathBuf, within: 
             if shutdown::is_shutdown_requested() {
                 restart::exit(0);
             }
-            restart::again();
+            restart::reexec();
         }
         Ok(Ok(Err(error))) => tracing::error!(%error, "the Raft store could not be moved aside"),
         Ok(Err(error)) => tracing::error!(%error, "the Raft store could not be moved aside"),

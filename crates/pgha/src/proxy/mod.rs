@@ -76,7 +76,7 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
     let result = runtime
         .context("no runtime")
         .and_then(|runtime| runtime.block_on(run(args, endpoints)));
-    logging::end();
+    logging::shutdown();
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pgha_core::decide::{JobDone, JobKind};
 use pgha_guard::clock;
 use pgha_postgres::job::JobError;
-use pgha_runtime::logging::for_programs;
+use pgha_runtime::logging::json_only;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -105,7 +105,7 @@ impl Agent {
                 let took = began.map(|began| clock::now().since(began).as_secs_f64());
                 let name = format!("{kind:?}");
                 tracing::info!(
-                    kind = for_programs(&name),
+                    kind = json_only(&name),
                     "{did} in {:.1} s",
                     took.unwrap_or_default()
                 );

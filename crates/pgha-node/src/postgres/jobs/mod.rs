@@ -16,7 +16,7 @@ use pgha_core::lineage::Position;
 use pgha_core::{ClusterState, Secret};
 use pgha_postgres::job::RestoredCopy;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Fill, InitdbOptions, initdb};
-use pgha_runtime::scripts::Occasion;
+use pgha_runtime::scripts::ScriptHook;
 use tokio_util::sync::CancellationToken;
 
 use super::Worker;
@@ -73,7 +73,7 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
         JobKind::Exchange => replace::exchange(&context).await,
         JobKind::Checkpoint { handover } => {
             if handover.is_some() {
-                let ran = context.worker.server().run_script(Occasion::BeforeStop);
+                let ran = context.worker.server().run_script(ScriptHook::BeforeStop);
                 if let Err(error) = ran.await {
                     let error = format!("{error:#}");
                     tracing::warn!(error, "the handover goes on without it");

@@ -16,7 +16,7 @@ use pgha_data::{replayed_segment, timeline};
 use pgha_guard::clock;
 use pgha_postgres::session::EndOfWal;
 use pgha_postgres::{Session, SessionError};
-use pgha_runtime::scripts::Occasion;
+use pgha_runtime::scripts::ScriptHook;
 
 use super::JobContext;
 use crate::postgres::worker::slots;
@@ -152,7 +152,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         .clone();
     let server = context.worker.server();
     // Run the script before locking the session: it may be slow, and other tasks need the session.
-    server.run_script(Occasion::PrePromote).await?;
+    server.run_script(ScriptHook::PrePromote).await?;
     let mut exclusive = context.worker.exclusive().await;
     let dropped = exclusive.drop_unsafe_copies(&context.state, &context.copies);
     dropped.await?;

@@ -119,7 +119,7 @@ pub(super) async fn recover(
         if !outcome.as_ref().is_err_and(RecoverError::is_refusal) {
             tokio::spawn(async {
                 tokio::time::sleep(LAST_WORD).await;
-                restart::again();
+                restart::reexec();
             });
         }
         outcome
