@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn only_yes_or_the_word_itself_will_do() {
+    fn only_yes_or_the_exact_word_confirms() {
         for (word, answer, accepted) in [
             (Some("n1"), "n1\n", true),
             (Some("n1"), " n1 ", true),
@@ -108,12 +108,12 @@ mod tests {
             let result = ask("Which?", word, &mut answer.as_bytes(), &mut shown);
             let code = result.map_or_else(|error| error.exit_code(), |()| 0);
             assert_eq!(code, if accepted { 0 } else { 2 }, "{answer:?}");
-            let asked: &[u8] = if word.is_some() {
+            let prompt: &[u8] = if word.is_some() {
                 b"Which?: "
             } else {
                 b"Which? [y/N] "
             };
-            assert_eq!(shown, asked);
+            assert_eq!(shown, prompt);
         }
     }
 }

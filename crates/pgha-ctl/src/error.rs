@@ -20,7 +20,7 @@ pub(crate) enum CtlError {
     Refused(String),
     /// The cluster refused, with a machine-readable reason code.
     #[error("{text}")]
-    Because {
+    RefusedWithReason {
         /// The reason code, as listed in docs/reference/pgha-ctl.md.
         reason: String,
         /// The member's message.
@@ -33,7 +33,7 @@ pub(crate) enum CtlError {
     #[error("{0}")]
     Usage(String),
     /// No endpoint answered.
-    #[error("no endpoint answers: {}; give the address of a living member with --endpoint HOST:PORT or PGHA_ENDPOINTS", listed(.0))]
+    #[error("no endpoint answers: {}; give the address of a living member with --endpoint HOST:PORT or PGHA_ENDPOINTS", list_failures(.0))]
     Unreachable(Vec<(Endpoint, String)>),
     /// The change was submitted and may or may not have happened.
     #[error(
@@ -45,7 +45,7 @@ pub(crate) enum CtlError {
     TimedOut(String),
     /// The problem was already printed; only the exit code remains.
     #[error("")]
-    Told(u8),
+    Reported(u8),
     /// Standard output cannot be written to. A closed pipe is no failure.
     #[error("standard output: {0}; write the result elsewhere, as `pgha-ctl status >FILE` does")]
     Output(#[from] io::Error),
@@ -56,8 +56,11 @@ impl CtlError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => EXIT_DONE,
-            Self::Told(code) => *code,
-            Self::Refused(_) | Self::Because { .. } | Self::Failed(_) | Self::Output(_) => 1,
+            Self::Reported(code) => *code,
+            Self::Refused(_)
+            | Self::RefusedWithReason { .. }
+            | Self::Failed(_)
+            | Self::Output(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable(_) => 3,
             Self::OutcomeUnknown(_) | Self::TimedOut(_) => 4,
@@ -66,11 +69,11 @@ impl CtlError {
 
     /// Returns the machine-readable result of a failed operation. `None` if it was already printed,
     /// or stdout is unusable.
-    pub(crate) fn for_programs(&self, shows_more: &str) -> Option<Refusal> {
+    pub(crate) fn to_refusal(&self, hint_command: &str) -> Option<Refusal> {
         let (outcome, reason) = match self {
-            Self::Told(_) | Self::Output(_) => return None,
+            Self::Reported(_) | Self::Output(_) => return None,
             Self::Refused(_) => ("refused", "not_possible"),
-            Self::Because { reason, .. } => ("refused", reason.as_str()),
+            Self::RefusedWithReason { reason, .. } => ("refused", reason.as_str()),
             Self::Usage(_) => ("refused", "usage"),
             Self::Unreachable(_) => ("refused", "no_endpoint"),
             Self::Failed(_) => ("failed", "failed"),
@@ -79,25 +82,27 @@ impl CtlError {
         Some(Refusal {
             outcome,
             reason: reason.to_owned(),
-            text: with_way_out(self, shows_more),
+            text: with_hint(self, hint_command),
         })
     }
 }
 
 /// Returns the error message, adding a hint if the member's text has none.
-pub(crate) fn with_way_out(error: &CtlError, shows_more: &str) -> String {
+pub(crate) fn with_hint(error: &CtlError, hint_command: &str) -> String {
     let text = error.to_string();
-    let names_one = text.contains('`') || text.contains("--");
+    let has_hint = text.contains('`') || text.contains("--");
     match error {
-        CtlError::Refused(_) | CtlError::Because { .. } | CtlError::Failed(_) if !names_one => {
-            format!("{text}; see `pgha-ctl {shows_more}`")
+        CtlError::Refused(_) | CtlError::RefusedWithReason { .. } | CtlError::Failed(_)
+            if !has_hint =>
+        {
+            format!("{text}; see `pgha-ctl {hint_command}`")
         }
-        CtlError::Usage(_) if !names_one => format!("{text}; see `pgha-ctl --help`"),
+        CtlError::Usage(_) if !has_hint => format!("{text}; see `pgha-ctl --help`"),
         _ => text,
     }
 }
 
-fn listed(failures: &[(Endpoint, String)]) -> String {
+fn list_failures(failures: &[(Endpoint, String)]) -> String {
     let each = failures
         .iter()
         .map(|(endpoint, why)| format!("{endpoint} ({why})"));
@@ -109,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_ends_with_a_way_out() {
+    fn every_error_has_a_hint() {
         let text = || "n1 lags by 20 MiB".to_owned();
         let full = io::Error::other("no space");
         let errors = [
@@ -122,10 +127,13 @@ mod tests {
             CtlError::Output(full),
         ];
         for error in errors {
-            let told = with_way_out(&error, "status");
-            assert!(told.contains('`') || told.contains("--endpoint"), "{told}");
+            let message = with_hint(&error, "status");
+            assert!(
+                message.contains('`') || message.contains("--endpoint"),
+                "{message}"
+            );
         }
         let named = CtlError::Refused("no secret: see `pgha secret new`".to_owned());
-        assert_eq!(with_way_out(&named, "status"), named.to_string());
+        assert_eq!(with_hint(&named, "status"), named.to_string());
     }
 }

@@ -17,17 +17,17 @@ use pgha_proto::v1::order_request::Change;
 use pgha_proto::v1::{Names, Nothing};
 
 use cli::operate::NamesArgs;
-use cli::upgrade::UpgradeOf;
+use cli::upgrade::UpgradeTarget;
 use cli::{
-    Cli, Command, DryRun, IdentityCommand, NotifyCommand, ProofArgs, QuorumCommand, SecretCommand,
-    SettingsCommand,
+    Cli, Command, CredentialArgs, DryRun, IdentityCommand, NotifyCommand, QuorumCommand,
+    SecretCommand, SettingsCommand,
 };
 use command::{
     apply, backup, bundle, change, check, doctor, dsn, events, failover_drill, history,
     major_upgrade, member, operate, pool, quorum, restart, restore, rollout, secret, settings,
     standby_cluster, status, top, topology, wait, watch,
 };
-use error::{CtlError, EXIT_DONE, Result, with_way_out};
+use error::{CtlError, EXIT_DONE, Result, with_hint};
 use output::{Output, note, write_out};
 use session::Session;
 
@@ -35,7 +35,7 @@ use session::Session;
 async fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return misunderstood(&error),
+        Err(error) => return report_usage_error(&error),
     };
     let command = Command::from(cli.command);
     let session = Session {
@@ -44,26 +44,26 @@ async fn main() -> ExitCode {
         given_timeout: cli.timeout,
         output: cli.output,
     };
-    let (shows_more, is_order) = (command.that_shows_more(), command.is_order());
+    let (hint_command, is_operation) = (command.hint_command(), command.is_operation());
     let is_check = matches!(command, Command::Check(_));
     let done = match command
-        .asks_members()
-        .then(|| credentials::present(&cli.proof))
+        .needs_member()
+        .then(|| credentials::install(&cli.proof))
     {
         None | Some(Ok(())) => run(&session, &cli.proof, command).await,
         Some(Err(error)) => Err(error),
     };
     match done {
         Ok(()) => ExitCode::from(EXIT_DONE),
-        Err(error) if is_check && !matches!(error, CtlError::Told(_)) => {
+        Err(error) if is_check && !matches!(error, CtlError::Reported(_)) => {
             ExitCode::from(check::unknown(session.output, &error.to_string()))
         }
         Err(error) => {
             let code = error.exit_code();
-            if code != EXIT_DONE && !matches!(error, CtlError::Told(_)) {
-                note(&format!("pgha-ctl: {}", with_way_out(&error, shows_more)));
+            if code != EXIT_DONE && !matches!(error, CtlError::Reported(_)) {
+                note(&format!("pgha-ctl: {}", with_hint(&error, hint_command)));
             }
-            if let Some(refusal) = error.for_programs(shows_more).filter(|_| is_order) {
+            if let Some(refusal) = error.to_refusal(hint_command).filter(|_| is_operation) {
                 // The exit code reports the failure too, for callers that do not read stdout.
                 let _ = session.print(&refusal, |_| String::new());
             }
@@ -73,22 +73,22 @@ async fn main() -> ExitCode {
 }
 
 /// Prints help and version unchanged, and a usage error on one line like every other error.
-fn misunderstood(error: &clap::Error) -> ExitCode {
+fn report_usage_error(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if !error.use_stderr() || error.kind() == DisplayHelpOnMissingArgumentOrSubcommand {
         error.exit();
     }
     let mistake = pgha_core::text::format_usage_error(&error.to_string());
     let usage = CtlError::Usage(format!("{mistake}; see `pgha-ctl --help`"));
-    if check::is_meant(&Cli::command(), std::env::args_os().skip(1)) {
+    if check::is_check_command(&Cli::command(), std::env::args_os().skip(1)) {
         return ExitCode::from(check::unknown(Output::Table, &usage.to_string()));
     }
     note(&format!("pgha-ctl: {usage}"));
     ExitCode::from(usage.exit_code())
 }
 
-async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
-    let order = async |change, dry| operate::order_and_print(session, change, dry).await;
+async fn run(session: &Session, auth: &CredentialArgs, command: Command) -> Result {
+    let submit = async |change, dry| operate::submit_and_print(session, change, dry).await;
     match command {
         Command::Status(args) if args.watch => watch::run(session).await,
         Command::Status(_) => status::run(session).await,
@@ -97,7 +97,7 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
         Command::Topology => topology::run(session).await,
         Command::Wait(args) => wait::run(session, &args).await,
         Command::Switchover(args) if args.plan.at.is_some() || args.plan.cancel => {
-            operate::plan(session, args.to, &args.plan, args.dry).await
+            operate::schedule_switchover(session, args.to, &args.plan, args.dry).await
         }
         Command::Switchover(args) => change::switchover(session, args).await,
         Command::Failover(args) => change::failover(session, args).await,
@@ -123,24 +123,24 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
         Command::Check(args) => check::run(session, &args).await,
         Command::Psql(args) => dsn::psql(session, args).await,
         Command::Upgrade(args) => match args.of {
-            Some(UpgradeOf::Postgres(args)) => major_upgrade::run(session, args).await,
+            Some(UpgradeTarget::Postgres(args)) => major_upgrade::run(session, args).await,
             None => rollout::run(session).await,
         },
         Command::Dsn(args) => dsn::run(session, &args).await,
         Command::Member { command } => member::run(session, command).await,
         Command::Restart(args) => restart::run(session, args).await,
-        Command::Work(command) => operate::work(session, command).await,
-        Command::AcceptCollation(args) => operate::accept_sorting(session, args).await,
+        Command::Work(command) => operate::run_maintenance(session, command).await,
+        Command::AcceptCollation(args) => operate::accept_collation(session, args).await,
         Command::Reinit(args) => operate::reinit(session, args).await,
         Command::Drain(args) => operate::drain(session, args).await,
-        Command::Undrain(args) => order(Change::Undrain(args.name), args.dry).await,
+        Command::Undrain(args) => submit(Change::Undrain(args.name), args.dry).await,
         Command::Stop(args) => operate::stop(session, args).await,
         // This also starts a PostgreSQL that exited while the cluster was paused.
         Command::Start(NamesArgs { names, dry, .. }) => {
-            order(Change::Start(Names { names }), dry).await
+            submit(Change::Start(Names { names }), dry).await
         }
         Command::Pause(args) => operate::pause(session, &args).await,
-        Command::Resume { yes: _ } => order(Change::Resume(Nothing {}), DryRun::default()).await,
+        Command::Resume { yes: _ } => submit(Change::Resume(Nothing {}), DryRun::default()).await,
         Command::DemoteCluster(args) => standby_cluster::demote(session, args).await,
         Command::PromoteCluster(args) => standby_cluster::promote(session, args).await,
         Command::Events(args) if args.follow => events::follow(session).await,
@@ -156,12 +156,12 @@ async fn run(session: &Session, proof: &ProofArgs, command: Command) -> Result {
             SecretCommand::Rotate(args) => secret::rotate(session, args).await,
         },
         Command::Identity { command } => match command {
-            IdentityCommand::New(args) => secret::new_identity(session, proof, args),
+            IdentityCommand::New(args) => secret::new_identity(session, auth, args),
             IdentityCommand::Revoke(args) => {
-                order(Change::RevokeIdentity(args.name), args.dry).await
+                submit(Change::RevokeIdentity(args.name), args.dry).await
             }
             IdentityCommand::Unrevoke(args) => {
-                order(Change::RestoreIdentity(args.name), args.dry).await
+                submit(Change::RestoreIdentity(args.name), args.dry).await
             }
         },
         Command::Completions { shell } => completions(shell),

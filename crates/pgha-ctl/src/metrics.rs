@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// How long a member may take. Its port serves 128 clients at a time.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Response size limit, a hundred times the usual size.
 const BYTES_MAX: usize = 2 << 20;
 
@@ -18,9 +18,9 @@ pub(crate) struct Metrics(pub(crate) String);
 
 impl Metrics {
     /// Fetches the metrics from this HTTP address.
-    pub(crate) async fn read(address: &str) -> Result<Self, String> {
-        let answer = timeout(ANSWER_MAX, get(address)).await;
-        let answer = answer.map_err(|_| format!("no answer within {ANSWER_MAX:?}"))?;
+    pub(crate) async fn fetch(address: &str) -> Result<Self, String> {
+        let answer = timeout(RESPONSE_TIMEOUT, get(address)).await;
+        let answer = answer.map_err(|_| format!("no answer within {RESPONSE_TIMEOUT:?}"))?;
         answer.map(Self).map_err(|error| error.to_string())
     }
 

@@ -36,7 +36,7 @@ impl Output {
     }
 
     /// Prints one value of a stream: a line of JSON, or a YAML document.
-    pub(crate) fn print_one<T: Serialize>(
+    pub(crate) fn print_item<T: Serialize>(
         self,
         value: &T,
         table: impl FnOnce(&T) -> String,
@@ -84,7 +84,7 @@ pub(crate) fn has_reader() -> bool {
     let _ = poll(&mut polled, PollTimeout::ZERO);
     !polled[0]
         .revents()
-        .is_some_and(|told| told.intersects(gone))
+        .is_some_and(|events| events.intersects(gone))
 }
 
 /// Replaces line breaks and other control characters, because the text may come from other users.
@@ -98,7 +98,7 @@ pub(crate) fn note(line: &str) {
 }
 
 /// An empty table with these headings.
-pub(crate) fn new(headings: &[&str]) -> Table {
+pub(crate) fn new_table(headings: &[&str]) -> Table {
     let mut table = Table::new();
     let width = if io::stdout().is_terminal() {
         table.width()
@@ -107,7 +107,7 @@ pub(crate) fn new(headings: &[&str]) -> Table {
     };
     table
         .load_style(presets::NOTHING)
-        .set_content_arrangement(if is_wrapped_to(width) {
+        .set_content_arrangement(if should_wrap(width) {
             ContentArrangement::Dynamic
         } else {
             ContentArrangement::Disabled
@@ -122,19 +122,22 @@ pub(crate) fn new(headings: &[&str]) -> Table {
 /// Returns true if cells should wrap, which they do only on a terminal. Width 0 means an unknown
 /// size (a serial console, `script`, `docker exec -t`), and wrapping to it would print one letter
 /// per line.
-fn is_wrapped_to(terminal_width: Option<u16>) -> bool {
+fn should_wrap(terminal_width: Option<u16>) -> bool {
     terminal_width.is_some_and(|columns| columns > 0)
 }
 
 /// Formats rows as a table with these headings.
-pub(crate) fn of<R: Into<Row>>(headings: &[&str], rows: impl IntoIterator<Item = R>) -> String {
-    let mut table = new(headings);
+pub(crate) fn format_table<R: Into<Row>>(
+    headings: &[&str],
+    rows: impl IntoIterator<Item = R>,
+) -> String {
+    let mut table = new_table(headings);
     table.add_rows(rows);
-    text(&table)
+    render_table(&table)
 }
 
 /// The table as text that ends with a line break.
-pub(crate) fn text(table: &Table) -> String {
+pub(crate) fn render_table(table: &Table) -> String {
     let mut text = table.trim_fmt();
     text.push('\n');
     text
@@ -150,10 +153,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_without_a_size_is_not_wrapped_to() {
-        assert!(!is_wrapped_to(Some(0)));
-        assert!(!is_wrapped_to(None));
-        assert!(is_wrapped_to(Some(80)));
+    fn cells_are_not_wrapped_without_a_terminal_size() {
+        assert!(!should_wrap(Some(0)));
+        assert!(!should_wrap(None));
+        assert!(should_wrap(Some(80)));
     }
 
     #[test]

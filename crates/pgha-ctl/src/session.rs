@@ -20,7 +20,7 @@ use crate::error::{CtlError, Result};
 use crate::output::Output;
 
 /// The result of a gRPC call to a member.
-pub(crate) type Answer<T> = Result<Response<T>, Status>;
+pub(crate) type RpcResult<T> = Result<Response<T>, Status>;
 
 /// A stub over one connection.
 pub(crate) type Client = AdminClient<Channel>;
@@ -28,11 +28,11 @@ pub(crate) type Client = AdminClient<Channel>;
 /// The timeout without `--timeout`.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one member may take to accept a connection.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long one member may take to report its status: a frozen member must not hide the others.
-const GREET: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long one member may take to answer a request for which it has to ask other members.
-const ANSWER: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the user gave for every command: the endpoints to try, the time for all of them together,
 /// and the form of the result.
@@ -54,40 +54,40 @@ pub(crate) struct Contact {
 
 impl Contact {
     /// Returns true for release 0.1.0, which reports no feature level.
-    fn is_of_first_release(&self) -> bool {
+    fn runs_first_release(&self) -> bool {
         self.status.feature_level.is_none()
     }
 
     /// Connects to this member's service for operations on members and PostgreSQL.
-    pub(crate) async fn operate(&self) -> Result<OperateClient<Channel>> {
+    pub(crate) async fn operate_client(&self) -> Result<OperateClient<Channel>> {
         Ok(OperateClient::new(self.channel().await?))
     }
 
     /// Connects to this member's backup service.
-    pub(crate) async fn backup(&self) -> Result<BackupClient<Channel>> {
+    pub(crate) async fn backup_client(&self) -> Result<BackupClient<Channel>> {
         Ok(BackupClient::new(self.channel().await?))
     }
 
     /// Connects to this member's major upgrade service.
-    pub(crate) async fn upgrade(&self) -> Result<UpgradeClient<Channel>> {
+    pub(crate) async fn upgrade_client(&self) -> Result<UpgradeClient<Channel>> {
         Ok(UpgradeClient::new(self.channel().await?))
     }
 
     /// Connects to this member's service for failover drills.
-    pub(crate) async fn readiness(&self) -> Result<ReadinessClient<Channel>> {
+    pub(crate) async fn readiness_client(&self) -> Result<ReadinessClient<Channel>> {
         Ok(ReadinessClient::new(self.channel().await?))
     }
 
     /// Connects to this member's service for roles and databases.
-    pub(crate) async fn objects(&self) -> Result<ObjectsClient<Channel>> {
+    pub(crate) async fn objects_client(&self) -> Result<ObjectsClient<Channel>> {
         Ok(ObjectsClient::new(self.channel().await?))
     }
 
     async fn channel(&self) -> Result<Channel> {
-        let way = Channel::builder(self.endpoint.uri()).connect_timeout(CONNECT);
-        let opened = pgha_tls::open(&way).await;
+        let builder = Channel::builder(self.endpoint.uri()).connect_timeout(CONNECT_TIMEOUT);
+        let opened = pgha_tls::open(&builder).await;
         opened.map_err(|error| {
-            let why = innermost(&error);
+            let why = root_cause(&error);
             CtlError::Unreachable(vec![(self.endpoint.clone(), why)])
         })
     }
@@ -95,7 +95,7 @@ impl Contact {
 
 impl Session {
     /// Returns a copy of this session with other endpoints.
-    pub(crate) fn at(&self, endpoints: Vec<Endpoint>) -> Self {
+    pub(crate) fn with_endpoints(&self, endpoints: Vec<Endpoint>) -> Self {
         Self {
             endpoints,
             ..self.clone()
@@ -103,7 +103,7 @@ impl Session {
     }
 
     /// Returns a copy of this session with another overall timeout.
-    pub(crate) fn within(&self, timeout: Duration) -> Self {
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
             timeout,
             ..self.clone()
@@ -116,7 +116,7 @@ impl Session {
     }
 
     /// Waits for an operation of the members that has no timeout by default.
-    pub(crate) async fn follow<T>(
+    pub(crate) async fn await_operation<T>(
         &self,
         what: &str,
         outcome: impl Future<Output = Result<T>>,
@@ -136,7 +136,7 @@ impl Session {
 
     /// Returns a session that tries the contacted member, then the given endpoints, then all
     /// members it knows, so that a long-running command survives the loss of an endpoint.
-    pub(crate) fn beyond(&self, contact: &Contact) -> Self {
+    pub(crate) fn with_all_members(&self, contact: &Contact) -> Self {
         let members = contact.status.members.iter();
         let members = members.filter_map(|member| member.addresses.as_ref()?.raft.parse().ok());
         let mut endpoints = vec![contact.endpoint.clone()];
@@ -145,28 +145,28 @@ impl Session {
                 endpoints.push(endpoint);
             }
         }
-        self.at(endpoints)
+        self.with_endpoints(endpoints)
     }
 
     /// Awaits the reply to a request without retrying, because a retry might apply a change twice.
-    pub(crate) async fn answer<T>(&self, sent: impl Future<Output = Answer<T>>) -> Result<T> {
+    pub(crate) async fn send_once<T>(&self, sent: impl Future<Output = RpcResult<T>>) -> Result<T> {
         let answer = timeout(self.timeout, sent).await;
-        let answer = answer.unwrap_or_else(|_| Err(too_late()));
-        Ok(answer.map_err(change_failed)?.into_inner())
+        let answer = answer.unwrap_or_else(|_| Err(deadline_exceeded()));
+        Ok(answer.map_err(change_error)?.into_inner())
     }
 
     /// Asks one member after the other until one answers. Members without a quorum come last, as
     /// they may know only what was true before they were cut off.
-    pub(crate) async fn ask<T, F, A>(&self, question: F) -> Result<T>
+    pub(crate) async fn query<T, F, A>(&self, request: F) -> Result<T>
     where
         F: Fn(Client) -> A,
-        A: Future<Output = Answer<T>>,
+        A: Future<Output = RpcResult<T>>,
     {
-        let end = Instant::now() + self.timeout;
+        let deadline = Instant::now() + self.timeout;
         let mut refusal = None;
         let mut failures = Vec::new();
-        for endpoint in self.by_quorum(end, &mut failures).await {
-            match attempt(endpoint, end, ANSWER, &question).await {
+        for endpoint in self.endpoints_by_quorum(deadline, &mut failures).await {
+            match attempt(endpoint, deadline, RESPONSE_TIMEOUT, &request).await {
                 Ok(answer) => return Ok(answer),
                 // The member is up, but cannot reach another one that it needs. The next member may
                 // be able to.
@@ -180,16 +180,16 @@ impl Session {
 
     /// The first endpoint that sees a quorum, then those listed after it, and last those that see
     /// none. An endpoint that does not answer is left out.
-    async fn by_quorum(
+    async fn endpoints_by_quorum(
         &self,
-        end: Instant,
+        deadline: Instant,
         failures: &mut Vec<(Endpoint, String)>,
     ) -> Vec<&Endpoint> {
-        let mut behind = self.endpoints.iter();
+        let mut remaining = self.endpoints.iter();
         let (mut first, mut without) = (Vec::new(), Vec::new());
-        if behind.len() > 1 {
-            for endpoint in behind.by_ref() {
-                match greet(endpoint, end).await {
+        if remaining.len() > 1 {
+            for endpoint in remaining.by_ref() {
+                match connect_member(endpoint, deadline).await {
                     Ok(contact) if contact.status.quorum => {
                         first.push(endpoint);
                         break;
@@ -201,12 +201,12 @@ impl Session {
                 }
             }
         }
-        first.into_iter().chain(behind).chain(without).collect()
+        first.into_iter().chain(remaining).chain(without).collect()
     }
 
     /// Connects to a live member's service for operations on members and PostgreSQL.
-    pub(crate) async fn operate(&self) -> Result<OperateClient<Channel>> {
-        self.contact().await?.operate().await
+    pub(crate) async fn operate_client(&self) -> Result<OperateClient<Channel>> {
+        self.contact().await?.operate_client().await
     }
 
     /// Returns the first member that sees a quorum, or else the first that answers. Among those
@@ -214,12 +214,12 @@ impl Session {
     /// knows neither the others' versions nor most operations. A change goes only to this member,
     /// because a retry elsewhere might apply it twice.
     pub(crate) async fn contact(&self) -> Result<Contact> {
-        let end = Instant::now() + self.timeout;
+        let deadline = Instant::now() + self.timeout;
         let (mut old, mut first, mut refusal) = (None, None, None);
         let mut failures = Vec::new();
         for endpoint in &self.endpoints {
-            let is_outdated = |it: &Contact| it.is_of_first_release() || it.status.stale_ms > 0;
-            match greet(endpoint, end).await {
+            let is_outdated = |it: &Contact| it.runs_first_release() || it.status.stale_ms > 0;
+            match connect_member(endpoint, deadline).await {
                 Ok(contact) if contact.status.quorum && is_outdated(&contact) => {
                     old = old.or(Some(contact));
                 }
@@ -237,12 +237,15 @@ impl Session {
 }
 
 /// Connects to one member and asks for the status.
-pub(crate) async fn greet(endpoint: &Endpoint, end: Instant) -> Result<Contact, Failure> {
-    let question = |mut client: Client| async move {
+pub(crate) async fn connect_member(
+    endpoint: &Endpoint,
+    deadline: Instant,
+) -> Result<Contact, Failure> {
+    let request = |mut client: Client| async move {
         let status = client.status(v1::StatusRequest {}).await?.into_inner();
         Ok(Response::new((client, status)))
     };
-    let (client, status) = attempt(endpoint, end, GREET, question).await?;
+    let (client, status) = attempt(endpoint, deadline, STATUS_TIMEOUT, request).await?;
     Ok(Contact {
         client,
         status,
@@ -273,7 +276,7 @@ impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         // Only an error of the transport has a source; a message of the member has none.
         if let Some(source) = status.source() {
-            return Self::Silent(innermost(source));
+            return Self::Silent(root_cause(source));
         }
         match status.code() {
             Code::Unavailable => Self::Unavailable(text(&status)),
@@ -284,23 +287,23 @@ impl From<Status> for Failure {
 
 /// Classifies a failed change: a member's message is a refusal, while a transport error leaves the
 /// outcome unknown.
-pub(crate) fn change_failed(status: Status) -> CtlError {
+pub(crate) fn change_error(status: Status) -> CtlError {
     if let Some(source) = status.source() {
-        return CtlError::OutcomeUnknown(innermost(source));
+        return CtlError::OutcomeUnknown(root_cause(source));
     }
     match status.code() {
         Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => {
             CtlError::OutcomeUnknown(text(&status))
         }
-        _ => CtlError::Because {
-            reason: word(&status),
+        _ => CtlError::RefusedWithReason {
+            reason: reason_code(&status),
             text: text(&status),
         },
     }
 }
 
 /// Returns the member's reason code, or one derived from the gRPC status.
-fn word(status: &Status) -> String {
+fn reason_code(status: &Status) -> String {
     let given = status.metadata().get("pgha-reason");
     let given = given.and_then(|word| word.to_str().ok());
     let of_kind = match status.code() {
@@ -314,12 +317,12 @@ fn word(status: &Status) -> String {
 
 /// Returns true if the member itself replied that it is unavailable. A transport error has a
 /// source.
-pub(crate) fn is_for_later(status: &Status) -> bool {
+pub(crate) fn is_retryable(status: &Status) -> bool {
     status.code() == Code::Unavailable && status.source().is_none()
 }
 
 /// The status for a client-side timeout.
-pub(crate) fn too_late() -> Status {
+pub(crate) fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("no answer in time")
 }
 
@@ -339,29 +342,29 @@ fn text(status: &Status) -> String {
 
 async fn attempt<T, F, A>(
     endpoint: &Endpoint,
-    end: Instant,
-    patience: Duration,
-    question: F,
+    deadline: Instant,
+    limit: Duration,
+    request: F,
 ) -> Result<T, Failure>
 where
     F: Fn(Client) -> A,
-    A: Future<Output = Answer<T>>,
+    A: Future<Output = RpcResult<T>>,
 {
-    let way = Channel::builder(endpoint.uri()).connect_timeout(CONNECT);
+    let builder = Channel::builder(endpoint.uri()).connect_timeout(CONNECT_TIMEOUT);
     let exchange = async {
-        let connected = timeout(CONNECT, pgha_tls::open(&way)).await;
+        let connected = timeout(CONNECT_TIMEOUT, pgha_tls::open(&builder)).await;
         let channel = connected
-            .map_err(|_| Failure::Silent(format!("no connection within {CONNECT:?}")))?
-            .map_err(|error| Failure::Silent(innermost(&error)))?;
-        Ok(question(Client::new(channel)).await?.into_inner())
+            .map_err(|_| Failure::Silent(format!("no connection within {CONNECT_TIMEOUT:?}")))?
+            .map_err(|error| Failure::Silent(root_cause(&error)))?;
+        Ok(request(Client::new(channel)).await?.into_inner())
     };
-    timeout_at(end.min(Instant::now() + patience), exchange)
+    timeout_at(deadline.min(Instant::now() + limit), exchange)
         .await
         .unwrap_or_else(|_| Err(Failure::Silent("no answer in time".to_owned())))
 }
 
 /// Returns the innermost error's message: `connection refused` rather than `transport error`.
-fn innermost(error: &dyn Error) -> String {
+fn root_cause(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;

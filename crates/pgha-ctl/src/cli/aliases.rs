@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::operate::{BackupCommand, MemberCommand};
-use super::upgrade::{UpgradeArgs, UpgradeOf};
+use super::upgrade::{UpgradeArgs, UpgradeTarget};
 use super::{
     Command, DsnArgs, EditArgs, IdentityCommand, Notation, QuorumCommand, SecretCommand,
     SettingsCommand, StatusArgs, SwitchoverArgs,
@@ -11,7 +11,7 @@ use super::{
 
 /// A command by any of its names.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Typed {
+pub(crate) enum AnyCommand {
     #[command(flatten)]
     Own(Command),
     #[command(flatten)]
@@ -70,11 +70,11 @@ pub(crate) enum ClusterCommand {
     Show(StatusArgs),
 }
 
-impl From<Typed> for Command {
-    fn from(typed: Typed) -> Self {
+impl From<AnyCommand> for Command {
+    fn from(typed: AnyCommand) -> Self {
         let foreign = match typed {
-            Typed::Own(command) => return command,
-            Typed::Foreign(foreign) => foreign,
+            AnyCommand::Own(command) => return command,
+            AnyCommand::Foreign(foreign) => foreign,
         };
         let settings = |command| Self::Settings { command };
         match foreign {
@@ -99,7 +99,7 @@ impl From<Typed> for Command {
 
 impl Command {
     /// Returns true if the command contacts a member.
-    pub(crate) const fn asks_members(&self) -> bool {
+    pub(crate) const fn needs_member(&self) -> bool {
         !matches!(
             self,
             Self::Completions { .. } | Self::Manual { .. } | Self::Version | Self::CommitStatusSql
@@ -107,7 +107,7 @@ impl Command {
     }
 
     /// Returns the command to suggest when a member refuses this one; never the command itself.
-    pub(crate) const fn that_shows_more(&self) -> &'static str {
+    pub(crate) const fn hint_command(&self) -> &'static str {
         match self {
             Self::Status(_) | Self::Watch | Self::Top(_) | Self::Topology => "doctor",
             Self::Explain(_) => "history",
@@ -127,7 +127,7 @@ impl Command {
 
     /// Returns true if the command changes something. A refused operation prints a machine-readable
     /// result; a refused query does not.
-    pub(crate) const fn is_order(&self) -> bool {
+    pub(crate) const fn is_operation(&self) -> bool {
         match self {
             Self::Switchover(_)
             | Self::Failover(_)
@@ -148,7 +148,7 @@ impl Command {
             Self::Rehearse(args) => !args.last,
             Self::Apply(_) => true,
             Self::Upgrade(UpgradeArgs {
-                of: Some(UpgradeOf::Postgres(args)),
+                of: Some(UpgradeTarget::Postgres(args)),
                 ..
             }) => args.to.is_some() || args.word.is_some(),
             Self::Quorum { command } => matches!(command, QuorumCommand::Recover(_)),

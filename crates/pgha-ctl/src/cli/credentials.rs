@@ -9,7 +9,7 @@ use super::{DryRun, WaitArgs};
 
 /// On a member's own host root and the account that runs pgha need none of it.
 #[derive(Debug, Args)]
-pub(crate) struct ProofArgs {
+pub(crate) struct CredentialArgs {
     /// An identity for a cluster that has a secret, as `identity new` writes it.
     #[arg(long, value_name = "FILE", env = "PGHA_IDENTITY", global = true)]
     pub(crate) identity: Option<PathBuf>,

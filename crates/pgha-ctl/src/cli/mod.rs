@@ -15,14 +15,14 @@ use clap_complete::Shell;
 
 use crate::endpoint::Endpoint;
 use crate::output::Output;
-use aliases::Typed;
+use aliases::AnyCommand;
 use operate::{
-    BackupCommand, DemoteArgs, MemberCommand, NameArgs, NamesArgs, OneMember, PauseArgs, PlanArgs,
-    PromoteArgs, RestartArgs, RestoreArgs, StopArgs, WorkCommand,
+    BackupCommand, DemoteArgs, MaintenanceCommand, MemberCommand, NameArgs, NamesArgs, OneMember,
+    PauseArgs, PlanArgs, PromoteArgs, RestartArgs, RestoreArgs, StopArgs,
 };
 
 pub(crate) use credentials::{
-    IdentityCommand, NewIdentityArgs, ProofArgs, RotateArgs, SecretCommand,
+    CredentialArgs, IdentityCommand, NewIdentityArgs, RotateArgs, SecretCommand,
 };
 pub(crate) use inspect::{
     BundleArgs, CheckArgs, DsnArgs, EventsArgs, Notation, PsqlArgs, StatusArgs, TargetArgs, TopArgs,
@@ -63,9 +63,9 @@ pub(crate) struct Cli {
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, global = true)]
     pub(crate) timeout: Option<Duration>,
     #[command(flatten)]
-    pub(crate) proof: ProofArgs,
+    pub(crate) proof: CredentialArgs,
     #[command(subcommand)]
-    pub(crate) command: Typed,
+    pub(crate) command: AnyCommand,
 }
 
 /// What to do.
@@ -121,7 +121,7 @@ pub(crate) enum Command {
     /// Restart PostgreSQL of one member, or of all without an outage.
     Restart(RestartArgs),
     #[command(flatten)]
-    Work(WorkCommand),
+    Work(MaintenanceCommand),
     /// Replace a replica's data by a copy.
     #[command(visible_alias = "rebuild")]
     Reinit(OneMember),

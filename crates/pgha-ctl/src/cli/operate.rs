@@ -25,7 +25,7 @@ pub(crate) enum MemberCommand {
 
 /// Work on PostgreSQL of one member, or of all.
 #[derive(Debug, Subcommand)]
-pub(crate) enum WorkCommand {
+pub(crate) enum MaintenanceCommand {
     /// Have PostgreSQL read its configuration again, on one member or all.
     Reload(OneOrAll),
     /// Have PostgreSQL write everything to disk, on one member or all: a restart or switchover after it is short.
@@ -34,9 +34,9 @@ pub(crate) enum WorkCommand {
     Verify(OneOrAll),
 }
 
-impl WorkCommand {
+impl MaintenanceCommand {
     /// Returns the maintenance operation and the members that it applies to.
-    pub(crate) fn order(self) -> (What, OneOrAll) {
+    pub(crate) fn into_parts(self) -> (What, OneOrAll) {
         match self {
             Self::Reload(members) => (What::Reload, members),
             Self::Checkpoint(members) => (What::Checkpoint, members),
@@ -292,7 +292,7 @@ pub(crate) enum BackupKind {
 
 impl BackupKind {
     /// The name used in requests to members.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Full => "full",
             Self::Differential => "differential",

@@ -41,7 +41,7 @@ fn the_manual_names_every_command_and_option() {
 /// Operations that are complete once the cluster has committed them or the member has received
 /// them, so there is nothing to wait for. `drain` and `member remove` switch over first, because
 /// they are refused for a primary.
-const END_WITH_THE_ORDER: [&str; 13] = [
+const IMMEDIATE_COMMANDS: [&str; 13] = [
     "apply",
     "demote-cluster",
     "identity revoke",
@@ -60,15 +60,15 @@ const END_WITH_THE_ORDER: [&str; 13] = [
 
 /// Every operation takes `--yes`. A new one must also take `--no-wait`, or be in the list.
 #[test]
-fn a_command_that_waits_can_be_left() {
+fn every_waiting_command_has_no_wait() {
     let mut waiting = Vec::new();
-    leaves(&Cli::command(), "", &mut |path, command| {
+    visit_leaf_commands(&Cli::command(), "", &mut |path, command| {
         let has = |long| {
             command
                 .get_arguments()
                 .any(|argument| argument.get_long() == Some(long))
         };
-        let is_listed = END_WITH_THE_ORDER.contains(&path);
+        let is_listed = IMMEDIATE_COMMANDS.contains(&path);
         if has("no-wait") != (has("yes") && !is_listed) {
             waiting.push(path.to_owned());
         }
@@ -76,13 +76,17 @@ fn a_command_that_waits_can_be_left() {
     assert!(waiting.is_empty(), "--no-wait or the list: {waiting:?}");
 }
 
-fn leaves(command: &clap::Command, path: &str, look: &mut impl FnMut(&str, &clap::Command)) {
+fn visit_leaf_commands(
+    command: &clap::Command,
+    path: &str,
+    visit: &mut impl FnMut(&str, &clap::Command),
+) {
     if !command.has_subcommands() {
-        return look(path, command);
+        return visit(path, command);
     }
     for nested in command.get_subcommands() {
         let path = format!("{path} {}", nested.get_name());
-        leaves(nested, path.trim_start(), look);
+        visit_leaf_commands(nested, path.trim_start(), visit);
     }
 }
 

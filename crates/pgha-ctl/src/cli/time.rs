@@ -25,10 +25,10 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
 fn parse_time_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {
     let zone = now.time_zone();
     let local = |at: DateTime| at.to_zoned(TimeZone::clone(zone)).ok();
-    let moment = Timestamp::from_str(text).ok();
-    let moment = moment.or_else(|| Some(Zoned::from_str(text).ok()?.timestamp()));
-    let moment = moment.or_else(|| Some(local(DateTime::from_str(text).ok()?)?.timestamp()));
-    let moment = moment.or_else(|| {
+    let instant = Timestamp::from_str(text).ok();
+    let instant = instant.or_else(|| Some(Zoned::from_str(text).ok()?.timestamp()));
+    let instant = instant.or_else(|| Some(local(DateTime::from_str(text).ok()?)?.timestamp()));
+    let instant = instant.or_else(|| {
         let time = Time::from_str(text).ok()?;
         let today = local(now.date().to_datetime(time))?;
         let next = if today > *now {
@@ -38,7 +38,7 @@ fn parse_time_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {
         };
         Some(next.timestamp())
     });
-    moment.ok_or_else(|| {
+    instant.ok_or_else(|| {
         format!("`{text}` is not a time, for example 03:00, 2027-01-31T03:00 or 2027-01-31T03:00Z")
     })
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_this_host_unless_they_say_otherwise() {
+    fn times_default_to_the_local_zone() {
         let now: Zoned = "2026-12-22T10:00[Europe/Zurich]".parse().unwrap();
         for (text, utc) in [
             ("2027-01-31T03:00Z", "2027-01-31T03:00:00Z"),
@@ -58,9 +58,9 @@ mod tests {
             ("03:00", "2026-12-23T02:00:00Z"),
             ("11:30", "2026-12-22T10:30:00Z"),
         ] {
-            let moment = parse_time_at(text, &now);
-            let moment = moment.map(|at| at.to_string());
-            assert_eq!(moment, Ok(utc.to_owned()), "{text}");
+            let instant = parse_time_at(text, &now);
+            let instant = instant.map(|at| at.to_string());
+            assert_eq!(instant, Ok(utc.to_owned()), "{text}");
         }
         for text in ["", "tonight", "25:00", "2027-13-01T03:00"] {
             assert!(parse_time_at(text, &now).is_err(), "{text}");

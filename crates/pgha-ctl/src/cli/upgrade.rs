@@ -15,11 +15,11 @@ pub(crate) struct UpgradeArgs {
     #[arg(long, required = true)]
     pub(crate) check: bool,
     #[command(subcommand)]
-    pub(crate) of: Option<UpgradeOf>,
+    pub(crate) of: Option<UpgradeTarget>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum UpgradeOf {
+pub(crate) enum UpgradeTarget {
     /// Change the minor or major version of PostgreSQL; without options, show how far a major upgrade is.
     Postgres(PostgresArgs),
 }
@@ -64,11 +64,11 @@ pub(crate) struct PostgresArgs {
     #[arg(long, value_name = "SIZE", global = true, value_parser = parse_rate)]
     pub(crate) compare_rate: Option<u64>,
     #[command(subcommand)]
-    pub(crate) word: Option<PostgresWord>,
+    pub(crate) word: Option<PostgresCommand>,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub(crate) enum PostgresWord {
+pub(crate) enum PostgresCommand {
     /// Return to the former version, with all that was written since.
     Back {
         /// For an urgent rollback: compare only the catalogs, and do not wait for the former version's replicas.

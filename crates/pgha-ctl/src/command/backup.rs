@@ -7,7 +7,7 @@ use pgha_proto::v1::run_backup_request::What;
 use pgha_proto::v1::{self, Proof, Restored};
 use serde::Serialize;
 
-use super::change::{TO_THE_END, print, watch};
+use super::change::{WAIT_FOR_COMPLETION, follow_operation, print};
 use crate::cli::WaitArgs;
 use crate::cli::operate::{BackupArgs, BackupCommand};
 use crate::confirm::Permission;
@@ -17,7 +17,7 @@ use crate::output::human_bytes;
 use crate::session::Session;
 
 /// A large cluster takes hours.
-const ENDS_WITHIN: Duration = Duration::from_secs(24 * 3600);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Serialize)]
 pub(super) struct Backups {
@@ -55,29 +55,37 @@ struct Backup {
 
 pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
     match command {
-        BackupCommand::List => session.print(&list(session).await?, text),
+        BackupCommand::List => session.print(&list(session).await?, format_list),
         BackupCommand::Show { label } => show(session, label).await,
-        BackupCommand::Now(args) => now(session, args).await,
-        BackupCommand::Check => order(session, request(What::Check), &TO_THE_END).await,
-        BackupCommand::Prove => order(session, request(What::Proof), &TO_THE_END).await,
+        BackupCommand::Now(args) => back_up_now(session, args).await,
+        BackupCommand::Check => {
+            run_and_print(session, request(What::Check), &WAIT_FOR_COMPLETION).await
+        }
+        BackupCommand::Prove => {
+            run_and_print(session, request(What::Proof), &WAIT_FOR_COMPLETION).await
+        }
     }
 }
 
-async fn now(session: &Session, args: BackupArgs) -> Result {
+async fn back_up_now(session: &Session, args: BackupArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes)?;
     permission.obtain(
         "Make a backup now? It reads all that has to be copied from the disk of one member.",
     )?;
-    let kind = args.kind.map_or("", |kind| kind.word());
+    let kind = args.kind.map_or("", |kind| kind.as_str());
     let request = v1::RunBackupRequest {
         kind: kind.to_owned(),
         ..request(What::Backup)
     };
-    order(session, request, &args.wait).await
+    run_and_print(session, request, &args.wait).await
 }
 
-async fn order(session: &Session, request: v1::RunBackupRequest, wait: &WaitArgs) -> Result {
-    print(session, run_by_member(session, request, wait).await?)
+async fn run_and_print(
+    session: &Session,
+    request: v1::RunBackupRequest,
+    wait: &WaitArgs,
+) -> Result {
+    print(session, run_on_member(session, request, wait).await?)
 }
 
 pub(super) fn request(what: What) -> v1::RunBackupRequest {
@@ -88,26 +96,26 @@ pub(super) fn request(what: What) -> v1::RunBackupRequest {
 }
 
 /// Runs the operation on a member, and follows it to completion.
-pub(super) async fn run_by_member(
+pub(super) async fn run_on_member(
     session: &Session,
     request: v1::RunBackupRequest,
     wait: &WaitArgs,
 ) -> Result<Change> {
-    let mut client = session.contact().await?.backup().await?;
-    watch(wait, ENDS_WITHIN, client.run(request)).await
+    let mut client = session.contact().await?.backup_client().await?;
+    follow_operation(wait, BACKUP_TIMEOUT, client.run(request)).await
 }
 
 pub(super) async fn list(session: &Session) -> Result<Backups> {
-    let mut client = session.contact().await?.backup().await?;
+    let mut client = session.contact().await?.backup_client().await?;
     let reply = session
-        .answer(client.list(v1::ListBackupsRequest {}))
+        .send_once(client.list(v1::ListBackupsRequest {}))
         .await?;
     let backups: Vec<Backup> = reply.backups.into_iter().map(Backup::from).collect();
     Ok(Backups {
         restorable_from: backups.first().map(|backup| backup.ended.clone()),
         repository: reply.repository,
         backups,
-        archived_at: reply.archived_at.map(time),
+        archived_at: reply.archived_at.map(format_time),
         proof: reply.proof,
         running: reply.running,
         troubles: reply.troubles,
@@ -124,7 +132,7 @@ async fn show(session: &Session, label: Option<String>) -> Result {
             "there is no backup{named}: see `pgha-ctl backup list`"
         )));
     };
-    session.print(backup, one)
+    session.print(backup, format_backup)
 }
 
 impl From<v1::BackupSet> for Backup {
@@ -132,8 +140,8 @@ impl From<v1::BackupSet> for Backup {
         Self {
             label: set.label,
             kind: set.kind,
-            started: time(set.started),
-            ended: time(set.ended),
+            started: format_time(set.started),
+            ended: format_time(set.ended),
             seconds: set.ended.saturating_sub(set.started),
             bytes: set.bytes,
             stored_bytes: set.stored_bytes,
@@ -144,11 +152,11 @@ impl From<v1::BackupSet> for Backup {
     }
 }
 
-fn time(seconds: u64) -> String {
+fn format_time(seconds: u64) -> String {
     pgha_proto::json::time(seconds).unwrap_or_default()
 }
 
-fn text(all: &Backups) -> String {
+fn format_list(all: &Backups) -> String {
     let repository = &all.repository;
     let mut text = match &all.restorable_from {
         None if !all.running.is_empty() => format!("{repository} has no finished backup yet\n"),
@@ -165,7 +173,7 @@ fn text(all: &Backups) -> String {
                 ]
             };
             let headings = ["LABEL", "KIND", "ENDED", "TOOK", "DATA", "STORED"];
-            let table = output::of(&headings, all.backups.iter().map(row));
+            let table = output::format_table(&headings, all.backups.iter().map(row));
             let until = all.archived_at.as_deref().unwrap_or("the last WAL file");
             format!(
                 "{table}\n{repository} can bring the data back to any time from {from} until {until}\n"
@@ -180,18 +188,18 @@ fn text(all: &Backups) -> String {
     text += &match &all.proof {
         None => "no backup was restored yet to prove that it can be\n".to_owned(),
         Some(proof) => {
-            let (member, at, seconds) = (&proof.member, time(proof.at), proof.seconds);
+            let (member, at, seconds) = (&proof.member, format_time(proof.at), proof.seconds);
             match &proof.failed {
                 None => format!("a restore was proven on {member} at {at}, in {seconds} s\n"),
                 Some(why) => format!("a restore FAILED on {member} at {at}: {why}\n"),
             }
         }
     };
-    text.extend(all.troubles.iter().map(|trouble| format!("! {trouble}\n")));
+    text.extend(all.troubles.iter().map(|finding| format!("! {finding}\n")));
     text
 }
 
-fn one(backup: &Backup) -> String {
+fn format_backup(backup: &Backup) -> String {
     let checksums = match backup.has_errors {
         true => "WRONG on some pages: see the log of the member that made it",
         false => "right",

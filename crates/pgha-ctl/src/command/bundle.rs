@@ -20,7 +20,7 @@ use crate::error::{CtlError, Result};
 use crate::session::Session;
 
 /// The command that shows a member's log, which members do not serve remotely.
-const LOGS: &str = "journalctl -u pgha --since '2 hours ago'";
+const LOGS_COMMAND: &str = "journalctl -u pgha --since '2 hours ago'";
 
 /// One file of the archive.
 #[derive(Clone, Debug, Serialize)]
@@ -43,7 +43,7 @@ impl Part {
 }
 
 #[derive(Serialize)]
-struct Written {
+struct BundleSummary {
     file: PathBuf,
     files: Vec<Part>,
     /// What could not be reached, and why.
@@ -64,11 +64,11 @@ pub(crate) async fn run(session: &Session, file: Option<PathBuf>) -> Result {
     let contents = Part::new("contents.txt", "this list", contents(&collected, at));
     let files: Vec<Part> = [contents].into_iter().chain(collected.parts).collect();
     archive.write(&name, &files, at)?;
-    let written = Written {
+    let written = BundleSummary {
         file,
         files,
         missing: collected.missing,
-        logs: LOGS,
+        logs: LOGS_COMMAND,
     };
     session.print(&written, text)
 }
@@ -93,12 +93,12 @@ fn contents(collected: &collect::Collected, at: Timestamp) -> String {
     }
     let _ = writeln!(
         text,
-        "\nLogs are not in here. On the host of each member:\n{LOGS}"
+        "\nLogs are not in here. On the host of each member:\n{LOGS_COMMAND}"
     );
     text
 }
 
-fn text(written: &Written) -> String {
+fn text(written: &BundleSummary) -> String {
     let mut text = format!(
         "{}: {} files, with passwords and keys masked; read it before you pass it on\n",
         written.file.display(),
@@ -110,7 +110,7 @@ fn text(written: &Written) -> String {
     }
     let _ = writeln!(
         text,
-        "not in it: logs; on the host of each member: `{LOGS}`"
+        "not in it: logs; on the host of each member: `{LOGS_COMMAND}`"
     );
     text
 }
@@ -120,21 +120,21 @@ fn text(written: &Written) -> String {
 struct Archive {
     file: File,
     path: PathBuf,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 fn create(path: &Path) -> Result<Archive> {
     let mut new = OpenOptions::new();
     let file = new.write(true).create_new(true).mode(0o600).open(path);
-    let file = file.map_err(|error| refused(path, &error))?;
+    let file = file.map_err(|error| file_error(path, &error))?;
     Ok(Archive {
         file,
         path: path.to_owned(),
-        is_whole: false,
+        is_complete: false,
     })
 }
 
-fn refused(path: &Path, error: &io::Error) -> CtlError {
+fn file_error(path: &Path, error: &io::Error) -> CtlError {
     CtlError::Refused(format!(
         "{}: {error}; `pgha-ctl bundle FILE` writes another one",
         path.display()
@@ -146,15 +146,15 @@ impl Archive {
     /// they are unpacked.
     fn write(mut self, directory: &str, parts: &[Part], at: Timestamp) -> Result {
         let packed = pack(&mut self.file, directory, parts, at);
-        packed.map_err(|error| refused(&self.path, &error))?;
-        self.is_whole = true;
+        packed.map_err(|error| file_error(&self.path, &error))?;
+        self.is_complete = true;
         Ok(())
     }
 }
 
 impl Drop for Archive {
     fn drop(&mut self) {
-        if !self.is_whole {
+        if !self.is_complete {
             let _ = std::fs::remove_file(&self.path);
         }
     }

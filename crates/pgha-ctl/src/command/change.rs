@@ -12,23 +12,23 @@ use tonic::{Response, Status, Streaming};
 
 use crate::cli::{FailoverArgs, SwitchoverArgs, WaitArgs};
 use crate::confirm::Permission;
-use crate::credentials::by;
+use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::session::{Contact, Session, change_failed, too_late};
+use crate::session::{Contact, Session, change_error, deadline_exceeded};
 
 /// The member enforces the deadline itself. This allows time for its last message to arrive.
-const LAST_WORD: Duration = Duration::from_secs(2);
+const FINAL_MESSAGE_GRACE: Duration = Duration::from_secs(2);
 
 /// The name of a problem in `status`.
-pub(super) const DIFFERS: &str = "differences";
+pub(super) const DIFFERENCES_FINDING: &str = "differences";
 /// Generous, because the primary has to check each of its databases.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(15);
 /// A primary that hangs must not hold up the command that replaces it.
 const FAILOVER_WARNINGS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options for a step of a longer command: already confirmed, and it must finish before the next.
-pub(super) const TO_THE_END: WaitArgs = WaitArgs {
+pub(super) const WAIT_FOR_COMPLETION: WaitArgs = WaitArgs {
     yes: true,
     no_wait: false,
 };
@@ -58,7 +58,10 @@ pub(crate) async fn switchover(session: &Session, args: SwitchoverArgs) -> Resul
     warn_before_handover(&contact, args.to.as_deref()).await;
     let handover = Handover::To(args.to);
     if args.dry.dry_run {
-        return possible(session, &would(session, contact, handover).await?);
+        return print_dry_run(
+            session,
+            &dry_run_handover(session, contact, handover).await?,
+        );
     }
     permission.obtain(&question)?;
     print(
@@ -75,13 +78,13 @@ pub(crate) async fn failover(session: &Session, args: FailoverArgs) -> Result {
     let request = v1::FailoverRequest {
         allow_data_loss: args.allow_data_loss,
         dry_run,
-        ..failover_to(session, &contact, args.to.clone())
+        ..failover_request(session, &contact, args.to.clone())
     };
     if dry_run {
-        knows_orders(&contact, DRY_RUN)?;
+        require_operations(&contact, DRY_RUN)?;
         let submitted = contact.client.failover(request);
-        let told = watch(&TO_THE_END, session.timeout, submitted).await?;
-        return possible(session, &told.text);
+        let result = follow_operation(&WAIT_FOR_COMPLETION, session.timeout, submitted).await?;
+        return print_dry_run(session, &result.text);
     }
     let loss = if args.allow_data_loss {
         " What only the old primary has WILL BE LOST."
@@ -98,7 +101,7 @@ pub(crate) async fn failover(session: &Session, args: FailoverArgs) -> Result {
     let submitted = contact.client.failover(request);
     print(
         session,
-        watch(&args.wait, session.timeout, submitted).await?,
+        follow_operation(&args.wait, session.timeout, submitted).await?,
     )
 }
 
@@ -124,7 +127,7 @@ async fn print_warnings(contact: &Contact, target: Option<&str>, limit: Duration
         .filter(|it| Some(it.name.as_str()) == target);
     for problem in member
         .flat_map(|it| &it.troubles)
-        .filter(|it| it.name == DIFFERS)
+        .filter(|it| it.name == DIFFERENCES_FINDING)
     {
         note(&format!("warning: {}", problem.text));
     }
@@ -132,7 +135,7 @@ async fn print_warnings(contact: &Contact, target: Option<&str>, limit: Duration
     if !leaves || status.feature_level < Some(Level::FOURTH.0) {
         return Some(());
     }
-    let mut client = contact.readiness().await.ok()?;
+    let mut client = contact.readiness_client().await.ok()?;
     let reply = client.unlogged_tables(v1::UnloggedTablesRequest {});
     let reply = timeout_at(Instant::now() + limit, reply).await.ok()?.ok()?;
     if let Some(warning) = reply.into_inner().warning {
@@ -151,7 +154,7 @@ pub(super) fn millis(span: Duration) -> u64 {
 
 /// Fails if the cluster's feature level does not support operations. A multi-step command must
 /// check this first, or the members would refuse only after a pointless switchover.
-pub(super) fn knows_orders(contact: &Contact, what: &str) -> Result {
+pub(super) fn require_operations(contact: &Contact, what: &str) -> Result {
     let level = contact.status.feature_level.unwrap_or(Level::FIRST.0);
     if level >= Level::SECOND.0 {
         return Ok(());
@@ -170,19 +173,23 @@ pub(super) async fn hand_over(
     wait: &WaitArgs,
 ) -> Result<Change> {
     let request = handover_request(session, &contact, to);
-    watch(wait, session.timeout, contact.client.switchover(request)).await
+    follow_operation(wait, session.timeout, contact.client.switchover(request)).await
 }
 
 /// Describes what a handover would do now.
-pub(super) async fn would(session: &Session, mut contact: Contact, to: Handover) -> Result<String> {
-    knows_orders(&contact, DRY_RUN)?;
+pub(super) async fn dry_run_handover(
+    session: &Session,
+    mut contact: Contact,
+    to: Handover,
+) -> Result<String> {
+    require_operations(&contact, DRY_RUN)?;
     let request = v1::SwitchoverRequest {
         dry_run: true,
         ..handover_request(session, &contact, to)
     };
     let submitted = contact.client.switchover(request);
-    let told = watch(&TO_THE_END, session.timeout, submitted).await?;
-    Ok(told.text)
+    let result = follow_operation(&WAIT_FOR_COMPLETION, session.timeout, submitted).await?;
+    Ok(result.text)
 }
 
 fn handover_request(session: &Session, contact: &Contact, to: Handover) -> v1::SwitchoverRequest {
@@ -195,39 +202,43 @@ fn handover_request(session: &Session, contact: &Contact, to: Handover) -> v1::S
         restart,
         timeout_ms: millis(session.timeout),
         seen_epoch: contact.status.served_epoch,
-        by: by(),
+        by: caller_name(),
         ..v1::SwitchoverRequest::default()
     }
 }
 
 /// Builds a failover request that allows data loss.
-pub(super) fn failover_to(session: &Session, contact: &Contact, to: String) -> v1::FailoverRequest {
+pub(super) fn failover_request(
+    session: &Session,
+    contact: &Contact,
+    to: String,
+) -> v1::FailoverRequest {
     v1::FailoverRequest {
         to,
         allow_data_loss: true,
         timeout_ms: millis(session.timeout),
         seen_epoch: contact.status.served_epoch,
-        by: by(),
+        by: caller_name(),
         ..v1::FailoverRequest::default()
     }
 }
 
 /// Submits an operation, prints its progress, and converts its outcome to the command's result.
-pub(super) async fn watch(
+pub(super) async fn follow_operation(
     wait: &WaitArgs,
     timeout: Duration,
     submitted: impl Future<Output = Submitted>,
 ) -> Result<Change> {
-    let end = Instant::now() + timeout + LAST_WORD;
-    let submitted = timeout_at(end, submitted)
+    let deadline = Instant::now() + timeout + FINAL_MESSAGE_GRACE;
+    let submitted = timeout_at(deadline, submitted)
         .await
-        .unwrap_or_else(|_| Err(too_late()));
-    let mut stream = submitted.map_err(change_failed)?.into_inner();
+        .unwrap_or_else(|_| Err(deadline_exceeded()));
+    let mut stream = submitted.map_err(change_error)?.into_inner();
     loop {
-        let message = timeout_at(end, stream.message())
+        let message = timeout_at(deadline, stream.message())
             .await
-            .unwrap_or_else(|_| Err(too_late()));
-        let Some(progress) = message.map_err(change_failed)? else {
+            .unwrap_or_else(|_| Err(deadline_exceeded()));
+        let Some(progress) = message.map_err(change_error)? else {
             let why = "the member ended the conversation without an outcome";
             return Err(CtlError::OutcomeUnknown(why.to_owned()));
         };
@@ -243,7 +254,7 @@ pub(super) async fn watch(
     }
 }
 
-fn ended(outcome: &'static str, text: String) -> Change {
+fn with_outcome(outcome: &'static str, text: String) -> Change {
     Change {
         outcome,
         text,
@@ -255,7 +266,7 @@ fn ended(outcome: &'static str, text: String) -> Change {
 /// The result with `--no-wait`.
 pub(super) fn submitted_only() -> Change {
     let text = "submitted; see `pgha-ctl status --watch`";
-    ended("submitted", text.to_owned())
+    with_outcome("submitted", text.to_owned())
 }
 
 fn finish(outcome: v1::Outcome) -> Result<Change> {
@@ -264,9 +275,9 @@ fn finish(outcome: v1::Outcome) -> Result<Change> {
     match kind {
         Kind::Done => Ok(Change {
             entry: outcome.entry,
-            ..ended("done", text)
+            ..with_outcome("done", text)
         }),
-        Kind::Refused if !outcome.reason.is_empty() => Err(CtlError::Because {
+        Kind::Refused if !outcome.reason.is_empty() => Err(CtlError::RefusedWithReason {
             reason: outcome.reason,
             text,
         }),
@@ -277,24 +288,24 @@ fn finish(outcome: v1::Outcome) -> Result<Change> {
 }
 
 /// Prints the result of a dry run.
-pub(super) fn possible(session: &Session, text: &str) -> Result {
+pub(super) fn print_dry_run(session: &Session, text: &str) -> Result {
     let text = format!("nothing was changed; without --dry-run: {text}");
-    print(session, ended("possible", text))
+    print(session, with_outcome("possible", text))
 }
 
 /// Prints the result of a completed operation.
-pub(super) fn done(session: &Session, text: String) -> Result {
-    print(session, ended("done", text))
+pub(super) fn print_done(session: &Session, text: String) -> Result {
+    print(session, with_outcome("done", text))
 }
 
 /// Prints the result of a completed operation, with the command to run next.
-pub(super) fn done_with(session: &Session, text: String, command: String) -> Result {
+pub(super) fn print_done_with_command(session: &Session, text: String, command: String) -> Result {
     let command = Some(command);
     print(
         session,
         Change {
             command,
-            ..ended("done", text)
+            ..with_outcome("done", text)
         },
     )
 }

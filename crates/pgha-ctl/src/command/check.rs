@@ -16,12 +16,12 @@ use crate::output::{Output, human_bytes, on_one_line};
 use crate::session::Session;
 
 /// Monitoring systems kill a plugin after ten seconds, and then get no result.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The standard plugin exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
+enum PluginState {
     Ok = 0,
     Warning = 1,
     Critical = 2,
@@ -29,8 +29,8 @@ enum Verdict {
 }
 
 #[derive(Serialize)]
-struct Answer {
-    state: Verdict,
+struct CheckResult {
+    state: PluginState,
     text: String,
     /// Performance data, for graphs.
     performance: Vec<String>,
@@ -41,38 +41,41 @@ struct Answer {
 /// Reports the state UNKNOWN. With the usual exit code of a usage error, monitoring would consider
 /// the cluster down.
 pub(crate) fn unknown(output: Output, why: &str) -> u8 {
-    let answer = Answer::unknown(why);
+    let answer = CheckResult::unknown(why);
     // Without standard output only the exit code is left.
     let _ = output.print(&answer, line);
     answer.state as u8
 }
 
 /// Returns true if an invalid command line was meant for `check`.
-pub(crate) fn is_meant(cli: &clap::Command, arguments: impl Iterator<Item = OsString>) -> bool {
+pub(crate) fn is_check_command(
+    cli: &clap::Command,
+    arguments: impl Iterator<Item = OsString>,
+) -> bool {
     let mut commands = arguments.filter_map(|argument| cli.find_subcommand(argument));
     let command = commands.next();
     command.is_some_and(|command| command.get_name() == "check")
 }
 
 pub(crate) async fn run(session: &Session, args: &CheckArgs) -> Result {
-    let session = session.within(session.timeout.min(ANSWERS_WITHIN));
-    let found = tokio::time::timeout(ANSWERS_WITHIN, look(&session)).await;
+    let session = session.with_timeout(session.timeout.min(CHECK_TIMEOUT));
+    let found = tokio::time::timeout(CHECK_TIMEOUT, collect(&session)).await;
     let found = found.unwrap_or_else(|_| Err(CtlError::TimedOut("no member answers".to_owned())));
     let answer = match found {
-        Ok((status, findings)) => judge(&status, &findings, args),
-        Err(error) => Answer::unknown(&error.to_string()),
+        Ok((status, findings)) => evaluate(&status, &findings, args),
+        Err(error) => CheckResult::unknown(&error.to_string()),
     };
     session.print(&answer, line)?;
     match answer.state {
-        Verdict::Ok => Ok(()),
-        state => Err(CtlError::Told(state as u8)),
+        PluginState::Ok => Ok(()),
+        state => Err(CtlError::Reported(state as u8)),
     }
 }
 
-impl Answer {
+impl CheckResult {
     fn unknown(why: &str) -> Self {
         Self {
-            state: Verdict::Unknown,
+            state: PluginState::Unknown,
             text: why.to_owned(),
             performance: Vec::new(),
             lag_bytes: BTreeMap::new(),
@@ -80,33 +83,33 @@ impl Answer {
     }
 }
 
-async fn look(session: &Session) -> Result<(Status, Vec<Finding>)> {
-    let found = doctor::find(session).await?;
+async fn collect(session: &Session) -> Result<(Status, Vec<Finding>)> {
+    let found = doctor::diagnose(session).await?;
     Ok((found.status.into(), found.findings))
 }
 
-fn judge(status: &Status, findings: &[Finding], args: &CheckArgs) -> Answer {
-    let minds = |finding: &&Finding| !args.ignore.contains(&finding.check);
-    let found = findings.iter().filter(minds).filter_map(|finding| {
+fn evaluate(status: &Status, findings: &[Finding], args: &CheckArgs) -> CheckResult {
+    let is_included = |finding: &&Finding| !args.ignore.contains(&finding.check);
+    let found = findings.iter().filter(is_included).filter_map(|finding| {
         let state = match finding.level.as_str() {
-            "problem" => Verdict::Critical,
-            "warning" => Verdict::Warning,
+            "problem" => PluginState::Critical,
+            "warning" => PluginState::Warning,
             _ => return None,
         };
         Some((state, format!("{}: {}", finding.check, finding.text)))
     });
-    let mut found: Vec<(Verdict, String)> = found.collect();
+    let mut found: Vec<(PluginState, String)> = found.collect();
     found.extend(
         status
             .members
             .iter()
-            .filter_map(|member| late(member, args)),
+            .filter_map(|member| check_lag(member, args)),
     );
     // The worst first: many screens show only the beginning.
     found.sort_by_key(|(state, _)| std::cmp::Reverse(*state));
-    let state = found.first().map_or(Verdict::Ok, |(state, _)| *state);
+    let state = found.first().map_or(PluginState::Ok, |(state, _)| *state);
     let text = if found.is_empty() {
-        well(status)
+        healthy_summary(status)
     } else {
         let texts: Vec<String> = found.into_iter().map(|(_, text)| text).collect();
         texts.join("; ")
@@ -118,17 +121,18 @@ fn judge(status: &Status, findings: &[Finding], args: &CheckArgs) -> Answer {
         Some((member.name.clone(), bytes))
     });
     let lag_bytes: BTreeMap<String, u64> = lag.collect();
-    let drawn = lag_bytes.iter();
-    let drawn = drawn.map(|(name, bytes)| format!("'lag_{name}'={bytes}B;{warning};{critical};0"));
-    Answer {
+    let perfdata = lag_bytes.iter();
+    let perfdata =
+        perfdata.map(|(name, bytes)| format!("'lag_{name}'={bytes}B;{warning};{critical};0"));
+    CheckResult {
         state,
         text,
-        performance: drawn.collect(),
+        performance: perfdata.collect(),
         lag_bytes,
     }
 }
 
-fn late(member: &Member, args: &CheckArgs) -> Option<(Verdict, String)> {
+fn check_lag(member: &Member, args: &CheckArgs) -> Option<(PluginState, String)> {
     let has_limit = args.lag_warning.is_some() || args.lag_critical.is_some();
     if member.role != "replica" || !has_limit {
         return None;
@@ -136,13 +140,13 @@ fn late(member: &Member, args: &CheckArgs) -> Option<(Verdict, String)> {
     let Some(lag) = member.lag_bytes else {
         // An unknown lag may exceed any limit.
         let text = format!("how far {} is behind is not known", member.name);
-        return Some((Verdict::Warning, text));
+        return Some((PluginState::Warning, text));
     };
     let is_above = |limit: Option<u64>| limit.is_some_and(|limit| lag > limit);
     let state = if is_above(args.lag_critical) {
-        Verdict::Critical
+        PluginState::Critical
     } else if is_above(args.lag_warning) {
-        Verdict::Warning
+        PluginState::Warning
     } else {
         return None;
     };
@@ -150,7 +154,7 @@ fn late(member: &Member, args: &CheckArgs) -> Option<(Verdict, String)> {
     Some((state, text))
 }
 
-fn well(status: &Status) -> String {
+fn healthy_summary(status: &Status) -> String {
     let replicas = status.members.iter();
     let replicas = replicas.filter(|member| member.role == "replica").count();
     match &status.primary {
@@ -161,7 +165,7 @@ fn well(status: &Status) -> String {
 
 /// Formats the result on one line, as only the first is shown. A `|` in the text would start the
 /// performance data.
-fn line(answer: &Answer) -> String {
+fn line(answer: &CheckResult) -> String {
     let word = format!("{:?}", answer.state).to_uppercase();
     let text = on_one_line(&answer.text).replace('|', "/");
     let mut line = format!("PGHA {word} - {text}");
@@ -213,33 +217,33 @@ mod tests {
             lag_critical: Some(1 << 30),
             ignore: Vec::new(),
         };
-        let told = |args: &CheckArgs, lag, findings: &[Finding]| {
-            line(&judge(&cluster(Some(lag)), findings, args))
+        let render = |args: &CheckArgs, lag, findings: &[Finding]| {
+            line(&evaluate(&cluster(Some(lag)), findings, args))
         };
         assert_eq!(
-            told(&args, 0, &[finding("ok", "fine")]),
+            render(&args, 0, &[finding("ok", "fine")]),
             "PGHA OK - primary: n1, replicas: 1 | 'lag_n2'=0B;1024;1073741824;0\n"
         );
         let found = [finding("warning", "paused"), finding("problem", "a | b\nc")];
         assert_eq!(
-            told(&args, 2048, &found),
+            render(&args, 2048, &found),
             "PGHA CRITICAL - member n3: a / b c; member n3: paused; n2 is 2.0 KiB behind | 'lag_n2'=2048B;1024;1073741824;0\n"
         );
-        assert!(told(&args, 1 << 31, &[]).starts_with("PGHA CRITICAL - n2 is 2.0 GiB behind"));
-        let unknown = line(&judge(&cluster(None), &[], &args));
+        assert!(render(&args, 1 << 31, &[]).starts_with("PGHA CRITICAL - n2 is 2.0 GiB behind"));
+        let unknown = line(&evaluate(&cluster(None), &[], &args));
         assert_eq!(
             unknown,
             "PGHA WARNING - how far n2 is behind is not known\n"
         );
         args.ignore = vec!["member n3".to_owned()];
-        assert!(told(&args, 0, &found).starts_with("PGHA OK - "));
+        assert!(render(&args, 0, &found).starts_with("PGHA OK - "));
     }
 
     #[test]
-    fn a_mistake_is_of_check_where_that_is_the_command() {
+    fn usage_errors_of_the_check_command_are_recognised() {
         let meant = |line: &str| {
             let arguments = line.split(' ').map(OsString::from);
-            is_meant(&crate::cli::Cli::command(), arguments)
+            is_check_command(&crate::cli::Cli::command(), arguments)
         };
         assert!(meant("--endpoint n1:7400 check --lag-warnig 1GB"));
         assert!(!meant("backup check --now"));

@@ -11,7 +11,7 @@ use super::status;
 use crate::endpoint::Endpoint;
 use crate::error::{CtlError, Result};
 use crate::output;
-use crate::session::{Answer, Client, Contact, Failure, Session, greet};
+use crate::session::{Client, Contact, Failure, RpcResult, Session, connect_member};
 
 /// The level that makes the command fail.
 const PROBLEM: &str = "problem";
@@ -19,7 +19,7 @@ const PROBLEM: &str = "problem";
 const LINKS: &str = "links";
 
 pub(crate) async fn run(session: &Session) -> Result {
-    let found = find(session).await?;
+    let found = diagnose(session).await?;
     session.print(&found.findings, |_| found.text())?;
     let problems = found.findings.iter();
     let problems = problems.filter(|finding| finding.level == PROBLEM).count();
@@ -32,14 +32,14 @@ pub(crate) async fn run(session: &Session) -> Result {
 }
 
 /// The findings of the members and of this client.
-pub(super) struct Found {
+pub(super) struct Diagnosis {
     pub(super) findings: Vec<Finding>,
     /// The status from the member that was queried.
     pub(super) status: v1::StatusReply,
     reaches: Vec<v1::Reach>,
 }
 
-impl Found {
+impl Diagnosis {
     /// Formats the findings for the terminal.
     pub(super) fn text(&self) -> String {
         text(&self.findings, &self.reaches)
@@ -48,71 +48,71 @@ impl Found {
 
 /// Collects the findings. Contacts all endpoints concurrently, so that unresponsive ones add no
 /// delay.
-pub(super) async fn find(session: &Session) -> Result<Found> {
-    let end = Instant::now() + session.timeout;
-    let mut greetings = JoinSet::new();
-    for (place, endpoint) in session.endpoints.iter().cloned().enumerate() {
-        greetings.spawn(async move {
-            let greeted = greet(&endpoint, end).await;
-            (place, (endpoint, greeted))
+pub(super) async fn diagnose(session: &Session) -> Result<Diagnosis> {
+    let deadline = Instant::now() + session.timeout;
+    let mut attempts = JoinSet::new();
+    for (index, endpoint) in session.endpoints.iter().cloned().enumerate() {
+        attempts.spawn(async move {
+            let results = connect_member(&endpoint, deadline).await;
+            (index, (endpoint, results))
         });
     }
-    let mut greeted = BTreeMap::new();
-    let mut asked = None;
-    while let Some(Ok((place, (endpoint, answer)))) = greetings.join_next().await {
+    let mut results = BTreeMap::new();
+    let mut pending = None;
+    while let Some(Ok((index, (endpoint, answer)))) = attempts.join_next().await {
         if let Ok(contact) = &answer
             && contact.status.quorum
-            && asked.is_none()
+            && pending.is_none()
         {
-            asked = Some((contact.status.clone(), ask(contact)));
+            pending = Some((contact.status.clone(), spawn_request(contact)));
         }
-        greeted.insert(place, (endpoint, answer));
+        results.insert(index, (endpoint, answer));
     }
     // Without a quorum a member may know only what was true before it was cut off.
-    let mut answers = greeted
+    let mut answers = results
         .values()
         .filter_map(|(_, answer)| answer.as_ref().ok());
-    let asked = asked.or_else(|| {
+    let pending = pending.or_else(|| {
         let contact = answers.next()?;
-        Some((contact.status.clone(), ask(contact)))
+        Some((contact.status.clone(), spawn_request(contact)))
     });
-    let Some((status, reply)) = asked else {
-        return Err(silence(greeted.into_values()));
+    let Some((status, reply)) = pending else {
+        return Err(no_endpoint_error(results.into_values()));
     };
-    let reply = match timeout_at(end, reply).await {
+    let reply = match timeout_at(deadline, reply).await {
         Ok(Ok(Ok(reply))) => reply.into_inner(),
         // That member may have exited meanwhile, so try the next.
-        Ok(_) | Err(_) => session.ask(question).await?,
+        Ok(_) | Err(_) => session.query(request_doctor).await?,
     };
     let mut findings = reply.findings;
     let mut reaches = reply.reaches;
-    let found = endpoints(greeted.into_values(), &mut reaches);
+    let found = check_endpoints(results.into_values(), &mut reaches);
     if found.iter().any(|finding| finding.check == LINKS) {
         findings.retain(|finding| finding.check != LINKS || finding.level == PROBLEM);
     }
     findings.extend(found);
-    Ok(Found {
+    Ok(Diagnosis {
         findings,
         status,
         reaches,
     })
 }
 
-async fn question(mut client: Client) -> Answer<v1::DoctorReply> {
+async fn request_doctor(mut client: Client) -> RpcResult<v1::DoctorReply> {
     client.doctor(v1::DoctorRequest {}).await
 }
 
-fn ask(contact: &Contact) -> JoinHandle<Answer<v1::DoctorReply>> {
-    tokio::spawn(question(contact.client.clone()))
+fn spawn_request(contact: &Contact) -> JoinHandle<RpcResult<v1::DoctorReply>> {
+    tokio::spawn(request_doctor(contact.client.clone()))
 }
 
-type Greeted = (Endpoint, Result<Contact, Failure>);
+type EndpointResult = (Endpoint, Result<Contact, Failure>);
 
 /// Explains why no endpoint is usable. A member that rejects the caller is reachable, and all would
 /// reject it alike.
-fn silence(greeted: impl Iterator<Item = Greeted>) -> CtlError {
+fn no_endpoint_error(results: impl Iterator<Item = EndpointResult>) -> CtlError {
     let mut failures = Vec::new();
-    for (endpoint, answer) in greeted {
+    for (endpoint, answer) in results {
         match answer {
             Err(Failure::Refused(text)) => return CtlError::Refused(text),
             Err(failure) => failures.push((endpoint, failure.text())),
@@ -124,42 +124,45 @@ fn silence(greeted: impl Iterator<Item = Greeted>) -> CtlError {
 
 /// Checks what no member can: which endpoints answer, whether they belong to one cluster, and
 /// whether a rollout is unfinished. A member that only this client reaches is added to `reaches`.
-fn endpoints(greeted: impl Iterator<Item = Greeted>, reaches: &mut Vec<v1::Reach>) -> Vec<Finding> {
+fn check_endpoints(
+    results: impl Iterator<Item = EndpointResult>,
+    reaches: &mut Vec<v1::Reach>,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut versions = None;
     let mut cluster: Option<(String, String)> = None;
-    for (endpoint, answer) in greeted {
+    for (endpoint, answer) in results {
         match answer {
             Ok(contact) => {
                 let Some(id) = contact.status.cluster_id.clone() else {
                     continue;
                 };
-                findings.extend(cut_off(&endpoint, &contact.status, reaches));
+                findings.extend(check_partitioned(&endpoint, &contact.status, reaches));
                 versions = versions.or_else(|| status::versions(&contact.status.into()));
                 let (first, first_id) =
                     cluster.get_or_insert_with(|| (endpoint.to_string(), id.clone()));
                 if *first_id != id {
                     let text = format!("{first} belongs to cluster {first_id}, {endpoint} to {id}");
-                    let way_out = "correct --endpoint or PGHA_ENDPOINTS";
-                    findings.push(finding(PROBLEM, "endpoints", text, way_out));
+                    let hint = "correct --endpoint or PGHA_ENDPOINTS";
+                    findings.push(finding(PROBLEM, "endpoints", text, hint));
                 }
             }
             Err(failure) => {
                 let text = format!("{endpoint} does not answer: {}", failure.text());
-                let way_out = "start the member, or correct the endpoint";
-                findings.push(finding("warning", "endpoints", text, way_out));
+                let hint = "start the member, or correct the endpoint";
+                findings.push(finding("warning", "endpoints", text, hint));
             }
         }
     }
     findings.extend(versions.map(|text| {
-        let way_out = "`pgha-ctl upgrade --check` names the member whose turn it is";
-        finding("warning", "versions", text, way_out)
+        let hint = "`pgha-ctl upgrade --check` names the member whose turn it is";
+        finding("warning", "versions", text, hint)
     }));
     findings
 }
 
 /// Reports a member that answers this client but not the other members.
-fn cut_off(
+fn check_partitioned(
     endpoint: &Endpoint,
     status: &v1::StatusReply,
     reaches: &mut Vec<v1::Reach>,
@@ -179,34 +182,34 @@ fn cut_off(
         member: name.clone(),
         others: others.map(|other| other.name.clone()).collect(),
     });
-    let way_out =
+    let hint =
         "look for a firewall in front of its host, and compare the addresses in `pgha-ctl status`";
-    Some(finding(PROBLEM, LINKS, text, way_out))
+    Some(finding(PROBLEM, LINKS, text, hint))
 }
 
-fn finding(level: &str, check: &str, text: String, way_out: &str) -> Finding {
+fn finding(level: &str, check: &str, text: String, hint: &str) -> Finding {
     Finding {
         level: level.to_owned(),
         check: check.to_owned(),
         text,
-        way_out: way_out.to_owned(),
+        way_out: hint.to_owned(),
     }
 }
 
 /// Returns true if the finding is an invariant that holds. Such checks are named after the
 /// invariant, for example `P4`.
-fn is_kept_promise(finding: &Finding) -> bool {
+fn is_satisfied_invariant(finding: &Finding) -> bool {
     let number = finding.check.strip_prefix('P');
     finding.level == "ok" && number.is_some_and(|number| number.parse::<u8>().is_ok())
 }
 
 fn text(findings: &[Finding], reaches: &[v1::Reach]) -> String {
     let mut text = String::new();
-    let (kept, rest): (Vec<_>, Vec<_>) = findings
+    let (satisfied, rest): (Vec<_>, Vec<_>) = findings
         .iter()
-        .partition(|finding| is_kept_promise(finding));
-    if !kept.is_empty() {
-        let _ = writeln!(text, "{:<8} safety: {} checks hold", "ok", kept.len());
+        .partition(|finding| is_satisfied_invariant(finding));
+    if !satisfied.is_empty() {
+        let _ = writeln!(text, "{:<8} safety: {} checks hold", "ok", satisfied.len());
     }
     let is_cut = |finding: &&&Finding| finding.check == LINKS && finding.level != "ok";
     let last_cut = rest.iter().rfind(is_cut).copied();
@@ -218,7 +221,7 @@ fn text(findings: &[Finding], reaches: &[v1::Reach]) -> String {
             let _ = writeln!(text, "{:<8} -> {}", "", finding.way_out);
         }
         if last_cut.is_some_and(|last| std::ptr::eq(last, finding)) {
-            for line in matrix(reaches).lines() {
+            for line in reachability_matrix(reaches).lines() {
                 let _ = writeln!(text, "{:<8} {line}", "");
             }
         }
@@ -228,9 +231,9 @@ fn text(findings: &[Finding], reaches: &[v1::Reach]) -> String {
 
 /// Formats which member (row) reaches which (column). A member that did not answer has a row of
 /// question marks.
-fn matrix(reaches: &[v1::Reach]) -> String {
-    let told = reaches.iter().flat_map(|reach| &reach.others);
-    let names = reaches.iter().map(|reach| &reach.member).chain(told);
+fn reachability_matrix(reaches: &[v1::Reach]) -> String {
+    let reached = reaches.iter().flat_map(|reach| &reach.others);
+    let names = reaches.iter().map(|reach| &reach.member).chain(reached);
     let names: BTreeSet<&str> = names.map(String::as_str).collect();
     let headings: Vec<&str> = ["FROM"].into_iter().chain(names.iter().copied()).collect();
     let rows = names.iter().map(|from| {
@@ -244,7 +247,7 @@ fn matrix(reaches: &[v1::Reach]) -> String {
         let cells: Vec<&str> = [*from].into_iter().chain(names.iter().map(cell)).collect();
         cells
     });
-    output::of(&headings, rows)
+    output::format_table(&headings, rows)
 }
 
 #[cfg(test)]
@@ -252,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_link_shows_who_reaches_whom() {
+    fn a_broken_link_prints_the_reachability_matrix() {
         let reach = |member: &str, others: &[&str]| v1::Reach {
             member: member.to_owned(),
             others: others.iter().map(|other| (*other).to_owned()).collect(),
@@ -273,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_answers_here_alone_is_cut_off() {
+    fn a_member_that_only_the_client_reaches_is_partitioned() {
         let endpoint: Endpoint = "db1:7400".parse().expect("an endpoint");
         let status = v1::StatusReply {
             answered_by: "n1".to_owned(),
@@ -290,12 +293,12 @@ mod tests {
             others: vec![other.to_owned()],
         };
         let mut reaches = vec![reach("n2", "n3"), reach("n3", "n2")];
-        let found = cut_off(&endpoint, &status, &mut reaches).expect("it is cut off");
+        let found = check_partitioned(&endpoint, &status, &mut reaches).expect("it is cut off");
         assert_eq!(found.text, "n1 answers at db1:7400, and not to n2, n3");
         assert_eq!(reaches[2].others, ["n2", "n3"]);
         // The members themselves check a member that they could query.
-        assert_eq!(cut_off(&endpoint, &status, &mut reaches), None);
+        assert_eq!(check_partitioned(&endpoint, &status, &mut reaches), None);
         // An older release does not report links.
-        assert_eq!(cut_off(&endpoint, &status, &mut Vec::new()), None);
+        assert_eq!(check_partitioned(&endpoint, &status, &mut Vec::new()), None);
     }
 }

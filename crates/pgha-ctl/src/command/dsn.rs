@@ -16,7 +16,7 @@ use crate::error::{CtlError, Result};
 use crate::session::Session;
 
 pub(crate) async fn run(session: &Session, args: &DsnArgs) -> Result {
-    let status = status::ask(session).await?;
+    let status = status::fetch(session).await?;
     if args.read_your_writes {
         check_reads(session).await?;
     }
@@ -31,7 +31,7 @@ pub(crate) async fn run(session: &Session, args: &DsnArgs) -> Result {
 /// Checks that read-your-writes can work: commits must wait for the replicas behind the read-only
 /// port.
 async fn check_reads(session: &Session) -> Result {
-    let values = settings::ask(session).await?.values;
+    let values = settings::fetch(session).await?.values;
     let mode = values.get("read.mode").map_or("any", String::as_str);
     if mode == "any" {
         return Err(CtlError::Refused(
@@ -54,7 +54,7 @@ async fn check_reads(session: &Session) -> Result {
 }
 
 /// The `options` value that makes a session's commits wait until they are visible on the replicas.
-const SHOWN_FIRST: &str = "-c synchronous_commit=remote_apply";
+const REMOTE_APPLY_OPTION: &str = "-c synchronous_commit=remote_apply";
 
 pub(super) fn build(status: &Status, args: &TargetArgs, read_your_writes: bool) -> Result<Dsn> {
     let ports = status
@@ -99,7 +99,7 @@ fn libpq(addresses: &[String], args: &TargetArgs, target: &str, read_your_writes
     let user = args.user.as_ref();
     let user = user.map_or_else(String::new, |user| format!(" user={}", quoted(user)));
     let options = match read_your_writes {
-        true => format!(" options={}", quoted(SHOWN_FIRST)),
+        true => format!(" options={}", quoted(REMOTE_APPLY_OPTION)),
         false => String::new(),
     };
     format!(
@@ -122,10 +122,10 @@ fn quoted(value: &str) -> String {
 
 fn uri(addresses: &[String], args: &TargetArgs, target: &str, read_your_writes: bool) -> String {
     let user = args.user.as_ref();
-    let user = user.map_or_else(String::new, |user| format!("{}@", percent(user)));
-    let (hosts, dbname) = (addresses.join(","), percent(&args.dbname));
+    let user = user.map_or_else(String::new, |user| format!("{}@", percent_encode(user)));
+    let (hosts, dbname) = (addresses.join(","), percent_encode(&args.dbname));
     let options = match read_your_writes {
-        true => format!("&options={}", percent(SHOWN_FIRST)),
+        true => format!("&options={}", percent_encode(REMOTE_APPLY_OPTION)),
         false => String::new(),
     };
     format!(
@@ -135,7 +135,7 @@ fn uri(addresses: &[String], args: &TargetArgs, target: &str, read_your_writes: 
 }
 
 /// Percent-encodes everything but the unreserved characters of RFC 3986, section 2.3.
-fn percent(value: &str) -> String {
+fn percent_encode(value: &str) -> String {
     let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
@@ -145,7 +145,7 @@ fn percent(value: &str) -> String {
 
 /// Replaces this process with `psql`, which takes over its input, signals and exit code.
 pub(crate) async fn psql(session: &Session, args: PsqlArgs) -> Result {
-    let status = status::ask(session).await?;
+    let status = status::fetch(session).await?;
     let dsn = build(&status, &args.target, false)?;
     let error = Command::new("psql")
         .envs(superuser::environment(session, &args, &dsn.libpq))
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn commits_that_readers_find_at_once() {
+    fn read_your_writes_sets_remote_apply() {
         let dsn = build(&status(&["db1:5432"]), &args("shop", None), true).expect("a member");
         let end = " options='-c synchronous_commit=remote_apply'";
         assert!(dsn.libpq.ends_with(end), "{dsn:?}");

@@ -6,28 +6,28 @@ use std::collections::VecDeque;
 use pgha_proto::json::outcome::Event;
 use pgha_proto::v1;
 
-use crate::command::watch::{POLL, repeat};
+use crate::command::watch::{POLL_INTERVAL, poll_loop};
 use crate::error::Result;
 use crate::output;
 use crate::output::{note, on_one_line};
 use crate::session::{Contact, Session};
 
 pub(crate) async fn run(session: &Session) -> Result {
-    let events = ask(session).await?.into_iter().map(Event::from);
+    let events = fetch(session).await?.into_iter().map(Event::from);
     let events: Vec<Event> = events.collect();
     session.print(&events, |events| text(events))
 }
 
 /// Fetches the retained events, oldest first.
-pub(super) async fn ask(session: &Session) -> Result<Vec<v1::Event>> {
-    ask_of(&session.contact().await?, session).await
+pub(super) async fn fetch(session: &Session) -> Result<Vec<v1::Event>> {
+    fetch_from(&session.contact().await?, session).await
 }
 
 /// Fetches the retained events from the given member.
-pub(super) async fn ask_of(contact: &Contact, session: &Session) -> Result<Vec<v1::Event>> {
-    let mut client = contact.operate().await?;
+pub(super) async fn fetch_from(contact: &Contact, session: &Session) -> Result<Vec<v1::Event>> {
+    let mut client = contact.operate_client().await?;
     let request = v1::EventsRequest {};
-    Ok(session.answer(client.events(request)).await?.events)
+    Ok(session.send_once(client.events(request)).await?.events)
 }
 
 fn text(events: &[Event]) -> String {
@@ -37,7 +37,7 @@ fn text(events: &[Event]) -> String {
     let rows = events
         .iter()
         .map(|event| [&event.at, &event.by, &event.text]);
-    output::of(&["AT", "BY", "ORDER"], rows)
+    output::format_table(&["AT", "BY", "ORDER"], rows)
 }
 
 /// More than a member retains: 100 operations, and as many settings changes.
@@ -45,18 +45,18 @@ const PRINTED_MAX: usize = 1000;
 
 pub(crate) async fn follow(given: &Session) -> Result {
     let mut session = given.clone();
-    let mut printed = Printed::default();
-    let look = async || {
+    let mut printed = PrintedEvents::default();
+    let poll = async || {
         let contact = session.contact().await?;
-        session = given.beyond(&contact);
-        ask_of(&contact, &session).await
+        session = given.with_all_members(&contact);
+        fetch_from(&contact, &session).await
     };
-    repeat(POLL, look, |events, _| {
+    poll_loop(POLL_INTERVAL, poll, |events, _| {
         if printed.has_a_gap_before(&events) {
             note("pgha-ctl: orders may be missing here: the cluster remembers the last 100");
         }
-        let mut news = printed.news(events).into_iter().map(Event::from);
-        news.try_for_each(|event| given.output.print_one(&event, line))
+        let mut news = printed.take_new(events).into_iter().map(Event::from);
+        news.try_for_each(|event| given.output.print_item(&event, line))
     })
     .await
 }
@@ -64,9 +64,9 @@ pub(crate) async fn follow(given: &Session) -> Result {
 /// The events printed so far, oldest first. After a failover a lagging member may answer, and its
 /// older events must not count as new.
 #[derive(Default)]
-struct Printed(VecDeque<(u64, String)>);
+struct PrintedEvents(VecDeque<(u64, String)>);
 
-impl Printed {
+impl PrintedEvents {
     /// The key includes the time, because an index may be reused after a quorum recovery.
     fn key(event: &v1::Event) -> (u64, String) {
         (event.index, event.at.clone())
@@ -82,7 +82,7 @@ impl Printed {
     }
 
     /// Returns the events not printed yet, and marks them as printed.
-    fn news(&mut self, mut events: Vec<v1::Event>) -> Vec<v1::Event> {
+    fn take_new(&mut self, mut events: Vec<v1::Event>) -> Vec<v1::Event> {
         events.retain(|event| !self.has(event));
         self.0.extend(events.iter().map(Self::key));
         let too_many = self.0.len().saturating_sub(PRINTED_MAX);
@@ -108,14 +108,14 @@ mod tests {
         indexes.into_iter().map(event).collect()
     }
 
-    fn news(printed: &mut Printed, told: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let news = printed.news(events(told)).into_iter();
+    fn news(printed: &mut PrintedEvents, indexes: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let news = printed.take_new(events(indexes)).into_iter();
         news.map(|event| event.index).collect()
     }
 
     #[test]
-    fn each_order_is_printed_once_whichever_member_answers() {
-        let mut printed = Printed::default();
+    fn each_event_is_printed_once_whichever_member_answers() {
+        let mut printed = PrintedEvents::default();
         assert_eq!(news(&mut printed, [3, 5]), [3, 5]);
         // Another member is behind, and then catches up.
         assert_eq!(news(&mut printed, [3]), [0; 0]);
@@ -125,21 +125,21 @@ mod tests {
         // The cluster was recovered from an older log.
         let mut again = events([9]);
         again[0].at = "2026-12-22T11:00:00Z".to_owned();
-        assert_eq!(printed.news(again).len(), 1);
+        assert_eq!(printed.take_new(again).len(), 1);
     }
 
     #[test]
-    fn a_gap_is_told() {
-        let mut printed = Printed::default();
+    fn a_gap_is_detected() {
+        let mut printed = PrintedEvents::default();
         assert!(!printed.has_a_gap_before(&events([1])));
-        printed.news(events([1, 2]));
+        printed.take_new(events([1, 2]));
         assert!(!printed.has_a_gap_before(&events([2, 3])));
         assert!(!printed.has_a_gap_before(&[]));
         assert!(printed.has_a_gap_before(&events([200, 201])));
     }
 
     #[test]
-    fn an_order_is_one_line_whatever_was_typed() {
+    fn an_event_is_one_line_whatever_was_typed() {
         let event = v1::Event {
             at: "now".to_owned(),
             by: "ann\n\x1b[2J".to_owned(),

@@ -7,18 +7,18 @@ use pgha_proto::v1;
 use super::change::warn_before_handover;
 use crate::cli::RehearseArgs;
 use crate::confirm::Permission;
-use crate::credentials::by;
+use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output::{self, note};
-use crate::session::{Session, change_failed};
+use crate::session::{Session, change_error};
 
 pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.last)?;
     let contact = session.contact().await?;
-    let mut client = contact.readiness().await?;
+    let mut client = contact.readiness_client().await?;
     if args.last {
         let last = session
-            .answer(client.last_rehearsal(v1::LastRehearsalRequest {}))
+            .send_once(client.last_rehearsal(v1::LastRehearsalRequest {}))
             .await?;
         let none = || {
             CtlError::Refused(
@@ -34,11 +34,11 @@ pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
     ))?;
     let request = v1::RehearseRequest {
         passed_on_by: None,
-        by: by(),
+        by: caller_name(),
     };
-    let replies = session.answer(client.rehearse(request)).await?;
+    let replies = session.send_once(client.rehearse(request)).await?;
     session
-        .follow("the rehearsal", watch(session, args, replies))
+        .await_operation("the rehearsal", watch(session, args, replies))
         .await
 }
 
@@ -47,7 +47,7 @@ async fn watch(
     args: &RehearseArgs,
     mut replies: tonic::Streaming<v1::RehearseReply>,
 ) -> Result {
-    while let Some(reply) = replies.message().await.map_err(change_failed)? {
+    while let Some(reply) = replies.message().await.map_err(change_error)? {
         match reply.report {
             Some(report) => return print(session, &report),
             None if args.no_wait => {
@@ -76,7 +76,7 @@ fn print(session: &Session, json: &str) -> Result {
         .faults()
         .is_empty()
         .then_some(())
-        .ok_or(CtlError::Told(1))
+        .ok_or(CtlError::Reported(1))
 }
 
 fn text(report: &DrillReport) -> String {
@@ -84,9 +84,9 @@ fn text(report: &DrillReport) -> String {
         let missing = switchover
             .missing
             .iter()
-            .map(|program| match program.was_idle {
-                true => format!("{program}, which was idle"),
-                false => program.to_string(),
+            .map(|application| match application.was_idle {
+                true => format!("{application}, which was idle"),
+                false => application.to_string(),
             });
         let missing: Vec<_> = missing.collect();
         [
@@ -98,7 +98,7 @@ fn text(report: &DrillReport) -> String {
     };
     let headings = ["TO", "GAP", "FAILED STATEMENTS", "DID NOT CONNECT AGAIN"];
     let table = (!report.switchovers.is_empty())
-        .then(|| output::of(&headings, report.switchovers.iter().map(row)) + "\n");
+        .then(|| output::format_table(&headings, report.switchovers.iter().map(row)) + "\n");
     let at = i64::try_from(report.at)
         .ok()
         .and_then(|at| jiff::Timestamp::from_second(at).ok());

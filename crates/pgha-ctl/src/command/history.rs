@@ -12,24 +12,24 @@ use crate::output::human_bytes;
 use crate::session::{Client, Session};
 
 pub(crate) async fn run(session: &Session) -> Result {
-    session.print(&ask(session).await?, |entries| text(entries))
+    session.print(&fetch(session).await?, |entries| text(entries))
 }
 
 /// Every change of primary, oldest first.
-pub(super) async fn ask(session: &Session) -> Result<Vec<HistoryEntry>> {
-    let question = |mut client: Client| async move { client.history(v1::HistoryRequest {}).await };
-    Ok(session.ask(question).await?.entries)
+pub(super) async fn fetch(session: &Session) -> Result<Vec<HistoryEntry>> {
+    let request = |mut client: Client| async move { client.history(v1::HistoryRequest {}).await };
+    Ok(session.query(request).await?.entries)
 }
 
 fn text(entries: &[HistoryEntry]) -> String {
     if entries.is_empty() {
         return "no primary yet, so no history\n".to_owned();
     }
-    table_of(entries)
+    format_entries(entries)
 }
 
 /// Formats entries as a table, which also heads the output of `explain`.
-pub(crate) fn table_of(entries: &[HistoryEntry]) -> String {
+pub(crate) fn format_entries(entries: &[HistoryEntry]) -> String {
     let headings = [
         "EPOCH", "TL", "PRIMARY", "BEFORE", "CAUSE", "AT", "TOOK", "LOST", "BY",
     ];
@@ -41,21 +41,21 @@ pub(crate) fn table_of(entries: &[HistoryEntry]) -> String {
             output::cell(entry.previous_primary.as_ref()),
             entry.cause.clone(),
             entry.at.clone(),
-            took(entry),
-            lost(entry),
+            format_duration(entry),
+            format_loss(entry),
             output::cell(entry.by.as_ref()),
         ]
     };
-    output::of(&headings, entries.iter().map(row))
+    output::format_table(&headings, entries.iter().map(row))
 }
 
 /// Formats the total duration. Each step is measured from the fault, so the longest is the total.
-fn took(entry: &HistoryEntry) -> String {
+fn format_duration(entry: &HistoryEntry) -> String {
     let longest = entry.steps.iter().map(|step| step.ms).max();
     output::cell(longest.map(|ms| format!("{ms} ms")))
 }
 
-fn lost(entry: &HistoryEntry) -> String {
+fn format_loss(entry: &HistoryEntry) -> String {
     let Some(bytes) = entry.lost_bytes else {
         return "-".to_owned();
     };
@@ -76,28 +76,31 @@ fn lost(entry: &HistoryEntry) -> String {
 }
 
 pub(crate) async fn explain(session: &Session, epoch: Option<u64>) -> Result {
-    let v1::ExplainReply { entry, lines } = explanation(session, epoch).await?;
-    let now = status::ask(session).await;
-    let wrong = now.map_or_else(|_| Vec::new(), |now| status::troubles(&now));
+    let v1::ExplainReply { entry, lines } = fetch_explanation(session, epoch).await?;
+    let now = status::fetch(session).await;
+    let wrong = now.map_or_else(|_| Vec::new(), |now| status::problems(&now));
     let explanation = Explanation {
         entry,
         lines,
         wrong,
     };
-    session.print(&explanation, explained)
+    session.print(&explanation, format_explanation)
 }
 
 /// What the Raft leader saw of a change of primary; of the last one where no epoch is named.
-pub(super) async fn explanation(session: &Session, epoch: Option<u64>) -> Result<v1::ExplainReply> {
-    let question =
+pub(super) async fn fetch_explanation(
+    session: &Session,
+    epoch: Option<u64>,
+) -> Result<v1::ExplainReply> {
+    let request =
         |mut client: Client| async move { client.explain(v1::ExplainRequest { epoch }).await };
-    session.ask(question).await
+    session.query(request).await
 }
 
-fn explained(explanation: &Explanation) -> String {
+fn format_explanation(explanation: &Explanation) -> String {
     let mut text = String::new();
     if let Some(entry) = &explanation.entry {
-        text.push_str(&table_of(std::slice::from_ref(entry)));
+        text.push_str(&format_entries(std::slice::from_ref(entry)));
         text.push('\n');
     }
     // The steps are among the lines.

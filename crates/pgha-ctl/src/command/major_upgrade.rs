@@ -14,19 +14,19 @@ use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use super::change::{done, possible, print, submitted_only};
-use super::operate::{ONE_MEMBER, data_members, data_names, order};
+use super::change::{print, print_done, print_dry_run, submitted_only};
+use super::operate::{MEMBER_TIMEOUT, data_members, data_names, submit};
 use super::{restart, settings, wait};
 use crate::cli::DryRun;
-use crate::cli::upgrade::{PostgresArgs, PostgresWord};
+use crate::cli::upgrade::{PostgresArgs, PostgresCommand};
 use crate::confirm::Permission;
 use crate::error::{CtlError, Result};
 use crate::output::{note, on_one_line};
-use crate::session::{Session, change_failed};
+use crate::session::{Session, change_error};
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum time between a member's progress lines for the same step.
-const REPEAT: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 const FOLLOW_DEFAULT: Duration = Duration::from_secs(30);
 
@@ -39,7 +39,7 @@ struct Report {
 }
 
 pub(crate) async fn run(session: &Session, args: PostgresArgs) -> Result {
-    let session = &session.beyond(&session.contact().await?);
+    let session = &session.with_all_members(&session.contact().await?);
     match (args.to, args.word) {
         (_, None) if args.minor => super::minor_upgrade::run(session, &args).await,
         (_, Some(_)) if args.minor => Err(CtlError::Usage(
@@ -48,7 +48,7 @@ pub(crate) async fn run(session: &Session, args: PostgresArgs) -> Result {
         (None, None) => session.print(&state(session).await?, text::state),
         (Some(to), None) if args.rehearse => rehearse(session, to, &args).await,
         (Some(to), None) => upgrade(session, to, args).await,
-        (None, Some(word)) => go_on(session, word, &args).await,
+        (None, Some(command)) => run_subcommand(session, command, &args).await,
         (Some(_), Some(_)) => Err(CtlError::Usage(
             "--to begins a change, and does not go with back, compare, accept or cancel".to_owned(),
         )),
@@ -56,9 +56,9 @@ pub(crate) async fn run(session: &Session, args: PostgresArgs) -> Result {
 }
 
 async fn state(session: &Session) -> Result<v1::UpgradeState> {
-    let mut client = session.contact().await?.upgrade().await?;
+    let mut client = session.contact().await?.upgrade_client().await?;
     session
-        .answer(client.state(v1::UpgradeStateRequest {}))
+        .send_once(client.state(v1::UpgradeStateRequest {}))
         .await
 }
 
@@ -70,18 +70,24 @@ fn row_check(args: &PostgresArgs) -> Option<v1::RowCheck> {
         skip: matches!(
             args.word,
             Some(
-                PostgresWord::Back { skip_rows: true } | PostgresWord::Compare { skip_rows: true }
+                PostgresCommand::Back { skip_rows: true }
+                    | PostgresCommand::Compare { skip_rows: true }
             )
         ),
     })
 }
 
-async fn give(session: &Session, step: Step, args: &PostgresArgs, dry_run: bool) -> Result<String> {
+async fn submit_step(
+    session: &Session,
+    step: Step,
+    args: &PostgresArgs,
+    dry_run: bool,
+) -> Result<String> {
     let change = Change::UpgradePostgres(v1::UpgradePostgres {
         step: Some(step),
         rows: row_check(args),
     });
-    order(session, change, DryRun { dry_run }).await
+    submit(session, change, DryRun { dry_run }).await
 }
 
 /// Runs a check or rehearsal on one member, and prints its progress.
@@ -91,12 +97,12 @@ async fn examine(
 ) -> Result<v1::ExamineVersionReply> {
     let (member, mut client) = (
         request.member.clone(),
-        session.contact().await?.upgrade().await?,
+        session.contact().await?.upgrade_client().await?,
     );
     last_reply(
         session,
         &member,
-        session.answer(client.examine(request)).await?,
+        session.send_once(client.examine(request)).await?,
     )
     .await
 }
@@ -106,15 +112,15 @@ async fn compare(session: &Session, args: &PostgresArgs) -> Result {
         passed_on_by: None,
         rows: row_check(args),
     };
-    let lead = state(session).await?.lead.unwrap_or_default();
-    let mut client = session.contact().await?.upgrade().await?;
-    let replies = session.answer(client.compare(request)).await?;
-    let comparison = last_reply(session, &lead, replies)
+    let subscriber = state(session).await?.lead.unwrap_or_default();
+    let mut client = session.contact().await?.upgrade_client().await?;
+    let replies = session.send_once(client.compare(request)).await?;
+    let comparison = last_reply(session, &subscriber, replies)
         .await?
         .comparison
         .unwrap_or_default();
     session.print(&comparison, |it| text::comparison(it) + "\n")?;
-    comparison.equal.then_some(()).ok_or(CtlError::Told(1))
+    comparison.equal.then_some(()).ok_or(CtlError::Reported(1))
 }
 
 async fn last_reply(
@@ -124,7 +130,7 @@ async fn last_reply(
 ) -> Result<v1::ExamineVersionReply> {
     let mut progress = Progress::default();
     let outcome = async {
-        while let Some(reply) = replies.message().await.map_err(change_failed)? {
+        while let Some(reply) = replies.message().await.map_err(change_error)? {
             if reply.check.is_some() || reply.rehearsal.is_some() || reply.comparison.is_some() {
                 return Ok(reply);
             }
@@ -135,7 +141,7 @@ async fn last_reply(
         )))
     };
     session
-        .follow(&format!("the check of {member}"), outcome)
+        .await_operation(&format!("the check of {member}"), outcome)
         .await
 }
 
@@ -151,7 +157,7 @@ async fn check(session: &Session, to: u32) -> Result<Vec<v1::VersionCheck>> {
         };
         checks.extend(examine(session, request).await?.check);
     }
-    match text::listed(&checks, |check| &check.obstacles) {
+    match text::list_findings(&checks, |check| &check.obstacles) {
         Some(obstacles) => Err(CtlError::Refused(format!(
             "nothing was changed; mend this, and run `pgha-ctl upgrade postgres` again:{obstacles}"
         ))),
@@ -188,7 +194,7 @@ async fn rehearse(session: &Session, to: u32, args: &PostgresArgs) -> Result {
         .await?
         .rehearsal
         .unwrap_or_default();
-    let is_sound = text::has_passed(&rehearsal);
+    let passed = text::has_passed(&rehearsal);
     session.print(
         &Report {
             to,
@@ -197,7 +203,7 @@ async fn rehearse(session: &Session, to: u32, args: &PostgresArgs) -> Result {
         },
         |report| text::rehearsal(report.to, &report.checks, &report.rehearsal),
     )?;
-    is_sound.then_some(()).ok_or(CtlError::Told(1))
+    passed.then_some(()).ok_or(CtlError::Reported(1))
 }
 
 async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
@@ -208,15 +214,15 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
         );
     }
     let checks = check(session, to).await?;
-    if let Some(obstacles) =
-        text::listed(&checks, |check| &check.obstacles_of_replication).filter(|_| !args.in_place)
+    if let Some(obstacles) = text::list_findings(&checks, |check| &check.obstacles_of_replication)
+        .filter(|_| !args.in_place)
     {
         return Err(CtlError::Refused(format!(
             "nothing was changed. Mend this, or give --in-place: clients then wait for pg_upgrade, as long as --rehearse says:{obstacles}"
         )));
     }
     if let Some(obstacles) =
-        text::listed(&checks, |check| &check.obstacles_in_place).filter(|_| args.in_place)
+        text::list_findings(&checks, |check| &check.obstacles_in_place).filter(|_| args.in_place)
     {
         return Err(CtlError::Refused(format!(
             "nothing was changed. Mend this, or leave --in-place out:{obstacles}"
@@ -232,10 +238,10 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
         rehearsal: false,
         in_place: args.in_place,
     });
-    give(session, begin.clone(), &args, true).await?;
+    submit_step(session, begin.clone(), &args, true).await?;
     let plan = text::plan((from, to), args.in_place, &checks, &needs);
     if args.dry_run {
-        return possible(session, &plan);
+        return print_dry_run(session, &plan);
     }
     note(&plan);
     permission.obtain("Do it?")?;
@@ -249,39 +255,45 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
         wait::until(session, session.timeout, is_known).await?;
         restart::pending(session).await?;
     }
-    let outcome = order_and_watch(session, begin, Some(to), &args);
-    session.follow("the upgrade", outcome).await
+    let outcome = submit_and_follow(session, begin, Some(to), &args);
+    session.await_operation("the upgrade", outcome).await
 }
 
-async fn go_on(session: &Session, word: PostgresWord, args: &PostgresArgs) -> Result {
-    let step = match word {
-        PostgresWord::Compare { .. } => return compare(session, args).await,
-        PostgresWord::Back { .. } => Step::Back(v1::Nothing {}),
-        PostgresWord::Accept => Step::Accept(v1::Nothing {}),
-        PostgresWord::Cancel => Step::Cancel(v1::Nothing {}),
+async fn run_subcommand(
+    session: &Session,
+    command: PostgresCommand,
+    args: &PostgresArgs,
+) -> Result {
+    let step = match command {
+        PostgresCommand::Compare { .. } => return compare(session, args).await,
+        PostgresCommand::Back { .. } => Step::Back(v1::Nothing {}),
+        PostgresCommand::Accept => Step::Accept(v1::Nothing {}),
+        PostgresCommand::Cancel => Step::Cancel(v1::Nothing {}),
     };
-    let permission = Permission::from_flag(args.yes || matches!(word, PostgresWord::Cancel))?;
-    give(session, step.clone(), args, true).await?;
+    let permission = Permission::from_flag(args.yes || matches!(command, PostgresCommand::Cancel))?;
+    submit_step(session, step.clone(), args, true).await?;
     let now = state(session).await?;
-    if matches!(word, PostgresWord::Accept) && !now.way_back {
-        return done(session, give(session, step, args, false).await?);
+    if matches!(command, PostgresCommand::Accept) && !now.way_back {
+        return print_done(session, submit_step(session, step, args, false).await?);
     }
-    let (serves, other) = (
+    let (current, other) = (
         now.major.unwrap_or_default(),
         now.other_major.unwrap_or_default(),
     );
-    let is_back = matches!(word, PostgresWord::Back { .. });
-    permission.obtain(&match is_back {
-        true => format!("Return to PostgreSQL {other}, with all that was written since? The data of PostgreSQL {serves} is deleted then."),
-        false => format!("Stay with PostgreSQL {serves}? The data of PostgreSQL {other} is deleted, and the way back with it."),
+    let is_rollback = matches!(command, PostgresCommand::Back { .. });
+    permission.obtain(&match is_rollback {
+        true => format!("Return to PostgreSQL {other}, with all that was written since? The data of PostgreSQL {current} is deleted then."),
+        false => format!("Stay with PostgreSQL {current}? The data of PostgreSQL {other} is deleted, and the way back with it."),
     })?;
-    let outcome = order_and_watch(session, step, is_back.then_some(other), args);
-    session.follow("this step of the upgrade", outcome).await
+    let outcome = submit_and_follow(session, step, is_rollback.then_some(other), args);
+    session
+        .await_operation("this step of the upgrade", outcome)
+        .await
 }
 
 /// Submits a step and prints progress until the upgrade settles. Fails unless version `wanted`
 /// serves then. Ctrl-C cancels it.
-async fn order_and_watch(
+async fn submit_and_follow(
     session: &Session,
     step: Step,
     wanted: Option<u32>,
@@ -289,53 +301,57 @@ async fn order_and_watch(
 ) -> Result {
     let mut interrupts = signal(SignalKind::interrupt())?;
     let before = state(session).await?.index;
-    note(&give(session, step, args, false).await?);
+    note(&submit_step(session, step, args, false).await?);
     if args.no_wait {
         return print(session, submitted_only());
     }
-    let (mut progress, mut heard, mut may_cancel) =
+    let (mut progress, mut last_reply_at, mut may_cancel) =
         (Progress::default(), Instant::now(), wanted.is_some());
-    let end = loop {
+    let final_state = loop {
         match state(session).await {
-            Ok(now) if now.index > before && is_at_rest(&now) => break now,
+            Ok(now) if now.index > before && is_settled(&now) => break now,
             Ok(now) => {
-                heard = Instant::now();
+                last_reply_at = Instant::now();
                 now.twins
                     .iter()
-                    .for_each(|twin| progress.show(&twin.member, &twin.text));
+                    .for_each(|shadow| progress.show(&shadow.member, &shadow.text));
             }
             // The members continue without this client.
-            Err(error) if heard.elapsed() > session.timeout => {
+            Err(error) if last_reply_at.elapsed() > session.timeout => {
                 return Err(CtlError::OutcomeUnknown(error.to_string()));
             }
             Err(_) => {}
         }
         tokio::select! {
-            () = sleep(LOOK) => {}
+            () = sleep(POLL_INTERVAL) => {}
             _ = interrupts.recv() => {
                 if !std::mem::take(&mut may_cancel) {
                     return Err(CtlError::OutcomeUnknown("the members go on".to_owned()));
                 }
-                note(&give(session, Step::Cancel(v1::Nothing {}), args, false).await.unwrap_or_else(|error| error.to_string()));
+                note(&submit_step(session, Step::Cancel(v1::Nothing {}), args, false).await.unwrap_or_else(|error| error.to_string()));
             }
         }
     };
-    if wanted.is_some() && end.major != wanted {
-        return Err(CtlError::Failed(on_one_line(&end.text)));
+    if wanted.is_some() && final_state.major != wanted {
+        return Err(CtlError::Failed(on_one_line(&final_state.text)));
     }
-    if let Some(compared) = end.compared.as_ref().filter(|_| wanted.is_some()) {
+    if let Some(compared) = final_state.compared.as_ref().filter(|_| wanted.is_some()) {
         note(&on_one_line(&format!("the comparison found {compared}")));
     }
-    let primary = wait::for_primary(&session.within(session.timeout_or(ONE_MEMBER))).await?;
-    done(session, format!("{primary}; {}", text::end(&end)))
+    let primary =
+        wait::for_primary(&session.with_timeout(session.timeout_or(MEMBER_TIMEOUT))).await?;
+    print_done(
+        session,
+        format!("{primary}; {}", text::outcome(&final_state)),
+    )
 }
 
 /// Returns true if no upgrade is in progress, or the cutover is done and the rollback instance is
 /// replicating.
-fn is_at_rest(state: &v1::UpgradeState) -> bool {
-    let mut twins = state.twins.iter();
-    let follows =
-        twins.any(|twin| Some(&twin.member) == state.lead.as_ref() && twin.state != "building");
+fn is_settled(state: &v1::UpgradeState) -> bool {
+    let mut shadows = state.twins.iter();
+    let follows = shadows
+        .any(|shadow| Some(&shadow.member) == state.lead.as_ref() && shadow.state != "building");
     state.stage == "none" || state.stage == "switched" && state.way_back && follows
 }
 
@@ -347,7 +363,7 @@ impl Progress {
     fn show(&mut self, member: &str, text: &str) {
         let step = |text: &str| text.split(':').next().unwrap_or_default().to_owned();
         let is_old = |(last, at): &(String, Instant)| {
-            last == text || step(last) == step(text) && at.elapsed() < REPEAT
+            last == text || step(last) == step(text) && at.elapsed() < PROGRESS_INTERVAL
         };
         if !text.is_empty() && !self.0.get(member).is_some_and(is_old) {
             note(&on_one_line(&format!("{member}: {text}")));

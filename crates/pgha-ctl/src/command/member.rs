@@ -15,18 +15,19 @@ use crate::session::{Contact, Session};
 pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
     match command {
         MemberCommand::List => {
-            let members = status::ask(session).await?.members;
+            let members = status::fetch(session).await?.members;
             session.print(&members, |members| list(members))
         }
         MemberCommand::Add(args) => {
-            let joins = operate::order(session, Wanted::Admit(args.name.clone()), args.dry).await?;
+            let joins =
+                operate::submit(session, Wanted::Admit(args.name.clone()), args.dry).await?;
             if args.dry.dry_run {
-                return change::possible(session, &joins);
+                return change::print_dry_run(session, &joins);
             }
-            let status = status::ask(session).await?;
-            let command = command_for(&args.name, &status);
+            let status = status::fetch(session).await?;
+            let command = join_command(&args.name, &status);
             let text = format!("{joins}: start it with `{command}`");
-            change::done_with(session, text, command)
+            change::print_done_with_command(session, text, command)
         }
         MemberCommand::Remove(args) => remove(session, args).await,
         MemberCommand::Set(TagArgs {
@@ -36,28 +37,31 @@ pub(crate) async fn run(session: &Session, command: MemberCommand) -> Result {
                 .into_iter()
                 .map(|(key, value)| (key, value.trim().to_owned()));
             let tags = tags.collect();
-            operate::order_and_print(session, Wanted::Set(v1::SetTags { name, tags }), dry).await
+            operate::submit_and_print(session, Wanted::Set(v1::SetTags { name, tags }), dry).await
         }
     }
 }
 
 /// Returns the command to run on the new host. With an existing member's name, it replaces that
 /// lost member.
-pub(crate) fn command_for(name: &str, status: &Status) -> String {
+pub(crate) fn join_command(name: &str, status: &Status) -> String {
     let others = status.members.iter().filter(|member| member.name != name);
-    let doors = others.filter_map(|member| member.raft.as_deref());
-    let doors: Vec<&str> = doors.take(3).collect();
+    let addresses = others.filter_map(|member| member.raft.as_deref());
+    let addresses: Vec<&str> = addresses.take(3).collect();
     let cluster = match status.cluster.as_str() {
         "main" => String::new(),
         other => format!(" --cluster {other}"),
     };
-    format!("pgha run{cluster} --name {name} --join {}", doors.join(","))
+    format!(
+        "pgha run{cluster} --name {name} --join {}",
+        addresses.join(",")
+    )
 }
 
 async fn remove(session: &Session, RemoveArgs { name, yes, dry }: RemoveArgs) -> Result {
     let permission = Permission::from_flag(yes || dry.dry_run)?;
     let contact = session.contact().await?;
-    change::knows_orders(&contact, "`member remove`")?;
+    change::require_operations(&contact, "`member remove`")?;
     if contact.status.primary.as_ref() == Some(&name) {
         change::warn_before_handover(&contact, None).await;
     }
@@ -66,7 +70,7 @@ async fn remove(session: &Session, RemoveArgs { name, yes, dry }: RemoveArgs) ->
             true => " It is the primary, and hands over first.",
             false => "",
         };
-        let backups = keeps_backups(session, &contact, &name).await;
+        let backups = hosted_repository(session, &contact, &name).await;
         let backups = backups.map_or_else(String::new, |repository| {
             format!(" THE BACKUPS ARE ON ITS HOST ({repository}): without it there is none, and none is made.")
         });
@@ -78,23 +82,23 @@ async fn remove(session: &Session, RemoveArgs { name, yes, dry }: RemoveArgs) ->
             contact.status.cluster
         ))?;
     }
-    operate::without_primary(session, contact, name, Wanted::Remove, "leaves", dry).await
+    operate::submit_after_switchover(session, contact, name, Wanted::Remove, "leaves", dry).await
 }
 
 /// Returns the backup repository if it is on this member's host.
-async fn keeps_backups(session: &Session, contact: &Contact, name: &str) -> Option<String> {
-    let mut client = contact.backup().await.ok()?;
-    let asked = client.list(v1::ListBackupsRequest {});
-    let repository = session.answer(asked).await.ok()?.repository;
+async fn hosted_repository(session: &Session, contact: &Contact, name: &str) -> Option<String> {
+    let mut client = contact.backup_client().await.ok()?;
+    let request = client.list(v1::ListBackupsRequest {});
+    let repository = session.send_once(request).await.ok()?.repository;
     let members = contact.status.members.iter();
     let member = members
         .filter(|member| member.name == name)
         .find_map(|member| member.addresses.as_ref())?;
-    is_on(&repository, name, &member.raft).then_some(repository)
+    is_hosted_on(&repository, name, &member.raft).then_some(repository)
 }
 
 /// Whether `HOST:/PATH` is on the host of the member, by its name or its address.
-fn is_on(repository: &str, name: &str, address: &str) -> bool {
+fn is_hosted_on(repository: &str, name: &str, address: &str) -> bool {
     let host = repository.split_once(":/").map(|(host, _)| host);
     let own = address.rsplit_once(':').map(|(host, _)| host);
     host.is_some_and(|host| host == name || Some(host) == own)
@@ -116,7 +120,7 @@ fn list(members: &[Member]) -> String {
         ]
     };
     let headings = ["MEMBER", "KIND", "ROLE", "STATE", "TAGS"];
-    output::of(&headings, members.iter().map(row))
+    output::format_table(&headings, members.iter().map(row))
 }
 
 #[cfg(test)]
@@ -132,7 +136,7 @@ mod tests {
             ("/srv/backup", false),
             ("s3://bucket/db3", false),
         ] {
-            let is_on = is_on(repository, "db3", "10.0.0.3:7400");
+            let is_on = is_hosted_on(repository, "db3", "10.0.0.3:7400");
             assert_eq!(is_on, expected, "{repository}");
         }
     }

@@ -7,7 +7,7 @@ use pgha_core::report::PendingValue;
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
 
-use super::change::{DIFFERS, done, possible};
+use super::change::{DIFFERENCES_FINDING, print_done, print_dry_run};
 use super::{restart, wait};
 use crate::cli::DryRun;
 use crate::cli::operate::RestartArgs;
@@ -24,7 +24,9 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.dry_run)?;
     // Make each member re-inspect its binaries: the package may be seconds old.
     let mut client = session.contact().await?.client;
-    session.answer(client.doctor(v1::DoctorRequest {})).await?;
+    session
+        .send_once(client.doctor(v1::DoctorRequest {}))
+        .await?;
     let unknown = |status: &Status| {
         let name = &data_members(status)
             .find(|it| installed(it).is_none())?
@@ -41,15 +43,15 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
         dry: DryRun {
             dry_run: args.dry_run,
         },
-        ..restart::PENDING
+        ..restart::PENDING_ARGS
     };
     match restart::rolling(session, session.contact().await?, permission, &options).await? {
-        None => done(
+        None => print_done(
             session,
             format!("every member already runs the installed PostgreSQL {version}"),
         ),
         Some(text) if args.dry_run => {
-            possible(session, &format!("for PostgreSQL {version}, {text}"))
+            print_dry_run(session, &format!("for PostgreSQL {version}, {text}"))
         }
         Some(_) => {
             let outdated = |status: &Status| {
@@ -65,7 +67,12 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
             wait::until(session, session.timeout, outdated).await?;
             let difference = |status: &Status| {
                 let mut problems = data_members(status).flat_map(|it| &it.troubles);
-                Some(problems.find(|it| it.name == DIFFERS)?.text.clone())
+                Some(
+                    problems
+                        .find(|it| it.name == DIFFERENCES_FINDING)?
+                        .text
+                        .clone(),
+                )
             };
             // Otherwise a `doctor` right after this command would still report the old version.
             if let Err(CtlError::TimedOut(text)) =
@@ -73,7 +80,7 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
             {
                 note(&format!("warning: {text}"));
             }
-            done(session, format!("every member runs PostgreSQL {version}"))
+            print_done(session, format!("every member runs PostgreSQL {version}"))
         }
     }
 }

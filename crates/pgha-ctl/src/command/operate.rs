@@ -9,43 +9,43 @@ use pgha_proto::v1::maintain_request::What;
 use pgha_proto::v1::order_request::Change as Wanted;
 use serde::Serialize;
 
-use super::change::{Handover, TO_THE_END, done, possible, print};
+use super::change::{Handover, WAIT_FOR_COMPLETION, print, print_done, print_dry_run};
 use super::{change, wait};
 use crate::cli::operate::{
-    NameArgs, OneMember, OneOrAll, PauseArgs, PlanArgs, StopArgs, WorkCommand,
+    MaintenanceCommand, NameArgs, OneMember, OneOrAll, PauseArgs, PlanArgs, StopArgs,
 };
 use crate::cli::{DryRun, WaitArgs};
 use crate::confirm::Permission;
-use crate::credentials::by;
+use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output::note;
 use crate::session::{Contact, Session};
 
 /// Default timeout for cloning or restarting a replica.
-pub(super) const ONE_MEMBER: Duration = Duration::from_secs(600);
+pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Default timeout for a scrub. Terabytes take hours, and the member reports its progress.
-const ALL_PAGES: Duration = Duration::from_secs(24 * 3600);
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Submits one change, and returns a description of the result, or of the expected result in a dry
 /// run.
-pub(crate) async fn order(session: &Session, change: Wanted, dry: DryRun) -> Result<String> {
-    let mut client = session.operate().await?;
+pub(crate) async fn submit(session: &Session, change: Wanted, dry: DryRun) -> Result<String> {
+    let mut client = session.operate_client().await?;
     let request = v1::OrderRequest {
-        by: by(),
+        by: caller_name(),
         change: Some(change),
         dry_run: dry.dry_run,
         ..v1::OrderRequest::default()
     };
-    Ok(session.answer(client.order(request)).await?.text)
+    Ok(session.send_once(client.order(request)).await?.text)
 }
 
 /// Submits one change and prints the result.
-pub(crate) async fn order_and_print(session: &Session, change: Wanted, dry: DryRun) -> Result {
-    let text = order(session, change, dry).await?;
+pub(crate) async fn submit_and_print(session: &Session, change: Wanted, dry: DryRun) -> Result {
+    let text = submit(session, change, dry).await?;
     if dry.dry_run {
-        return possible(session, &text);
+        return print_dry_run(session, &text);
     }
-    done(session, text)
+    print_done(session, text)
 }
 
 pub(crate) async fn pause(session: &Session, args: &PauseArgs) -> Result {
@@ -53,7 +53,7 @@ pub(crate) async fn pause(session: &Session, args: &PauseArgs) -> Result {
     let until = args
         .span
         .and_then(|span| u64::try_from(now).ok()?.checked_add(span.as_secs()));
-    order_and_print(session, Wanted::Pause(v1::Pause { until }), args.dry).await
+    submit_and_print(session, Wanted::Pause(v1::Pause { until }), args.dry).await
 }
 
 pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
@@ -67,51 +67,51 @@ pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
         "Stop PostgreSQL of {what}, until `pgha-ctl start`?"
     ))?;
     let names = args.names.clone();
-    let text = order(session, Wanted::Stop(v1::Names { names }), args.dry).await?;
+    let text = submit(session, Wanted::Stop(v1::Names { names }), args.dry).await?;
     if args.dry.dry_run {
-        return possible(session, &text);
+        return print_dry_run(session, &text);
     }
     if no_wait {
         return print(session, change::submitted_only());
     }
     // Wait for the stop, because operators may move or delete the data next.
-    let is_meant = |it: &&Member| it.kind == "data" && (args.all || args.names.contains(&it.name));
+    let is_target = |it: &&Member| it.kind == "data" && (args.all || args.names.contains(&it.name));
     let missing = |status: &Status| {
         let runs = status
             .members
             .iter()
-            .filter(is_meant)
-            .find(|it| may_run(it))?;
+            .filter(is_target)
+            .find(|it| may_be_running(it))?;
         Some(format!(
             "PostgreSQL of {} is still {}",
             runs.name, runs.state
         ))
     };
     let status = wait::until(session, session.timeout, missing).await?;
-    for Member { name, state, .. } in status.members.iter().filter(is_meant) {
+    for Member { name, state, .. } in status.members.iter().filter(is_target) {
         if state == "unreachable" {
             note(&format!(
                 "{name} does not answer: its PostgreSQL may run until it does"
             ));
         }
     }
-    done(session, text)
+    print_done(session, text)
 }
 
 /// Returns true if a reachable member has yet to stop PostgreSQL. It does not run during a clone or
 /// rewind.
-fn may_run(member: &Member) -> bool {
+fn may_be_running(member: &Member) -> bool {
     !["stopped", "unreachable", "cloning", "rewinding"].contains(&member.state.as_str())
 }
 
 /// Excludes the member from reads and elections.
 pub(crate) async fn drain(session: &Session, args: NameArgs) -> Result {
     let contact = session.contact().await?;
-    change::knows_orders(&contact, "`drain`")?;
+    change::require_operations(&contact, "`drain`")?;
     if contact.status.primary.as_ref() == Some(&args.name) {
         change::warn_before_handover(&contact, None).await;
     }
-    without_primary(
+    submit_after_switchover(
         session,
         contact,
         args.name,
@@ -123,7 +123,7 @@ pub(crate) async fn drain(session: &Session, args: NameArgs) -> Result {
 }
 
 /// Submits a change that is refused for a primary, switching over first if the member is primary.
-pub(super) async fn without_primary(
+pub(super) async fn submit_after_switchover(
     session: &Session,
     contact: Contact,
     name: String,
@@ -133,15 +133,15 @@ pub(super) async fn without_primary(
 ) -> Result {
     if contact.status.primary.as_ref() == Some(&name) {
         if dry.dry_run {
-            let moves = change::would(session, contact, Handover::To(None)).await?;
-            return possible(session, &format!("{moves}, then {name} {becomes}"));
+            let moves = change::dry_run_handover(session, contact, Handover::To(None)).await?;
+            return print_dry_run(session, &format!("{moves}, then {name} {becomes}"));
         }
-        change::hand_over(session, contact, Handover::To(None), &TO_THE_END).await?;
+        change::hand_over(session, contact, Handover::To(None), &WAIT_FOR_COMPLETION).await?;
     }
-    order_and_print(session, change(name), dry).await
+    submit_and_print(session, change(name), dry).await
 }
 
-pub(crate) async fn plan(
+pub(crate) async fn schedule_switchover(
     session: &Session,
     to: Option<String>,
     plan: &PlanArgs,
@@ -157,12 +157,12 @@ pub(crate) async fn plan(
         }),
         None => Wanted::Unschedule(v1::Nothing {}),
     };
-    order_and_print(session, change, dry).await
+    submit_and_print(session, change, dry).await
 }
 
 /// Runs a maintenance operation on the members, one after the other.
-pub(crate) async fn work(session: &Session, command: WorkCommand) -> Result {
-    let (what, OneOrAll { name, wait }) = command.order();
+pub(crate) async fn run_maintenance(session: &Session, command: MaintenanceCommand) -> Result {
+    let (what, OneOrAll { name, wait }) = command.into_parts();
     let contact = session.contact().await?;
     let mut names = name.map_or_else(|| data_names(&contact), |name| vec![name]);
     if what == What::Checkpoint {
@@ -171,10 +171,10 @@ pub(crate) async fn work(session: &Session, command: WorkCommand) -> Result {
         names.retain(|name| Some(name) != primary.as_ref());
         names.splice(..0, primary);
     }
-    let (mut told, mut failed) = (Vec::new(), None);
+    let (mut messages, mut failed) = (Vec::new(), None);
     for name in &names {
         match maintain(session, name, what, DryRun::default(), &wait).await {
-            Ok(done) => told.push(done.text),
+            Ok(done) => messages.push(done.text),
             // Continue with the other members.
             Err(error) => {
                 let before = failed.replace(error);
@@ -187,7 +187,7 @@ pub(crate) async fn work(session: &Session, command: WorkCommand) -> Result {
     match failed {
         Some(error) => Err(error),
         None if wait.no_wait => print(session, change::submitted_only()),
-        None => done(session, told.join("; ")),
+        None => print_done(session, messages.join("; ")),
     }
 }
 
@@ -197,27 +197,27 @@ pub(crate) async fn reinit(session: &Session, args: OneMember) -> Result {
     permission.obtain(&format!(
         "Replace the data of {name} by a copy of another member's?"
     ))?;
-    let ended = maintain(session, name, What::Reinit, dry, &args.wait).await?;
+    let result = maintain(session, name, What::Reinit, dry, &args.wait).await?;
     if dry.dry_run {
-        return possible(
+        return print_dry_run(
             session,
             &format!("the data of {name} is replaced by a copy"),
         );
     }
-    print(session, ended)
+    print(session, result)
 }
 
-pub(crate) async fn accept_sorting(session: &Session, args: OneMember) -> Result {
+pub(crate) async fn accept_collation(session: &Session, args: OneMember) -> Result {
     let (name, dry) = (&args.name, args.dry);
     let permission = Permission::from_flag(args.wait.yes || dry.dry_run)?;
     permission.obtain(&format!(
         "Let {name} become primary? Until its indexes are rebuilt they miss rows, and unique ones take duplicates."
     ))?;
-    let ended = maintain(session, name, What::AcceptSorting, dry, &args.wait).await?;
+    let result = maintain(session, name, What::AcceptSorting, dry, &args.wait).await?;
     if dry.dry_run {
-        return possible(session, &format!("{name} may become primary"));
+        return print_dry_run(session, &format!("{name} may become primary"));
     }
-    print(session, ended)
+    print(session, result)
 }
 
 /// Runs a maintenance operation on one member, and follows it to completion.
@@ -231,19 +231,19 @@ pub(super) async fn maintain(
     let within = match what {
         // The duration of a clone depends on the amount of data.
         What::Reinit => session.timeout,
-        What::Verify => session.timeout_or(ALL_PAGES),
-        _ => session.timeout_or(ONE_MEMBER),
+        What::Verify => session.timeout_or(SCRUB_TIMEOUT),
+        _ => session.timeout_or(MEMBER_TIMEOUT),
     };
     let request = v1::MaintainRequest {
         name: name.to_owned(),
         what: what.into(),
         timeout_ms: change::millis(within),
         dry_run: dry.dry_run,
-        by: by(),
+        by: caller_name(),
         ..v1::MaintainRequest::default()
     };
-    let mut client = session.operate().await?;
-    change::watch(wait, within, client.maintain(request)).await
+    let mut client = session.operate_client().await?;
+    change::follow_operation(wait, within, client.maintain(request)).await
 }
 
 pub(super) fn data_members(contact: &Contact) -> impl Iterator<Item = &v1::MemberStatus> {
@@ -257,22 +257,22 @@ pub(super) fn data_names(contact: &Contact) -> Vec<String> {
 }
 
 #[derive(Serialize)]
-struct Sent {
+struct NotifyResult {
     target: String,
     member: String,
     error: Option<String>,
 }
 
 pub(crate) async fn test_notify(session: &Session) -> Result {
-    let mut client = session.operate().await?;
+    let mut client = session.operate_client().await?;
     let request = v1::TestNotifyRequest { passed_on_by: None };
-    let reply = session.answer(client.test_notify(request)).await?;
-    let sent = reply.results.into_iter().map(|result| Sent {
+    let reply = session.send_once(client.test_notify(request)).await?;
+    let sent = reply.results.into_iter().map(|result| NotifyResult {
         target: result.target,
         member: reply.member.clone(),
         error: result.error,
     });
-    let sent: Vec<Sent> = sent.collect();
+    let sent: Vec<NotifyResult> = sent.collect();
     if sent.is_empty() {
         return Err(CtlError::Refused(format!(
             "{} has no targets: name a file by notify_file in the configuration of every member",
@@ -288,8 +288,8 @@ pub(crate) async fn test_notify(session: &Session) -> Result {
     Ok(())
 }
 
-fn text(sent: &[Sent]) -> String {
-    let line = |sent: &Sent| match &sent.error {
+fn text(sent: &[NotifyResult]) -> String {
+    let line = |sent: &NotifyResult| match &sent.error {
         None => format!("{} got a message from {}\n", sent.target, sent.member),
         Some(error) => format!("{} got none: {error}\n", sent.target),
     };

@@ -10,50 +10,50 @@ use crate::output;
 use crate::session::Session;
 
 #[derive(Serialize)]
-struct PoolOfMember {
+struct MemberPool {
     member: String,
     #[serde(flatten)]
     pool: Pool,
 }
 
 pub(crate) async fn run(session: &Session) -> Result {
-    let members = status::ask(session).await?.members;
-    let troubles = troubles(&members);
-    let pools: Vec<PoolOfMember> = members.into_iter().flat_map(of_member).collect();
-    session.print(&pools, |pools| text(pools, &troubles))
+    let members = status::fetch(session).await?.members;
+    let findings = format_findings(&members);
+    let pools: Vec<MemberPool> = members.into_iter().flat_map(member_pools).collect();
+    session.print(&pools, |pools| text(pools, &findings))
 }
 
 /// Formats one line for each pooler that is down or degraded.
-fn troubles(members: &[Member]) -> String {
-    let troubles = members.iter().flat_map(|member| {
+fn format_findings(members: &[Member]) -> String {
+    let findings = members.iter().flat_map(|member| {
         member
             .troubles
             .iter()
-            .map(|trouble| (&member.name, trouble))
+            .map(|finding| (&member.name, finding))
     });
-    let of_poolers = troubles.filter(|(_, trouble)| trouble.name.ends_with("pooler"));
+    let of_poolers = findings.filter(|(_, finding)| finding.name.ends_with("pooler"));
     of_poolers
-        .map(|(name, trouble)| format!("{name}: {}: {}\n", trouble.text, trouble.way_out))
+        .map(|(name, finding)| format!("{name}: {}: {}\n", finding.text, finding.way_out))
         .collect()
 }
 
-fn of_member(member: Member) -> impl Iterator<Item = PoolOfMember> {
+fn member_pools(member: Member) -> impl Iterator<Item = MemberPool> {
     let pools = member.pools.into_iter();
-    pools.map(move |pool| PoolOfMember {
+    pools.map(move |pool| MemberPool {
         member: member.name.clone(),
         pool,
     })
 }
 
-fn text(pools: &[PoolOfMember], troubles: &str) -> String {
+fn text(pools: &[MemberPool], findings: &str) -> String {
     if pools.is_empty() {
         let none = "no member runs a pooler: set pooler.listen in its configuration\n";
-        return if troubles.is_empty() { none } else { troubles }.to_owned();
+        return if findings.is_empty() { none } else { findings }.to_owned();
     }
     let headings = [
         "MEMBER", "PORT", "LEADS TO", "CLIENTS", "WAITING", "SESSIONS", "STATE",
     ];
-    let row = |PoolOfMember { member, pool }: &PoolOfMember| {
+    let row = |MemberPool { member, pool }: &MemberPool| {
         [
             member.clone(),
             pool.port.to_string(),
@@ -69,5 +69,5 @@ fn text(pools: &[PoolOfMember], troubles: &str) -> String {
             if pool.paused { "paused" } else { "running" }.to_owned(),
         ]
     };
-    output::of(&headings, pools.iter().map(row)) + troubles
+    output::format_table(&headings, pools.iter().map(row)) + findings
 }

@@ -15,22 +15,22 @@ use crate::confirm::Permission;
 use crate::endpoint::Endpoint;
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::session::{Client, Contact, Session, greet};
-use text::{consequences, furthest, has_more, text, unknown};
+use crate::session::{Client, Contact, Session, connect_member};
+use text::{consequences, describe_extra_wal, furthest_ahead, member_with_unknown_wal, text};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn show(session: &Session) -> Result {
-    let endpoint = the_only_one(session)?;
-    let (_, quorum) = look(session, endpoint).await?;
+    let endpoint = single_endpoint(session)?;
+    let (_, quorum) = fetch_quorum(session, endpoint).await?;
     session.print(&quorum, text)
 }
 
 pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes)?;
-    let endpoint = the_only_one(session)?;
-    let (mut contact, quorum) = look(session, endpoint).await?;
-    may_go_on(&quorum, endpoint, &args)?;
+    let endpoint = single_endpoint(session)?;
+    let (mut contact, quorum) = fetch_quorum(session, endpoint).await?;
+    check_survivor(&quorum, endpoint, &args)?;
     note(text(&quorum).trim_end());
     note(&format!("\n{}", consequences(&quorum)));
     permission.obtain_typed(
@@ -42,8 +42,8 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
     )?;
     if permission == Permission::Ask {
         // Reading and typing take time, in which a member with more data may have come back.
-        let again = look(session, endpoint).await?;
-        may_go_on(&again.1, endpoint, &args)?;
+        let again = fetch_quorum(session, endpoint).await?;
+        check_survivor(&again.1, endpoint, &args)?;
         contact = again.0;
     }
     let request = v1::RecoverQuorumRequest {
@@ -51,9 +51,9 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
         survivor: quorum.name.clone(),
         generation: quorum.generation,
     };
-    let end = Instant::now() + session.timeout;
+    let deadline = Instant::now() + session.timeout;
     let submitted = contact.client.recover_quorum(request);
-    let reply = session.answer(submitted).await?;
+    let reply = session.send_once(submitted).await?;
     let text = format!(
         "{} goes on alone in generation {}, epoch {}; it starts anew",
         quorum.name, reply.generation, reply.epoch
@@ -69,11 +69,11 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
         return print(session, &done);
     }
     note(&done.text);
-    opened(session, end, done).await
+    wait_for_primary(session, deadline, done).await
 }
 
 /// Fails unless the queried member is the right one to recover from.
-fn may_go_on(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result {
+fn check_survivor(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result {
     if args.confirm != quorum.cluster_id {
         return Err(CtlError::Usage(format!(
             "--confirm {} is not the id of this cluster: {endpoint} belongs to cluster {} ({}); \
@@ -85,13 +85,13 @@ fn may_go_on(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result
         obstacle.clone()
     } else if args.allow_data_loss {
         return Ok(());
-    } else if let Some(better) = furthest(quorum) {
+    } else if let Some(better) = furthest_ahead(quorum) {
         format!(
             "{}: go on with that one instead (--endpoint {}), or give that up with --allow-data-loss",
-            has_more(quorum, better),
+            describe_extra_wal(quorum, better),
             better.address
         )
-    } else if let Some(unknown) = unknown(quorum) {
+    } else if let Some(unknown) = member_with_unknown_wal(quorum) {
         // A member whose PostgreSQL is still starting has not reported its data yet, and an unknown
         // loss is not the same as none.
         format!(
@@ -109,7 +109,7 @@ fn may_go_on(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result
 
 /// Returns the only endpoint. Several are refused, because the operation is not forwarded and must
 /// not run twice.
-fn the_only_one(session: &Session) -> Result<&Endpoint> {
+fn single_endpoint(session: &Session) -> Result<&Endpoint> {
     match &session.endpoints[..] {
         [endpoint] => Ok(endpoint),
         endpoints => Err(CtlError::Usage(format!(
@@ -120,20 +120,20 @@ fn the_only_one(session: &Session) -> Result<&Endpoint> {
     }
 }
 
-async fn look(session: &Session, endpoint: &Endpoint) -> Result<(Contact, Quorum)> {
-    let question = |mut client: Client| async move { client.quorum(v1::QuorumRequest {}).await };
-    let reply = session.ask(question).await?;
-    let contact = greet(endpoint, Instant::now() + session.timeout).await;
+async fn fetch_quorum(session: &Session, endpoint: &Endpoint) -> Result<(Contact, Quorum)> {
+    let request = |mut client: Client| async move { client.quorum(v1::QuorumRequest {}).await };
+    let reply = session.query(request).await?;
+    let contact = connect_member(endpoint, Instant::now() + session.timeout).await;
     let contact = contact.map_err(|failure| CtlError::Refused(failure.text()))?;
     Ok((contact, reply.into()))
 }
 
 /// Waits until the member serves writes in its new generation.
-async fn opened(session: &Session, end: Instant, mut done: Recovery) -> Result {
-    let endpoint = the_only_one(session)?;
-    let mut told = String::new();
-    while Instant::now() < end {
-        if let Ok(contact) = greet(endpoint, end).await {
+async fn wait_for_primary(session: &Session, deadline: Instant, mut done: Recovery) -> Result {
+    let endpoint = single_endpoint(session)?;
+    let mut last_detail = String::new();
+    while Instant::now() < deadline {
+        if let Ok(contact) = connect_member(endpoint, deadline).await {
             let status = contact.status;
             if status.generation == done.generation
                 && status.primary.as_ref() == Some(&done.primary)
@@ -147,15 +147,15 @@ async fn opened(session: &Session, end: Instant, mut done: Recovery) -> Result {
                 return print(session, &done);
             }
             let detail = status.detail.or(status.reason).unwrap_or_default();
-            if status.generation == done.generation && !detail.is_empty() && detail != told {
+            if status.generation == done.generation && !detail.is_empty() && detail != last_detail {
                 note(&detail);
-                told = detail;
+                last_detail = detail;
             }
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(CtlError::OutcomeUnknown(format!(
-        "{} goes on in generation {} and did not become primary in time: {told}",
+        "{} goes on in generation {} and did not become primary in time: {last_detail}",
         done.primary, done.generation
     )))
 }

@@ -5,8 +5,8 @@ use pgha_core::Reason;
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
 
-use super::change::{self, Handover, TO_THE_END, done, possible};
-use super::operate::{ONE_MEMBER, data_members, maintain};
+use super::change::{self, Handover, WAIT_FOR_COMPLETION, print_done, print_dry_run};
+use super::operate::{MEMBER_TIMEOUT, data_members, maintain};
 use super::wait;
 use crate::cli::operate::RestartArgs;
 use crate::cli::{DryRun, WaitArgs};
@@ -18,7 +18,7 @@ use crate::session::{Contact, Session};
 /// A replica stops replaying if one of these is lower than on its primary (manual, 27.4.3
 /// "Administrator's Overview"). So they are raised on the replicas first, and lowered on the
 /// primary first.
-const LIMITS: [&str; 5] = [
+const HOT_STANDBY_LIMITS: [&str; 5] = [
     "max_connections",
     "max_locks_per_transaction",
     "max_prepared_transactions",
@@ -34,8 +34,8 @@ pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
     if let Some(name) = args.name.clone() {
         if args.in_place && primary.as_ref() == Some(&name) {
             if dry.dry_run {
-                let text = change::would(session, contact, Handover::Restart).await?;
-                return possible(session, &text);
+                let text = change::dry_run_handover(session, contact, Handover::Restart).await?;
+                return print_dry_run(session, &text);
             }
             permission.obtain(&format!(
                 "Restart {name}, the primary, in its place? Writes wait until it is back."
@@ -44,19 +44,19 @@ pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
             return change::print(session, restarts.await?);
         }
         permission.obtain(&format!("Restart PostgreSQL of {name}?"))?;
-        let ended = maintain(session, &name, What::Restart, dry, &args.wait).await?;
+        let result = maintain(session, &name, What::Restart, dry, &args.wait).await?;
         return match (dry.dry_run, args.wait.no_wait) {
-            (true, _) => possible(session, &format!("{name} restarts")),
-            (false, true) => change::print(session, ended),
-            (false, false) => done(session, format!("{name} was restarted")),
+            (true, _) => print_dry_run(session, &format!("{name} restarts")),
+            (false, true) => change::print(session, result),
+            (false, false) => print_done(session, format!("{name} was restarted")),
         };
     }
     let outcome = rolling(session, contact, permission, &args).await?;
     match (outcome, dry.dry_run) {
-        (None, _) => done(session, "no member waits for a restart".to_owned()),
-        (Some(text), true) => possible(session, &text),
+        (None, _) => print_done(session, "no member waits for a restart".to_owned()),
+        (Some(text), true) => print_dry_run(session, &text),
         (Some(_), false) if args.wait.no_wait => change::print(session, change::submitted_only()),
-        (Some(text), false) => done(session, text),
+        (Some(text), false) => print_done(session, text),
     }
 }
 
@@ -81,19 +81,19 @@ pub(super) async fn rolling(
         .into_iter()
         .partition(|name| Some(name) != contact.status.primary.as_ref());
     let serving = serving.first();
-    let limits = Limits::of(&contact);
-    let stays = limits.lowered || args.in_place || data_members(&contact).count() == 1;
-    if serving.is_some() && !stays {
+    let limits = LimitChanges::of(&contact);
+    let in_place = limits.lowered || args.in_place || data_members(&contact).count() == 1;
+    if serving.is_some() && !in_place {
         change::warn_before_handover(&contact, None).await;
     }
-    let handover = if stays {
+    let handover = if in_place {
         Handover::Restart
     } else {
         Handover::To(None)
     };
     if args.dry.dry_run {
         for name in &replicas {
-            maintain(session, name, What::Restart, args.dry, &TO_THE_END).await?;
+            maintain(session, name, What::Restart, args.dry, &WAIT_FOR_COMPLETION).await?;
         }
         let begins = if limits.lowered {
             "; then "
@@ -101,14 +101,16 @@ pub(super) async fn rolling(
             "; at last "
         };
         let primary = match serving {
-            Some(_) => begins.to_owned() + &change::would(session, contact, handover).await?,
+            Some(_) => {
+                begins.to_owned() + &change::dry_run_handover(session, contact, handover).await?
+            }
             None => String::new(),
         };
         return Ok(Some(format!(
             "{listed} restart, one after the other{primary}"
         )));
     }
-    let primary = match (serving, stays) {
+    let primary = match (serving, in_place) {
         (None, _) => "",
         (_, true) if limits.lowered => {
             " The primary restarts in its place, and writes wait until it is back: its replicas cannot have less than it has."
@@ -121,17 +123,17 @@ pub(super) async fn rolling(
         None => restart_each(session, &replicas, &args.wait).await?,
         Some(name) if limits.lowered => {
             if limits.raised {
-                restart_each(session, &replicas, &TO_THE_END).await?;
+                restart_each(session, &replicas, &WAIT_FOR_COMPLETION).await?;
             }
             restart_primary(session, name, &replicas).await?;
             restart_each(session, &replicas, &args.wait).await?;
         }
         Some(name) => {
-            restart_each(session, &replicas, &TO_THE_END).await?;
+            restart_each(session, &replicas, &WAIT_FOR_COMPLETION).await?;
             change::hand_over(session, session.contact().await?, handover, &args.wait).await?;
-            if !stays && !args.wait.no_wait {
+            if !in_place && !args.wait.no_wait {
                 note(&format!("{name} starts as a replica"));
-                wait::for_replica(session, name, session.timeout_or(ONE_MEMBER)).await?;
+                wait::for_replica(session, name, session.timeout_or(MEMBER_TIMEOUT)).await?;
             }
         }
     }
@@ -144,19 +146,19 @@ fn is_stopped(member: &&v1::MemberStatus) -> bool {
 }
 
 /// The arguments of `restart --pending --yes`.
-pub(super) const PENDING: RestartArgs = RestartArgs {
+pub(super) const PENDING_ARGS: RestartArgs = RestartArgs {
     name: None,
     rolling: false,
     pending: true,
     in_place: false,
-    wait: TO_THE_END,
+    wait: WAIT_FOR_COMPLETION,
     dry: DryRun { dry_run: false },
 };
 
 /// Restarts the members with a pending restart, as a step of another command.
 pub(super) async fn pending(session: &Session) -> Result {
     let contact = session.contact().await?;
-    rolling(session, contact, Permission::Given, &PENDING)
+    rolling(session, contact, Permission::Given, &PENDING_ARGS)
         .await
         .map(drop)
 }
@@ -167,7 +169,7 @@ async fn restart_each(session: &Session, replicas: &[String], wait: &WaitArgs) -
     for (at, name) in replicas.iter().enumerate() {
         note(&format!("{name} restarts"));
         let is_last = at + 1 == replicas.len();
-        let wait = if is_last { wait } else { &TO_THE_END };
+        let wait = if is_last { wait } else { &WAIT_FOR_COMPLETION };
         maintain(session, name, What::Restart, DryRun::default(), wait).await?;
     }
     Ok(())
@@ -179,32 +181,40 @@ async fn restart_primary(session: &Session, name: &str, replicas: &[String]) -> 
     note(&format!("{name} restarts in its place"));
     let contact = session.contact().await?;
     let before = contact.status.epoch;
-    change::hand_over(session, contact, Handover::Restart, &TO_THE_END).await?;
-    wait::for_replay(session, before, replicas, session.timeout_or(ONE_MEMBER)).await
+    change::hand_over(session, contact, Handover::Restart, &WAIT_FOR_COMPLETION).await?;
+    wait::for_replay(
+        session,
+        before,
+        replicas,
+        session.timeout_or(MEMBER_TIMEOUT),
+    )
+    .await
 }
 
 /// How the pending restart changes the hot standby limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Limits {
+struct LimitChanges {
     /// A limit decreases on the primary.
     lowered: bool,
     /// A limit increases on some member.
     raised: bool,
 }
 
-impl Limits {
+impl LimitChanges {
     fn of(contact: &Contact) -> Self {
         let mut limits = Self::default();
         for member in data_members(contact) {
-            let serves = contact.status.primary.as_ref() == Some(&member.name);
+            let is_primary = contact.status.primary.as_ref() == Some(&member.name);
             let waiting = member.restart_values.iter();
-            for (_, value) in waiting.filter(|(name, _)| LIMITS.contains(&name.as_str())) {
+            for (_, value) in
+                waiting.filter(|(name, _)| HOT_STANDBY_LIMITS.contains(&name.as_str()))
+            {
                 let number = |text: &str| text.parse::<u64>().ok();
                 let numbers = number(&value.running).zip(number(&value.configured));
                 let Some((running, configured)) = numbers else {
                     continue;
                 };
-                limits.lowered |= serves && configured < running;
+                limits.lowered |= is_primary && configured < running;
                 limits.raised |= configured > running;
             }
         }

@@ -8,9 +8,9 @@ use pgha_proto::v1::run_backup_request::What;
 use pgha_proto::v1::{self, Restored};
 use tokio::time::{Duration, sleep};
 
-use super::backup::{list, request, run_by_member};
-use super::change::{self, TO_THE_END, done, print, watch};
-use super::operate::{data_names, order};
+use super::backup::{list, request, run_on_member};
+use super::change::{self, WAIT_FOR_COMPLETION, follow_operation, print, print_done};
+use super::operate::{data_names, submit};
 use super::{status, wait};
 use crate::cli::operate::{RestoreArgs, RestoreCommand};
 use crate::cli::{DryRun, WaitArgs};
@@ -19,10 +19,10 @@ use crate::error::{CtlError, Result};
 use crate::output::note;
 use crate::session::Session;
 
-const STOPS_WITHIN: Duration = Duration::from_secs(120);
+const STATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The failover is submitted before its target starts, so that the target cannot follow the former
 /// primary.
-const ONLY_ORDER: WaitArgs = WaitArgs {
+const SUBMIT_ONLY: WaitArgs = WaitArgs {
     yes: true,
     no_wait: true,
 };
@@ -32,7 +32,7 @@ pub(crate) async fn run(session: &Session, args: RestoreArgs) -> Result {
         None => {
             let member = match args.on {
                 Some(member) => member,
-                None => replica(session).await?,
+                None => pick_replica(session).await?,
             };
             let target = args.to.map(|target| target.to_string());
             let request = v1::RunBackupRequest {
@@ -41,15 +41,18 @@ pub(crate) async fn run(session: &Session, args: RestoreArgs) -> Result {
                 member,
                 ..request(What::Restore)
             };
-            print(session, run_by_member(session, request, &TO_THE_END).await?)
+            print(
+                session,
+                run_on_member(session, request, &WAIT_FOR_COMPLETION).await?,
+            )
         }
         Some(RestoreCommand::Accept { yes }) => accept(session, Permission::from_flag(yes)?).await,
         Some(RestoreCommand::Cancel) => cancel(session).await,
     }
 }
 
-async fn replica(session: &Session) -> Result<String> {
-    let status = status::ask(session).await?;
+async fn pick_replica(session: &Session) -> Result<String> {
+    let status = status::fetch(session).await?;
     let mut members = status.members.into_iter();
     let replica = members.find(|member| member.role == "replica" && member.state == "streaming");
     replica.map(|member| member.name).ok_or_else(|| {
@@ -58,22 +61,22 @@ async fn replica(session: &Session) -> Result<String> {
 }
 
 /// Runs a backup operation on the given member.
-async fn ask(session: &Session, member: &str, what: What) -> Result<Done> {
+async fn run_on(session: &Session, member: &str, what: What) -> Result<Done> {
     let request = v1::RunBackupRequest {
         member: member.to_owned(),
         ..request(what)
     };
-    run_by_member(session, request, &TO_THE_END).await
+    run_on_member(session, request, &WAIT_FOR_COMPLETION).await
 }
 
-async fn waiting(session: &Session) -> Result<Restored> {
+async fn pending_restore(session: &Session) -> Result<Restored> {
     let restored = list(session).await?.restored;
     let none = "there is no restored data: `pgha-ctl restore --to TIME` comes first";
     restored.ok_or_else(|| CtlError::Refused(none.to_owned()))
 }
 
 async fn accept(session: &Session, permission: Permission) -> Result {
-    let restored = waiting(session).await?;
+    let restored = pending_restore(session).await?;
     let (member, until) = (&restored.member, &restored.until);
     permission.obtain(&format!(
         "Go on with the data of {member} as of {until}? All that was written later WILL BE LOST, and no member serves until \
@@ -81,51 +84,53 @@ async fn accept(session: &Session, permission: Permission) -> Result {
     ))?;
     let contact = session.contact().await?;
     let names = data_names(&contact);
-    let former = status::ask(session).await?;
+    let former = status::fetch(session).await?;
     if !restored.is_placed {
         let served = former.primary.is_some();
         if served {
-            archive_the_last(session, member).await;
+            archive_final_wal(session, member).await;
         }
-        if let Err(error) = place(session, member, names.clone()).await {
+        if let Err(error) = install_restored_data(session, member, names.clone()).await {
             // If only the reply was lost, the data is installed, and a retry continues from there.
-            let is_as_before = waiting(session).await.is_ok_and(|now| !now.is_placed);
+            let is_as_before = pending_restore(session)
+                .await
+                .is_ok_and(|now| !now.is_placed);
             if served && is_as_before {
-                set(session, Change::Start, names).await?;
+                submit_for_members(session, Change::Start, names).await?;
             }
             return Err(error);
         }
     }
-    back_again(session, member).await?;
+    wait_for_restart(session, member).await?;
     let mut contact = session.contact().await?;
-    let request = change::failover_to(session, &contact, member.clone());
+    let request = change::failover_request(session, &contact, member.clone());
     let submitted = contact.client.failover(request);
-    watch(&ONLY_ORDER, session.timeout, submitted).await?;
-    set(session, Change::Start, vec![member.clone()]).await?;
+    follow_operation(&SUBMIT_ONLY, session.timeout, submitted).await?;
+    submit_for_members(session, Change::Start, vec![member.clone()]).await?;
     note(&wait::for_primary(session).await?);
     let others = names.into_iter().filter(|name| name != member).collect();
-    set(session, Change::Start, others).await?;
+    submit_for_members(session, Change::Start, others).await?;
     let later = former.timeline.map_or_else(String::new, |timeline| {
         format!(". What came later: `pgha-ctl restore --to TIME --timeline {timeline}`")
     });
     let text = format!(
         "the cluster goes on with the data as of {until}; the other members take it over from {member}{later}"
     );
-    done(session, text)
+    print_done(session, text)
 }
 
-async fn place(session: &Session, member: &str, names: Vec<String>) -> Result {
+async fn install_restored_data(session: &Session, member: &str, names: Vec<String>) -> Result {
     note("PostgreSQL of every member stops");
-    set(session, Change::Stop, names).await?;
+    submit_for_members(session, Change::Stop, names).await?;
     let is_stopped = |member: &Member| member.state == "stopped";
-    until(session, member, "it does not stop", is_stopped).await?;
-    note(&ask(session, member, What::Place).await?.text);
+    wait_for_member(session, member, "it does not stop", is_stopped).await?;
+    note(&run_on(session, member, What::Place).await?.text);
     Ok(())
 }
 
 /// Archives the latest WAL, because the changes discarded now may be needed later.
-async fn archive_the_last(session: &Session, member: &str) {
-    if let Err(error) = ask(session, "", What::Check).await {
+async fn archive_final_wal(session: &Session, member: &str) {
+    if let Err(error) = run_on(session, "", What::Check).await {
         note(&format!(
             "the last changes are not in the repository, and stay only in what {member} keeps of its former data: {error}"
         ));
@@ -133,37 +138,41 @@ async fn archive_the_last(session: &Session, member: &str) {
 }
 
 async fn cancel(session: &Session) -> Result {
-    let restored = waiting(session).await?;
-    let given_up = ask(session, &restored.member, What::GiveUp).await?;
+    let restored = pending_restore(session).await?;
+    let discarded = run_on(session, &restored.member, What::GiveUp).await?;
     if restored.is_placed {
-        back_again(session, &restored.member).await?;
+        wait_for_restart(session, &restored.member).await?;
         let contact = session.contact().await?;
-        set(session, Change::Start, data_names(&contact)).await?;
+        submit_for_members(session, Change::Start, data_names(&contact)).await?;
     }
-    print(session, given_up)
+    print(session, discarded)
 }
 
-async fn set(session: &Session, change: fn(v1::Names) -> Change, names: Vec<String>) -> Result {
+async fn submit_for_members(
+    session: &Session,
+    change: fn(v1::Names) -> Change,
+    names: Vec<String>,
+) -> Result {
     let change = change(v1::Names { names });
-    order(session, change, DryRun::default()).await.map(drop)
+    submit(session, change, DryRun::default()).await.map(drop)
 }
 
 /// Waits for the member's sidecar to restart with the swapped data directory.
-async fn back_again(session: &Session, name: &str) -> Result {
+async fn wait_for_restart(session: &Session, name: &str) -> Result {
     sleep(Duration::from_secs(1)).await;
     let is_back = |member: &Member| member.state != "unreachable";
-    until(session, name, "it does not come back", is_back).await
+    wait_for_member(session, name, "it does not come back", is_back).await
 }
 
-async fn until(
+async fn wait_for_member(
     session: &Session,
     name: &str,
     why: &str,
-    is_so: impl Fn(&Member) -> bool,
+    predicate: impl Fn(&Member) -> bool,
 ) -> Result {
-    let missing = |status: &Status| match status.member(name).is_some_and(&is_so) {
+    let missing = |status: &Status| match status.member(name).is_some_and(&predicate) {
         true => None,
         false => Some(format!("{name}: {why}; repeat the command once it does")),
     };
-    wait::until(session, STOPS_WITHIN, missing).await.map(drop)
+    wait::until(session, STATE_TIMEOUT, missing).await.map(drop)
 }

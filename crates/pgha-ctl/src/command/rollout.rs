@@ -8,15 +8,17 @@ use pgha_proto::json::status::Status;
 use semver::Version;
 
 use super::member;
-use super::status::{self, answers, version};
+use super::status::{self, is_reachable, version};
 use crate::error::{CtlError, Result};
 use crate::output;
 use crate::session::Session;
 
 pub(crate) async fn run(session: &Session) -> Result {
-    let status = ask(session).await?;
-    let rollout = rollout(&status, env!("CARGO_PKG_VERSION"));
-    session.print(&rollout, |rollout| text(rollout) + &replacements(&status))?;
+    let status = fetch_status(session).await?;
+    let rollout = plan_rollout(&status, env!("CARGO_PKG_VERSION"));
+    session.print(&rollout, |rollout| {
+        text(rollout) + &replacement_hints(&status)
+    })?;
     if !rollout.obstacles.is_empty() {
         let obstacles = rollout.obstacles.join("; ");
         let text = format!("the next member has to wait: {obstacles}");
@@ -27,32 +29,34 @@ pub(crate) async fn run(session: &Session) -> Result {
 
 /// Fetches the status from a member that knows the others' versions. Release 0.1.0 does not, and
 /// would keep naming an upgraded member as next, so the members that it lists are queried too.
-async fn ask(session: &Session) -> Result<Status> {
-    let status = status::ask(session).await?;
+async fn fetch_status(session: &Session) -> Result<Status> {
+    let status = status::fetch(session).await?;
     if status.feature_level.is_some() || !status.quorum {
         return Ok(status);
     }
     let addresses = status.members.iter().filter_map(|m| m.raft.as_deref());
     let members = addresses.filter_map(|address| address.parse().ok());
-    let members = session.at(members.collect());
-    let newer = status::ask(&members).await.ok();
+    let members = session.with_endpoints(members.collect());
+    let newer = status::fetch(&members).await.ok();
     let newer = newer.filter(|newer| newer.quorum && newer.feature_level.is_some());
     Ok(newer.unwrap_or(status))
 }
 
-fn rollout(status: &Status, own: &str) -> Rollout {
+fn plan_rollout(status: &Status, own: &str) -> Rollout {
     let members = status.members.iter().map(|member| Runs {
         name: member.name.clone(),
         role: member.role.clone(),
-        version: answers(member).then(|| version(member).to_owned()),
+        version: is_reachable(member).then(|| version(member).to_owned()),
     });
     let members: Vec<Runs> = members.collect();
     let known = members
         .iter()
         .filter_map(|member| member.version.as_deref());
-    let target = known.chain([own]).max_by(|left, right| order(left, right));
+    let target = known
+        .chain([own])
+        .max_by(|left, right| compare_versions(left, right));
     let target = target.unwrap_or(own).to_owned();
-    let is_behind = |version: &str| order(version, &target) == Ordering::Less;
+    let is_behind = |version: &str| compare_versions(version, &target) == Ordering::Less;
     let is_old = |member: &&Runs| member.version.as_deref().is_some_and(is_behind);
     // Replacing the Raft leader costs an election, and replacing the primary a handover, so both
     // come last.
@@ -88,8 +92,8 @@ fn obstacles(status: &Status) -> Vec<String> {
     }
     for member in &status.members {
         let (name, state) = (&member.name, &member.state);
-        let is_well = matches!(state.as_str(), "running" | "streaming");
-        if !is_well {
+        let is_healthy = matches!(state.as_str(), "running" | "streaming");
+        if !is_healthy {
             obstacles.push(format!("{name} is {state}"));
         } else if !status.raft.voters.contains(name) {
             obstacles.push(format!("{name} has no vote yet"));
@@ -105,7 +109,7 @@ fn obstacles(status: &Status) -> Vec<String> {
 
 /// Compares by SemVer precedence: `0.10.2` is above `0.9.3`, and a member on `0.2.0-rc1` still
 /// needs `0.2.0`. An unparsable version sorts lowest.
-fn order(left: &str, right: &str) -> Ordering {
+fn compare_versions(left: &str, right: &str) -> Ordering {
     match (Version::parse(left), Version::parse(right)) {
         (Ok(left), Ok(right)) => left.cmp_precedence(&right),
         (left, right) => left.is_ok().cmp(&right.is_ok()),
@@ -114,12 +118,12 @@ fn order(left: &str, right: &str) -> Ordering {
 
 /// Explains how to replace unreachable members. They cannot be removed until the feature level
 /// rises, which waits for every member.
-fn replacements(status: &Status) -> String {
-    let away = status.members.iter().filter(|member| !answers(member));
-    let lines = away.map(|member| {
+fn replacement_hints(status: &Status) -> String {
+    let unreachable = status.members.iter().filter(|member| !is_reachable(member));
+    let lines = unreachable.map(|member| {
         format!(
             "start {name}; if its host is gone for ever, have a new one take its place: `{}`\n",
-            member::command_for(&member.name, status),
+            member::join_command(&member.name, status),
             name = member.name,
         )
     });
@@ -132,7 +136,7 @@ fn text(rollout: &Rollout) -> String {
         [member.name.clone(), member.role.clone(), version]
     };
     let rows = rollout.members.iter().map(row);
-    let mut text = output::of(&["MEMBER", "ROLE", "VERSION"], rows);
+    let mut text = output::format_table(&["MEMBER", "ROLE", "VERSION"], rows);
     let target = &rollout.target;
     text += &match (&rollout.next, rollout.next_is_primary) {
         _ if !rollout.obstacles.is_empty() => {
@@ -202,7 +206,7 @@ mod tests {
             ([None, new, new], Some("n1")),
             ([new, new, new], None),
         ] {
-            let rollout = rollout(&status(versions), "0.2.0");
+            let rollout = plan_rollout(&status(versions), "0.2.0");
             assert_eq!(rollout.next.as_deref(), next, "{versions:?}");
             assert_eq!(rollout.done, next.is_none());
             assert_eq!(rollout.next_is_primary, next == Some("n1"));
@@ -218,27 +222,27 @@ mod tests {
             // would be done.
             (["0.2.0", "0.2.0", "0.2.0-rc1"], "0.2.0-rc2", "0.2.0"),
         ] {
-            let rollout = rollout(&status(versions.map(Some)), own);
-            let told = (rollout.target.as_str(), rollout.next.as_deref());
-            assert_eq!(told, (target, Some("n3")));
+            let rollout = plan_rollout(&status(versions.map(Some)), own);
+            let actual = (rollout.target.as_str(), rollout.next.as_deref());
+            assert_eq!(actual, (target, Some("n3")));
             assert!(!rollout.done);
         }
     }
 
     #[test]
-    fn a_voter_without_a_primary_holds_the_next_one_back() {
+    fn a_voter_that_grants_no_lease_yet_blocks_the_rollout() {
         let mut status = status([None, None, Some("0.2.0")]);
         status.members[2].supports_primary = Some(false);
-        let obstacles = rollout(&status, "0.2.0").obstacles;
-        let is_told = obstacles[0].starts_with("n3 has just started");
-        assert!(is_told, "{obstacles:?}");
+        let obstacles = plan_rollout(&status, "0.2.0").obstacles;
+        let is_reported = obstacles[0].starts_with("n3 has just started");
+        assert!(is_reported, "{obstacles:?}");
     }
 
     #[test]
-    fn a_member_that_is_away_holds_the_next_one_back() {
+    fn an_unreachable_member_blocks_the_rollout() {
         let mut status = status([None, None, Some("0.2.0")]);
         status.members[2].state = "unreachable".to_owned();
-        let rollout = rollout(&status, "0.2.0");
+        let rollout = plan_rollout(&status, "0.2.0");
         assert_eq!(rollout.next, None);
         assert_eq!(rollout.obstacles, ["n3 is unreachable"]);
         assert!(text(&rollout).contains("not now: n3 is unreachable"));
@@ -247,15 +251,15 @@ mod tests {
 
     /// Otherwise the rollout could never finish, because no member can be removed until it has.
     #[test]
-    fn the_place_of_a_host_that_is_lost_can_be_taken() {
+    fn a_lost_host_can_be_replaced() {
         let mut status = status([None, None, Some("0.2.0")]);
         status.cluster = "main".to_owned();
         for member in &mut status.members {
             member.raft = Some(format!("{}:7400", member.name));
         }
-        assert_eq!(replacements(&status), "");
+        assert_eq!(replacement_hints(&status), "");
         status.members[2].state = "unreachable".to_owned();
-        let text = replacements(&status);
+        let text = replacement_hints(&status);
         let command = "`pgha run --name n3 --join n1:7400,n2:7400`";
         assert!(text.contains(command), "{text}");
     }

@@ -15,15 +15,15 @@ use pgha_tls::Identity;
 use serde::Serialize;
 
 use super::change;
-use crate::cli::{NewIdentityArgs, ProofArgs, RotateArgs};
+use crate::cli::{CredentialArgs, NewIdentityArgs, RotateArgs};
 use crate::confirm::Permission;
-use crate::credentials::by;
+use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::session::Session;
 use crate::{credentials, output};
 
 /// Rotation only writes files, which is quick even on a slow disk.
-const ROTATION_MAX: Duration = Duration::from_secs(120);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Rotates the secret on the members.
 pub(crate) async fn rotate(session: &Session, args: RotateArgs) -> Result {
@@ -32,17 +32,18 @@ pub(crate) async fn rotate(session: &Session, args: RotateArgs) -> Result {
         "Replace the secret on every member? Identities that were made from it end, and members that are left out need the \
          new file.",
     )?;
-    let mut client = session.operate().await?;
+    let mut client = session.operate_client().await?;
     let request = v1::RotateSecretRequest {
         passed_on_by: None,
-        by: by(),
+        by: caller_name(),
         without: args.without,
         dry_run: args.dry.dry_run,
     };
-    let within = session.timeout_or(ROTATION_MAX);
-    let rotated = change::watch(&args.wait, within, client.rotate_secret(request)).await?;
+    let within = session.timeout_or(ROTATION_TIMEOUT);
+    let rotated =
+        change::follow_operation(&args.wait, within, client.rotate_secret(request)).await?;
     if args.dry.dry_run {
-        return change::possible(session, &rotated.text);
+        return change::print_dry_run(session, &rotated.text);
     }
     change::print(session, rotated)
 }
@@ -92,7 +93,7 @@ fn text(secrets: &Secrets) -> String {
             output::cell(member.also_accepted.as_ref()),
         ]
     };
-    let table = output::of(
+    let table = output::format_table(
         &["MEMBER", "OWN", "ALSO ACCEPTED"],
         secrets.members.iter().map(row),
     );
@@ -110,7 +111,7 @@ fn text(secrets: &Secrets) -> String {
 const DAY: u64 = 24 * 60 * 60;
 
 #[derive(Serialize)]
-struct Written {
+struct NewIdentity {
     file: PathBuf,
     name: String,
     role: String,
@@ -118,13 +119,17 @@ struct Written {
 }
 
 /// Issues an identity and writes it to a file, without contacting a member.
-pub(crate) fn new_identity(session: &Session, proof: &ProofArgs, args: NewIdentityArgs) -> Result {
-    let secret = credentials::secret(proof)?.ok_or_else(|| {
+pub(crate) fn new_identity(
+    session: &Session,
+    auth: &CredentialArgs,
+    args: NewIdentityArgs,
+) -> Result {
+    let secret = credentials::secret(auth)?.ok_or_else(|| {
         let text = "an identity is made from the cluster's secret: give --secret-file FILE, the file that the members have";
         CtlError::Usage(text.to_owned())
     })?;
-    let ends = SystemTime::now() + Duration::from_secs(args.days * DAY);
-    let text = Identity::issue(&secret, &args.name, args.role, Some(ends));
+    let expires = SystemTime::now() + Duration::from_secs(args.days * DAY);
+    let text = Identity::issue(&secret, &args.name, args.role, Some(expires));
     let text = text.map_err(|error| CtlError::Refused(error.to_string()))?;
     let file = args
         .file
@@ -141,12 +146,13 @@ pub(crate) fn new_identity(session: &Session, proof: &ProofArgs, args: NewIdenti
             file.display()
         ))
     })?;
-    let ends = Timestamp::try_from(ends).map_err(|error| CtlError::Refused(error.to_string()))?;
-    let written = Written {
+    let expires =
+        Timestamp::try_from(expires).map_err(|error| CtlError::Refused(error.to_string()))?;
+    let written = NewIdentity {
         file,
         name: args.name,
         role: args.role.to_string(),
-        ends: ends.to_zoned(TimeZone::UTC).date().to_string(),
+        ends: expires.to_zoned(TimeZone::UTC).date().to_string(),
     };
     session.print(&written, |written| {
         format!(

@@ -17,18 +17,20 @@ use tonic::Code;
 use super::events;
 use crate::cli::{ApplyArgs, EditArgs, SetArgs};
 use crate::confirm::Permission;
-use crate::credentials::by;
+use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output;
-use crate::session::{Answer, Client, Failure, Session, change_failed, is_for_later, too_late};
+use crate::session::{
+    Client, Failure, RpcResult, Session, change_error, deadline_exceeded, is_retryable,
+};
 
 /// Enough attempts to outlast an election.
 const TRIES_MAX: u32 = 10;
-const TRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A new or upgraded cluster chooses these automatically, so omitting them from a file does not
 /// reset them.
-const OF_NEW_CLUSTERS: [&str; 4] = [
+const AUTO_CHOSEN_KEYS: [&str; 4] = [
     "failover.prefer",
     "proxy.client_addresses",
     "require_secret",
@@ -37,33 +39,33 @@ const OF_NEW_CLUSTERS: [&str; 4] = [
 
 /// The change that the user wants.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Change {
+struct SettingsEdit {
     values: BTreeMap<String, String>,
     unset: Vec<String>,
 }
 
 pub(crate) async fn show(session: &Session) -> Result {
-    session.print(&with_sizes(session).await?, text)
+    session.print(&fetch_with_sizes(session).await?, text)
 }
 
 /// The settings, and the sizes of the members that answer.
-pub(super) async fn with_sizes(session: &Session) -> Result<Settings> {
-    ask_for(session, v1::SettingsRequest { sizes: true }).await
+pub(super) async fn fetch_with_sizes(session: &Session) -> Result<Settings> {
+    fetch_with(session, v1::SettingsRequest { sizes: true }).await
 }
 
 /// The settings as any member knows them.
-pub(super) async fn ask(session: &Session) -> Result<Settings> {
-    ask_for(session, v1::SettingsRequest::default()).await
+pub(super) async fn fetch(session: &Session) -> Result<Settings> {
+    fetch_with(session, v1::SettingsRequest::default()).await
 }
 
-async fn ask_for(session: &Session, request: v1::SettingsRequest) -> Result<Settings> {
-    let question = |mut client: Client| async move { client.settings(request).await };
-    session.ask(question).await
+async fn fetch_with(session: &Session, request: v1::SettingsRequest) -> Result<Settings> {
+    let call = |mut client: Client| async move { client.settings(request).await };
+    session.query(call).await
 }
 
 pub(crate) async fn set(session: &Session, args: SetArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes)?;
-    let change = Change {
+    let change = SettingsEdit {
         values: args.values.into_iter().collect(),
         unset: args.unset,
     };
@@ -75,9 +77,9 @@ pub(crate) async fn set(session: &Session, args: SetArgs) -> Result {
 pub(super) async fn set_quietly(session: &Session, values: BTreeMap<String, String>) -> Result {
     let (mut client, before) = read(session).await?;
     let unset = Vec::new();
-    let request = Change { values, unset }.request(&before, false);
+    let request = SettingsEdit { values, unset }.request(&before, false);
     session
-        .answer(set_by_leader(&mut client, &request))
+        .send_once(set_with_retries(&mut client, &request))
         .await
         .map(drop)
 }
@@ -95,7 +97,7 @@ async fn read(session: &Session) -> Result<(Client, Settings)> {
     let mut client = session.contact().await?.client;
     let request = v1::SettingsRequest::default();
     let reply = timeout(session.timeout, client.settings(request)).await;
-    let reply = reply.unwrap_or_else(|_| Err(too_late()));
+    let reply = reply.unwrap_or_else(|_| Err(deadline_exceeded()));
     let settings = reply.map_err(|status| CtlError::Refused(Failure::from(status).text()))?;
     Ok((client, settings.into_inner()))
 }
@@ -105,11 +107,11 @@ async fn read(session: &Session) -> Result<(Client, Settings)> {
 async fn submit(
     session: &Session,
     (mut client, before): (Client, Settings),
-    change: Change,
+    change: SettingsEdit,
     permission: Permission,
     no_wait: bool,
 ) -> Result {
-    if change == Change::default() {
+    if change == SettingsEdit::default() {
         return session.print(&before, |_| "nothing changed\n".to_owned());
     }
     let lines = change.lines(&before);
@@ -117,7 +119,9 @@ async fn submit(
         "{lines}Change these settings of the whole cluster?"
     ))?;
     let request = change.request(&before, no_wait);
-    let after = session.answer(set_by_leader(&mut client, &request)).await?;
+    let after = session
+        .send_once(set_with_retries(&mut client, &request))
+        .await?;
     if no_wait {
         let submitted = SettingsChange {
             outcome: "submitted",
@@ -125,20 +129,23 @@ async fn submit(
         };
         return session.print(&submitted, |submitted| format!("{}\n", submitted.text));
     }
-    session.print(&after, |after| done(&before, after, &change))
+    session.print(&after, |after| format_result(&before, after, &change))
 }
 
 /// Retries while the member replies that it changed nothing, as release 0.1.0 does when Raft
 /// leadership moves. The version in the request prevents applying the change twice.
-async fn set_by_leader(client: &mut Client, request: &v1::SetSettingsRequest) -> Answer<Settings> {
+async fn set_with_retries(
+    client: &mut Client,
+    request: &v1::SetSettingsRequest,
+) -> RpcResult<Settings> {
     let mut tries = 1;
     loop {
         let reply = client.set_settings(request.clone()).await;
         match &reply {
-            Err(status) if tries < TRIES_MAX && is_for_later(status) => tries += 1,
+            Err(status) if tries < TRIES_MAX && is_retryable(status) => tries += 1,
             _ => return reply,
         }
-        sleep(TRY_PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -148,7 +155,7 @@ fn parse(text: &str) -> Result<BTreeMap<String, String>> {
     file::parse(text).map_err(refused)
 }
 
-impl Change {
+impl SettingsEdit {
     fn request(&self, before: &Settings, no_wait: bool) -> v1::SetSettingsRequest {
         v1::SetSettingsRequest {
             values: self.values.clone(),
@@ -156,7 +163,7 @@ impl Change {
             expected_version: Some(before.version),
             passed_on_by: None,
             no_wait,
-            by: by(),
+            by: caller_name(),
         }
     }
 
@@ -164,7 +171,7 @@ impl Change {
     fn lines(&self, before: &Settings) -> String {
         let mut text = String::new();
         for (key, value) in self.items() {
-            let old = shown(before, key);
+            let old = format_setting(before, key);
             let value = display_value(key, value);
             // Writing to a string cannot fail.
             let _ = writeln!(text, "  {key}: {old} -> {value}");
@@ -193,17 +200,17 @@ impl Change {
     }
 }
 
-fn done(before: &Settings, after: &Settings, change: &Change) -> String {
+fn format_result(before: &Settings, after: &Settings, change: &SettingsEdit) -> String {
     let mut text = format!("settings are at version {}\n", after.version);
     for (key, _) in change.items() {
-        let (old, new) = (shown(before, key), shown(after, key));
+        let (old, new) = (format_setting(before, key), format_setting(after, key));
         let _ = writeln!(text, "  {key}: {old} -> {new}");
     }
-    text.push_str(&pending(after));
+    text.push_str(&format_pending(after));
     text
 }
 
-fn shown<'a>(settings: &'a Settings, key: &str) -> &'a str {
+fn format_setting<'a>(settings: &'a Settings, key: &str) -> &'a str {
     let value = settings.values.get(key);
     value.map_or("unset", |value| display_value(key, value))
 }
@@ -214,14 +221,18 @@ fn text(settings: &Settings) -> String {
         let by = if is_changed { "by you" } else { "default" };
         [key.as_str(), display_value(key, value), by]
     });
-    let table = output::of(&["KEY", "VALUE", "SET"], rows);
-    let (version, own, pending) = (settings.version, own(settings), pending(settings));
+    let table = output::format_table(&["KEY", "VALUE", "SET"], rows);
+    let (version, own, pending) = (
+        settings.version,
+        format_local_parameters(settings),
+        format_pending(settings),
+    );
     let sizes = sizes::text(settings);
     format!("{table}version {version}\n{own}{pending}{sizes}")
 }
 
 /// Formats the parameters that members set in their local configuration.
-fn own(settings: &Settings) -> String {
+fn format_local_parameters(settings: &Settings) -> String {
     let mut text = String::new();
     for own in &settings.own_parameters {
         let values = own
@@ -234,7 +245,7 @@ fn own(settings: &Settings) -> String {
     text
 }
 
-fn pending(settings: &Settings) -> String {
+fn format_pending(settings: &Settings) -> String {
     if settings.restart_pending.is_empty() {
         return String::new();
     }
@@ -253,12 +264,12 @@ fn editable(settings: &Settings) -> String {
     text
 }
 
-fn difference(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Change {
+fn difference(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> SettingsEdit {
     let differs = |(key, value): &(&String, &String)| before.get(*key) != Some(*value);
     let values = after.iter().filter(differs);
     let values = values.map(|(key, value)| (key.clone(), value.clone()));
     let unset = before.keys().filter(|key| !after.contains_key(*key));
-    Change {
+    SettingsEdit {
         values: values.collect(),
         unset: unset.cloned().collect(),
     }
@@ -269,16 +280,16 @@ pub(crate) async fn apply(session: &Session, args: ApplyArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes || args.dry_run)?;
     let (mut client, before) = read(session).await?;
     let mut change = difference(&before.values, &wanted);
-    let goes_back =
-        |key: &String| before.changed.contains(key) && !OF_NEW_CLUSTERS.contains(&key.as_str());
-    change.unset.retain(goes_back);
+    let is_reset =
+        |key: &String| before.changed.contains(key) && !AUTO_CHOSEN_KEYS.contains(&key.as_str());
+    change.unset.retain(is_reset);
     if args.dry_run {
         let trial = Trial {
             outcome: "tried",
             changes: change.list(&before),
-            restarts: attempt(session, &mut client, &before, &change).await?,
+            restarts: validate(session, &mut client, &before, &change).await?,
         };
-        return session.print(&trial, |trial| tried(trial, &change, &before));
+        return session.print(&trial, |trial| format_trial(trial, &change, &before));
     }
     let shown = (client, before);
     submit(session, shown, change, permission, args.wait.no_wait).await
@@ -292,7 +303,7 @@ pub(super) async fn merge(
     dry_run: bool,
 ) -> Result<Vec<String>> {
     let (mut client, before) = read(session).await?;
-    let mut change = Change::default();
+    let mut change = SettingsEdit::default();
     for (key, value) in wanted {
         match value {
             None if before.changed.contains(key) => change.unset.push(key.clone()),
@@ -302,10 +313,12 @@ pub(super) async fn merge(
             _ => {}
         }
     }
-    let restarts = attempt(session, &mut client, &before, &change).await?;
-    if !dry_run && change != Change::default() {
+    let restarts = validate(session, &mut client, &before, &change).await?;
+    if !dry_run && change != SettingsEdit::default() {
         let request = change.request(&before, false);
-        session.answer(set_by_leader(&mut client, &request)).await?;
+        session
+            .send_once(set_with_retries(&mut client, &request))
+            .await?;
     }
     let line = |(key, value): (&str, &str)| {
         let waits = restarts
@@ -316,34 +329,34 @@ pub(super) async fn merge(
         } else {
             ""
         };
-        let (old, new) = (shown(&before, key), display_value(key, value));
+        let (old, new) = (format_setting(&before, key), display_value(key, value));
         format!("setting {key}: {old} -> {new}{when}")
     };
     Ok(change.items().map(line).collect())
 }
 
 /// Validates the change on the cluster and its members. Returns the parameters that need a restart.
-async fn attempt(
+async fn validate(
     session: &Session,
     client: &mut Client,
     before: &Settings,
-    change: &Change,
+    change: &SettingsEdit,
 ) -> Result<Vec<String>> {
-    if *change == Change::default() {
+    if *change == SettingsEdit::default() {
         return Ok(Vec::new());
     }
     let request = change.request(before, false);
     let reply = timeout(session.timeout, client.try_settings(request)).await;
-    match reply.unwrap_or_else(|_| Err(too_late())) {
+    match reply.unwrap_or_else(|_| Err(deadline_exceeded())) {
         Ok(reply) => Ok(reply.into_inner().restarts),
         Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
             "a member of release 0.1.0 cannot try settings: upgrade every member first, see `pgha-ctl upgrade --check`".to_owned(),
         )),
-        Err(status) => Err(change_failed(status)),
+        Err(status) => Err(change_error(status)),
     }
 }
 
-fn tried(trial: &Trial, change: &Change, before: &Settings) -> String {
+fn format_trial(trial: &Trial, change: &SettingsEdit, before: &Settings) -> String {
     if trial.changes.is_empty() {
         return "the settings are as in the file\n".to_owned();
     }
@@ -359,12 +372,12 @@ fn tried(trial: &Trial, change: &Change, before: &Settings) -> String {
 }
 
 pub(crate) async fn history(session: &Session) -> Result {
-    let events = events::ask(session).await?.into_iter();
+    let events = events::fetch(session).await?.into_iter();
     let entries: Vec<_> = events.filter_map(SettingsEntry::from_event).collect();
-    session.print(&entries, |entries| past(entries))
+    session.print(&entries, |entries| format_history(entries))
 }
 
-fn past(entries: &[SettingsEntry]) -> String {
+fn format_history(entries: &[SettingsEntry]) -> String {
     if entries.is_empty() {
         return "no change of settings is known; `pgha-ctl settings show` has what they are\n"
             .to_owned();
@@ -400,7 +413,7 @@ fn past(entries: &[SettingsEntry]) -> String {
             );
         }
     }
-    output::of(&["VERSION", "AT", "BY", "KEY", "FROM", "TO"], rows) + &refused
+    output::format_table(&["VERSION", "AT", "BY", "KEY", "FROM", "TO"], rows) + &refused
 }
 
 #[cfg(test)]
@@ -421,10 +434,10 @@ mod tests {
             ..Settings::default()
         };
         let unedited = parse(&editable(&settings)).expect("our own text");
-        assert_eq!(difference(&before, &unedited), Change::default());
+        assert_eq!(difference(&before, &unedited), SettingsEdit::default());
         let edited = parse("# note\n a = 5\n\nc=x=y\nd=%m \n").expect("valid");
         let change = difference(&before, &edited);
-        let wanted = Change {
+        let wanted = SettingsEdit {
             values: map(&[("a", "5")]),
             unset: vec!["b".to_owned()],
         };

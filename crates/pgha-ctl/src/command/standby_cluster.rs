@@ -4,8 +4,8 @@
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change as Wanted;
 
-use super::change::{done, possible, warn_before_handover};
-use super::operate::order;
+use super::change::{print_done, print_dry_run, warn_before_handover};
+use super::operate::submit;
 use super::wait;
 use crate::cli::DryRun;
 use crate::cli::operate::{DemoteArgs, PromoteArgs};
@@ -14,7 +14,7 @@ use crate::error::{CtlError, Result};
 use crate::session::Session;
 
 const PASSWORD_VARIABLE: &str = "PGHA_SOURCE_PASSWORD";
-const ONLY_LOOK: DryRun = DryRun { dry_run: true };
+const DRY_RUN: DryRun = DryRun { dry_run: true };
 
 pub(crate) async fn demote(session: &Session, args: DemoteArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.dry.dry_run)?;
@@ -26,8 +26,8 @@ pub(crate) async fn demote(session: &Session, args: DemoteArgs) -> Result {
         require_tls: args.require_tls,
     });
     warn_before_handover(&session.contact().await?, None).await;
-    match look_first(session, wanted, args.dry, permission).await? {
-        Some(text) => done(session, text),
+    match confirm_and_submit(session, wanted, args.dry, permission).await? {
+        Some(text) => print_done(session, text),
         None => Ok(()),
     }
 }
@@ -37,30 +37,30 @@ pub(crate) async fn promote(session: &Session, args: PromoteArgs) -> Result {
     let wanted = Wanted::PromoteCluster(v1::PromoteCluster {
         source_is_down: args.source_is_down,
     });
-    let Some(text) = look_first(session, wanted, args.dry, permission).await? else {
+    let Some(text) = confirm_and_submit(session, wanted, args.dry, permission).await? else {
         return Ok(());
     };
     if args.wait.no_wait {
-        return done(session, text);
+        return print_done(session, text);
     }
     let primary = wait::for_primary(session).await?;
-    done(session, format!("{primary}; {text}"))
+    print_done(session, format!("{primary}; {text}"))
 }
 
 /// Shows the expected result, asks for confirmation, and submits the change. Returns the result, or
 /// `None` in a dry run.
-async fn look_first(
+async fn confirm_and_submit(
     session: &Session,
     wanted: Wanted,
     dry: DryRun,
     permission: Permission,
 ) -> Result<Option<String>> {
-    let text = order(session, wanted.clone(), ONLY_LOOK).await?;
+    let text = submit(session, wanted.clone(), DRY_RUN).await?;
     if dry.dry_run {
-        return possible(session, &text).map(|()| None);
+        return print_dry_run(session, &text).map(|()| None);
     }
     permission.obtain(&format!("So it will be: {text}. Do it?"))?;
-    order(session, wanted, DryRun::default()).await.map(Some)
+    submit(session, wanted, DryRun::default()).await.map(Some)
 }
 
 fn password(args: &DemoteArgs) -> Result<String> {

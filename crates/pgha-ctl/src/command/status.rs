@@ -19,11 +19,11 @@ const STALE_MS_MAX: u64 = 3000;
 const FIRST_RELEASE: &str = "0.1.0";
 
 pub(crate) async fn run(session: &Session) -> Result {
-    session.print(&ask(session).await?, text)
+    session.print(&fetch(session).await?, text)
 }
 
 /// Fetches the status, preferably from a member that sees a quorum.
-pub(crate) async fn ask(session: &Session) -> Result<Status> {
+pub(crate) async fn fetch(session: &Session) -> Result<Status> {
     Ok(session.contact().await?.status.into())
 }
 
@@ -34,19 +34,19 @@ pub(crate) fn text(status: &Status) -> String {
     if !status.members.is_empty() {
         text.push_str(&members(status));
     }
-    let (mut why, troubles) = (sentences(status), by_trouble(status));
+    let (mut why, findings) = (sentences(status), grouped_findings(status));
     why.extend(status.members.iter().filter_map(hiccups));
-    if !why.is_empty() || !troubles.is_empty() {
+    if !why.is_empty() || !findings.is_empty() {
         text.push('\n');
     }
     for sentence in why {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{sentence}");
     }
-    for (members, trouble) in troubles {
-        let _ = writeln!(text, "{members}: {}", on_one_line(&trouble.text));
-        if !trouble.way_out.is_empty() {
-            let _ = writeln!(text, "    -> {}", on_one_line(&trouble.way_out));
+    for (members, finding) in findings {
+        let _ = writeln!(text, "{members}: {}", on_one_line(&finding.text));
+        if !finding.way_out.is_empty() {
+            let _ = writeln!(text, "    -> {}", on_one_line(&finding.way_out));
         }
     }
     text
@@ -82,12 +82,12 @@ fn header(status: &Status) -> String {
         status.stale_ms,
         status.answered_by,
         status.feature_level.unwrap_or(1),
-        times(status).unwrap_or_default(),
+        latency_line(status).unwrap_or_default(),
     )
 }
 
 /// A line with the longest round trip and the slowest fsync that members report.
-fn times(status: &Status) -> Option<String> {
+fn latency_line(status: &Status) -> Option<String> {
     let members = status.members.iter();
     let round_trips = members.clone().flat_map(|from| {
         let each = from.facts.round_trip_us.iter();
@@ -116,7 +116,7 @@ fn members(status: &Status) -> String {
         ]
     };
     let headings = ["MEMBER", "ROLE", "STATE", "LAG", "TL", "RAFT", "ADDRESSES"];
-    output::of(&headings, status.members.iter().map(row))
+    output::format_table(&headings, status.members.iter().map(row))
 }
 
 fn raft_role(status: &Status, name: &str) -> &'static str {
@@ -160,30 +160,30 @@ fn addresses(member: &Member) -> String {
 }
 
 /// Returns one sentence for each current problem.
-pub(super) fn troubles(status: &Status) -> Vec<String> {
+pub(super) fn problems(status: &Status) -> Vec<String> {
     let good =
-        commits(status).filter(|_| status.sync.keeps_commits && status.sync.unconfirmed == 0);
+        describe_sync(status).filter(|_| status.sync.keeps_commits && status.sync.unconfirmed == 0);
     let mut sentences = sentences(status);
     sentences.retain(|sentence| Some(sentence) != good.as_ref());
-    let troubles = by_trouble(status).into_iter();
-    let troubles = troubles.map(|(members, trouble)| match trouble.way_out.as_str() {
-        "" => format!("{members}: {}", trouble.text),
-        way_out => format!("{members}: {} -> {way_out}", trouble.text),
+    let findings = grouped_findings(status).into_iter();
+    let findings = findings.map(|(members, finding)| match finding.way_out.as_str() {
+        "" => format!("{members}: {}", finding.text),
+        hint => format!("{members}: {} -> {hint}", finding.text),
     });
-    sentences.extend(troubles);
+    sentences.extend(findings);
     sentences
 }
 
 /// Returns the members' findings. Identical ones appear once, with all their members.
-fn by_trouble(status: &Status) -> Vec<(String, &Trouble)> {
+fn grouped_findings(status: &Status) -> Vec<(String, &Trouble)> {
     let mut found: Vec<(String, &Trouble)> = Vec::new();
     for member in &status.members {
-        for trouble in &member.troubles {
-            match found.iter_mut().find(|(_, known)| *known == trouble) {
+        for finding in &member.troubles {
+            match found.iter_mut().find(|(_, known)| *known == finding) {
                 Some((members, _)) => {
                     let _ = write!(members, ", {}", member.name);
                 }
-                None => found.push((member.name.clone(), trouble)),
+                None => found.push((member.name.clone(), finding)),
             }
         }
     }
@@ -213,10 +213,10 @@ fn sentences(status: &Status) -> Vec<String> {
             member.detail.as_deref(),
         )
     }));
-    sentences.extend(commits(status));
+    sentences.extend(describe_sync(status));
     let notices = status.notices.iter();
     sentences.extend(notices.map(|notice| format!("{}: {notice}", status.cluster)));
-    sentences.extend(status.members.iter().filter_map(waiting));
+    sentences.extend(status.members.iter().filter_map(describe_pending_restart));
     sentences.extend(status.members.iter().flat_map(warnings));
     sentences.extend(versions(status).map(|versions| {
         format!("an upgrade is under way: {versions}; see `pgha-ctl upgrade --check`")
@@ -232,8 +232,8 @@ fn sentences(status: &Status) -> Vec<String> {
 
 /// Which versions run, while there are several: `n1 runs 0.1.0, n2 runs 0.2.0`.
 pub(super) fn versions(status: &Status) -> Option<String> {
-    let answers = status.members.iter().filter(|member| answers(member));
-    let runs: Vec<(&str, &str)> = answers.map(|m| (m.name.as_str(), version(m))).collect();
+    let reachable = status.members.iter().filter(|member| is_reachable(member));
+    let runs: Vec<(&str, &str)> = reachable.map(|m| (m.name.as_str(), version(m))).collect();
     let differ = runs.iter().any(|(_, version)| *version != runs[0].1);
     // A member of the first release does not report the others' versions.
     let runs = runs
@@ -243,7 +243,7 @@ pub(super) fn versions(status: &Status) -> Option<String> {
     (differ && status.feature_level.is_some()).then(|| runs.join(", "))
 }
 
-pub(super) fn answers(member: &Member) -> bool {
+pub(super) fn is_reachable(member: &Member) -> bool {
     member.state != "unreachable"
 }
 
@@ -252,7 +252,7 @@ pub(super) fn version(member: &Member) -> &str {
 }
 
 /// With synchronous replication, describes what commits wait for and what a failover could lose.
-fn commits(status: &Status) -> Option<String> {
+fn describe_sync(status: &Status) -> Option<String> {
     let (cluster, sync) = (&status.cluster, &status.sync);
     if matches!(sync.mode.as_str(), "" | "async") {
         return None;
@@ -289,7 +289,7 @@ fn commits(status: &Status) -> Option<String> {
 }
 
 /// Describes the changes that take effect when the member's PostgreSQL restarts.
-fn waiting(member: &Member) -> Option<String> {
+fn describe_pending_restart(member: &Member) -> Option<String> {
     let values = member.restart_values.iter();
     let values = values.map(|(name, value)| {
         let (running, configured) = (&value.running, &value.configured);

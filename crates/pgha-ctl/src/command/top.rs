@@ -12,17 +12,17 @@ use pgha_proto::v1::{self, HistoryEntry};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::watch::{repeat, ticks};
+use super::watch::{poll_loop, ticks};
 use crate::error::Result;
 use crate::metrics::Metrics;
 use crate::output::Output;
 use crate::session::{Contact, Session};
 use screen::Screen;
-use snapshot::{Picture, Transactions};
+use snapshot::{Snapshot, Transactions};
 
 /// The data from one poll of the members.
 #[derive(Clone, Debug)]
-struct Look {
+struct Sample {
     at: Instant,
     status: Status,
     last_change: Option<HistoryEntry>,
@@ -41,34 +41,34 @@ pub(crate) async fn run(session: &Session, interval: Duration) -> Result {
     let Some(mut screen) = screen else {
         return print(session, interval).await;
     };
-    let mut end = screen.end()?;
+    let mut quit = screen.listen_for_quit()?;
     tokio::select! {
         done = draw(session, &mut screen, interval) => done,
-        () = end.wait() => Ok(()),
+        () = quit.wait() => Ok(()),
     }
 }
 
 /// Prints one snapshot after another, for a pipe or a file.
 async fn print(given: &Session, interval: Duration) -> Result {
-    let mut looks = Looks::new(given);
-    let text = |picture: &Picture| draw::text(picture, None) + "\n";
-    repeat(
+    let mut sampler = Sampler::new(given);
+    let text = |snapshot: &Snapshot| draw::text(snapshot, None) + "\n";
+    poll_loop(
         interval,
-        async || looks.next().await,
-        |picture, _| given.output.print_one(&picture, text),
+        async || sampler.next().await,
+        |snapshot, _| given.output.print_item(&snapshot, text),
     )
     .await
 }
 
 async fn draw(given: &Session, screen: &mut Screen, interval: Duration) -> Result {
-    let mut looks = Looks::new(given);
+    let mut sampler = Sampler::new(given);
     let mut ticks = ticks(interval);
     let mut last = None;
     screen.draw(|width| draw::frame(None, None, width))?;
     loop {
-        let lost = match looks.next().await {
-            Ok(picture) => {
-                last = Some(picture);
+        let lost = match sampler.next().await {
+            Ok(snapshot) => {
+                last = Some(snapshot);
                 None
             }
             // Keep the last snapshot on screen, with the error.
@@ -85,31 +85,31 @@ async fn draw(given: &Session, screen: &mut Screen, interval: Duration) -> Resul
 }
 
 /// Polls the cluster through any member that answers.
-struct Looks {
+struct Sampler {
     given: Session,
     session: Session,
-    before: Option<Look>,
+    previous: Option<Sample>,
 }
 
-impl Looks {
+impl Sampler {
     fn new(given: &Session) -> Self {
         Self {
             given: given.clone(),
             session: given.clone(),
-            before: None,
+            previous: None,
         }
     }
 
-    async fn next(&mut self) -> Result<Picture> {
+    async fn next(&mut self) -> Result<Snapshot> {
         let contact = self.session.contact().await?;
-        self.session = self.given.beyond(&contact);
+        self.session = self.given.with_all_members(&contact);
         let last_change = last_change(&contact, &self.session).await?;
         let status = Status::from(contact.status);
         // Skip unreachable members: connecting to their hosts may hang and freeze the view.
-        let living = status.members.iter();
-        let living = living.filter(|member| member.state != "unreachable");
-        let metrics = metrics(living).await;
-        let mut look = Look {
+        let reachable = status.members.iter();
+        let reachable = reachable.filter(|member| member.state != "unreachable");
+        let metrics = metrics(reachable).await;
+        let mut sample = Sample {
             at: Instant::now(),
             transactions: None,
             status,
@@ -119,10 +119,10 @@ impl Looks {
                 .filter_map(|(name, read)| Some((name, read.ok()?)))
                 .collect(),
         };
-        look.transactions = Transactions::of(&look, self.before.as_ref());
-        let picture = Picture::of(&look, self.before.as_ref());
-        self.before = Some(look);
-        Ok(picture)
+        sample.transactions = Transactions::of(&sample, self.previous.as_ref());
+        let snapshot = Snapshot::of(&sample, self.previous.as_ref());
+        self.previous = Some(sample);
+        Ok(snapshot)
     }
 }
 
@@ -133,7 +133,7 @@ async fn last_change(contact: &Contact, session: &Session) -> Result<Option<Hist
     }
     let mut client = contact.client.clone();
     let request = v1::HistoryRequest {};
-    let mut history = session.answer(client.history(request)).await?;
+    let mut history = session.send_once(client.history(request)).await?;
     Ok(history.entries.pop())
 }
 
@@ -145,7 +145,7 @@ pub(super) async fn metrics(
     for member in members {
         let name = member.name.clone();
         if let Some(address) = member.http.clone() {
-            reads.spawn(async move { (name, Metrics::read(&address).await) });
+            reads.spawn(async move { (name, Metrics::fetch(&address).await) });
         }
     }
     reads.join_all().await.into_iter().collect()

@@ -17,11 +17,11 @@ const SOURCE: &str = "source";
 struct Topology {
     cluster: String,
     /// The roots of the replication trees.
-    members: Vec<Node>,
+    members: Vec<TreeNode>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize)]
-struct Node {
+struct TreeNode {
     name: String,
     role: String,
     /// Null for a source, which is no member.
@@ -37,46 +37,48 @@ pub(crate) async fn run(session: &Session) -> Result {
 }
 
 /// Renders the topology as text, for the bug report bundle.
-pub(super) fn of(status: v1::StatusReply) -> String {
+pub(super) fn render(status: v1::StatusReply) -> String {
     text(&status.into())
 }
 
 /// Members that have no place in the tree yet, by name, each with its upstream.
-type Loose = BTreeMap<String, (Option<String>, Node)>;
+type Unplaced = BTreeMap<String, (Option<String>, TreeNode)>;
 
 impl From<v1::StatusReply> for Topology {
     fn from(status: v1::StatusReply) -> Self {
-        let mut loose = Loose::new();
+        let mut unplaced = Unplaced::new();
         for mut member in status.members {
             // A member of an older release reports no upstream, and streams from the primary.
             let streams = member.state == "streaming";
             let upstream = member.upstream.take();
             let upstream = upstream.or_else(|| status.primary.clone().filter(|_| streams));
-            loose.insert(member.name.clone(), (upstream, member.into()));
+            unplaced.insert(member.name.clone(), (upstream, member.into()));
         }
-        let names: Vec<String> = loose.keys().cloned().collect();
-        let upstreams = loose.values().filter_map(|(upstream, _)| upstream.clone());
+        let names: Vec<String> = unplaced.keys().cloned().collect();
+        let upstreams = unplaced
+            .values()
+            .filter_map(|(upstream, _)| upstream.clone());
         // Member names have no colon. An unknown name belongs to a member that was just removed.
         let sources: BTreeSet<String> = upstreams.filter(|name| name.contains(':')).collect();
-        let mut members: Vec<Node> = sources
+        let mut members: Vec<TreeNode> = sources
             .into_iter()
-            .map(|name| Node {
+            .map(|name| TreeNode {
                 role: SOURCE.to_owned(),
-                replicas: streaming_from(&name, &mut loose),
+                replicas: streaming_from(&name, &mut unplaced),
                 name,
-                ..Node::default()
+                ..TreeNode::default()
             })
             .collect();
-        let is_root = |(name, (upstream, node)): (&String, &(Option<String>, Node))| {
+        let is_root = |(name, (upstream, node)): (&String, &(Option<String>, TreeNode))| {
             let is_root = upstream.is_none();
             is_root.then(|| (node.role != "primary", name.clone()))
         };
-        let mut roots: Vec<_> = loose.iter().filter_map(is_root).collect();
+        let mut roots: Vec<_> = unplaced.iter().filter_map(is_root).collect();
         roots.sort();
         // Two members may each have reported the other one, at different times.
         let all = roots.into_iter().map(|(_, name)| name).chain(names);
         for name in all {
-            members.extend(take(&name, &mut loose));
+            members.extend(take_subtree(&name, &mut unplaced));
         }
         Self {
             cluster: status.cluster,
@@ -85,22 +87,22 @@ impl From<v1::StatusReply> for Topology {
     }
 }
 
-fn take(name: &str, loose: &mut Loose) -> Option<Node> {
-    let (_, mut node) = loose.remove(name)?;
-    node.replicas = streaming_from(name, loose);
+fn take_subtree(name: &str, unplaced: &mut Unplaced) -> Option<TreeNode> {
+    let (_, mut node) = unplaced.remove(name)?;
+    node.replicas = streaming_from(name, unplaced);
     Some(node)
 }
 
-fn streaming_from(upstream: &str, loose: &mut Loose) -> Vec<Node> {
-    let follows = |(name, (from, _)): (&String, &(Option<String>, Node))| {
+fn streaming_from(upstream: &str, unplaced: &mut Unplaced) -> Vec<TreeNode> {
+    let follows = |(name, (from, _)): (&String, &(Option<String>, TreeNode))| {
         (from.as_deref() == Some(upstream)).then(|| name.clone())
     };
-    let names: Vec<String> = loose.iter().filter_map(follows).collect();
-    let nodes = names.iter().filter_map(|name| take(name, loose));
+    let names: Vec<String> = unplaced.iter().filter_map(follows).collect();
+    let nodes = names.iter().filter_map(|name| take_subtree(name, unplaced));
     nodes.collect()
 }
 
-impl From<v1::MemberStatus> for Node {
+impl From<v1::MemberStatus> for TreeNode {
     fn from(mut member: v1::MemberStatus) -> Self {
         Self {
             name: member.name,
@@ -122,11 +124,11 @@ fn text(topology: &Topology) -> String {
         rows.push(row("", node));
         branches("", &node.replicas, &mut rows);
     }
-    output::of(&["MEMBER", "ROLE", "STATE", "LAG", "SITE"], rows)
+    output::format_table(&["MEMBER", "ROLE", "STATE", "LAG", "SITE"], rows)
 }
 
 /// Draws the branches in ASCII, so that they can be pasted anywhere.
-fn branches(before: &str, nodes: &[Node], rows: &mut Vec<Vec<String>>) {
+fn branches(before: &str, nodes: &[TreeNode], rows: &mut Vec<Vec<String>>) {
     for (at, node) in nodes.iter().enumerate() {
         let is_last = at + 1 == nodes.len();
         let (branch, below) = match is_last {
@@ -138,7 +140,7 @@ fn branches(before: &str, nodes: &[Node], rows: &mut Vec<Vec<String>>) {
     }
 }
 
-fn row(branch: &str, node: &Node) -> Vec<String> {
+fn row(branch: &str, node: &TreeNode) -> Vec<String> {
     vec![
         format!("{branch}{}", node.name),
         node.role.clone(),
@@ -165,7 +167,7 @@ mod tests {
     }
 
     fn drawn(primary: Option<&str>, members: Vec<v1::MemberStatus>) -> String {
-        of(v1::StatusReply {
+        render(v1::StatusReply {
             primary: primary.map(str::to_owned),
             members,
             ..v1::StatusReply::default()
@@ -194,7 +196,10 @@ n2           primary  running    -        -
 `- n6        replica  streaming  2.0 KiB  -
 n1           witness  running    -        -
 ";
-        assert_eq!(squeezed(&drawn(Some("n2"), members)), squeezed(wanted));
+        assert_eq!(
+            split_cells(&drawn(Some("n2"), members)),
+            split_cells(wanted)
+        );
     }
 
     #[test]
@@ -220,7 +225,7 @@ n1           witness  running    -        -
     }
 
     /// Splits a table into cells, ignoring column widths.
-    fn squeezed(text: &str) -> Vec<Vec<&str>> {
+    fn split_cells(text: &str) -> Vec<Vec<&str>> {
         let lines = text.lines();
         lines
             .map(|line| line.split_whitespace().collect())

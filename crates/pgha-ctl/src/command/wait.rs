@@ -13,36 +13,36 @@ use super::status;
 use crate::cli::{Goal, WaitForArgs};
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::session::{Session, change_failed, too_late};
+use crate::session::{Session, change_error, deadline_exceeded};
 
 /// Time between two requests.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait before printing what is missing.
-const SHOWN_AFTER: Duration = Duration::from_secs(2);
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait for an admitted member to join, in case it was just started.
-const JOINS_WITHIN: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
     let begun = Instant::now();
-    let end = begun + session.timeout;
+    let deadline = begun + session.timeout;
     let mut shown = String::new();
     let mut last = None;
     loop {
-        let left = end.saturating_duration_since(Instant::now());
-        let error = match settled(&session.within(left)).await {
-            Ok((status, awaits)) => match missing(&status, args)?
-                .or_else(|| awaited(&status, &awaits, args.goal))
-                .or_else(|| joining(&status, args.goal).filter(|_| begun.elapsed() < JOINS_WITHIN))
+        let left = deadline.saturating_duration_since(Instant::now());
+        let error = match fetch_settled_status(&session.with_timeout(left)).await {
+            Ok((status, awaits)) => match unmet_condition(&status, args)?
+                .or_else(|| pending_operation(&status, &awaits, args.goal))
+                .or_else(|| joining(&status, args.goal).filter(|_| begun.elapsed() < JOIN_TIMEOUT))
             {
                 Some(missing) => {
                     last = Some(missing.clone());
                     CtlError::TimedOut(missing)
                 }
-                None => return session.print(&status, reached),
+                None => return session.print(&status, format_result),
             },
             Err(error) => error,
         };
-        if Instant::now() + POLL >= end {
+        if Instant::now() + POLL_INTERVAL >= deadline {
             // The last request may have had no time left to be answered.
             return Err(last.map_or(error, CtlError::TimedOut));
         }
@@ -50,20 +50,20 @@ pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
             CtlError::TimedOut(missing) => missing,
             _ => "no member answers".to_owned(),
         };
-        if begun.elapsed() >= SHOWN_AFTER && shown != why {
+        if begun.elapsed() >= PROGRESS_DELAY && shown != why {
             note(&format!("waiting: {why}"));
             shown = why;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Fetches a status that reflects all earlier operations, and lists those still in progress.
-async fn settled(session: &Session) -> Result<(Status, Vec<v1::Awaited>), CtlError> {
+async fn fetch_settled_status(session: &Session) -> Result<(Status, Vec<v1::Awaited>), CtlError> {
     let contact = session.contact().await?;
-    let mut client = contact.operate().await?;
-    let asked = client.settled(v1::SettledRequest::default());
-    match timeout(session.timeout, asked).await {
+    let mut client = contact.operate_client().await?;
+    let request = client.settled(v1::SettledRequest::default());
+    match timeout(session.timeout, request).await {
         Ok(Ok(reply)) => {
             let v1::SettledReply { status, awaits } = reply.into_inner();
             Ok((status.unwrap_or_default().into(), awaits))
@@ -72,13 +72,13 @@ async fn settled(session: &Session) -> Result<(Status, Vec<v1::Awaited>), CtlErr
         Ok(Err(refusal)) if refusal.code() == Code::Unimplemented => {
             Ok((contact.status.into(), Vec::new()))
         }
-        Ok(Err(refusal)) => Err(change_failed(refusal)),
-        Err(_) => Err(change_failed(too_late())),
+        Ok(Err(refusal)) => Err(change_error(refusal)),
+        Err(_) => Err(change_error(deadline_exceeded())),
     }
 }
 
 /// Describes the first operation that has not taken effect yet.
-fn awaited(status: &Status, awaits: &[v1::Awaited], goal: Goal) -> Option<String> {
+fn pending_operation(status: &Status, awaits: &[v1::Awaited], goal: Goal) -> Option<String> {
     let counts = |member: &String| goal == Goal::Healthy || status.primary.as_ref() == Some(member);
     let mut counting = awaits
         .iter()
@@ -102,16 +102,16 @@ pub(super) async fn until(
     within: Duration,
     mut missing: impl FnMut(&Status) -> Option<String>,
 ) -> Result<Status> {
-    let end = Instant::now() + within;
+    let deadline = Instant::now() + within;
     loop {
-        let status = status::ask(session).await?;
+        let status = status::fetch(session).await?;
         let Some(missing) = missing(&status) else {
             return Ok(status);
         };
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return Err(CtlError::TimedOut(missing));
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -125,7 +125,7 @@ pub(super) async fn for_primary(session: &Session) -> Result<String> {
         }
     };
     let status = until(session, session.timeout, missing).await?;
-    Ok(reached(&status).trim_end().to_owned())
+    Ok(format_result(&status).trim_end().to_owned())
 }
 
 /// Waits until this member streams from the primary.
@@ -166,7 +166,7 @@ pub(super) async fn for_replay(
 }
 
 /// Returns the first condition of the goal that the cluster does not meet.
-fn missing(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
+fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
     if let Some(unknown) = args
         .not
         .as_ref()
@@ -181,7 +181,7 @@ fn missing(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
     }
     let follows = status.reason.as_deref() == Some(Reason::StandbyCluster.code());
     if follows && args.goal == Goal::Healthy && status.quorum {
-        let behind = status.members.iter().find(|member| !is_well(member, ""));
+        let behind = status.members.iter().find(|member| !is_healthy(member, ""));
         return Ok(behind.map(|member| format!("{} is {}", member.name, member.state)));
     }
     let Some(primary) = &status.primary else {
@@ -199,16 +199,16 @@ fn missing(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
     }
     let needed = |member: &&Member| args.goal == Goal::Healthy || member.name == *primary;
     let members = status.members.iter().filter(needed);
-    let unwell = members.filter(|member| !is_well(member, primary));
-    let unwell = unwell.map(|member| format!("{} is {}", member.name, member.state));
-    let voteless = awaits_vote(status).filter(|_| args.goal == Goal::Healthy);
+    let unhealthy = members.filter(|member| !is_healthy(member, primary));
+    let unhealthy = unhealthy.map(|member| format!("{} is {}", member.name, member.state));
+    let voteless = pending_voter(status).filter(|_| args.goal == Goal::Healthy);
     let voteless = voteless.map(|name| format!("{name} has no vote yet"));
-    Ok(unwell.chain(voteless).next())
+    Ok(unhealthy.chain(voteless).next())
 }
 
 /// Returns a learner that is due to become a voter. Others remain learners, to keep the number of
 /// voters odd.
-fn awaits_vote(status: &Status) -> Option<&String> {
+fn pending_voter(status: &Status) -> Option<&String> {
     let (voters, learners) = (&status.raft.voters, &status.raft.learners);
     let all_vote = status.feature_level < Some(Level::SECOND.0);
     let gets_votes = all_vote || should_promote_learners(voters.len(), learners.len());
@@ -216,12 +216,12 @@ fn awaits_vote(status: &Status) -> Option<&String> {
     learners.iter().find(|name| gets_votes || replaces(name))
 }
 
-fn is_well(member: &Member, primary: &str) -> bool {
+fn is_healthy(member: &Member, primary: &str) -> bool {
     let serves = member.name == primary || member.kind == "witness";
     member.state == if serves { "running" } else { "streaming" }
 }
 
-fn reached(status: &Status) -> String {
+fn format_result(status: &Status) -> String {
     let epoch = status.epoch.unwrap_or_default();
     let Some(primary) = status.primary.as_deref() else {
         return format!("{}\n", status.detail.as_deref().unwrap_or_default());
@@ -264,16 +264,16 @@ mod tests {
             (cloning, Goal::Healthy, None, Some("n2 is cloning")),
             (promoting, Goal::Primary, None, Some("n1 is promoting")),
         ] {
-            let missing = missing(&cluster(states), &args(goal, not));
+            let missing = unmet_condition(&cluster(states), &args(goal, not));
             assert_eq!(missing.expect("a known member").as_deref(), lacks);
         }
 
         let well = cluster(well);
         let mut joining = well.clone();
         joining.raft.learners = vec!["n3".to_owned()];
-        let lacks = missing(&joining, &args(Goal::Healthy, None)).expect("a known member");
+        let lacks = unmet_condition(&joining, &args(Goal::Healthy, None)).expect("a known member");
         assert_eq!(lacks.as_deref(), Some("n3 has no vote yet"));
-        let unknown = missing(&well, &args(Goal::Primary, Some("n9")));
+        let unknown = unmet_condition(&well, &args(Goal::Primary, Some("n9")));
         assert!(matches!(unknown, Err(CtlError::Usage(text)) if text.contains("n1, n2, n3")));
 
         let busy = |member: Option<&str>| v1::Awaited {
@@ -281,9 +281,9 @@ mod tests {
             text: "carries out what was ordered".to_owned(),
         };
         let replica = [busy(Some("n2"))];
-        assert_eq!(awaited(&well, &replica, Goal::Primary), None);
-        let awaits = awaited(&well, &replica, Goal::Healthy);
+        assert_eq!(pending_operation(&well, &replica, Goal::Primary), None);
+        let awaits = pending_operation(&well, &replica, Goal::Healthy);
         assert_eq!(awaits.as_deref(), Some("n2 carries out what was ordered"));
-        assert!(awaited(&well, &[busy(None)], Goal::Primary).is_some());
+        assert!(pending_operation(&well, &[busy(None)], Goal::Primary).is_some());
     }
 }

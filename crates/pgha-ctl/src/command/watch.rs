@@ -12,15 +12,15 @@ use crate::output::{has_reader, note};
 use crate::session::Session;
 
 /// How often the status is polled.
-pub(super) const POLL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &Session) -> Result {
     let mut shown: Option<Status> = None;
-    let look = async || status::ask(session).await;
-    repeat(POLL, look, |status, found_again| {
-        if found_again || shown.as_ref().is_none_or(|shown| differs(shown, &status)) {
+    let poll = async || status::fetch(session).await;
+    poll_loop(POLL_INTERVAL, poll, |status, reconnected| {
+        if reconnected || shown.as_ref().is_none_or(|shown| differs(shown, &status)) {
             let text = |status: &Status| frame(status, shown.is_none());
-            session.output.print_one(&status, text)?;
+            session.output.print_item(&status, text)?;
             shown = Some(status);
         }
         Ok(())
@@ -30,16 +30,16 @@ pub(crate) async fn run(session: &Session) -> Result {
 
 /// Polls the cluster and passes each result to `show`, with a flag for the first success after an
 /// error. Runs until the output is closed or a signal arrives.
-pub(super) async fn repeat<T>(
-    pause: Duration,
-    mut look: impl AsyncFnMut() -> Result<T>,
+pub(super) async fn poll_loop<T>(
+    interval: Duration,
+    mut poll: impl AsyncFnMut() -> Result<T>,
     mut show: impl FnMut(T, bool) -> Result,
 ) -> Result {
     let mut lost = None;
-    let mut ticks = ticks(pause);
+    let mut ticks = ticks(interval);
     while has_reader() {
         ticks.tick().await;
-        match look().await {
+        match poll().await {
             Ok(found) => show(found, lost.take().is_some())?,
             Err(error) => {
                 // Print each distinct error once, not every second.
@@ -55,8 +55,8 @@ pub(super) async fn repeat<T>(
 }
 
 /// Returns an interval that does not catch up on ticks missed during a slow poll.
-pub(super) fn ticks(pause: Duration) -> Interval {
-    let mut ticks = tokio::time::interval(pause);
+pub(super) fn ticks(interval: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }

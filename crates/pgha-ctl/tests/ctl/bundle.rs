@@ -89,12 +89,12 @@ fn unpack(path: &Path) -> BTreeMap<String, String> {
 
 #[tokio::test]
 async fn the_archive_has_everything_but_secrets() {
-    let member = leaky().serve_alone(METRICS).await;
+    let member = leaky().serve_as_all_members(METRICS).await;
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("report.tar.gz");
     let shown = path.to_str().expect("text");
-    let ended = run(&member, &["bundle", shown], 0).await;
-    assert!(ended.out.contains("journalctl -u pgha"), "{ended:?}");
+    let result = run(&member, &["bundle", shown], 0).await;
+    assert!(result.out.contains("journalctl -u pgha"), "{result:?}");
     let mode = std::fs::metadata(&path)
         .expect("there")
         .permissions()
@@ -128,21 +128,21 @@ async fn the_archive_has_everything_but_secrets() {
 }
 
 #[tokio::test]
-async fn the_list_says_what_could_not_be_reached() {
+async fn the_contents_list_what_could_not_be_reached() {
     let fake = Fake {
         unavailable: Some("no quorum answers"),
         ..Fake::new()
     };
-    let member = fake.serve_alone(METRICS).await;
+    let member = fake.serve_as_all_members(METRICS).await;
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("report.tar.gz");
-    let ended = run(
+    let result = run(
         &member,
         &["bundle", path.to_str().expect("text"), "-o", "json"],
         0,
     )
     .await;
-    let written = ended.json();
+    let written = result.json();
     let missing = ["settings: no quorum answers", "history: no quorum answers"];
     assert_eq!(written["missing"], serde_json::json!(missing));
     let files = unpack(&path);

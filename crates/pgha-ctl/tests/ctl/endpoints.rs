@@ -1,7 +1,7 @@
 //! Tests the choice of endpoint and the fallback to other members.
 
 use crate::fake::{
-    DEADLINE, Ended, Fake, closed_port, ctl, ended, lines, next, run, without_quorum,
+    DEADLINE, Fake, RunResult, closed_port, ctl, lines, next, run, run_command, without_quorum,
 };
 
 fn named(name: &str) -> Fake {
@@ -10,22 +10,27 @@ fn named(name: &str) -> Fake {
     fake
 }
 
-fn answered_by(ended: &Ended) -> String {
-    ended.json()["answered_by"]
+fn answered_by(result: &RunResult) -> String {
+    result.json()["answered_by"]
         .as_str()
         .expect("text")
         .to_owned()
 }
 
 #[tokio::test]
-async fn the_next_one_is_tried_for_questions_and_changes() {
+async fn the_next_endpoint_is_tried_for_queries_and_changes() {
     let fake = named("n2");
     let endpoints = format!("{},{}", closed_port().await, fake.clone().serve().await);
-    let ended = run(&endpoints, &["status", "--output", "json"], 0).await;
-    assert_eq!(answered_by(&ended), "n2");
+    let result = run(&endpoints, &["status", "--output", "json"], 0).await;
+    assert_eq!(answered_by(&result), "n2");
     run(&endpoints, &["history"], 0).await;
     run(&endpoints, &["switchover", "--yes"], 0).await;
-    assert_eq!(fake.seen().len(), 1, "submitted once: {:?}", fake.seen());
+    assert_eq!(
+        fake.requests().len(),
+        1,
+        "submitted once: {:?}",
+        fake.requests()
+    );
 }
 
 #[tokio::test]
@@ -34,8 +39,12 @@ async fn the_variable_lists_endpoints_too() {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_pgha-ctl"));
     command.args(["status", "-o", "json"]);
     command.env("PGHA_ENDPOINTS", endpoints);
-    let ended = ended(command).await;
-    assert_eq!((ended.code, &*answered_by(&ended)), (0, "n3"), "{ended:?}");
+    let result = run_command(command).await;
+    assert_eq!(
+        (result.code, &*answered_by(&result)),
+        (0, "n3"),
+        "{result:?}"
+    );
 }
 
 #[tokio::test]
@@ -44,37 +53,37 @@ async fn a_member_with_a_quorum_is_preferred() {
     lost.status = without_quorum();
     let (lost, living) = (lost.serve().await, named("n2").serve().await);
     let both = format!("{lost},{living}");
-    let ended = run(&both, &["status", "--output", "json"], 0).await;
-    assert_eq!(answered_by(&ended), "n2");
+    let result = run(&both, &["status", "--output", "json"], 0).await;
+    assert_eq!(answered_by(&result), "n2");
 }
 
 /// A member without a quorum would report stale state as current.
 #[tokio::test]
-async fn a_question_goes_to_a_member_with_a_quorum_first() {
+async fn a_query_goes_to_a_member_with_a_quorum_first() {
     let mut lost = named("n1");
     lost.status = without_quorum();
     lost.history.clear();
     let (lost, living) = (lost.serve().await, named("n2").serve().await);
-    let ended = run(&format!("{lost},{living}"), &["history"], 0).await;
-    assert_eq!(ended.out, run(&living, &["history"], 0).await.out);
+    let result = run(&format!("{lost},{living}"), &["history"], 0).await;
+    assert_eq!(result.out, run(&living, &["history"], 0).await.out);
     run(&lost, &["history"], 0).await;
 }
 
 #[tokio::test]
-async fn a_member_that_cannot_serve_a_question_passes_it_on() {
+async fn an_unavailable_member_is_skipped_for_a_query() {
     let mut lost = named("n1");
     lost.unavailable = Some("no quorum answers");
     let (lost, living) = (lost.serve().await, named("n2").serve().await);
     run(&format!("{lost},{living}"), &["history"], 0).await;
-    let ended = run(&lost, &["history"], 1).await;
-    let told = "pgha-ctl: no quorum answers; see `pgha-ctl status`\n";
-    assert_eq!(ended.err, told);
+    let result = run(&lost, &["history"], 1).await;
+    let expected = "pgha-ctl: no quorum answers; see `pgha-ctl status`\n";
+    assert_eq!(result.err, expected);
 }
 
 const NEW: &str = env!("CARGO_PKG_VERSION");
 
 /// n1 runs 0.1.0 and does not know what the others run; `others` is where they answer.
-fn of_first_release(others: &str) -> Fake {
+fn first_release_member(others: &str) -> Fake {
     let mut fake = named("n1");
     fake.status.feature_level = None;
     for member in &mut fake.status.members {
@@ -85,7 +94,7 @@ fn of_first_release(others: &str) -> Fake {
     fake
 }
 
-fn of_both_releases() -> Fake {
+fn mixed_release_member() -> Fake {
     let mut fake = named("n2");
     for member in &mut fake.status.members {
         member.version = Some(NEW.to_owned()).filter(|_| member.name != "n1");
@@ -95,24 +104,24 @@ fn of_both_releases() -> Fake {
 
 /// A 0.1.0 member would keep naming n3, which is already upgraded.
 #[tokio::test]
-async fn what_is_upgraded_next_is_judged_by_a_member_that_knows_the_versions() {
-    let old = of_first_release(&of_both_releases().serve().await);
-    let ended = old
+async fn the_rollout_check_uses_a_member_that_knows_the_versions() {
+    let old = first_release_member(&mixed_release_member().serve().await);
+    let result = old
         .run(&["upgrade", "--check", "--output", "json"], 0)
         .await;
-    assert_eq!(ended.json()["next"], "n1", "{ended:?}");
+    assert_eq!(result.json()["next"], "n1", "{result:?}");
 }
 
 #[tokio::test]
 async fn a_member_of_the_first_release_is_asked_last_as_it_knows_no_versions() {
-    let new = of_both_releases().serve().await;
-    let endpoints = format!("{},{new}", of_first_release(&new).serve().await);
-    let ended = run(&endpoints, &["status"], 0).await;
+    let new = mixed_release_member().serve().await;
+    let endpoints = format!("{},{new}", first_release_member(&new).serve().await);
+    let result = run(&endpoints, &["status"], 0).await;
     let runs = format!("n1 runs 0.1.0, n2 runs {NEW}, n3 runs {NEW}");
-    assert!(ended.out.contains(&runs), "{ended:?}");
-    let ended = run(&endpoints, &["doctor"], 0).await;
+    assert!(result.out.contains(&runs), "{result:?}");
+    let result = run(&endpoints, &["doctor"], 0).await;
     let warning = format!("warning  versions: {runs}");
-    assert!(ended.out.contains(&warning), "{ended:?}");
+    assert!(result.out.contains(&warning), "{result:?}");
 }
 
 #[tokio::test]
@@ -122,12 +131,12 @@ async fn doctor_names_endpoints_that_are_silent_or_of_another_cluster() {
     let closed = closed_port().await;
     let own = named("n1").serve().await;
     let foreign = foreign.serve().await;
-    let ended = run(&format!("{own},{closed},{foreign}"), &["doctor"], 1).await;
+    let result = run(&format!("{own},{closed},{foreign}"), &["doctor"], 1).await;
     for words in [
         format!("{closed} does not answer"),
         format!("{foreign} to c-2"),
     ] {
-        assert!(ended.out.contains(&words), "{ended:?}");
+        assert!(result.out.contains(&words), "{result:?}");
     }
 }
 
@@ -141,11 +150,11 @@ async fn watch_shows_a_change_as_one_more_line_and_nothing_in_between() {
     let status: serde_json::Value = serde_json::from_str(&next(&mut lines).await).expect("json");
     assert_eq!(status["answered_by"], "n1");
     // Two more answers that differ in nothing but the age of the view.
-    let mut asked = fake.asked.subscribe();
-    let thrice = asked.wait_for(|times| *times >= 3);
+    let mut requests = fake.status_requests.subscribe();
+    let thrice = requests.wait_for(|times| *times >= 3);
     let thrice = tokio::time::timeout(DEADLINE, thrice).await;
     thrice.expect("in time").expect("serving");
-    *fake.later.lock() = Some(without_quorum());
+    *fake.status_override.lock() = Some(without_quorum());
     let status: serde_json::Value = serde_json::from_str(&next(&mut lines).await).expect("json");
     assert_eq!(status["quorum"], false);
 }

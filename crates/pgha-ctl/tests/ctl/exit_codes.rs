@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::fake::{Change, Ended, Fake, closed_port, ctl, ended, run, without_quorum};
+use crate::fake::{Change, Fake, RunResult, closed_port, ctl, run, run_command, without_quorum};
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use tokio::net::TcpListener;
 
 const SWITCHOVER: [&str; 4] = ["switchover", "--to", "n1", "--yes"];
 
-async fn switchover_with(change: Change, arguments: &[&str], code: i32) -> Ended {
+async fn switchover_with(change: Change, arguments: &[&str], code: i32) -> RunResult {
     let fake = Fake {
         change,
         ..Fake::new()
@@ -21,9 +21,9 @@ async fn switchover_with(change: Change, arguments: &[&str], code: i32) -> Ended
 async fn done_is_0_with_progress_on_stderr_and_the_result_on_stdout() {
     let lines = vec!["checkpoint", "holding clients"];
     let change = Change::Outcome(lines, Kind::Done, "n1 is primary");
-    let ended = switchover_with(change.clone(), &SWITCHOVER, 0).await;
-    assert_eq!(ended.err, "checkpoint\nholding clients\n");
-    assert_eq!(ended.out, "n1 is primary\n");
+    let result = switchover_with(change.clone(), &SWITCHOVER, 0).await;
+    assert_eq!(result.err, "checkpoint\nholding clients\n");
+    assert_eq!(result.out, "n1 is primary\n");
     let json = ["switchover", "--yes", "--output", "json"];
     let value = switchover_with(change, &json, 0).await.json();
     assert_eq!(value["outcome"], "done");
@@ -31,15 +31,15 @@ async fn done_is_0_with_progress_on_stderr_and_the_result_on_stdout() {
 }
 
 #[tokio::test]
-async fn refused_and_failed_are_1_with_the_members_words() {
+async fn refused_and_failed_are_1_with_the_members_message() {
     for change in [
         Change::Refuses("n1 lags by 20 MiB"),
         Change::Outcome(Vec::new(), Kind::Refused, "n1 lags by 20 MiB"),
         Change::Outcome(Vec::new(), Kind::Failed, "n1 lags by 20 MiB"),
     ] {
-        let ended = switchover_with(change.clone(), &SWITCHOVER, 1).await;
-        let told = "pgha-ctl: n1 lags by 20 MiB; see `pgha-ctl status`\n";
-        assert_eq!(ended.err, told);
+        let result = switchover_with(change.clone(), &SWITCHOVER, 1).await;
+        let expected = "pgha-ctl: n1 lags by 20 MiB; see `pgha-ctl status`\n";
+        assert_eq!(result.err, expected);
     }
 }
 
@@ -53,24 +53,24 @@ async fn wrong_usage_is_2_and_one_line() {
         (&["switchover", "--timeot", "1"], "'--timeout'"),
         (&["frobnicate"], "'frobnicate'"),
     ] {
-        let ended = run("127.0.0.1:1", arguments, 2).await;
-        let one_line = ended.err.starts_with("pgha-ctl: ") && ended.err.lines().count() == 1;
-        assert!(one_line && ended.err.contains(word), "{ended:?}");
-        assert_eq!(ended.out, "");
+        let result = run("127.0.0.1:1", arguments, 2).await;
+        let one_line = result.err.starts_with("pgha-ctl: ") && result.err.lines().count() == 1;
+        assert!(one_line && result.err.contains(word), "{result:?}");
+        assert_eq!(result.out, "");
     }
     run("nowhere", &["status"], 2).await;
 }
 
 #[tokio::test]
-async fn help_and_version_are_0_and_as_they_are() {
+async fn help_and_version_are_0_on_stdout() {
     for (arguments, word) in [
         (&["--help"][..], "Usage: pgha-ctl"),
         (&["settings", "set", "--help"], "--no-wait"),
         (&["--version"], "pgha-ctl "),
     ] {
-        let ended = run("127.0.0.1:1", arguments, 0).await;
-        assert_eq!(ended.err, "", "{arguments:?}");
-        assert!(ended.out.contains(word), "{ended:?}");
+        let result = run("127.0.0.1:1", arguments, 0).await;
+        assert_eq!(result.err, "", "{arguments:?}");
+        assert!(result.out.contains(word), "{result:?}");
     }
 }
 
@@ -84,45 +84,48 @@ async fn without_a_terminal_and_without_yes_nothing_is_sent() {
         &["settings", "set", "lease_ms=2000"],
         &["settings", "edit"],
     ] {
-        let ended = run(&member, arguments, 2).await;
-        assert!(ended.err.contains("--yes"), "{ended:?}");
+        let result = run(&member, arguments, 2).await;
+        assert!(result.err.contains("--yes"), "{result:?}");
     }
-    assert_eq!(fake.seen(), Vec::<String>::new());
+    assert_eq!(fake.requests(), Vec::<String>::new());
 }
 
 /// A mixed-version cluster refuses these operations, so the switchover before them would be
 /// pointless.
 #[tokio::test]
-async fn an_order_that_the_cluster_does_not_know_yet_moves_no_primary() {
+async fn an_unsupported_operation_causes_no_switchover() {
     let fake = Fake::new();
     let member = fake.clone().serve().await;
     for arguments in [&["member", "remove", "n2", "--yes"][..], &["drain", "n2"]] {
-        let ended = run(&member, arguments, 1).await;
-        assert!(ended.err.contains("upgrade --check"), "{ended:?}");
+        let result = run(&member, arguments, 1).await;
+        assert!(result.err.contains("upgrade --check"), "{result:?}");
     }
-    assert_eq!(fake.seen(), Vec::<String>::new());
+    assert_eq!(fake.requests(), Vec::<String>::new());
 }
 
 /// A member replies `Unimplemented` to a call that it does not know.
 #[tokio::test]
-async fn an_older_member_that_does_not_know_an_order_is_named_as_the_cause() {
-    let ended = Fake::new().run(&["events"], 1).await;
-    assert!(ended.err.contains("an older version of pgha"), "{ended:?}");
+async fn an_unimplemented_call_is_blamed_on_an_older_member() {
+    let result = Fake::new().run(&["events"], 1).await;
+    assert!(
+        result.err.contains("an older version of pgha"),
+        "{result:?}"
+    );
 }
 
 #[tokio::test]
-async fn nobody_reachable_is_3_and_names_each_endpoint() {
+async fn unreachable_is_3_and_names_each_endpoint() {
     let address = closed_port().await;
     for arguments in [&["status"][..], &["history"], &SWITCHOVER] {
-        let ended = run(&address, arguments, 3).await;
-        let is_named = ended.err.contains(&address) && ended.err.contains("refused");
-        assert!(is_named, "{ended:?}");
-        assert_eq!(ended.out, "");
+        let result = run(&address, arguments, 3).await;
+        let is_named = result.err.contains(&address) && result.err.contains("refused");
+        assert!(is_named, "{result:?}");
+        assert_eq!(result.out, "");
     }
 }
 
 #[tokio::test]
-async fn a_member_that_accepts_and_says_nothing_counts_as_unreachable() {
+async fn a_member_that_accepts_and_never_replies_is_unreachable() {
     // The kernel completes the connection, as it does for a frozen process.
     let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = frozen.local_addr().expect("bound").to_string();
@@ -132,7 +135,7 @@ async fn a_member_that_accepts_and_says_nothing_counts_as_unreachable() {
 }
 
 #[tokio::test]
-async fn an_outcome_that_nobody_knows_is_4() {
+async fn an_unknown_outcome_is_4() {
     let late = Change::Outcome(Vec::new(), Kind::TimedOut, "no primary after 60 s");
     for (change, arguments) in [
         (Change::Hangs, "switchover --yes --timeout 3s"),
@@ -152,44 +155,44 @@ async fn an_outcome_that_nobody_knows_is_4() {
             change,
             ..Fake::new()
         };
-        let ended = run(&member.serve_alone("").await, &arguments, 4).await;
-        assert!(ended.err.contains("outcome is unknown"), "{ended:?}");
+        let result = run(&member.serve_as_all_members("").await, &arguments, 4).await;
+        assert!(result.err.contains("outcome is unknown"), "{result:?}");
         assert!(started.elapsed() < Duration::from_secs(20));
     }
 }
 
 #[tokio::test]
-async fn no_wait_leaves_once_the_order_is_taken() {
-    let leave = ["switchover", "--yes", "--no-wait"];
-    let ended = switchover_with(Change::Hangs, &leave, 0).await;
-    assert!(ended.out.contains("submitted"), "{ended:?}");
+async fn no_wait_returns_once_the_operation_is_accepted() {
+    let no_wait = ["switchover", "--yes", "--no-wait"];
+    let result = switchover_with(Change::Hangs, &no_wait, 0).await;
+    assert!(result.out.contains("submitted"), "{result:?}");
     let refused = Change::Outcome(Vec::new(), Kind::Refused, "n1 is excluded");
-    switchover_with(refused, &leave, 1).await;
+    switchover_with(refused, &no_wait, 1).await;
 }
 
 #[tokio::test]
-async fn a_restart_in_place_can_be_left_and_is_asked_for_first() {
+async fn a_restart_in_place_supports_no_wait_and_dry_run() {
     let restart = ["restart", "n2", "--in-place"];
-    let leave = [&restart[..], &["--yes", "--no-wait"]].concat();
-    let ended = switchover_with(Change::Hangs, &leave, 0).await;
-    assert!(ended.out.starts_with("submitted"), "{ended:?}");
+    let no_wait = [&restart[..], &["--yes", "--no-wait"]].concat();
+    let result = switchover_with(Change::Hangs, &no_wait, 0).await;
+    assert!(result.out.starts_with("submitted"), "{result:?}");
 
     let mut fake = Fake::new();
     fake.status.feature_level = Some(7);
     fake.change = Change::Refuses("there is no primary to switch from");
     let member = fake.clone().serve().await;
-    let ask = [&restart[..], &["--dry-run"]].concat();
-    let ended = run(&member, &ask, 1).await;
-    assert!(ended.err.contains("no primary"), "{ended:?}");
-    let seen = fake.seen().concat();
-    let is_asked = seen.contains("restart: true") && seen.contains("dry_run: true");
-    assert!(is_asked, "{seen}");
+    let dry_run = [&restart[..], &["--dry-run"]].concat();
+    let result = run(&member, &dry_run, 1).await;
+    assert!(result.err.contains("no primary"), "{result:?}");
+    let seen = fake.requests().concat();
+    let is_dry_run = seen.contains("restart: true") && seen.contains("dry_run: true");
+    assert!(is_dry_run, "{seen}");
 }
 
 /// The primary goes first, because replicas flush up to its last checkpoint. A failure on one
 /// member does not stop the others.
 #[tokio::test]
-async fn work_is_done_by_one_member_or_all() {
+async fn maintenance_runs_on_one_member_or_all() {
     let done = Change::Outcome(Vec::new(), Kind::Done, "it is done");
     let refused = Change::Outcome(Vec::new(), Kind::Failed, "it refuses work_mem");
     for (change, arguments, seen, code, out) in [
@@ -212,28 +215,28 @@ async fn work_is_done_by_one_member_or_all() {
     ] {
         let mut fake = Fake::new();
         fake.change = change.clone();
-        let member = fake.clone().serve_alone("").await;
-        let ended = run(&member, arguments, code).await;
-        assert_eq!(ended.out, out);
-        assert_eq!(fake.seen(), seen);
-        assert_eq!(ended.err.contains("refuses work_mem"), code == 1);
+        let member = fake.clone().serve_as_all_members("").await;
+        let result = run(&member, arguments, code).await;
+        assert_eq!(result.out, out);
+        assert_eq!(fake.requests(), seen);
+        assert_eq!(result.err.contains("refuses work_mem"), code == 1);
     }
 }
 
 #[tokio::test]
-async fn a_settings_change_is_not_waited_for_where_nobody_wants_to() {
+async fn a_settings_change_supports_no_wait() {
     let set = ["settings", "set", "lease_ms=2000", "--yes", "--no-wait"];
-    let ended = switchover_with(Change::Hangs, &set, 0).await;
-    assert!(ended.out.starts_with("submitted"), "{ended:?}");
+    let result = switchover_with(Change::Hangs, &set, 0).await;
+    assert!(result.out.starts_with("submitted"), "{result:?}");
     let json = [&set[..], &["--output", "json"]].concat();
-    let ended = switchover_with(Change::Hangs, &json, 0).await;
-    assert_eq!(ended.json()["outcome"], "submitted");
+    let result = switchover_with(Change::Hangs, &json, 0).await;
+    assert_eq!(result.json()["outcome"], "submitted");
 }
 
 #[tokio::test]
-async fn a_settings_change_is_made_anew_where_the_raft_lead_moved() {
+async fn a_settings_change_is_retried_after_a_raft_leader_change() {
     let set = ["settings", "set", "lease_ms=2000", "--yes"];
-    switchover_with(Change::Moves, &set, 0).await;
+    switchover_with(Change::LeaderChanges, &set, 0).await;
 }
 
 #[tokio::test]
@@ -262,18 +265,20 @@ async fn a_problem_makes_doctor_1_and_a_warning_does_not() {
             findings: vec![finding(level)],
             ..Fake::new()
         };
-        let ended = fake.run(&["doctor"], code).await;
-        assert!(ended.out.contains("voters: two voters") && ended.out.contains("-> add a witness"));
+        let result = fake.run(&["doctor"], code).await;
+        assert!(
+            result.out.contains("voters: two voters") && result.out.contains("-> add a witness")
+        );
     }
 }
 
 #[tokio::test]
-async fn a_reader_that_goes_away_is_no_failure() {
+async fn a_closed_pipe_is_not_a_failure() {
     let member = Fake::new().serve().await;
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
     let mut command = ctl(&member, &["history"]);
     command.stdout(writer);
-    let ended = ended(command).await;
-    assert_eq!((ended.code, ended.err.as_str()), (0, ""));
+    let result = run_command(command).await;
+    assert_eq!((result.code, result.err.as_str()), (0, ""));
 }

@@ -21,20 +21,20 @@ fn event(index: u64, text: &str) -> v1::Event {
     }
 }
 
-async fn ends_well(mut child: Child) {
+async fn assert_exits_cleanly(mut child: Child) {
     let status = tokio::time::timeout(DEADLINE, child.wait()).await;
     assert!(status.expect("ends").expect("waited for").success());
 }
 
 /// The second member takes over before it has applied the last event, and then receives another.
 #[tokio::test]
-async fn orders_are_followed_across_a_failover() {
+async fn events_are_followed_across_a_failover() {
     let (first, second) = (Fake::new(), Fake::new());
     *first.events.lock() = vec![event(1, "one"), event(2, "two")];
     *second.events.lock() = vec![event(1, "one")];
     let endpoints = [
-        first.clone().serve_alone("").await,
-        second.clone().serve_alone("").await,
+        first.clone().serve_as_all_members("").await,
+        second.clone().serve_as_all_members("").await,
     ];
     let mut child = ctl(&endpoints.join(","), &["events", "--follow"])
         .spawn()
@@ -42,20 +42,20 @@ async fn orders_are_followed_across_a_failover() {
     let mut lines = lines(&mut child);
     assert_eq!(next(&mut lines).await, "2026-12-22T10:00:01Z  ann  one");
     assert_eq!(next(&mut lines).await, "2026-12-22T10:00:02Z  ann  two");
-    *first.later.lock() = Some(lonely());
-    let mut asked = second.asked.subscribe();
-    let answers = asked.wait_for(|times| *times >= 2);
+    *first.status_override.lock() = Some(status_without_members());
+    let mut requests = second.status_requests.subscribe();
+    let answers = requests.wait_for(|times| *times >= 2);
     let answers = tokio::time::timeout(DEADLINE, answers).await;
     answers.expect("in time").expect("serving");
     *second.events.lock() = vec![event(1, "one"), event(2, "two"), event(3, "three")];
     assert_eq!(next(&mut lines).await, "2026-12-22T10:00:03Z  ann  three");
     // The command exits on a closed pipe even with nothing to write.
     drop(lines);
-    ends_well(child).await;
+    assert_exits_cleanly(child).await;
 }
 
 /// A status without members, so that the client does not contact their made-up addresses.
-fn lonely() -> v1::StatusReply {
+fn status_without_members() -> v1::StatusReply {
     v1::StatusReply {
         members: Vec::new(),
         ..without_quorum()
@@ -63,10 +63,12 @@ fn lonely() -> v1::StatusReply {
 }
 
 #[tokio::test]
-async fn each_picture_is_a_line_of_json() {
+async fn each_snapshot_is_a_line_of_json() {
     let mut fake = Fake::new();
     fake.status.members[0].lag_bytes = Some(4096);
-    let member = fake.serve_alone("pgha_proxy_sessions_now 7\n").await;
+    let member = fake
+        .serve_as_all_members("pgha_proxy_sessions_now 7\n")
+        .await;
     let arguments = ["top", "--interval", "200ms", "--output", "json"];
     let mut child = ctl(&member, &arguments).spawn().expect("starts");
     let mut lines = lines(&mut child);
@@ -78,12 +80,12 @@ async fn each_picture_is_a_line_of_json() {
     let second: serde_json::Value = serde_json::from_str(&next(&mut lines).await).expect("json");
     assert_eq!(second["members"][0]["lag_bytes_per_second"], 0);
     drop(lines);
-    ends_well(child).await;
+    assert_exits_cleanly(child).await;
 }
 
 #[tokio::test]
-async fn without_a_terminal_pictures_are_plain_text() {
-    let member = Fake::new().serve_alone("").await;
+async fn without_a_terminal_snapshots_are_plain_text() {
+    let member = Fake::new().serve_as_all_members("").await;
     let mut command = ctl(&member, &["top"]);
     command.stdin(Stdio::null());
     let mut child = command.spawn().expect("starts");
@@ -92,14 +94,14 @@ async fn without_a_terminal_pictures_are_plain_text() {
     assert!(header.contains("cluster main  primary n2"), "{header}");
     assert!(!header.contains('\x1b'), "{header}");
     drop(lines);
-    ends_well(child).await;
+    assert_exits_cleanly(child).await;
 }
 
 /// The last key is what a terminal sends for Ctrl-C.
 #[tokio::test]
-async fn a_terminal_is_left_as_it_was() {
+async fn the_terminal_is_restored() {
     for key in [b"q", b"\x03"] {
-        let member = Fake::new().serve_alone("").await;
+        let member = Fake::new().serve_as_all_members("").await;
         let terminal = openpty(None, None).expect("a terminal");
         let before = tcgetattr(&terminal.slave).expect("its settings");
         let mut command = ctl(&member, &["top"]);
@@ -120,7 +122,7 @@ async fn a_terminal_is_left_as_it_was() {
             }
             shown
         });
-        ends_well(child).await;
+        assert_exits_cleanly(child).await;
         let shown = shown.await.expect("no panic");
         assert!(shown.starts_with("\x1b[?1049h"), "{shown:?}");
         let after = tcgetattr(&terminal.slave).expect("its settings");

@@ -1,6 +1,6 @@
 //! Tests the output. Field names and their order are a contract, and so is the human-readable text.
 
-use crate::fake::{Fake, ctl, ended, run, without_quorum};
+use crate::fake::{Fake, ctl, run, run_command, without_quorum};
 
 /// Compares with a golden file. `PGHA_UPDATE_GOLDEN=1` rewrites it, for review as a diff.
 fn golden(name: &str, text: &str) {
@@ -17,7 +17,7 @@ async fn out(fake: Fake, arguments: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn as_json() {
+async fn json_matches_the_golden_files() {
     let mut forming = Fake::new();
     forming.status = pgha_proto::v1::StatusReply {
         cluster: "main".into(),
@@ -37,7 +37,7 @@ async fn as_json() {
 }
 
 #[tokio::test]
-async fn yaml_says_the_same_as_json() {
+async fn yaml_equals_json() {
     for command in ["status", "history", "explain", "doctor"] {
         let json = out(Fake::new(), &[command, "--output", "json"]).await;
         let yaml = out(Fake::new(), &[command, "--output", "yaml"]).await;
@@ -48,7 +48,7 @@ async fn yaml_says_the_same_as_json() {
 }
 
 #[tokio::test]
-async fn status_for_people() {
+async fn status_text_matches_the_golden_files() {
     golden("status.txt", &out(Fake::new(), &["status"]).await);
     let fake = Fake {
         status: without_quorum(),
@@ -59,7 +59,7 @@ async fn status_for_people() {
 
 /// Facts may come in any order, and include keys that this client does not know.
 #[tokio::test]
-async fn what_a_member_says_of_itself_is_shown_as_it_is() {
+async fn member_facts_are_shown_unchanged() {
     let mut fake = Fake::new();
     let facts = r#"{"to_come":1,"disks":[{"free_bytes":2147483648,"total_bytes":53687091200,"holds":["data","WAL"]}],
         "warnings":{"disk of data":{"text":"it is nearly full","way_out":"make room"}}}"#;
@@ -87,12 +87,12 @@ async fn slow_disks_are_not_blamed_on_the_network() {
 }
 
 #[tokio::test]
-async fn history_and_explanation_for_people() {
+async fn history_and_explain_text_match_the_golden_files() {
     golden("history.txt", &out(Fake::new(), &["history"]).await);
     golden("explain.txt", &out(Fake::new(), &["explain"]).await);
-    let ended = Fake::new().run(&["explain", "--epoch", "9"], 1).await;
-    let told = "pgha-ctl: epoch 9 never had a primary; see `pgha-ctl history`\n";
-    assert_eq!(ended.err, told);
+    let result = Fake::new().run(&["explain", "--epoch", "9"], 1).await;
+    let expected = "pgha-ctl: epoch 9 never had a primary; see `pgha-ctl history`\n";
+    assert_eq!(result.err, expected);
 }
 
 #[tokio::test]
@@ -132,14 +132,14 @@ async fn settings_are_set_at_the_version_that_was_read() {
     let member = fake.clone().serve().await;
     let arguments = "settings set lease_ms=2000 --unset proxy.hold_ms --yes";
     let arguments: Vec<&str> = arguments.split(' ').collect();
-    let ended = run(&member, &arguments, 0).await;
+    let result = run(&member, &arguments, 0).await;
     for words in ["version 5", "lease_ms: 1500 -> 2000"] {
-        assert!(ended.out.contains(words), "{ended:?}");
+        assert!(result.out.contains(words), "{result:?}");
     }
     let set = r#"{"lease_ms": "2000"} ["proxy.hold_ms"] Some(4)"#;
-    assert_eq!(fake.seen(), [set]);
-    let ended = run(&member, &["settings", "set", "leese_ms=1", "--yes"], 1).await;
-    assert!(ended.err.contains("no such key"), "{ended:?}");
+    assert_eq!(fake.requests(), [set]);
+    let result = run(&member, &["settings", "set", "leese_ms=1", "--yes"], 1).await;
+    assert!(result.err.contains("no such key"), "{result:?}");
 }
 
 #[tokio::test]
@@ -149,15 +149,15 @@ async fn settings_are_edited_in_the_users_editor() {
     let edit = |editor: &'static str| {
         let mut command = ctl(&member, &["settings", "edit", "--yes"]);
         command.env("EDITOR", editor);
-        ended(command)
+        run_command(command)
     };
     let unchanged = edit("true").await;
     let nothing = (0, "nothing changed\n");
     assert_eq!((unchanged.code, &*unchanged.out), nothing);
     assert_eq!(edit("false").await.code, 1);
-    assert_eq!(fake.seen(), Vec::<String>::new());
+    assert_eq!(fake.requests(), Vec::<String>::new());
     assert_eq!(edit("sed -i s/lease_ms=1500/lease_ms=3000/").await.code, 0);
-    assert_eq!(fake.seen(), [r#"{"lease_ms": "3000"} [] Some(4)"#]);
+    assert_eq!(fake.requests(), [r#"{"lease_ms": "3000"} [] Some(4)"#]);
 }
 
 /// What `settings show` prints can be applied again, in each of its forms.
@@ -171,8 +171,8 @@ async fn what_is_shown_can_be_applied() {
     for form in ["table", "json", "yaml"] {
         let shown = run(&member, &["settings", "show", "-o", form], 0).await.out;
         std::fs::write(file.path(), &shown).expect("written");
-        let ended = run(&member, &apply, 0).await;
-        assert_eq!(ended.out, "nothing changed\n", "{form}");
+        let result = run(&member, &apply, 0).await;
+        assert_eq!(result.out, "nothing changed\n", "{form}");
         std::fs::write(file.path(), shown.replace("1500", "2500")).expect("written");
         let tried = run(&member, &["settings", "apply", path, "--dry-run"], 0).await;
         assert!(tried.out.contains("lease_ms: 1500 -> 2500"), "{tried:?}");
@@ -180,15 +180,18 @@ async fn what_is_shown_can_be_applied() {
         run(&member, &apply, 0).await;
         let tried = r#"try {"lease_ms": "2500"} []"#;
         let set = r#"{"lease_ms": "2500"} [] Some(4)"#;
-        assert_eq!(fake.seen().split_off(fake.seen().len() - 2), [tried, set]);
+        assert_eq!(
+            fake.requests().split_off(fake.requests().len() - 2),
+            [tried, set]
+        );
     }
     std::fs::write(file.path(), "").expect("written");
-    let ended = run(&member, &apply, 2).await;
-    assert!(ended.err.contains("no settings"), "{ended:?}");
+    let result = run(&member, &apply, 2).await;
+    assert!(result.err.contains("no settings"), "{result:?}");
 }
 
 #[tokio::test]
-async fn completions_are_for_this_program() {
+async fn completions_list_commands_and_flags() {
     let script = out(Fake::new(), &["completions", "bash"]).await;
     assert!(script.contains("switchover") && script.contains("--allow-data-loss"));
 }

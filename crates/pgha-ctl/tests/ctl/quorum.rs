@@ -7,7 +7,7 @@ use std::process::Stdio;
 use nix::pty::openpty;
 use pgha_proto::v1::QuorumMember;
 
-use crate::fake::{Change, Ended, Fake, ctl, ended, run, silent, without_quorum};
+use crate::fake::{Change, Fake, RunResult, ctl, run, run_command, silent, without_quorum};
 
 const RECOVER: [&str; 5] = ["quorum", "recover", "--confirm", "c-1", "--yes"];
 
@@ -21,8 +21,8 @@ fn lost() -> Fake {
 #[tokio::test]
 async fn shows_what_the_member_has_and_what_is_lost_with_the_others() {
     let member = lost().serve().await;
-    let ended = run(&member, &["quorum", "show"], 0).await;
-    assert_eq!(ended.out, include_str!("golden/quorum.txt"));
+    let result = run(&member, &["quorum", "show"], 0).await;
+    assert_eq!(result.out, include_str!("golden/quorum.txt"));
     let show = ["quorum", "show", "--output", "json"];
     let value = run(&member, &show, 0).await.json();
     assert_eq!(value["cluster_id"], "c-1");
@@ -33,16 +33,16 @@ async fn shows_what_the_member_has_and_what_is_lost_with_the_others() {
 /// Positions on different timelines are not comparable: this member has a higher LSN, yet lacks
 /// everything since the fork.
 #[tokio::test]
-async fn data_that_left_the_line_lacks_what_came_after() {
+async fn diverged_data_lacks_the_wal_after_the_fork() {
     let mut fake = lost();
     fake.quorum.end_of_wal = Some(0x0600_0000);
     fake.quorum.left_line_at = Some(0x0500_0148);
-    let ended = fake.run(&["quorum", "show"], 0).await;
+    let result = fake.run(&["quorum", "show"], 0).await;
     for words in [
         "n1 lacks 8.0 KiB of that",
         "left the cluster's line at 0/5000148",
     ] {
-        assert!(ended.out.contains(words), "{words}: {}", ended.out);
+        assert!(result.out.contains(words), "{words}: {}", result.out);
     }
 }
 
@@ -50,10 +50,10 @@ async fn data_that_left_the_line_lacks_what_came_after() {
 async fn recovers_and_waits_until_the_member_is_primary() {
     let fake = lost();
     let member = fake.clone().serve().await;
-    let ended = run(&member, &RECOVER, 0).await;
-    assert_eq!(ended.out, "n1 is primary of epoch 3, generation 2\n");
-    assert_eq!(ended.err, include_str!("golden/recover.txt"));
-    let seen = fake.seen();
+    let result = run(&member, &RECOVER, 0).await;
+    assert_eq!(result.out, "n1 is primary of epoch 3, generation 2\n");
+    assert_eq!(result.err, include_str!("golden/recover.txt"));
+    let seen = fake.requests();
     assert_eq!(seen.len(), 1);
     for words in ["c-1", "survivor: \"n1\"", "generation: 1"] {
         assert!(seen[0].contains(words), "{seen:?}");
@@ -62,31 +62,31 @@ async fn recovers_and_waits_until_the_member_is_primary() {
 
 /// The one lost member cannot form a quorum that serves writes.
 #[tokio::test]
-async fn the_last_of_two_is_told_of_one() {
+async fn recovery_of_two_members_has_no_split_brain_warning() {
     let mut fake = lost();
     fake.quorum.members.truncate(2);
     let member = fake.serve().await;
-    let ended = run(&member, &RECOVER, 0).await;
-    assert_eq!(ended.err, include_str!("golden/recover_of_two.txt"));
+    let result = run(&member, &RECOVER, 0).await;
+    assert_eq!(result.err, include_str!("golden/recover_of_two.txt"));
 }
 
 /// A cluster of five in which a second member is reachable, which is still no quorum.
-fn with_one_more(timeline: u32, end_of_wal: u64) -> Fake {
+fn with_second_survivor(timeline: u32, end_of_wal: u64) -> Fake {
     let mut fake = lost();
-    let there = QuorumMember {
+    let survivor = QuorumMember {
         answer: Some("member of generation 1".into()),
         timeline: Some(timeline),
         end_of_wal: Some(end_of_wal),
         ..silent("n2", "data")
     };
-    fake.quorum.members[1] = there;
+    fake.quorum.members[1] = survivor;
     let others = ["n4", "n5"].map(|name| silent(name, "data"));
     fake.quorum.members.extend(others);
     fake
 }
 
 #[tokio::test]
-async fn whoever_answers_with_more_data_is_the_one_to_go_on_with() {
+async fn a_reachable_member_with_more_data_is_preferred() {
     for (timeline, end, words) in [
         (
             3,
@@ -99,39 +99,42 @@ async fn whoever_answers_with_more_data_is_the_one_to_go_on_with() {
             "n2 answers and has data of timeline 4, n1 only of timeline 3",
         ),
     ] {
-        let fake = with_one_more(timeline, end);
+        let fake = with_second_survivor(timeline, end);
         let member = fake.clone().serve().await;
-        let ended = run(&member, &["quorum", "show"], 0).await;
-        assert!(ended.out.ends_with(&format!("\n\n{words}\n")), "{ended:?}");
-        let ended = run(&member, &RECOVER, 1).await;
-        let way_out = "go on with that one instead (--endpoint 10.0.0.2:7400), or give that up with \
+        let result = run(&member, &["quorum", "show"], 0).await;
+        assert!(
+            result.out.ends_with(&format!("\n\n{words}\n")),
+            "{result:?}"
+        );
+        let result = run(&member, &RECOVER, 1).await;
+        let hint = "go on with that one instead (--endpoint 10.0.0.2:7400), or give that up with \
                        --allow-data-loss; nothing was changed";
-        assert_eq!(ended.err, format!("pgha-ctl: {words}: {way_out}\n"));
-        assert_eq!(fake.seen(), Vec::<String>::new());
+        assert_eq!(result.err, format!("pgha-ctl: {words}: {hint}\n"));
+        assert_eq!(fake.requests(), Vec::<String>::new());
     }
-    let member = with_one_more(3, 0x0500_2148).serve().await;
+    let member = with_second_survivor(3, 0x0500_2148).serve().await;
     let arguments = [&RECOVER[..], &["--allow-data-loss"]].concat();
-    let ended = run(&member, &arguments, 0).await;
-    assert_eq!(ended.err, include_str!("golden/recover_of_five.txt"));
+    let result = run(&member, &arguments, 0).await;
+    assert_eq!(result.err, include_str!("golden/recover_of_five.txt"));
 }
 
 #[tokio::test]
-async fn whoever_answers_with_less_data_is_not_called_lost() {
+async fn a_reachable_member_with_less_data_is_not_reported_lost() {
     let behind = "n2 answers, and has no more WAL than n1. It stops as soon as it hears of this";
     for (timeline, end) in [(3, 0x0500_0148), (3, 0x0400_0000), (2, 0x0600_0000)] {
-        let member = with_one_more(timeline, end).serve().await;
-        let ended = run(&member, &RECOVER, 0).await;
-        assert!(ended.err.contains(behind), "{ended:?}");
+        let member = with_second_survivor(timeline, end).serve().await;
+        let result = run(&member, &RECOVER, 0).await;
+        assert!(result.err.contains(behind), "{result:?}");
     }
-    let mut fake = with_one_more(3, 1);
+    let mut fake = with_second_survivor(3, 1);
     fake.quorum.members[1].end_of_wal = None;
     let member = fake.clone().serve().await;
     let unknown = "n2 answers, and how far its data goes is not known here";
-    let ended = run(&member, &RECOVER, 1).await;
-    assert!(ended.err.contains(unknown), "{ended:?}");
+    let result = run(&member, &RECOVER, 1).await;
+    assert!(result.err.contains(unknown), "{result:?}");
     let accepted = [&RECOVER[..], &["--allow-data-loss"]].concat();
-    let ended = run(&member, &accepted, 0).await;
-    assert!(ended.err.contains(unknown), "{ended:?}");
+    let result = run(&member, &accepted, 0).await;
+    assert!(result.err.contains(unknown), "{result:?}");
     // A new host that replaces a lost one.
     fake.quorum.members[1].answer = Some("nothing of generation 0".into());
     fake.run(&RECOVER, 0).await;
@@ -153,22 +156,22 @@ async fn without_the_right_confirmation_nothing_is_sent() {
         (&two, &RECOVER[..], "2 endpoints"),
         (&two, &["quorum", "show"], "2 endpoints"),
     ] {
-        let ended = run(endpoints, arguments, 2).await;
-        assert!(ended.err.contains(words), "{ended:?}");
+        let result = run(endpoints, arguments, 2).await;
+        assert!(result.err.contains(words), "{result:?}");
     }
-    assert_eq!(fake.seen(), Vec::<String>::new());
+    assert_eq!(fake.requests(), Vec::<String>::new());
 }
 
 /// Runs `quorum recover` on a terminal, and types `line` at the prompt.
-async fn typed(endpoints: &str, line: &str, code: i32) -> Ended {
+async fn recover_on_terminal(endpoints: &str, line: &str, code: i32) -> RunResult {
     let terminal = openpty(None, None).expect("a terminal");
     let mut keyboard = File::from(terminal.master);
     keyboard.write_all(line.as_bytes()).expect("typed");
     let mut command = ctl(endpoints, &RECOVER[..4]);
     command.stdin(Stdio::from(terminal.slave));
-    let ended = ended(command).await;
-    assert_eq!(ended.code, code, "{line:?}: {ended:?}");
-    ended
+    let result = run_command(command).await;
+    assert_eq!(result.code, code, "{line:?}: {result:?}");
+    result
 }
 
 #[tokio::test]
@@ -176,7 +179,7 @@ async fn on_a_terminal_the_members_name_has_to_be_typed() {
     let fake = lost();
     let member = fake.clone().serve().await;
     for answer in ["y\n", "yes\n", "n2\n", "\n"] {
-        let refused = typed(&member, answer, 2).await;
+        let refused = recover_on_terminal(&member, answer, 2).await;
         for words in [
             "n1 lacks 8.0 KiB of that",
             "not confirmed, nothing was changed",
@@ -184,26 +187,26 @@ async fn on_a_terminal_the_members_name_has_to_be_typed() {
             assert!(refused.err.contains(words), "{words}: {}", refused.err);
         }
     }
-    assert_eq!(fake.seen(), Vec::<String>::new());
-    typed(&member, "n1\n", 0).await;
-    assert_eq!(fake.seen().len(), 1);
+    assert_eq!(fake.requests(), Vec::<String>::new());
+    recover_on_terminal(&member, "n1\n", 0).await;
+    assert_eq!(fake.requests().len(), 1);
 }
 
 /// The member with more data is unreachable at the prompt, and back once the operator has typed.
 #[tokio::test]
-async fn whoever_comes_back_while_the_operator_types_is_not_given_up() {
-    let fake = with_one_more(3, 0x0500_2148);
+async fn a_member_that_returns_during_confirmation_blocks_recovery() {
+    let fake = with_second_survivor(3, 0x0500_2148);
     let before = lost().quorum;
-    fake.earlier.lock().push(before);
+    fake.earlier_quorums.lock().push(before);
     let member = fake.clone().serve().await;
-    let refused = typed(&member, "n1\n", 1).await;
+    let refused = recover_on_terminal(&member, "n1\n", 1).await;
     for words in [
         "n2, n3 do not answer",
         "n2 answers and has 8.0 KiB of WAL that n1 lacks",
     ] {
         assert!(refused.err.contains(words), "{words}: {}", refused.err);
     }
-    assert_eq!(fake.seen(), Vec::<String>::new());
+    assert_eq!(fake.requests(), Vec::<String>::new());
 }
 
 #[tokio::test]
@@ -211,10 +214,10 @@ async fn an_obstacle_is_1_and_nothing_is_sent() {
     let mut fake = lost();
     fake.quorum.obstacle = Some("n1 is a witness and has no data".to_owned());
     let member = fake.clone().serve().await;
-    let ended = run(&member, &RECOVER, 1).await;
-    let told = "pgha-ctl: n1 is a witness and has no data; nothing was changed; see `pgha-ctl quorum show`\n";
-    assert_eq!(ended.err, told);
-    assert_eq!(fake.seen(), Vec::<String>::new());
+    let result = run(&member, &RECOVER, 1).await;
+    let expected = "pgha-ctl: n1 is a witness and has no data; nothing was changed; see `pgha-ctl quorum show`\n";
+    assert_eq!(result.err, expected);
+    assert_eq!(fake.requests(), Vec::<String>::new());
 }
 
 #[tokio::test]

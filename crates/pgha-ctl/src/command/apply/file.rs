@@ -8,7 +8,7 @@ use pgha_input::yaml::{self, Node};
 use pgha_input::{check_visible, parse_bool, read_password};
 use serde_json::{Map, Value, json};
 
-use crate::command::settings::file::{as_shown, refusal, text_of};
+use crate::command::settings::file::{normalize, read_input, refusal};
 use crate::error::Result;
 
 /// The boolean keys of roles, databases, schemas and extensions.
@@ -30,26 +30,26 @@ pub(super) type Pairs = BTreeMap<String, Option<String>>;
 
 /// What a file asks for, with the passwords that it refers to.
 #[derive(Default, PartialEq)]
-pub(super) struct Wanted {
+pub(super) struct DesiredState {
     pub(super) settings: Pairs,
     pub(super) tags: BTreeMap<String, Pairs>,
     /// Roles and databases as JSON for `Objects.Apply`.
     pub(super) objects: Option<String>,
 }
 
-pub(super) fn read(path: &Path) -> Result<Wanted> {
+pub(super) fn read(path: &Path) -> Result<DesiredState> {
     let directory = path.parent().unwrap_or(path);
-    parse(&text_of(path)?, directory).map_err(|why| refusal(path, &why))
+    parse(&read_input(path)?, directory).map_err(|why| refusal(path, &why))
 }
 
-fn parse(text: &str, directory: &Path) -> Result<Wanted, String> {
-    let (mut wanted, mut objects) = (Wanted::default(), Map::new());
+fn parse(text: &str, directory: &Path) -> Result<DesiredState, String> {
+    let (mut wanted, mut objects) = (DesiredState::default(), Map::new());
     for (key, value) in entries("the file", yaml::parse(text)?)? {
         match key.as_str() {
             "settings" => {
                 wanted.settings = pairs(&key, value, Node::setting)?
                     .into_iter()
-                    .map(shown)
+                    .map(normalize_pair)
                     .collect();
             }
             "members" => {
@@ -59,7 +59,7 @@ fn parse(text: &str, directory: &Path) -> Result<Wanted, String> {
                 }
             }
             "roles" | "databases" => {
-                objects.insert(key.clone(), named(&key, value, directory)?);
+                objects.insert(key.clone(), named_objects(&key, value, directory)?);
             }
             _ => {
                 return Err(format!(
@@ -79,14 +79,14 @@ fn parse(text: &str, directory: &Path) -> Result<Wanted, String> {
                 .to_owned(),
         );
     }
-    match wanted == Wanted::default() {
+    match wanted == DesiredState::default() {
         true => Err("it has no settings, members, roles or databases".to_owned()),
         false => Ok(wanted),
     }
 }
 
-fn shown((key, value): (String, Option<String>)) -> (String, Option<String>) {
-    let (key, shown) = as_shown(key, value.clone().unwrap_or_default());
+fn normalize_pair((key, value): (String, Option<String>)) -> (String, Option<String>) {
+    let (key, shown) = normalize(key, value.clone().unwrap_or_default());
     (key, value.map(|_| shown))
 }
 
@@ -97,28 +97,30 @@ fn tag(value: Node, name: &str) -> Option<String> {
     }
 }
 
-fn entries(place: &str, value: Node) -> Result<Vec<(String, Node)>, String> {
+fn entries(location: &str, value: Node) -> Result<Vec<(String, Node)>, String> {
     match value {
         Node::Map(entries) => Ok(entries),
         Node::Null => Ok(Vec::new()),
-        _ => Err(format!("{place}: expected lines such as `name: value`")),
+        _ => Err(format!("{location}: expected lines such as `name: value`")),
     }
 }
 
 /// Flattens a mapping, joining nested keys with dots.
 fn pairs(
-    place: &str,
+    location: &str,
     value: Node,
     scalar: fn(Node, &str) -> Option<String>,
 ) -> Result<Pairs, String> {
     let mut all = Pairs::new();
-    for (key, value) in Node::flatten(entries(place, value)?) {
+    for (key, value) in Node::flatten(entries(location, value)?) {
         if matches!(value, Node::List(_)) {
-            return Err(format!("{place}.{key}: expected one value, such as `a, b`"));
+            return Err(format!(
+                "{location}.{key}: expected one value, such as `a, b`"
+            ));
         }
         let value = scalar(value, &key);
         check_names(&key, value.as_deref().unwrap_or_default())
-            .map_err(|why| format!("{place}.{why}"))?;
+            .map_err(|why| format!("{location}.{why}"))?;
         if all.insert(key.clone(), value).is_some() {
             return Err(format!("{key} stands there twice"));
         }
@@ -127,24 +129,26 @@ fn pairs(
 }
 
 /// Roles, databases, schemas or extensions: by name with their keys, or a list of names.
-fn named(place: &str, value: Node, directory: &Path) -> Result<Value, String> {
+fn named_objects(location: &str, value: Node, directory: &Path) -> Result<Value, String> {
     let all = match value {
-        Node::Map(_) | Node::Null => entries(place, value)?,
+        Node::Map(_) | Node::Null => entries(location, value)?,
         list => {
-            let names = names(list).map_err(|why| format!("{place}: {why}"))?;
+            let names = names(list).map_err(|why| format!("{location}: {why}"))?;
             names.into_iter().map(|name| (name, Node::Null)).collect()
         }
     };
     let mut objects = Map::new();
     for (name, keys) in all {
         let mut object = Map::new();
-        for (key, value) in entries(&format!("{place}.{name}"), keys)? {
-            let place = format!("{place}.{name}.{key}");
+        for (key, value) in entries(&format!("{location}.{name}"), keys)? {
+            let location = format!("{location}.{name}.{key}");
             let value = match key.as_str() {
-                "schemas" | "extensions" => named(&place, value, directory)?,
-                "parameters" => json!(pairs(&place, value, Node::parameter)?),
-                "grants" => grants(&place, value)?,
-                _ => attribute(&key, value, directory).map_err(|why| format!("{place}: {why}"))?,
+                "schemas" | "extensions" => named_objects(&location, value, directory)?,
+                "parameters" => json!(pairs(&location, value, Node::parameter)?),
+                "grants" => grants(&location, value)?,
+                _ => {
+                    attribute(&key, value, directory).map_err(|why| format!("{location}: {why}"))?
+                }
             };
             object.insert(key, value);
         }
@@ -153,13 +157,13 @@ fn named(place: &str, value: Node, directory: &Path) -> Result<Value, String> {
     Ok(objects.into())
 }
 
-fn grants(place: &str, value: Node) -> Result<Value, String> {
+fn grants(location: &str, value: Node) -> Result<Value, String> {
     let grant =
         |(role, level): (String, Node)| match level.typed().map(|it| it.to_ascii_lowercase()) {
             Some(level) if ["read", "write", "none"].contains(&level.as_str()) => Ok((role, level)),
-            _ => Err(format!("{place}.{role}: expected read, write or none")),
+            _ => Err(format!("{location}.{role}: expected read, write or none")),
         };
-    entries(place, value)?.into_iter().map(grant).collect()
+    entries(location, value)?.into_iter().map(grant).collect()
 }
 
 /// Converts a value to the JSON type of its key. The primary rejects unknown keys.
@@ -246,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_forms_become_what_the_primary_takes() {
+    fn short_forms_are_expanded() {
         let disk = tempfile::tempdir().unwrap();
         std::fs::write(disk.path().join("app"), "s e \r\n").unwrap();
         let text = "settings: {sync: {mode: sync}, max_slot_wal: 1GB, lease_ms: null}\n\
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_its_place_and_no_password() {
+    fn an_error_names_its_location_and_no_password() {
         for (text, expected) in [
             ("# nothing", "it has no settings"),
             (

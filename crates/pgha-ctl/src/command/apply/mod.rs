@@ -14,14 +14,14 @@ use tonic::Code;
 use super::{operate, settings, status};
 use crate::cli::{DryRun, FileArgs};
 use crate::confirm::Permission;
-use crate::credentials::by;
+use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::session::{Session, change_failed, too_late};
-use file::{Pairs, Wanted};
+use crate::session::{Session, change_error, deadline_exceeded};
+use file::{DesiredState, Pairs};
 
 /// How soon `--watch` notices a change, or tries again.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct Applied {
@@ -42,7 +42,7 @@ pub(crate) async fn run(session: &Session, args: &FileArgs) -> Result {
             "--watch needs a file, not standard input".to_owned(),
         ));
     }
-    let (mut applied, mut said) = (None, String::new());
+    let (mut applied, mut last_error) = (None, String::new());
     loop {
         let done = async {
             let wanted = file::read(&args.file)?;
@@ -51,34 +51,34 @@ pub(crate) async fn run(session: &Session, args: &FileArgs) -> Result {
                 applied = None;
                 match apply(session, &wanted, permission, false).await {
                     // Another attempt would only print the same differences.
-                    Ok(()) | Err(CtlError::Told(_)) => applied = Some(wanted),
+                    Ok(()) | Err(CtlError::Reported(_)) => applied = Some(wanted),
                     Err(error) => return Err(error),
                 }
             }
             Ok::<_, CtlError>(())
         };
         let failure = done.await.err().map(|error| error.to_string());
-        if let Some(failure) = failure.as_ref().filter(|it| **it != said) {
+        if let Some(failure) = failure.as_ref().filter(|it| **it != last_error) {
             note(&format!("pgha-ctl: {failure}; it tries again"));
         }
-        said = failure.unwrap_or_default();
-        tokio::time::sleep(LOOK).await;
+        last_error = failure.unwrap_or_default();
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn apply(
     session: &Session,
-    wanted: &Wanted,
+    wanted: &DesiredState,
     permission: Permission,
     dry_run: bool,
 ) -> Result {
     let mut changes = Vec::new();
-    let mut differences = pass(session, wanted, true, &mut changes).await?;
+    let mut differences = reconcile(session, wanted, true, &mut changes).await?;
     if !dry_run && !changes.is_empty() {
         permission.obtain(&format!("{}Apply these changes?", lines(&changes)))?;
         note("applying the file");
         changes.clear();
-        if let Err(error) = pass(session, wanted, false, &mut changes).await {
+        if let Err(error) = reconcile(session, wanted, false, &mut changes).await {
             note(&format!(
                 "{}changes made before the failure: {}",
                 lines(&changes),
@@ -115,18 +115,18 @@ async fn apply(
         },
     )?;
     if has_failed {
-        Err(CtlError::Told(1))
+        Err(CtlError::Reported(1))
     } else {
         Ok(())
     }
 }
 
 /// Returns how roles and databases still differ. A GRANT or REVOKE can succeed without any effect.
-async fn read_back(session: &Session, wanted: &Wanted) -> Result<Vec<String>> {
+async fn read_back(session: &Session, wanted: &DesiredState) -> Result<Vec<String>> {
     let Some(wanted) = &wanted.objects else {
         return Ok(Vec::new());
     };
-    let reply = objects(session, wanted, true).await?;
+    let reply = apply_objects(session, wanted, true).await?;
     let ineffective = reply
         .changes
         .iter()
@@ -146,17 +146,17 @@ fn lines(changes: &[String]) -> String {
 }
 
 /// Returns the differences that no change removes. Settings come last: a slot names its database.
-async fn pass(
+async fn reconcile(
     session: &Session,
-    wanted: &Wanted,
+    wanted: &DesiredState,
     dry_run: bool,
     changes: &mut Vec<String>,
 ) -> Result<Vec<String>> {
     let mut differences = Vec::new();
     if let Some(wanted) = &wanted.objects {
         // An open cluster refuses this, before a password travels without TLS.
-        objects(session, "{}", true).await?;
-        let reply = objects(session, wanted, dry_run).await?;
+        apply_objects(session, "{}", true).await?;
+        let reply = apply_objects(session, wanted, dry_run).await?;
         changes.extend(reply.changes);
         differences = reply.differences;
         reply
@@ -164,22 +164,26 @@ async fn pass(
             .map_or(Ok(()), |why| Err(CtlError::Failed(why)))?;
     }
     for (name, wanted) in &wanted.tags {
-        changes.extend(tags(session, name, wanted, dry_run).await?);
+        changes.extend(apply_tags(session, name, wanted, dry_run).await?);
     }
     changes.extend(settings::merge(session, &wanted.settings, dry_run).await?);
     Ok(differences)
 }
 
-async fn objects(session: &Session, objects: &str, dry_run: bool) -> Result<v1::ApplyObjectsReply> {
+async fn apply_objects(
+    session: &Session,
+    objects: &str,
+    dry_run: bool,
+) -> Result<v1::ApplyObjectsReply> {
     let request = v1::ApplyObjectsRequest {
         passed_on_by: None,
-        by: by(),
+        by: caller_name(),
         objects: objects.to_owned(),
         dry_run,
     };
-    let mut client = session.contact().await?.objects().await?;
+    let mut client = session.contact().await?.objects_client().await?;
     let reply = tokio::time::timeout(session.timeout, client.apply(request)).await;
-    match reply.unwrap_or_else(|_| Err(too_late())) {
+    match reply.unwrap_or_else(|_| Err(deadline_exceeded())) {
         Ok(reply) => Ok(reply.into_inner()),
         Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
             "a member cannot apply roles and databases: upgrade pgha first, see `pgha-ctl upgrade --check`".to_owned(),
@@ -188,15 +192,20 @@ async fn objects(session: &Session, objects: &str, dry_run: bool) -> Result<v1::
             "{}; nothing was changed, and docs/reference/apply.md has the keys",
             status.message()
         ))),
-        Err(status) => Err(change_failed(status)),
+        Err(status) => Err(change_error(status)),
     }
 }
 
-async fn tags(session: &Session, name: &str, wanted: &Pairs, dry_run: bool) -> Result<Vec<String>> {
+async fn apply_tags(
+    session: &Session,
+    name: &str,
+    wanted: &Pairs,
+    dry_run: bool,
+) -> Result<Vec<String>> {
     let refused = |why| CtlError::Refused(format!("members.{name}: {why}"));
-    let members = status::ask(session).await?.members;
-    let has = members.into_iter().find(|member| member.name == name);
-    let has = has.ok_or_else(|| refused("the cluster has no such member".to_owned()))?;
+    let members = status::fetch(session).await?.members;
+    let current = members.into_iter().find(|member| member.name == name);
+    let current = current.ok_or_else(|| refused("the cluster has no such member".to_owned()))?;
     // Compare with the core's parser, so that `90min` equals `5400s`.
     let mut member = Member {
         kind: MemberKind::Data,
@@ -207,8 +216,8 @@ async fn tags(session: &Session, name: &str, wanted: &Pairs, dry_run: bool) -> R
         excluded: false,
         tags: Tags::default(),
     };
-    for (key, value) in &has.tags {
-        let _is_no_tag_of_users = member.set_tag(key, value);
+    for (key, value) in &current.tags {
+        let _not_a_user_tag = member.set_tag(key, value);
     }
     let (mut tags, mut changes) = (Vec::new(), Vec::new());
     for (key, value) in wanted {
@@ -224,7 +233,7 @@ async fn tags(session: &Session, name: &str, wanted: &Pairs, dry_run: bool) -> R
     }
     if !tags.is_empty() {
         let (name, tags) = (name.to_owned(), tags.into_iter().collect());
-        operate::order(
+        operate::submit(
             session,
             Change::Set(v1::SetTags { name, tags }),
             DryRun { dry_run },

@@ -12,7 +12,7 @@ use super::mask::Mask;
 use crate::command::{doctor, events, history, settings, status, top, topology};
 use crate::error::Result;
 use crate::output::json_text;
-use crate::session::{Contact, Session, greet};
+use crate::session::{Contact, Session, connect_member};
 
 /// How many recent changes of primary are explained, with a page each.
 const EXPLAINED_MAX: usize = 20;
@@ -40,56 +40,56 @@ impl Collected {
         });
         match text {
             Ok(text) => self.parts.push(Part::new(name, what, text)),
-            Err(why) => self.lacks(name, &why),
+            Err(why) => self.record_missing(name, &why),
         }
     }
 
-    fn lacks(&mut self, what: &str, why: &str) {
+    fn record_missing(&mut self, what: &str, why: &str) {
         let text = self.mask.text(&format!("{what}: {why}"));
         self.missing.push(text);
     }
 
     /// Returns the value, or records the item as missing.
-    fn told<T>(&mut self, what: &str, answer: Result<T>) -> Option<T> {
-        let answer = answer.map_err(|error| self.lacks(what, &error.to_string()));
+    fn ok_or_record<T>(&mut self, what: &str, answer: Result<T>) -> Option<T> {
+        let answer = answer.map_err(|error| self.record_missing(what, &error.to_string()));
         answer.ok()
     }
 }
 
 pub(super) async fn from_members(given: &Session, contact: Contact) -> Collected {
-    let session = &given.beyond(&contact);
+    let session = &given.with_all_members(&contact);
     let mut all = Collected::default();
-    let settings = all.told("settings", settings::with_sizes(session).await);
-    let events = events::ask_of(&contact, session).await;
-    let events = all.told("events", events).unwrap_or_default();
+    let settings = all.ok_or_record("settings", settings::fetch_with_sizes(session).await);
+    let events = events::fetch_from(&contact, session).await;
+    let events = all.ok_or_record("events", events).unwrap_or_default();
     // Build the mask first, because PostgreSQL's messages may quote secrets.
     all.mask = Mask::of(settings.as_ref(), &events);
 
-    let seen = Status::from(contact.status.clone());
-    let versions = seen.members.iter().map(version);
+    let view = Status::from(contact.status.clone());
+    let versions = view.members.iter().map(version);
     all.versions = versions.collect();
     all.add(
         "status.txt",
         "the cluster, and why anything is not as it should be",
-        &status::text(&seen),
+        &status::text(&view),
     );
-    all.add_json("status.json", "the same with every detail", &seen);
+    all.add_json("status.json", "the same with every detail", &view);
     all.add(
         "topology.txt",
         "which member streams from which",
-        &topology::of(contact.status),
+        &topology::render(contact.status),
     );
     if let Some(settings) = &settings {
         all.add_json("settings.json", "the settings of the cluster", settings);
     }
     let events: Vec<Event> = events.into_iter().map(Event::from).collect();
     all.add_json("events.json", "what operators ordered", &events);
-    let found = doctor::find(session).await;
-    if let Some(found) = all.told("doctor", found) {
+    let found = doctor::diagnose(session).await;
+    if let Some(found) = all.ok_or_record("doctor", found) {
         all.add("doctor.txt", "what is wrong or soon will be", &found.text());
     }
-    journal(session, &mut all).await;
-    members(session, &seen, &mut all).await;
+    collect_journal(session, &mut all).await;
+    collect_members(session, &view, &mut all).await;
     all
 }
 
@@ -99,18 +99,18 @@ fn version(member: &Member) -> String {
 }
 
 /// The changes of primary, and what the Raft leader saw of each.
-async fn journal(session: &Session, all: &mut Collected) {
-    let Some(entries) = all.told("history", history::ask(session).await) else {
+async fn collect_journal(session: &Session, all: &mut Collected) {
+    let Some(entries) = all.ok_or_record("history", history::fetch(session).await) else {
         return;
     };
     all.add_json("history.json", "every change of primary", &entries);
     let mut journal = String::new();
     for entry in entries.iter().rev().take(EXPLAINED_MAX) {
         let epoch = entry.epoch;
-        let told = history::explanation(session, Some(epoch)).await;
-        if let Some(told) = all.told(&format!("journal of epoch {epoch}"), told) {
+        let reply = history::fetch_explanation(session, Some(epoch)).await;
+        if let Some(reply) = all.ok_or_record(&format!("journal of epoch {epoch}"), reply) {
             // Writing to a string cannot fail.
-            let _ = writeln!(journal, "epoch {epoch}\n{}\n", told.lines.join("\n"));
+            let _ = writeln!(journal, "epoch {epoch}\n{}\n", reply.lines.join("\n"));
         }
     }
     all.add(
@@ -122,30 +122,30 @@ async fn journal(session: &Session, all: &mut Collected) {
 
 /// Collects each member's own status and metrics. A partitioned member has a different view from
 /// the rest.
-async fn members(session: &Session, seen: &Status, all: &mut Collected) {
-    for member in &seen.members {
+async fn collect_members(session: &Session, view: &Status, all: &mut Collected) {
+    for member in &view.members {
         let name = &member.name;
         let Some(endpoint) = member.raft.as_ref().and_then(|raft| raft.parse().ok()) else {
-            all.lacks(&format!("status of {name}"), "it has no address");
+            all.record_missing(&format!("status of {name}"), "it has no address");
             continue;
         };
-        match greet(&endpoint, Instant::now() + session.timeout).await {
+        match connect_member(&endpoint, Instant::now() + session.timeout).await {
             Ok(contact) => all.add_json(
                 &format!("status-{name}.json"),
                 &format!("the cluster as {name} sees it"),
                 &Status::from(contact.status),
             ),
-            Err(failure) => all.lacks(&format!("status of {name}"), &failure.text()),
+            Err(failure) => all.record_missing(&format!("status of {name}"), &failure.text()),
         }
     }
-    for (name, read) in top::metrics(&seen.members).await {
+    for (name, read) in top::metrics(&view.members).await {
         match read {
             Ok(metrics) => all.add(
                 &format!("metrics-{name}.txt"),
                 &format!("metrics of {name}"),
                 &metrics.0,
             ),
-            Err(why) => all.lacks(&format!("metrics of {name}"), &why),
+            Err(why) => all.record_missing(&format!("metrics of {name}"), &why),
         }
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 const MASKED: &str = "<masked>";
 /// Shorter secrets would match unrelated words.
-const KNOWN_MIN: usize = 8;
+const SECRET_LEN_MIN: usize = 8;
 
 /// Names of settings and fields whose values are masked as a whole. Commands and connection strings
 /// may hold credentials in any form.
@@ -18,7 +18,7 @@ static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 /// Patterns for credentials within text. The secret lies between the two capture groups.
-static IN_TEXT: LazyLock<[Regex; 4]> = LazyLock::new(|| {
+static CREDENTIAL_PATTERNS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
     [
         // A URL with a password.
         regex(r#"(://[^\s/:@"']*:)[^\s"']+(@)"#),
@@ -61,12 +61,12 @@ impl Mask {
         let secret = values.chain(changed);
         let secret = secret.filter(|(name, _)| is_secret(name));
         let known = secret.flat_map(|(_, value)| {
-            let ends = |c: char| c.is_whitespace() || "'\"=:@,;&".contains(c);
-            let words = value.split(ends);
+            let is_separator = |c: char| c.is_whitespace() || "'\"=:@,;&".contains(c);
+            let words = value.split(is_separator);
             let words = words.filter(|word| word.contains(|c: char| c.is_ascii_digit()));
             words.chain([value.as_str()])
         });
-        let known = known.filter(|text| text.len() >= KNOWN_MIN);
+        let known = known.filter(|text| text.len() >= SECRET_LEN_MIN);
         let mut known: Vec<String> = known.map(str::to_owned).collect();
         known.sort_by_key(|text| std::cmp::Reverse(text.len()));
         known.dedup();
@@ -76,7 +76,7 @@ impl Mask {
     pub(super) fn text(&self, text: &str) -> String {
         let known = self.known.iter();
         let text = known.fold(text.to_owned(), |text, known| text.replace(known, MASKED));
-        let patterns = IN_TEXT.iter();
+        let patterns = CREDENTIAL_PATTERNS.iter();
         patterns.fold(text, |text, pattern| {
             pattern
                 .replace_all(&text, format!("${{1}}{MASKED}${{2}}"))
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_command_is_found_in_other_words() {
+    fn part_of_a_secret_command_is_masked_in_other_text() {
         let change = v1::ChangedSetting {
             key: "postgres.parameters.archive_command".to_owned(),
             from: Some("push --id canary42 %p".to_owned()),
@@ -177,8 +177,11 @@ mod tests {
             ..v1::Event::default()
         };
         let mask = Mask::of(None, &[event]);
-        let said = "it failed: push --id canary42 pg_wal/0001";
-        assert_eq!(mask.text(said), "it failed: push --id <masked> pg_wal/0001");
+        let message = "it failed: push --id canary42 pg_wal/0001";
+        assert_eq!(
+            mask.text(message),
+            "it failed: push --id <masked> pg_wal/0001"
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::output::{self, human_bytes, on_one_line};
 const STATEMENT_CHARS_MAX: usize = 300;
 
 /// Formats one line per finding, with the affected members. Returns `None` if there are none.
-pub(super) fn listed(
+pub(super) fn list_findings(
     checks: &[v1::VersionCheck],
     kind: impl Fn(&v1::VersionCheck) -> &Vec<String>,
 ) -> Option<String> {
@@ -60,8 +60,9 @@ pub(super) fn plan(
 }
 
 fn warnings(checks: &[v1::VersionCheck], in_place: bool) -> String {
-    let online = listed(checks, |check| &check.warnings_of_replication).filter(|_| !in_place);
-    listed(checks, |check| &check.warnings)
+    let online =
+        list_findings(checks, |check| &check.warnings_of_replication).filter(|_| !in_place);
+    list_findings(checks, |check| &check.warnings)
         .into_iter()
         .chain(online)
         .collect()
@@ -72,18 +73,18 @@ pub(super) fn state(state: &v1::UpgradeState) -> String {
     if state.twins.is_empty() {
         return head;
     }
-    let rows = state.twins.iter().map(|twin| {
+    let rows = state.twins.iter().map(|shadow| {
         [
-            twin.member.clone(),
-            twin.state.clone(),
-            on_one_line(&twin.text),
+            shadow.member.clone(),
+            shadow.state.clone(),
+            on_one_line(&shadow.text),
         ]
     });
-    head + &output::of(&["MEMBER", "TWIN", "DETAIL"], rows)
+    head + &output::format_table(&["MEMBER", "TWIN", "DETAIL"], rows)
 }
 
 /// Describes the result of an upgrade, and the next step.
-pub(super) fn end(state: &v1::UpgradeState) -> String {
+pub(super) fn outcome(state: &v1::UpgradeState) -> String {
     let text = on_one_line(&state.text);
     match state.way_back {
         true => format!(
@@ -160,7 +161,7 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
         report.member,
         human_bytes(report.data_bytes)
     );
-    text += &output::of(
+    text += &output::format_table(
         &["STEP", "TIME"],
         report
             .steps
@@ -240,7 +241,7 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
         let _ = write!(text, "\nwarnings:{warnings}");
     }
     let waits = seconds(report.in_place_ms);
-    let _ = match listed(checks, |check| &check.obstacles_of_replication) {
+    let _ = match list_findings(checks, |check| &check.obstacles_of_replication) {
         Some(obstacles) => writeln!(
             text,
             "\n\nThis needs --in-place, for which clients wait about {waits}:{obstacles}"

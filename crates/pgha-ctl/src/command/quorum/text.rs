@@ -23,11 +23,11 @@ pub(super) fn text(quorum: &Quorum) -> String {
         ]
     };
     let headings = ["MEMBER", "KIND", "VOTES", "RAFT", "ANSWERS"];
-    let table = output::of(&headings, quorum.members.iter().map(row));
-    let mut text = format!("{}\n{table}", own(quorum));
+    let table = output::format_table(&headings, quorum.members.iter().map(row));
+    let mut text = format!("{}\n{table}", describe_survivor(quorum));
     // Writing to a string cannot fail.
-    if let Some(better) = furthest(quorum) {
-        let _ = writeln!(text, "\n{}", has_more(quorum, better));
+    if let Some(better) = furthest_ahead(quorum) {
+        let _ = writeln!(text, "\n{}", describe_extra_wal(quorum, better));
     }
     if let Some(obstacle) = &quorum.obstacle {
         let _ = writeln!(text, "\n{} cannot go on alone: {obstacle}", quorum.name);
@@ -35,7 +35,7 @@ pub(super) fn text(quorum: &Quorum) -> String {
     text
 }
 
-fn own(quorum: &Quorum) -> String {
+fn describe_survivor(quorum: &Quorum) -> String {
     let age = quorum.stale_ms.map_or_else(
         || "has heard no other member since it started".to_owned(),
         |ms| format!("last heard from the others {:.1} s ago", ms as f64 / 1000.0),
@@ -61,12 +61,12 @@ fn own(quorum: &Quorum) -> String {
         quorum.epoch,
         quorum.adopted_epoch,
         quorum.last_index,
-        loss(quorum),
+        describe_loss(quorum),
     )
 }
 
 /// Describes the known data loss of recovering from this member alone.
-pub(super) fn loss(quorum: &Quorum) -> String {
+pub(super) fn describe_loss(quorum: &Quorum) -> String {
     let left = quorum.left_line_at.map_or_else(String::new, |at| {
         format!("; its data left the cluster's line at {at}, and what it has beyond that goes on")
     });
@@ -74,11 +74,11 @@ pub(super) fn loss(quorum: &Quorum) -> String {
         "last primary known here: {}, WAL flushed to {} as it last reported here; {}{left}",
         output::cell(quorum.last_primary.as_ref()),
         output::cell(quorum.primary_flush_lsn),
-        lacks(quorum)
+        describe_missing_wal(quorum)
     )
 }
 
-fn lacks(quorum: &Quorum) -> String {
+fn describe_missing_wal(quorum: &Quorum) -> String {
     let name = &quorum.name;
     match (quorum.known_loss_bytes, &quorum.last_primary) {
         (Some(_), Some(primary)) if primary == name && quorum.left_line_at.is_none() => {
@@ -100,34 +100,34 @@ pub(super) enum Ahead {
 }
 
 impl Ahead {
-    pub(super) fn of(asked: &Quorum, member: &Member) -> Option<Self> {
+    pub(super) fn of(survivor: &Quorum, member: &Member) -> Option<Self> {
         let (theirs, end) = member.timeline.zip(member.end_of_wal)?;
-        let has = asked.left_line_at.or(asked.end_of_wal);
-        let (ours, has) = asked.timeline.zip(has)?;
+        let has = survivor.left_line_at.or(survivor.end_of_wal);
+        let (ours, has) = survivor.timeline.zip(has)?;
         // If the queried member has diverged from the cluster's history, its timeline number is not
         // comparable.
-        if theirs > ours && asked.left_line_at.is_none() {
+        if theirs > ours && survivor.left_line_at.is_none() {
             return Some(Self::Timeline(theirs));
         }
         let bytes = has.bytes_behind(Lsn(end));
-        (bytes > 0 && (theirs == ours || asked.left_line_at.is_some()))
+        (bytes > 0 && (theirs == ours || survivor.left_line_at.is_some()))
             .then_some(Self::Bytes(bytes))
     }
 }
 
 /// Returns the reachable member with the most data, if it has more than the queried one.
-pub(super) fn furthest(asked: &Quorum) -> Option<&Member> {
-    let members = asked.members.iter();
-    let ahead = members.filter_map(|member| Some((Ahead::of(asked, member)?, member)));
+pub(super) fn furthest_ahead(survivor: &Quorum) -> Option<&Member> {
+    let members = survivor.members.iter();
+    let ahead = members.filter_map(|member| Some((Ahead::of(survivor, member)?, member)));
     let furthest = ahead.max_by_key(|(ahead, _)| *ahead);
     furthest.map(|(_, member)| member)
 }
 
 /// Returns a reachable data member that reports no WAL position. A new host has no data, so it does
 /// not count. A manually promoted member does report one, but its data is unusable.
-pub(super) fn unknown(asked: &Quorum) -> Option<&Member> {
-    let members = asked.members.iter();
-    let others = members.filter(|member| member.name != asked.name);
+pub(super) fn member_with_unknown_wal(survivor: &Quorum) -> Option<&Member> {
+    let members = survivor.members.iter();
+    let others = members.filter(|member| member.name != survivor.name);
     let mut data = others.filter(|member| member.kind == "data" && member.end_of_wal.is_none());
     data.find(|member| {
         let answer = member.answer.as_ref();
@@ -136,44 +136,48 @@ pub(super) fn unknown(asked: &Quorum) -> Option<&Member> {
 }
 
 /// Describes how far a member is ahead, without a final period.
-pub(super) fn has_more(asked: &Quorum, member: &Member) -> String {
-    let (them, us) = (&member.name, &asked.name);
-    match Ahead::of(asked, member) {
+pub(super) fn describe_extra_wal(survivor: &Quorum, member: &Member) -> String {
+    let (them, us) = (&member.name, &survivor.name);
+    match Ahead::of(survivor, member) {
         Some(Ahead::Bytes(bytes)) => {
             let bytes = human_bytes(bytes);
             format!("{them} answers and has {bytes} of WAL that {us} lacks")
         }
         Some(Ahead::Timeline(timeline)) => format!(
             "{them} answers and has data of timeline {timeline}, {us} only of timeline {}",
-            asked.timeline.unwrap_or_default()
+            survivor.timeline.unwrap_or_default()
         ),
         None => format!("{them} has no more WAL than {us}"),
     }
 }
 
 /// Lists the consequences to read before confirming, one per line.
-pub(super) fn consequences(asked: &Quorum) -> String {
-    let others = asked.members.iter();
-    let others = others.filter(|member| member.name != asked.name);
-    let (there, silent): (Vec<&Member>, Vec<&Member>) =
+pub(super) fn consequences(survivor: &Quorum) -> String {
+    let others = survivor.members.iter();
+    let others = others.filter(|member| member.name != survivor.name);
+    let (reachable, silent): (Vec<&Member>, Vec<&Member>) =
         others.partition(|member| member.answer.is_some());
-    let mut lines = vec![format!("Going on with {} alone means:", asked.name)];
-    lines.extend((!silent.is_empty()).then(|| of_silent(asked, &silent)));
-    lines.extend(there.iter().map(|member| of_one_who_answers(asked, member)));
+    let mut lines = vec![format!("Going on with {} alone means:", survivor.name)];
+    lines.extend((!silent.is_empty()).then(|| describe_unreachable(survivor, &silent)));
+    lines.extend(
+        reachable
+            .iter()
+            .map(|member| describe_reachable(survivor, member)),
+    );
     lines.push(format!(
         "What only the others have is given up. {}.",
-        capitalized(&loss(asked))
+        capitalized(&describe_loss(survivor))
     ));
     lines.push(format!(
         "The Raft stores of the others will never vote again. They join anew where they come back, and \
          what their data has beyond the data of {} is taken out of it.",
-        asked.name
+        survivor.name
     ));
     lines.join("\n- ")
 }
 
-fn of_silent(asked: &Quorum, silent: &[&Member]) -> String {
-    let name = &asked.name;
+fn describe_unreachable(survivor: &Quorum, silent: &[&Member]) -> String {
+    let name = &survivor.name;
     let names: Vec<&str> = silent.iter().map(|member| member.name.as_str()).collect();
     let (answer, are, reach) = match silent {
         [_] => ("does not answer", "It has", "it reaches"),
@@ -183,31 +187,34 @@ fn of_silent(asked: &Quorum, silent: &[&Member]) -> String {
         "{} {answer}. {are} to be lost for ever, or stopped and kept from starting until {reach} \
          {name}{}.",
         names.join(", "),
-        beside(asked, silent)
+        split_brain_warning(survivor, silent)
     )
 }
 
 /// Warns of split brain if the unreachable members could form a quorum of their own.
-fn beside(asked: &Quorum, silent: &[&Member]) -> String {
+fn split_brain_warning(survivor: &Quorum, silent: &[&Member]) -> String {
     let voters = |members: &[&Member]| members.iter().filter(|member| member.votes).count();
-    let all: Vec<&Member> = asked.members.iter().collect();
+    let all: Vec<&Member> = survivor.members.iter().collect();
     let quorum = voters(&all) / 2 + 1;
     if voters(silent) < quorum {
         return String::new();
     }
     format!(
         ": any {quorum} of them that still run, and do not reach {}, may serve writes beside it",
-        asked.name
+        survivor.name
     )
 }
 
-fn of_one_who_answers(asked: &Quorum, member: &Member) -> String {
-    let what = if Ahead::of(asked, member).is_some() {
-        format!("WARNING: {}. That is given up", has_more(asked, member))
+fn describe_reachable(survivor: &Quorum, member: &Member) -> String {
+    let what = if Ahead::of(survivor, member).is_some() {
+        format!(
+            "WARNING: {}. That is given up",
+            describe_extra_wal(survivor, member)
+        )
     } else if member.end_of_wal.is_some() {
         format!(
             "{} answers, and has no more WAL than {}",
-            member.name, asked.name
+            member.name, survivor.name
         )
     } else if member.kind == "data" {
         format!(

@@ -22,7 +22,7 @@ const STANDARD_INPUT: &str = "-";
 
 /// The settings in a file.
 pub(super) fn read(path: &Path) -> Result<Values> {
-    let values = parse(&text_of(path)?).map_err(|why| refusal(path, &why))?;
+    let values = parse(&read_input(path)?).map_err(|why| refusal(path, &why))?;
     if values.is_empty() {
         return Err(refusal(path, "it has no settings"));
     }
@@ -34,7 +34,7 @@ pub(crate) fn refusal(path: &Path, why: &str) -> CtlError {
 }
 
 /// Reads a file, or standard input for `-`, as saved by any editor.
-pub(crate) fn text_of(path: &Path) -> Result<String> {
+pub(crate) fn read_input(path: &Path) -> Result<String> {
     let text = match path == Path::new(STANDARD_INPUT) {
         true => read_text_from(io::stdin().lock(), BYTES_MAX),
         false => read_text(path, BYTES_MAX),
@@ -57,12 +57,12 @@ pub(super) fn parse(text: &str) -> Result<Values, String> {
             .map(|line| parse_line(line).map(|(key, value)| (key.to_owned(), value)))
             .collect::<Result<_, _>>()?,
         _ if lines.next().is_none() => Vec::new(),
-        _ => document(text)?,
+        _ => parse_document(text)?,
     };
     let mut values = Values::new();
     for (key, value) in pairs {
         check_names(&key, &value)?;
-        let (key, value) = as_shown(key, value);
+        let (key, value) = normalize(key, value);
         if values.insert(key.clone(), value).is_some() {
             return Err(format!("{key} stands there twice"));
         }
@@ -87,7 +87,7 @@ fn table_row(line: &str) -> Result<Option<(String, String)>, String> {
 }
 
 /// Reads YAML, which includes JSON.
-fn document(text: &str) -> Result<Vec<(String, String)>, String> {
+fn parse_document(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut root = yaml::parse(text)?;
     // `settings show` nests the settings under `values`, next to other keys.
     if let Node::Map(entries) = &mut root
@@ -121,7 +121,7 @@ fn document(text: &str) -> Result<Vec<(String, String)>, String> {
 
 /// Normalizes a key and value to the form of `settings show`, so that `16MB` equals `16MiB`. What
 /// this client cannot parse is left for the cluster to validate.
-pub(crate) fn as_shown(key: String, value: String) -> (String, String) {
+pub(crate) fn normalize(key: String, value: String) -> (String, String) {
     let key = match key.strip_prefix(PARAMETER_PREFIX) {
         Some(name) => format!("{PARAMETER_PREFIX}{}", name.to_ascii_lowercase()),
         None => key,
@@ -133,13 +133,14 @@ pub(crate) fn as_shown(key: String, value: String) -> (String, String) {
     (key, shown.unwrap_or(value))
 }
 
-const WAY_OUT: &str = "$VISUAL or $EDITOR names the editor, and `pgha-ctl settings set` needs none";
+const EDITOR_HINT: &str =
+    "$VISUAL or $EDITOR names the editor, and `pgha-ctl settings set` needs none";
 
 /// Opens the text in the user's editor, and returns the result.
 pub(super) fn edit(text: &str) -> Result<String> {
     let failed = |error: io::Error| {
         CtlError::Refused(format!(
-            "cannot edit: {error}; nothing was changed; {WAY_OUT}"
+            "cannot edit: {error}; nothing was changed; {EDITOR_HINT}"
         ))
     };
     let mut file = tempfile::Builder::new()
@@ -157,7 +158,7 @@ pub(super) fn edit(text: &str) -> Result<String> {
         .map_err(failed)?;
     if !status.success() {
         return Err(CtlError::Refused(format!(
-            "the editor ended with {status}; nothing was changed; {WAY_OUT}"
+            "the editor ended with {status}; nothing was changed; {EDITOR_HINT}"
         )));
     }
     // Reopen by path, because many editors replace the file.
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_stay_and_quotes_go() {
+    fn numbers_are_kept_as_typed_and_quotes_removed() {
         let wanted = map(&[("postgres.parameters.log_file_mode", "0640")]);
         for value in [": 0640", " = '0640'  # for the group"] {
             let text = format!("postgres.parameters.log_file_mode{value}");

@@ -5,7 +5,7 @@ use pgha_core::text::human_bytes;
 use pgha_proto::json::outcome::Trial;
 use pgha_proto::v1::{ChangedSetting, MemberSizes, SettingsReply as Settings, Size};
 
-use super::{Change, set_by_leader, with_sizes};
+use super::{SettingsEdit, fetch_with_sizes, set_with_retries};
 use crate::cli::EditArgs;
 use crate::confirm::Permission;
 use crate::error::{CtlError, Result};
@@ -29,7 +29,7 @@ pub(super) fn text(settings: &Settings) -> String {
 }
 
 pub(crate) async fn suggest(session: &Session, args: EditArgs) -> Result {
-    let before = with_sizes(session).await?;
+    let before = fetch_with_sizes(session).await?;
     if !before.values.contains_key(KEY) {
         let text = "a member is too old to fit its sizes: upgrade every member first, see `pgha-ctl upgrade --check`";
         return Err(CtlError::Refused(text.to_owned()));
@@ -56,13 +56,15 @@ pub(crate) async fn suggest(session: &Session, args: EditArgs) -> Result {
     permission.obtain(&format!(
         "{table}Let every member fit these sizes to its memory, from now on?"
     ))?;
-    let change = Change {
+    let change = SettingsEdit {
         values: [(KEY.to_owned(), FITTED.to_owned())].into(),
         unset: Vec::new(),
     };
     let request = change.request(&before, args.wait.no_wait);
     let mut client = session.contact().await?.client;
-    let after = session.answer(set_by_leader(&mut client, &request)).await?;
+    let after = session
+        .send_once(set_with_retries(&mut client, &request))
+        .await?;
     trial.outcome = if args.wait.no_wait {
         "submitted"
     } else {
@@ -84,13 +86,13 @@ fn suggested(size: &Size) -> Option<&String> {
     size.fits.as_ref().filter(|fits| **fits != size.value)
 }
 
-fn each(settings: &Settings) -> impl Iterator<Item = (&MemberSizes, &Size)> {
+fn all_sizes(settings: &Settings) -> impl Iterator<Item = (&MemberSizes, &Size)> {
     let members = settings.sizes.iter();
     members.flat_map(|member| member.sizes.iter().map(move |size| (member, size)))
 }
 
 fn changes(settings: &Settings) -> Vec<ChangedSetting> {
-    let changes = each(settings).filter_map(|(member, size)| {
+    let changes = all_sizes(settings).filter_map(|(member, size)| {
         Some(ChangedSetting {
             key: format!("{MEMBER_PREFIX}{}.{}", member.member, size.name),
             from: Some(size.value.clone()),
@@ -103,7 +105,7 @@ fn changes(settings: &Settings) -> Vec<ChangedSetting> {
 
 /// A row for each size that has a `last` cell.
 fn table(settings: &Settings, heading: &str, last: fn(&Size) -> Option<&String>) -> String {
-    let rows = each(settings).filter_map(|(member, size)| {
+    let rows = all_sizes(settings).filter_map(|(member, size)| {
         let cells = [&member.member, &memory(member), &size.name, &size.value];
         Some(
             cells
@@ -113,7 +115,7 @@ fn table(settings: &Settings, heading: &str, last: fn(&Size) -> Option<&String>)
                 .collect::<Vec<_>>(),
         )
     });
-    output::of(&["MEMBER", "MEMORY", "PARAMETER", "VALUE", heading], rows)
+    output::format_table(&["MEMBER", "MEMORY", "PARAMETER", "VALUE", heading], rows)
 }
 
 fn memory(member: &MemberSizes) -> String {

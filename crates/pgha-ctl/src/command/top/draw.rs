@@ -3,7 +3,7 @@
 use comfy_table::{ContentArrangement, Table, presets};
 use pgha_proto::v1::HistoryEntry;
 
-use super::snapshot::{Picture, Row};
+use super::snapshot::{Row, Snapshot};
 use crate::output;
 use crate::output::{human_bytes, on_one_line};
 
@@ -15,12 +15,12 @@ const HEADINGS: [&str; 7] = [
 const COLUMNS_MIN: usize = 3;
 
 /// Renders the screen: the last snapshot, and the error that prevents a newer one.
-pub(super) fn frame(picture: Option<&Picture>, lost: Option<&str>, width: usize) -> String {
+pub(super) fn frame(snapshot: Option<&Snapshot>, lost: Option<&str>, width: usize) -> String {
     let mut frame = lost
         .map(|why| wrapped(why, Some(width)) + "\n")
         .unwrap_or_default();
-    match picture {
-        Some(picture) => frame.push_str(&text(picture, Some(width))),
+    match snapshot {
+        Some(snapshot) => frame.push_str(&text(snapshot, Some(width))),
         None if lost.is_none() => frame.push_str("asking\n"),
         None => {}
     }
@@ -29,42 +29,42 @@ pub(super) fn frame(picture: Option<&Picture>, lost: Option<&str>, width: usize)
 }
 
 /// Renders a snapshot for a terminal of this width, or for a file.
-pub(super) fn text(picture: &Picture, width: Option<usize>) -> String {
-    let mut text = wrapped(&header(picture), width);
+pub(super) fn text(snapshot: &Snapshot, width: Option<usize>) -> String {
+    let mut text = wrapped(&header(snapshot), width);
     text.push('\n');
-    text.push_str(&members(&picture.members, width));
+    text.push_str(&members(&snapshot.members, width));
     text.push('\n');
-    if !picture.clients.is_empty() {
-        let clients = picture.clients.iter();
+    if !snapshot.clients.is_empty() {
+        let clients = snapshot.clients.iter();
         let clients = clients.map(|client| format!("{} ({})", client.address, client.sessions));
         let clients = clients.collect::<Vec<_>>().join(", ");
         text.push_str(&wrapped(&format!("sessions from {clients}"), width));
     }
-    if let Some(entry) = &picture.last_change {
+    if let Some(entry) = &snapshot.last_change {
         text.push_str(&wrapped(&last_change(entry), width));
     }
-    if picture.wrong.is_empty() {
+    if snapshot.wrong.is_empty() {
         text.push_str(&wrapped("nothing is known to be wrong", width));
     }
-    for sentence in &picture.wrong {
+    for sentence in &snapshot.wrong {
         text.push_str(&wrapped(sentence, width));
     }
     text
 }
 
-fn header(picture: &Picture) -> String {
-    let quorum = if picture.quorum { "yes" } else { "NO" };
-    let paused = if picture.paused { "  PAUSED" } else { "" };
-    let transactions = picture.transactions_per_second;
+fn header(snapshot: &Snapshot) -> String {
+    let quorum = if snapshot.quorum { "yes" } else { "NO" };
+    let paused = if snapshot.paused { "  PAUSED" } else { "" };
+    let transactions = snapshot.transactions_per_second;
     let transactions = transactions.map(|number| format!("{number}/s"));
-    let wal = picture.wal_bytes_per_second;
+    let wal = snapshot.wal_bytes_per_second;
     let wal = wal.map(|bytes| format!("{}/s", human_bytes(bytes)));
     format!(
         "{}  cluster {}  primary {}  epoch {}  quorum {quorum}  transactions {}  WAL {}{paused}",
-        picture.at,
-        picture.cluster,
-        output::cell(picture.primary.as_ref()),
-        output::cell(picture.epoch),
+        snapshot.at,
+        snapshot.cluster,
+        output::cell(snapshot.primary.as_ref()),
+        output::cell(snapshot.epoch),
         output::cell(transactions),
         output::cell(wal),
     )
@@ -73,10 +73,10 @@ fn header(picture: &Picture) -> String {
 /// Renders the member table with as many columns as fit, because wrapped rows are hard to compare.
 fn members(rows: &[Row], width: Option<usize>) -> String {
     let with = |columns: usize| {
-        let mut table = output::new(&HEADINGS[..columns]);
+        let mut table = output::new_table(&HEADINGS[..columns]);
         table.set_content_arrangement(ContentArrangement::Disabled);
         table.add_rows(rows.iter().map(|row| cells(row).into_iter().take(columns)));
-        output::text(&table)
+        output::render_table(&table)
     };
     let fits = |text: &String| {
         let widest = text.lines().map(|line| line.chars().count()).max();
@@ -137,7 +137,7 @@ fn wrapped(text: &str, width: Option<usize>) -> String {
     for column in lines.column_iter_mut() {
         column.set_padding((0, 0));
     }
-    output::text(&lines)
+    output::render_table(&lines)
 }
 
 #[cfg(test)]
@@ -146,19 +146,19 @@ mod tests {
 
     use tokio::time::Instant;
 
-    use super::super::snapshot::tests::look;
+    use super::super::snapshot::tests::sample;
     use super::*;
 
-    fn picture() -> Picture {
+    fn snapshot() -> Snapshot {
         let begin = Instant::now();
-        let before = look(begin, 1000, 5000);
-        let after = look(begin + Duration::from_secs(1), 1000, 1000);
-        Picture::of(&after, Some(&before))
+        let before = sample(begin, 1000, 5000);
+        let after = sample(begin + Duration::from_secs(1), 1000, 1000);
+        Snapshot::of(&after, Some(&before))
     }
 
     #[test]
     fn a_file_gets_every_column_and_no_wrapped_line() {
-        let mut picture = picture();
+        let mut picture = snapshot();
         picture.wrong.push("far ".repeat(100));
         let text = text(&picture, None);
         let replica = text
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_narrow_terminal_gets_fewer_columns_and_more_lines() {
         for width in [30, 40, 60, 80] {
-            let mut picture = picture();
+            let mut picture = snapshot();
             picture.wrong.push("n2: does not answer: ".repeat(9));
             let frame = frame(Some(&picture), Some("no endpoint answers"), width);
             for line in frame.lines() {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_typed_moves_no_cursor() {
+    fn control_characters_are_replaced() {
         assert_eq!(wrapped("a\x1b[2J\nb", Some(80)), "a [2J b\n");
     }
 }

@@ -17,12 +17,12 @@ use crate::output::write_out;
 /// What a terminal in raw mode sends for Ctrl-C.
 const CTRL_C: u8 = 3;
 /// The size assumed for a terminal that reports none, such as a serial console or `script`.
-const SIZE: (u16, u16) = (80, 24);
+const DEFAULT_SIZE: (u16, u16) = (80, 24);
 
 /// The terminal, restored on drop.
 pub(super) struct Screen {
-    hands_on_keys: bool,
-    is_new: bool,
+    is_raw_mode: bool,
+    needs_clear: bool,
     resized: Signal,
 }
 
@@ -35,10 +35,10 @@ impl Screen {
         }
         let resized = signal(SignalKind::window_change())?;
         // Without terminal input there is no `q`, and Ctrl-C arrives as a signal.
-        let hands_on_keys = io::stdin().is_terminal() && enable_raw_mode().is_ok();
+        let is_raw_mode = io::stdin().is_terminal() && enable_raw_mode().is_ok();
         let screen = Self {
-            hands_on_keys,
-            is_new: true,
+            is_raw_mode,
+            needs_clear: true,
             resized,
         };
         execute!(stdout(), EnterAlternateScreen, Hide)?;
@@ -46,9 +46,9 @@ impl Screen {
     }
 
     /// Starts listening for the keys and signals that quit the view.
-    pub(super) fn end(&self) -> Result<End> {
+    pub(super) fn listen_for_quit(&self) -> Result<QuitListener> {
         let (sender, keys) = mpsc::channel(1);
-        if self.hands_on_keys {
+        if self.is_raw_mode {
             // Use a plain thread, because the runtime would wait for a read that never returns.
             std::thread::spawn(move || {
                 let mut keys = io::stdin().lock().bytes().map_while(Result::ok);
@@ -57,7 +57,7 @@ impl Screen {
                 }
             });
         }
-        Ok(End {
+        Ok(QuitListener {
             keys,
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
@@ -67,9 +67,9 @@ impl Screen {
 
     /// Draws the text that `frame` renders for the terminal's width, clipped to the screen.
     pub(super) fn draw(&mut self, frame: impl FnOnce(usize) -> String) -> Result {
-        let (columns, rows) = size().unwrap_or(SIZE);
+        let (columns, rows) = size().unwrap_or(DEFAULT_SIZE);
         let known = |cells: u16, otherwise: u16| if cells == 0 { otherwise } else { cells };
-        let (columns, rows) = (known(columns, SIZE.0), known(rows, SIZE.1));
+        let (columns, rows) = (known(columns, DEFAULT_SIZE.0), known(rows, DEFAULT_SIZE.1));
         let text = frame(columns.into());
         // A line break after the last row would scroll the screen.
         let lines = text.lines().take(usize::from(rows).saturating_sub(1));
@@ -80,34 +80,34 @@ impl Screen {
                 .collect::<String>()
         };
         let lines: String = lines.map(fits).collect();
-        write_out(&redraw(&lines, std::mem::take(&mut self.is_new)))
+        write_out(&redraw(&lines, std::mem::take(&mut self.needs_clear)))
     }
 
     /// Waits until the terminal is resized.
     pub(super) async fn resized(&mut self) {
         self.resized.recv().await;
-        self.is_new = true;
+        self.needs_clear = true;
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
         let _ = execute!(stdout(), Show, LeaveAlternateScreen);
-        if self.hands_on_keys {
+        if self.is_raw_mode {
             let _ = disable_raw_mode();
         }
     }
 }
 
 /// Waits for a key or signal that quits the view.
-pub(super) struct End {
+pub(super) struct QuitListener {
     keys: mpsc::Receiver<()>,
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
 }
 
-impl End {
+impl QuitListener {
     pub(super) async fn wait(&mut self) {
         tokio::select! {
             // Without a sender, only signals can quit.

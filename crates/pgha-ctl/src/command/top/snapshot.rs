@@ -9,7 +9,7 @@ use pgha_proto::v1::{HistoryEntry, Pool};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::Look;
+use super::Sample;
 use crate::command::status;
 
 /// As many clients as fit on one line.
@@ -17,7 +17,7 @@ const CLIENTS_MAX: usize = 5;
 
 /// One line of `pgha-ctl top --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Picture {
+pub(super) struct Snapshot {
     /// The time, by this host's clock.
     pub(super) at: String,
     pub(super) cluster: String,
@@ -59,9 +59,9 @@ pub(super) struct Client {
 }
 
 /// Returns the clients with the most sessions. Each member reports those of its own PostgreSQL.
-fn busiest(look: &Look) -> Vec<Client> {
+fn busiest_clients(current: &Sample) -> Vec<Client> {
     let mut sessions = BTreeMap::<&str, f64>::new();
-    for metrics in look.metrics.values() {
+    for metrics in current.metrics.values() {
         for (address, count) in metrics.by_label("pgha_client_sessions") {
             *sessions.entry(address).or_default() += count;
         }
@@ -76,29 +76,30 @@ fn busiest(look: &Look) -> Vec<Client> {
     clients
 }
 
-impl Picture {
-    pub(super) fn of(look: &Look, before: Option<&Look>) -> Self {
-        let status = &look.status;
+impl Snapshot {
+    pub(super) fn of(current: &Sample, before: Option<&Sample>) -> Self {
+        let status = &current.status;
         let row = |member: &Member| {
-            let sessions = look.metrics.get(&member.name);
+            let sessions = current.metrics.get(&member.name);
             let sessions = sessions.and_then(|metrics| metrics.sum("pgha_proxy_sessions_now"));
-            let lag = |look: &Look| Some(as_signed(look.status.member(&member.name)?.lag_bytes?));
+            let lag =
+                |current: &Sample| Some(as_signed(current.status.member(&member.name)?.lag_bytes?));
             Row {
                 name: member.name.clone(),
                 role: member.role.clone(),
                 state: member.state.clone(),
                 lag_bytes: member.lag_bytes,
-                lag_bytes_per_second: change(look, before, lag),
+                lag_bytes_per_second: rate_per_second(current, before, lag),
                 sessions: sessions.map(|sessions| sessions as u64),
                 pools: member.pools.clone(),
             }
         };
-        let is_same = |before: &&Look| before.status.epoch == status.epoch;
-        let end = |look: &Look| {
-            let primary = look.status.member(look.status.primary.as_ref()?)?;
+        let is_same = |before: &&Sample| before.status.epoch == status.epoch;
+        let end = |current: &Sample| {
+            let primary = current.status.member(current.status.primary.as_ref()?)?;
             Some(as_signed(primary.received_lsn?.0))
         };
-        let wal = change(look, before.filter(is_same), end);
+        let wal = rate_per_second(current, before.filter(is_same), end);
         Self {
             at: Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             cluster: status.cluster.clone(),
@@ -108,11 +109,11 @@ impl Picture {
             paused: status.paused,
             answered_by: status.answered_by.clone(),
             wal_bytes_per_second: wal.and_then(|bytes| u64::try_from(bytes).ok()),
-            transactions_per_second: look.transactions.and_then(|all| all.per_second),
+            transactions_per_second: current.transactions.and_then(|all| all.per_second),
             members: status.members.iter().map(row).collect(),
-            clients: busiest(look),
-            last_change: look.last_change.clone(),
-            wrong: status::troubles(status),
+            clients: busiest_clients(current),
+            last_change: current.last_change.clone(),
+            wrong: status::problems(status),
         }
     }
 }
@@ -122,10 +123,14 @@ fn as_signed(bytes: u64) -> i64 {
 }
 
 /// Returns the change of `value` per second between two samples.
-fn change(look: &Look, before: Option<&Look>, value: impl Fn(&Look) -> Option<i64>) -> Option<i64> {
+fn rate_per_second(
+    current: &Sample,
+    before: Option<&Sample>,
+    value: impl Fn(&Sample) -> Option<i64>,
+) -> Option<i64> {
     let before = before?;
-    let seconds = look.at.duration_since(before.at).as_secs_f64();
-    let change = value(look)?.checked_sub(value(before)?)?;
+    let seconds = current.at.duration_since(before.at).as_secs_f64();
+    let change = value(current)?.checked_sub(value(before)?)?;
     (seconds > 0.0).then(|| (change as f64 / seconds).round() as i64)
 }
 
@@ -141,13 +146,13 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
-    pub(super) fn of(look: &Look, before: Option<&Look>) -> Option<Self> {
-        let metrics = look.metrics.get(look.status.primary.as_ref()?)?;
-        let ended = ["xact_commit", "xact_rollback"];
-        let ended = ended.map(|name| metrics.sum(&format!("pg_stat_database_{name}")));
-        let total = ended[0]? + ended[1]?;
+    pub(super) fn of(current: &Sample, before: Option<&Sample>) -> Option<Self> {
+        let metrics = current.metrics.get(current.status.primary.as_ref()?)?;
+        let counts = ["xact_commit", "xact_rollback"];
+        let counts = counts.map(|name| metrics.sum(&format!("pg_stat_database_{name}")));
+        let total = counts[0]? + counts[1]?;
         // A new primary has its own counters.
-        let before = before.filter(|before| before.status.epoch == look.status.epoch);
+        let before = before.filter(|before| before.status.epoch == current.status.epoch);
         let Some(before) = before.and_then(|before| before.transactions) else {
             return Some(Self {
                 total,
@@ -159,12 +164,12 @@ impl Transactions {
             return Some(before);
         }
         let per_second = before.since.map(|since| {
-            let seconds = look.at.duration_since(since).as_secs_f64();
+            let seconds = current.at.duration_since(since).as_secs_f64();
             ((total - before.total) / seconds * 10.0).round() / 10.0
         });
         Some(Self {
             total,
-            since: Some(look.at),
+            since: Some(current.at),
             // Below 0 after the statistics were reset.
             per_second: per_second.filter(|rate| rate.is_finite() && *rate >= 0.0),
         })
@@ -182,7 +187,7 @@ pub(super) mod tests {
     use super::*;
     use crate::metrics::Metrics;
 
-    pub(in super::super) fn look(at: Instant, end: u64, lag: u64) -> Look {
+    pub(in super::super) fn sample(at: Instant, end: u64, lag: u64) -> Sample {
         let member = |name: &str, role: &str, state: &str, lag| v1::MemberStatus {
             name: name.to_owned(),
             role: role.to_owned(),
@@ -206,7 +211,7 @@ pub(super) mod tests {
             ..v1::StatusReply::default()
         };
         let metrics = Metrics("pgha_proxy_sessions_now 7\n".to_owned());
-        Look {
+        Sample {
             at,
             status: Status::from(status),
             last_change: None,
@@ -216,40 +221,40 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn rates_count_from_the_look_before() {
+    fn rates_are_relative_to_the_previous_sample() {
         let begin = Instant::now();
-        let before = look(begin, 1000, 5000);
-        let first = Picture::of(&before, None);
+        let before = sample(begin, 1000, 5000);
+        let first = Snapshot::of(&before, None);
         assert_eq!(first.wal_bytes_per_second, None);
         assert_eq!(first.members[1].lag_bytes_per_second, None);
-        let mut after = look(begin + Duration::from_secs(2), 9000, 1000);
-        let second = Picture::of(&after, Some(&before));
+        let mut after = sample(begin + Duration::from_secs(2), 9000, 1000);
+        let second = Snapshot::of(&after, Some(&before));
         assert_eq!(second.wal_bytes_per_second, Some(4000));
         assert_eq!(second.members[1].lag_bytes_per_second, Some(-2000));
         let sessions = second.members.iter().map(|row| row.sessions);
         assert_eq!(sessions.collect::<Vec<_>>(), [Some(7), None]);
         // Another primary may be at another position.
         after.status.epoch = Some(4);
-        let other = Picture::of(&after, Some(&before));
+        let other = Snapshot::of(&after, Some(&before));
         assert_eq!(other.wal_bytes_per_second, None);
     }
 
     #[test]
     fn the_rate_counts_between_two_readings_of_the_statistics() {
         let begin = Instant::now();
-        let mut before: Option<Look> = None;
+        let mut before: Option<Sample> = None;
         let mut rates = Vec::new();
         for (second, commits) in [(0, 90), (1, 90), (2, 500), (7, 500), (12, 1500), (13, 1500)] {
-            let mut look = look(begin + Duration::from_secs(second), 0, 0);
+            let mut current = sample(begin + Duration::from_secs(second), 0, 0);
             let text = format!(
                 "pg_stat_database_xact_commit{{datname=\"a\"}} {commits}\n\
              pg_stat_database_xact_commit{{datname=\"b\"}} 5\n\
              pg_stat_database_xact_rollback{{datname=\"a\"}} 1\n"
             );
-            look.metrics.insert("n1".to_owned(), Metrics(text));
-            look.transactions = Transactions::of(&look, before.as_ref());
-            rates.push(look.transactions.and_then(|all| all.per_second));
-            before = Some(look);
+            current.metrics.insert("n1".to_owned(), Metrics(text));
+            current.transactions = Transactions::of(&current, before.as_ref());
+            rates.push(current.transactions.and_then(|all| all.per_second));
+            before = Some(current);
         }
         assert_eq!(rates, [None, None, None, None, Some(100.0), Some(100.0)]);
         let mut other = before.clone().expect("looked");

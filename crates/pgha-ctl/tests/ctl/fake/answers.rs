@@ -15,9 +15,9 @@ impl Admin for Fake {
     type FailoverStream = Stream;
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Answer<v1::StatusReply> {
-        let age = *self.asked.borrow();
-        self.asked.send_replace(age + 1);
-        let later = self.later.lock().clone();
+        let age = *self.status_requests.borrow();
+        self.status_requests.send_replace(age + 1);
+        let later = self.status_override.lock().clone();
         let mut status = later.unwrap_or_else(|| self.status.clone());
         status.stale_ms += age;
         Ok(Response::new(status))
@@ -35,10 +35,14 @@ impl Admin for Fake {
         let entry = self.history.iter().find(|entry| entry.epoch == epoch);
         let none = || Status::not_found(format!("epoch {epoch} never had a primary"));
         let entry = entry.cloned().ok_or_else(none)?;
-        let told = ["n1 released epoch 1", "n2 held the lease"];
+        let journal = ["n1 released epoch 1", "n2 held the lease"];
         let steps = entry.steps.iter();
         let steps = steps.map(|step| format!("{:>6} ms {}", step.ms, step.name));
-        let lines = told.map(str::to_owned).into_iter().chain(steps).collect();
+        let lines = journal
+            .map(str::to_owned)
+            .into_iter()
+            .chain(steps)
+            .collect();
         Ok(Response::new(v1::ExplainReply {
             entry: Some(entry),
             lines,
@@ -62,7 +66,7 @@ impl Admin for Fake {
         request: Request<v1::SetSettingsRequest>,
     ) -> Answer<v1::SettingsReply> {
         let request = request.into_inner();
-        self.note(format!(
+        self.record(format!(
             "{:?} {:?} {:?}",
             request.values, request.unset, request.expected_version
         ));
@@ -70,7 +74,7 @@ impl Admin for Fake {
             let why = "leese_ms = 1 is refused: no such key";
             return Err(Status::invalid_argument(why));
         }
-        if matches!(self.change, Change::Moves) && self.seen().len() <= 2 {
+        if matches!(self.change, Change::LeaderChanges) && self.requests().len() <= 2 {
             let why = "this member does not lead the Raft group";
             return Err(Status::unavailable(why));
         }
@@ -91,7 +95,7 @@ impl Admin for Fake {
         request: Request<v1::SetSettingsRequest>,
     ) -> Answer<v1::TrySettingsReply> {
         let request = request.into_inner();
-        self.note(format!("try {:?} {:?}", request.values, request.unset));
+        self.record(format!("try {:?} {:?}", request.values, request.unset));
         let restarts = request.values.into_keys();
         let restarts = restarts.filter_map(|key| Some(key.rsplit_once('.')?.1.to_owned()));
         Ok(Response::new(v1::TrySettingsReply {
@@ -100,17 +104,17 @@ impl Admin for Fake {
     }
 
     async fn switchover(&self, request: Request<v1::SwitchoverRequest>) -> Answer<Stream> {
-        self.note(format!("switchover {:?}", request.into_inner()));
-        self.changed().await
+        self.record(format!("switchover {:?}", request.into_inner()));
+        self.progress_stream().await
     }
 
     async fn failover(&self, request: Request<v1::FailoverRequest>) -> Answer<Stream> {
-        self.note(format!("failover {:?}", request.into_inner()));
-        self.changed().await
+        self.record(format!("failover {:?}", request.into_inner()));
+        self.progress_stream().await
     }
 
     async fn quorum(&self, _: Request<v1::QuorumRequest>) -> Answer<v1::QuorumReply> {
-        let earlier = self.earlier.lock().pop();
+        let earlier = self.earlier_quorums.lock().pop();
         let quorum = earlier.unwrap_or_else(|| self.quorum.clone());
         Ok(Response::new(quorum))
     }
@@ -120,7 +124,7 @@ impl Admin for Fake {
         request: Request<v1::RecoverQuorumRequest>,
     ) -> Answer<v1::RecoverQuorumReply> {
         let request = request.into_inner();
-        self.note(format!("recover {request:?}"));
+        self.record(format!("recover {request:?}"));
         if let Change::Refuses(text) = self.change {
             return Err(Status::failed_precondition(text));
         }
@@ -128,7 +132,7 @@ impl Admin for Fake {
             let mut later = self.status.clone();
             later.generation = request.generation + 1;
             later.primary = Some(request.survivor);
-            *self.later.lock() = Some(later);
+            *self.status_override.lock() = Some(later);
         }
         Ok(Response::new(v1::RecoverQuorumReply {
             generation: request.generation + 1,
@@ -148,8 +152,8 @@ impl Operate for Fake {
 
     async fn maintain(&self, request: Request<v1::MaintainRequest>) -> Answer<Stream> {
         let request = request.into_inner();
-        self.note(format!("{:?} {}", request.what(), request.name));
-        self.changed().await
+        self.record(format!("{:?} {}", request.what(), request.name));
+        self.progress_stream().await
     }
 
     async fn rotate_secret(&self, _: Request<v1::RotateSecretRequest>) -> Answer<Stream> {

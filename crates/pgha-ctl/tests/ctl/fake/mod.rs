@@ -38,7 +38,7 @@ pub(crate) enum Change {
     /// Reports a line and closes the stream.
     Breaks,
     /// Rejects the first two attempts without a change, because Raft leadership moved.
-    Moves,
+    LeaderChanges,
 }
 
 /// A member.
@@ -53,14 +53,14 @@ pub(crate) struct Fake {
     pub(crate) change: Change,
     pub(crate) quorum: v1::QuorumReply,
     /// Quorum replies to send before `quorum`, last first.
-    pub(crate) earlier: Arc<Mutex<Vec<v1::QuorumReply>>>,
+    pub(crate) earlier_quorums: Arc<Mutex<Vec<v1::QuorumReply>>>,
     /// If set, queries other than the status fail with this message.
     pub(crate) unavailable: Option<&'static str>,
-    pub(crate) seen: Arc<Mutex<Vec<String>>>,
+    pub(crate) requests: Arc<Mutex<Vec<String>>>,
     /// Replaces the status once it is set.
-    pub(crate) later: Arc<Mutex<Option<v1::StatusReply>>>,
+    pub(crate) status_override: Arc<Mutex<Option<v1::StatusReply>>>,
     /// The number of status requests, which also serves as the age of the view.
-    pub(crate) asked: Arc<watch::Sender<u64>>,
+    pub(crate) status_requests: Arc<watch::Sender<u64>>,
 }
 
 impl Fake {
@@ -73,11 +73,11 @@ impl Fake {
             settings: settings(),
             change: Change::Outcome(vec!["holding clients"], Kind::Done, "n2 is primary"),
             quorum: survivor(),
-            earlier: Arc::default(),
+            earlier_quorums: Arc::default(),
             unavailable: None,
-            seen: Arc::default(),
-            later: Arc::default(),
-            asked: Arc::new(watch::Sender::new(0)),
+            requests: Arc::default(),
+            status_override: Arc::default(),
+            status_requests: Arc::new(watch::Sender::new(0)),
         }
     }
 
@@ -91,7 +91,7 @@ impl Fake {
 
     /// Serves as every member of its cluster, so that the client contacts no other address. Also
     /// serves operations.
-    pub(crate) async fn serve_alone(mut self, metrics: &'static str) -> String {
+    pub(crate) async fn serve_as_all_members(mut self, metrics: &'static str) -> String {
         let (incoming, own) = listen().await;
         let http = answers::serve_metrics(metrics).await;
         for member in &mut self.status.members {
@@ -106,16 +106,16 @@ impl Fake {
     }
 
     /// Starts serving, runs `pgha-ctl`, and asserts its exit code.
-    pub(crate) async fn run(self, arguments: &[&str], code: i32) -> Ended {
+    pub(crate) async fn run(self, arguments: &[&str], code: i32) -> RunResult {
         run(&self.serve().await, arguments, code).await
     }
 
-    pub(crate) fn seen(&self) -> Vec<String> {
-        self.seen.lock().clone()
+    pub(crate) fn requests(&self) -> Vec<String> {
+        self.requests.lock().clone()
     }
 
-    fn note(&self, what: String) {
-        self.seen.lock().push(what);
+    fn record(&self, what: String) {
+        self.requests.lock().push(what);
     }
 
     fn available(&self) -> Result<(), Status> {
@@ -123,7 +123,7 @@ impl Fake {
             .map_or(Ok(()), |text| Err(Status::unavailable(text)))
     }
 
-    async fn changed(&self) -> Answer<Stream> {
+    async fn progress_stream(&self) -> Answer<Stream> {
         let line = |text: &str| v1::Progress {
             text: text.to_owned(),
             outcome: None,
@@ -144,7 +144,7 @@ impl Fake {
                 lines.iter().map(|text| line(text)).chain([last]).collect()
             }
             Change::Hangs | Change::Breaks => vec![line("waiting")],
-            Change::Moves => Vec::new(),
+            Change::LeaderChanges => Vec::new(),
         };
         let hangs = matches!(self.change, Change::Hangs);
         let (sender, receiver) = tokio::sync::mpsc::channel(8);
@@ -188,46 +188,46 @@ pub(crate) fn ctl(endpoints: &str, arguments: &[&str]) -> Command {
 }
 
 /// Runs `pgha-ctl` and asserts its exit code.
-pub(crate) async fn run(endpoints: &str, arguments: &[&str], code: i32) -> Ended {
-    let ended = ended(ctl(endpoints, arguments)).await;
-    assert_eq!(ended.code, code, "{arguments:?}: {ended:?}");
-    ended
+pub(crate) async fn run(endpoints: &str, arguments: &[&str], code: i32) -> RunResult {
+    let result = run_command(ctl(endpoints, arguments)).await;
+    assert_eq!(result.code, code, "{arguments:?}: {result:?}");
+    result
 }
 
 /// Runs a prepared command to completion.
-pub(crate) async fn ended(mut command: Command) -> Ended {
+pub(crate) async fn run_command(mut command: Command) -> RunResult {
     let output = tokio::time::timeout(DEADLINE, command.output()).await;
-    Ended::from(output.expect("ends in time").expect("can be started"))
+    RunResult::from(output.expect("ends in time").expect("can be started"))
 }
 
 /// The stdout of a long-running command.
-pub(crate) type Printed = Lines<BufReader<ChildStdout>>;
+pub(crate) type StdoutLines = Lines<BufReader<ChildStdout>>;
 
-pub(crate) fn lines(child: &mut Child) -> Printed {
+pub(crate) fn lines(child: &mut Child) -> StdoutLines {
     BufReader::new(child.stdout.take().expect("piped")).lines()
 }
 
-pub(crate) async fn next(lines: &mut Printed) -> String {
+pub(crate) async fn next(lines: &mut StdoutLines) -> String {
     let line = tokio::time::timeout(DEADLINE, lines.next_line()).await;
     line.expect("in time").expect("readable").expect("a line")
 }
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct RunResult {
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Ended {
+impl RunResult {
     /// Parses stdout as JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.out).expect("json")
     }
 }
 
-impl From<Output> for Ended {
+impl From<Output> for RunResult {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().expect("not killed"),
