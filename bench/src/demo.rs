@@ -41,7 +41,7 @@ pub(crate) struct FailoverDemo {
 /// lost rows.
 pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
     let ctl = Ctl {
-        program: demo.ctl.clone(),
+        binary: demo.ctl.clone(),
         endpoints: demo.endpoints.clone(),
         namespace: None,
         secret: None,
@@ -55,11 +55,11 @@ pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
     // Each demonstration has rows of its own.
     let writer = i32::try_from(std::process::id())?;
     let load = Load::start(LoadOptions::new(writer, targets)).await?;
-    load.advance(ROWS_BEFORE, TIMEOUT).await?;
+    load.wait_for_rows(ROWS_BEFORE, TIMEOUT).await?;
     println!("kill -9 of everything of {primary}: sidecar, guard, PostgreSQL");
     let injected_at = load.now();
     demo.kill(&primary)?;
-    load.advance(ROWS_AFTER, TIMEOUT).await?;
+    load.wait_for_rows(ROWS_AFTER, TIMEOUT).await?;
     let record = load.stop().await?;
     let gap = record.longest_gap(injected_at).context("no gap")?;
     // A member whose sidecar restarts at once may be primary again, as it has every commit.
@@ -76,7 +76,7 @@ pub(crate) async fn show_failover(demo: &FailoverDemo) -> anyhow::Result<()> {
         .context("its port")?
         .1;
     let present = checker::read_rows(&demo.target(port)).await?;
-    let verdict = checker::judge(&record.attempts, &present)?;
+    let verdict = checker::check(&record.attempts, &present)?;
     println!("{after} is primary now");
     println!("write gap:         {:.2} s", gap.length().as_secs_f64());
     println!("rows acknowledged: {}", verdict.acknowledged);
@@ -131,7 +131,7 @@ impl FailoverDemo {
         let pid = |file: &str| first_number(&directory.join("run").join(file));
         let mut all: Vec<Process> =
             process::with_descendants(&[pid("pgha.pid")?, pid("guard.pid")?]);
-        all.extend(process::inside(&directory.join("postgres")));
+        all.extend(process::in_directory(&directory.join("postgres")));
         process::signal_all(&all, Signal::SIGSTOP);
         process::signal_all(&all, Signal::SIGKILL);
         Ok(())

@@ -8,7 +8,7 @@ use anyhow::Context;
 use crate::{Figure, Unit};
 use pgha_harness::cluster::Cluster;
 use pgha_harness::load::{Load, LoadOptions, Record};
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::sql::Target;
 use pgha_harness::trial::Fault;
 use pgha_harness::wait;
@@ -142,7 +142,7 @@ pub(super) async fn raft_leader(c: &mut Cluster, rounds: usize) -> anyhow::Resul
         let gap = gap_after_host_loss(c, &leader, port, round).await?;
         pauses.push(gap.saturating_sub(INSERT_INTERVAL).as_secs_f64());
         anyhow::ensure!(c.primary().await? == primary, "the primary moved");
-        c.restart_fallen()?;
+        c.restart_stopped()?;
         c.wait_healthy(TIMEOUT).await?;
     }
     Ok(vec![
@@ -162,8 +162,8 @@ pub(super) async fn gap_after_host_loss(
 ) -> anyhow::Result<Duration> {
     let load = begin(port, round).await?;
     let injected_at = load.now();
-    cluster.member_mut(victim)?.kill(Part::Node)?;
-    load.advance(ROWS_AFTER, TIMEOUT).await?;
+    cluster.member_mut(victim)?.kill(Component::Node)?;
+    load.wait_for_rows(ROWS_AFTER, TIMEOUT).await?;
     let record = load.stop().await?;
     Ok(record.longest_gap(injected_at).context("a gap")?.length())
 }
@@ -221,8 +221,8 @@ async fn run_round(
     let load = begin(port, number).await?;
     let bystander = start_second_client(cluster, &victim, number, second).await?;
     let (in_load, injected_at) = (load.now(), Instant::now());
-    fault.strike(cluster, &victim).await?;
-    load.advance(ROWS_AFTER, TIMEOUT).await?;
+    fault.inject(cluster, &victim).await?;
+    load.wait_for_rows(ROWS_AFTER, TIMEOUT).await?;
     fault.heal(cluster, &victim, injected_at).await?;
     let healed = Instant::now();
     cluster.wait_healthy(TIMEOUT).await?;
@@ -258,7 +258,7 @@ async fn begin(port: Target, number: usize) -> anyhow::Result<Load> {
     // Otherwise the keys of different rounds would collide.
     target.run("TRUNCATE pgha_load").await?;
     let load = Load::resume(options);
-    load.advance(ROWS_BEFORE, TIMEOUT).await?;
+    load.wait_for_rows(ROWS_BEFORE, TIMEOUT).await?;
     Ok(load)
 }
 
@@ -320,10 +320,10 @@ struct OldAcknowledgements {
 impl SecondClient {
     pub(super) async fn begin(port: Target, writer: i32) -> anyhow::Result<Self> {
         let mut options = LoadOptions::new(writer, vec![port]);
-        options.answer_within = SECOND_CLIENT_TIMEOUT;
+        options.statement_timeout = SECOND_CLIENT_TIMEOUT;
         options.positions = false;
         let load = Load::resume(options);
-        load.advance(20, SECOND_CLIENT_TIMEOUT).await?;
+        load.wait_for_rows(20, SECOND_CLIENT_TIMEOUT).await?;
         Ok(Self { load })
     }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Figure, Unit};
 use pgha_harness::cluster::Cluster;
-use pgha_harness::member::{Member, Part};
+use pgha_harness::member::{Component, Member};
 use pgha_harness::options::ClusterOptions;
 use pgha_harness::sql::{Session, Target};
 use pgha_harness::status::Status;
@@ -105,14 +105,14 @@ pub(super) async fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
 /// Returns the CPU time of all members' processes, including those that have exited.
 fn total_cpu_time(cluster: &Cluster) -> Duration {
     let processes = cluster.members.iter().flat_map(Member::processes);
-    let used = |pid| Some(process::cpu_time(pid)? + process::cpu_time_of_ended(pid)?);
+    let used = |pid| Some(process::cpu_time(pid)? + process::cpu_time_of_exited_children(pid)?);
     processes.filter_map(|process| used(process.pid)).sum()
 }
 
 /// Kills two members. Returns the port and sidecar PID of the third, which has no quorum.
 async fn kill_majority(cluster: &mut Cluster) -> anyhow::Result<(Target, i32)> {
     for name in ["n1", "n2"] {
-        cluster.member_mut(name)?.kill(Part::Node)?;
+        cluster.member_mut(name)?.kill(Component::Node)?;
     }
     let ctl = cluster.ctl_of("n3")?;
     wait::until("the loss of the quorum", TIMEOUT, || async {
@@ -186,7 +186,7 @@ pub(super) fn raise_limits() -> anyhow::Result<usize> {
 
 pub(super) async fn connections() -> anyhow::Result<Vec<Figure>> {
     let count = raise_limits()?;
-    let options = ClusterOptions::with_usual_sizes(1)
+    let options = ClusterOptions::with_default_sizes(1)
         .initial("postgres.parameters.max_connections", count + 100);
     let cluster = Cluster::start_with(options).await?;
     let sidecar = cluster.members[0].sidecar_pid()?;

@@ -141,7 +141,7 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
 
 /// Three members at default settings but for the lease.
 async fn three_members(plan: &Plan, namespaces: bool) -> anyhow::Result<Cluster> {
-    let mut options = ClusterOptions::with_usual_sizes(3);
+    let mut options = ClusterOptions::with_default_sizes(3);
     if let Some(lease_ms) = plan.lease_ms {
         options = options.initial("lease_ms", lease_ms);
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use clap::ValueEnum;
 use comfy_table::{Cell, CellAlignment, Table};
 use pgha_harness::netns;
-use pgha_harness::results::{Machine, keep, table_of, timestamp};
+use pgha_harness::results::{Machine, save, table_of, timestamp};
 use serde::Serialize;
 
 use crate::compare::Comparison;
@@ -31,7 +31,7 @@ pub(crate) struct Report {
 impl Report {
     pub(super) fn begin(rounds: usize, lease_ms: Option<u64>) -> anyhow::Result<Self> {
         Ok(Self {
-            machine: Machine::look()?,
+            machine: Machine::detect()?,
             begun_at: timestamp(),
             rounds,
             lease_ms,
@@ -85,7 +85,7 @@ impl Report {
                 "DEBUG"
             },
         );
-        let path = keep(results, &self.begun_at, self)?;
+        let path = save(results, &self.begun_at, self)?;
         println!("kept in {}", path.display());
         Ok(())
     }
@@ -217,7 +217,7 @@ pub(crate) enum RowName {
 
 pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Figure>> {
     let namespaces = matches!(row, RowName::Cut | RowName::Frozen);
-    if let Some(obstacle) = netns::obstacle().filter(|_| namespaces) {
+    if let Some(obstacle) = netns::unavailable_reason().filter(|_| namespaces) {
         anyhow::bail!(obstacle);
     }
     match row {

@@ -57,11 +57,11 @@ async fn measure_size(members: usize, rounds: usize) -> anyhow::Result<Vec<Figur
 }
 
 async fn start_cluster(members: usize) -> anyhow::Result<Cluster> {
-    let options = ClusterOptions::with_usual_sizes(DATA_MEMBERS);
+    let options = ClusterOptions::with_default_sizes(DATA_MEMBERS);
     let mut cluster = Cluster::start_with(options.clone()).await?;
     for number in DATA_MEMBERS..members {
         let name = format!("n{}", number + 1);
-        cluster.ctl().done(&["member", "add", &name]).await?;
+        cluster.ctl().run_ok(&["member", "add", &name]).await?;
         let name = cluster.add_member(&options)?;
         let member = cluster.member_mut(&name)?;
         member.flags.push("--witness".to_owned());
@@ -73,7 +73,7 @@ async fn start_cluster(members: usize) -> anyhow::Result<Cluster> {
 
 async fn wait_healthy(cluster: &Cluster) -> anyhow::Result<()> {
     let wait = ["--timeout", "300", "wait"];
-    cluster.ctl().done(&wait).await.map(drop)
+    cluster.ctl().run_ok(&wait).await.map(drop)
 }
 
 /// The longest time without an acknowledged write after the primary's host was lost.
@@ -83,7 +83,7 @@ async fn gap(cluster: &mut Cluster, round: usize) -> anyhow::Result<f64> {
     let other = data.filter(|name| *name != primary).nth(round % 2);
     let port = cluster.read_write(&other.context("a survivor")?)?;
     let gap = gap_after_host_loss(cluster, &primary, port, round).await?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     wait_healthy(cluster).await?;
     Ok(gap.as_secs_f64())
 }

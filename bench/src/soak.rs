@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use pgha_harness::continuity::Continuity;
 use pgha_harness::hiccup::{Hiccup, Hosts};
 use pgha_harness::netns::Namespace;
-use pgha_harness::process::{self, Owned};
+use pgha_harness::process::{self, KillOnDrop};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 use rand::rngs::StdRng;
@@ -47,7 +47,7 @@ pub(crate) async fn run(soak: &Soak) -> anyhow::Result<()> {
     println!("logs in {}", cluster.scratch.path().display());
     let primary = cluster.primary().await?;
     let direct = cluster.direct(&primary)?;
-    process::done(pgbench(&direct)?.args(["--initialize", "--quiet", "--scale=2"]))?;
+    process::run_ok(pgbench(&direct)?.args(["--initialize", "--quiet", "--scale=2"]))?;
     let names = cluster.names();
     let loads = names.iter().map(|name| Pgbench::start(&cluster, name));
     let mut loads = loads.collect::<anyhow::Result<Vec<_>>>()?;
@@ -78,9 +78,7 @@ pub(crate) async fn run(soak: &Soak) -> anyhow::Result<()> {
         "pgbench committed {committed} transactions, and the table has {present}"
     );
     let rows = continuity.end(&cluster).await?;
-    cluster
-        .ends_in_one_primary_and_all_streaming(TIMEOUT)
-        .await?;
+    cluster.wait_converged(TIMEOUT).await?;
     println!(
         "passed: {hiccups} hiccups in {} minutes, {committed} transactions of pgbench and {rows} other rows; \
          no change of primary, no restart, no ended session, no lost row",
@@ -91,14 +89,14 @@ pub(crate) async fn run(soak: &Soak) -> anyhow::Result<()> {
 }
 
 async fn start(settings: &[String]) -> anyhow::Result<Cluster> {
-    let options = ClusterOptions::with_usual_sizes(3).with_small_sizes();
+    let options = ClusterOptions::with_default_sizes(3).with_small_sizes();
     let mut options = options.in_namespaces().with_secret();
     options.loop_disks = true;
     let cluster = Cluster::start_with(options).await?;
     if !settings.is_empty() {
         let mut command = vec!["settings", "set", "--yes"];
         command.extend(settings.iter().map(String::as_str));
-        cluster.ctl().done(&command).await?;
+        cluster.ctl().run_ok(&command).await?;
     }
     if cluster.status().await?.sync.mode != "async" {
         cluster.wait_standbys(2).await?;
@@ -139,7 +137,7 @@ fn pgbench(target: &Target) -> anyhow::Result<Command> {
 
 /// pgbench's TPC-B on the read-write port of one member.
 struct Pgbench {
-    process: Owned,
+    process: KillOnDrop,
     log: PathBuf,
 }
 
@@ -149,7 +147,7 @@ impl Pgbench {
         let file = std::fs::File::create(&log)?;
         let mut command = pgbench(&cluster.read_write(member)?)?;
         command.args(LOAD).stdout(file.try_clone()?).stderr(file);
-        let process = Owned(command.spawn().context("pgbench does not start")?);
+        let process = KillOnDrop(command.spawn().context("pgbench does not start")?);
         Ok(Self { process, log })
     }
 

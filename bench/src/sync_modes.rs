@@ -10,7 +10,7 @@ use crate::figures::{Figure, Unit, median};
 use crate::throughput::Pgbench;
 use pgha_harness::cluster::Cluster;
 use pgha_harness::options::ClusterOptions;
-use pgha_harness::plain::{self, Plain};
+use pgha_harness::plain::{self, PlainPostgres};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const CLIENTS: [&str; 2] = ["1", "16"];
@@ -106,21 +106,26 @@ async fn transactions(cluster: &mut Cluster) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// A primary and two replicas, `b` and `c`, that write as durably as members do.
-async fn start_plain_cluster(cluster: &Cluster, ports: [u16; 3]) -> anyhow::Result<[Plain; 3]> {
+async fn start_plain_cluster(
+    cluster: &Cluster,
+    ports: [u16; 3],
+) -> anyhow::Result<[PlainPostgres; 3]> {
     let directory = |name: &str| cluster.scratch.path().join(name);
-    let mut primary = Plain::init(&cluster.account, &directory("plain-a"), ports[0])?;
+    let mut primary = PlainPostgres::init(&cluster.account, &directory("plain-a"), ports[0])?;
     primary.set("fsync", "on");
     primary.start(None).await?;
     let mut replicas = Vec::new();
     for (name, port) in ["b", "c"].into_iter().zip(&ports[1..]) {
-        let mut replica = primary.copy(&directory(&format!("plain-{name}")), *port, true)?;
+        let mut replica = primary.base_backup(&directory(&format!("plain-{name}")), *port, true)?;
         replica.set("fsync", "on");
         // The WAL receiver uses this as its application name.
         replica.set("cluster_name", name);
         replica.start(None).await?;
         replicas.push(replica);
     }
-    let [b, c] = <[Plain; 2]>::try_from(replicas).ok().context("two")?;
+    let [b, c] = <[PlainPostgres; 2]>::try_from(replicas)
+        .ok()
+        .context("two")?;
     Ok([primary, b, c])
 }
 
@@ -134,7 +139,7 @@ async fn gap(cluster: &mut Cluster, round: usize, of_primary: bool) -> anyhow::R
     let victim = if of_primary { &primary } else { &other };
     let gap = gap_after_host_loss(cluster, victim, port, round).await?;
     let standbys = cluster.status().await?.sync.mode != "async";
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(TIMEOUT).await?;
     cluster.wait_standbys(if standbys { 2 } else { 0 }).await?;
     Ok(gap.as_secs_f64())

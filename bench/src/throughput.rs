@@ -34,7 +34,7 @@ pub(super) struct Sample {
 
 pub(super) async fn measure() -> anyhow::Result<Vec<Figure>> {
     let options =
-        ClusterOptions::with_usual_sizes(1).initial("postgres.parameters.max_connections", 300);
+        ClusterOptions::with_default_sizes(1).initial("postgres.parameters.max_connections", 300);
     let mut cluster = Cluster::start_with(options).await?;
     let at = cluster.members[0].addresses;
     let port = cluster.ports.take()?;
@@ -176,7 +176,7 @@ impl Pgbench {
             .arg("postgres")
             .env("PGPASSWORD", &self.password)
             .stdin(Stdio::null());
-        process::done(&mut pgbench)
+        process::run_ok(&mut pgbench)
     }
 }
 

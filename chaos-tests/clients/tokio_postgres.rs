@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use pgha_harness::sql::{ConnectError, Session, Target};
-use pgha_harness::wait::is_over;
+use pgha_harness::wait::should_stop;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -73,7 +73,7 @@ async fn work(
     over: &watch::Receiver<bool>,
 ) -> anyhow::Result<Seen> {
     let (mut seen, mut session) = (Seen::default(), None);
-    while !is_over(over) {
+    while !should_stop(over) {
         let row = seen.rows + 1;
         // Idempotent, so that retrying a commit whose response was lost does not insert twice.
         let insert = format!(

@@ -47,7 +47,7 @@ struct Row {
 
 /// Measures both systems. Each has its own thread, because injecting a fault blocks.
 pub(crate) fn measure(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Result<Comparison> {
-    if let Some(obstacle) = netns::obstacle() {
+    if let Some(obstacle) = netns::unavailable_reason() {
         anyhow::bail!(obstacle);
     }
     let runtime = tokio::runtime::Handle::current();

@@ -10,7 +10,7 @@ use pgha_harness::account::Account;
 use pgha_harness::hiccup::Hosts;
 use pgha_harness::loop_disk::LoopDisk;
 use pgha_harness::netns::{Network, READ_WRITE};
-use pgha_harness::process::{self, Owned};
+use pgha_harness::process::{self, KillOnDrop};
 use pgha_harness::scratch::Scratch;
 use pgha_harness::sql::Target;
 use pgha_harness::{http, member, plain};
@@ -28,7 +28,7 @@ const PRINT_TIMERS: &str = "from patroni.config import Config; c = Config.get_de
 
 /// The fields are dropped in this order: processes before their disks and network.
 pub(super) struct Patroni {
-    services: Vec<Owned>,
+    services: Vec<KillOnDrop>,
     disks: Vec<LoopDisk>,
     network: Network,
     scratch: Scratch,
@@ -118,7 +118,7 @@ impl System for Patroni {
         let account = Account::detect()?;
         let bin_dir = std::path::absolute(plan.patroni.join("bin"))?;
         let mut patroni = account.command(bin_dir.join("patroni"), None);
-        process::done(patroni.arg("--version").current_dir("/")).context(
+        process::run_ok(patroni.arg("--version").current_dir("/")).context(
             "the account postgres cannot run Patroni: run `scripts/install.sh bench`, \
              with PGHA_PATRONI set to a directory that it may read",
         )?;
@@ -132,13 +132,13 @@ impl System for Patroni {
         };
         for host in 0..HOSTS {
             let (account, directory) = (&cluster.account, cluster.directory(host));
-            account.directory(&directory, 0o700)?;
+            account.create_dir(&directory, 0o700)?;
             if loop_disks {
                 cluster.disks.push(LoopDisk::mount(&directory, account)?);
             }
             // JSON is YAML.
             let config = cluster.config(host)?.to_string();
-            account.file(&cluster.config_file(host), config.as_bytes(), 0o600)?;
+            account.write_file(&cluster.config_file(host), config.as_bytes(), 0o600)?;
             cluster.boot(host)?;
         }
         Ok(cluster)
@@ -146,7 +146,7 @@ impl System for Patroni {
 
     async fn describe(&self) -> anyhow::Result<String> {
         let run = |binary: PathBuf, arguments: &[&str]| {
-            let printed = process::done(Command::new(binary).args(arguments))?;
+            let printed = process::run_ok(Command::new(binary).args(arguments))?;
             anyhow::Ok(printed.lines().next().unwrap_or_default().to_owned())
         };
         Ok(format!(
@@ -201,7 +201,7 @@ impl System for Patroni {
         let mut ctl = self.account.command(binary, Some(self.network.client()));
         ctl.arg("-c").arg(self.config_file(from)).current_dir("/");
         ctl.args(["switchover", "--force", "--leader", &name(from)]);
-        let printed = process::done(ctl.args(["--candidate", &name((from + 1) % HOSTS)]))?;
+        let printed = process::run_ok(ctl.args(["--candidate", &name((from + 1) % HOSTS)]))?;
         anyhow::ensure!(printed.contains("Successfully"), "{printed}");
         Ok(())
     }
@@ -218,7 +218,7 @@ impl System for Patroni {
                 .open(log)?;
             command.current_dir("/").stdin(Stdio::null());
             command.stdout(log.try_clone()?).stderr(log);
-            self.services.push(Owned(command.spawn()?));
+            self.services.push(KillOnDrop(command.spawn()?));
         }
         Ok(())
     }

@@ -91,12 +91,12 @@ impl Clients {
             })
         };
         let long_lived = Load::resume(LoadOptions {
-            answer_within: TIMEOUT,
+            statement_timeout: TIMEOUT,
             ..options(HOSTS, primary)?
         });
         let reconnecting = (0..HOSTS).map(|host| options(host, host).map(Load::resume));
         let reconnecting = reconnecting.collect::<anyhow::Result<_>>()?;
-        long_lived.advance(ROWS, TIMEOUT).await?;
+        long_lived.wait_for_rows(ROWS, TIMEOUT).await?;
         Ok(Self {
             timeline: long_lived.rows().first().and_then(|row| row.timeline),
             reconnecting,

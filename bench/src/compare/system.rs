@@ -47,7 +47,7 @@ impl System for Pgha {
     const PERIOD: Duration = Duration::from_millis(500);
 
     async fn start(plan: &Plan, loop_disks: bool) -> anyhow::Result<Self> {
-        let options = ClusterOptions::with_usual_sizes(HOSTS).with_small_sizes();
+        let options = ClusterOptions::with_default_sizes(HOSTS).with_small_sizes();
         let mut options = options.in_namespaces().with_secret();
         options.loop_disks = loop_disks;
         if let Some(lease_ms) = plan.lease_ms {
@@ -58,8 +58,8 @@ impl System for Pgha {
 
     async fn describe(&self) -> anyhow::Result<String> {
         let mut pgha = std::process::Command::new(&self.0.binaries.pgha);
-        let version = process::done(pgha.arg("--version"))?;
-        let settings = self.0.ctl().done(&["settings", "show"]).await?.stdout;
+        let version = process::run_ok(pgha.arg("--version"))?;
+        let settings = self.0.ctl().run_ok(&["settings", "show"]).await?.stdout;
         let timers: Vec<String> = settings
             .lines()
             .map(|line| line.split_whitespace().take(2).collect::<Vec<_>>())
@@ -83,7 +83,7 @@ impl System for Pgha {
 
     async fn healthy_primary(&self) -> anyhow::Result<usize> {
         let status = self.0.status().await?;
-        if let Some(problem) = status.ailment(&self.0.names()) {
+        if let Some(problem) = status.unhealthy_reason(&self.0.names()) {
             anyhow::bail!(problem);
         }
         self.0.index(&status.primary.context("no primary")?)
@@ -94,7 +94,11 @@ impl System for Pgha {
     }
 
     async fn switchover(&self, _from: usize) -> anyhow::Result<()> {
-        self.0.ctl().done(&["switchover", "--yes"]).await.map(drop)
+        self.0
+            .ctl()
+            .run_ok(&["switchover", "--yes"])
+            .await
+            .map(drop)
     }
 
     fn boot(&mut self, host: usize) -> anyhow::Result<()> {

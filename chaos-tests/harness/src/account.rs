@@ -16,7 +16,7 @@ use crate::process;
 /// and for tests.
 pub const BIN_DIR: &str = "PGHA_PG_BIN_DIR";
 /// Every address that a member of a test may have.
-const NAMES: &str = "subjectAltName=DNS:localhost,IP:127.0.0.1,IP:10.77.0.1,IP:10.77.0.2,\
+const SUBJECT_ALT_NAMES: &str = "subjectAltName=DNS:localhost,IP:127.0.0.1,IP:10.77.0.1,IP:10.77.0.2,\
                      IP:10.77.0.3,IP:10.77.0.4,IP:10.77.0.5";
 
 /// The account of the daemons: `postgres` where the tests run as root, else that of the tests.
@@ -51,7 +51,7 @@ impl Account {
     }
 
     /// Returns true if the tests run as root.
-    pub const fn switches(&self) -> bool {
+    pub const fn switches_user(&self) -> bool {
         self.switch
     }
 
@@ -64,8 +64,8 @@ impl Account {
     /// search path, the log filter and the PostgreSQL selection from the caller's environment.
     pub fn command(&self, program: impl AsRef<OsStr>, namespace: Option<&Namespace>) -> Command {
         let mut command = match namespace {
-            None => self.plain(program.as_ref()),
-            Some(namespace) => self.inside(namespace, program.as_ref()),
+            None => self.local_command(program.as_ref()),
+            Some(namespace) => self.namespace_command(namespace, program.as_ref()),
         };
         command
             .env_clear()
@@ -79,7 +79,7 @@ impl Account {
         command
     }
 
-    fn plain(&self, program: &OsStr) -> Command {
+    fn local_command(&self, program: &OsStr) -> Command {
         let mut command = Command::new(program);
         if self.switch {
             command.uid(self.uid.as_raw()).gid(self.gid.as_raw());
@@ -89,8 +89,8 @@ impl Account {
 
     /// `nsenter` needs root, so `setpriv` switches user after it. Both exec, so the child's pid is
     /// the daemon's. `ip` execs too, and also mounts the namespace's own files.
-    fn inside(&self, namespace: &Namespace, program: &OsStr) -> Command {
-        let mut command = if namespace.files().is_some() {
+    fn namespace_command(&self, namespace: &Namespace, program: &OsStr) -> Command {
+        let mut command = if namespace.etc_directory().is_some() {
             let mut command = Command::new("ip");
             command.args(["netns", "exec", namespace.name(), "setpriv"]);
             command
@@ -106,7 +106,7 @@ impl Account {
     }
 
     /// Makes the account the owner of a file or directory.
-    pub fn own(&self, path: &Path) -> anyhow::Result<()> {
+    pub fn chown(&self, path: &Path) -> anyhow::Result<()> {
         if self.switch {
             std::os::unix::fs::chown(path, Some(self.uid.as_raw()), Some(self.gid.as_raw()))
                 .with_context(|| format!("cannot give {} to the account", path.display()))?;
@@ -115,15 +115,15 @@ impl Account {
     }
 
     /// Makes a directory that belongs to the account, with that mode.
-    pub fn directory(&self, path: &Path, mode: u32) -> anyhow::Result<()> {
+    pub fn create_dir(&self, path: &Path, mode: u32) -> anyhow::Result<()> {
         use std::os::unix::fs::PermissionsExt;
         std::fs::create_dir(path).with_context(|| format!("cannot make {}", path.display()))?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
-        self.own(path)
+        self.chown(path)
     }
 
     /// Writes a file that belongs to the account, with that mode.
-    pub fn file(&self, path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
+    pub fn write_file(&self, path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
         use std::io::Write;
         use std::os::unix::fs::OpenOptionsExt;
         std::fs::OpenOptions::new()
@@ -134,7 +134,7 @@ impl Account {
             .open(path)
             .and_then(|mut file| file.write_all(content))
             .with_context(|| format!("cannot write {}", path.display()))?;
-        self.own(path)
+        self.chown(path)
     }
 }
 
@@ -150,23 +150,30 @@ pub struct Certificate {
 
 impl Certificate {
     /// Generates a self-signed certificate with `openssl`.
-    pub fn make(directory: &Path, account: &Account) -> anyhow::Result<Self> {
+    pub fn generate(directory: &Path, account: &Account) -> anyhow::Result<Self> {
         let made = Self {
             certificate: directory.join("server.crt"),
             key: directory.join("server.key"),
         };
-        account.file(&made.key, b"", 0o600)?;
+        account.write_file(&made.key, b"", 0o600)?;
         let mut openssl = Command::new("openssl");
         openssl
             .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes"])
-            .args(["-days", "2", "-subj", "/CN=pgha-chaos", "-addext", NAMES])
+            .args([
+                "-days",
+                "2",
+                "-subj",
+                "/CN=pgha-chaos",
+                "-addext",
+                SUBJECT_ALT_NAMES,
+            ])
             .args(["-addext", "basicConstraints=critical,CA:FALSE", "-keyout"])
             .arg(&made.key)
             .arg("-out")
             .arg(&made.certificate);
-        process::done(&mut openssl)?;
-        account.own(&made.key)?;
-        account.own(&made.certificate)?;
+        process::run_ok(&mut openssl)?;
+        account.chown(&made.key)?;
+        account.chown(&made.certificate)?;
         Ok(made)
     }
 

@@ -21,10 +21,10 @@ impl Binaries {
     /// `PGHA_BIN_DIR`, or the directory of the build that this test belongs to.
     pub fn find() -> anyhow::Result<Self> {
         if let Some(directory) = std::env::var_os(BIN_DIR_VARIABLE) {
-            return Self::within(Path::new(&directory));
+            return Self::in_directory(Path::new(&directory));
         }
         let executable = std::env::current_exe().context("cannot tell this program's own path")?;
-        let found = Self::within(build_directory(&executable))?;
+        let found = Self::in_directory(build_directory(&executable))?;
         for program in [&found.pgha, &found.pgha_ctl] {
             refuse_stale(program)?;
         }
@@ -32,7 +32,7 @@ impl Binaries {
     }
 
     /// Uses the binaries in `directory`, without a staleness check.
-    pub fn within(directory: &Path) -> anyhow::Result<Self> {
+    pub fn in_directory(directory: &Path) -> anyhow::Result<Self> {
         let program = |name: &str| {
             let path = directory.join(name);
             anyhow::ensure!(
@@ -51,8 +51,8 @@ impl Binaries {
 
     /// Returns binaries that the account can execute. They are copied into `directory` if a parent
     /// directory is closed to other users (a checkout below `/root`).
-    pub fn reachable(&self, directory: &Path) -> anyhow::Result<Self> {
-        if is_open_to_all(&self.pgha) {
+    pub fn make_accessible(&self, directory: &Path) -> anyhow::Result<Self> {
+        if is_world_accessible(&self.pgha) {
             return Ok(self.clone());
         }
         let copy = |from: &Path, name: &str| -> anyhow::Result<PathBuf> {
@@ -91,8 +91,8 @@ fn refuse_stale(program: &Path) -> anyhow::Result<()> {
         anyhow::ensure!(
             !newer,
             "{} is older than {}: run `make build`",
-            in_project(program).display(),
-            in_project(Path::new(source)).display()
+            relative_to_project(program).display(),
+            relative_to_project(Path::new(source)).display()
         );
     }
     Ok(())
@@ -100,7 +100,7 @@ fn refuse_stale(program: &Path) -> anyhow::Result<()> {
 
 /// Makes a path relative to the project root, because the message is stored in results that are
 /// read on other machines.
-fn in_project(path: &Path) -> &Path {
+fn relative_to_project(path: &Path) -> &Path {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     root.and_then(|root| path.strip_prefix(root).ok())
         .unwrap_or(path)
@@ -119,7 +119,7 @@ fn modified(path: &Path) -> anyhow::Result<SystemTime> {
         .with_context(|| format!("cannot tell the age of {}", path.display()))
 }
 
-fn is_open_to_all(path: &Path) -> bool {
+fn is_world_accessible(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;
     path.ancestors()
         .filter(|part| !part.as_os_str().is_empty())
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_older_than_a_source_is_refused() -> anyhow::Result<()> {
+    fn a_binary_older_than_a_source_is_refused() -> anyhow::Result<()> {
         let directory = tempfile::tempdir()?;
         let (program, source) = (
             directory.path().join("pgha"),

@@ -22,7 +22,7 @@ use tokio_postgres::{Client, NoTls};
 use crate::sql::Target;
 use crate::wait;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates the table that all sessions write to.
 pub const TABLE: &str =
@@ -30,17 +30,17 @@ pub const TABLE: &str =
 const COMMIT: &str = "INSERT INTO busy (at) VALUES (clock_timestamp())";
 
 /// A session that commits continuously.
-pub struct Busy {
+pub struct BusySession {
     /// The pid of its backend.
     pub backend: i32,
     acknowledged: Arc<Mutex<Vec<SystemTime>>>,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Busy {
+impl BusySession {
     /// Opens a session that commits until it breaks.
     pub async fn start(target: &Target) -> anyhow::Result<Self> {
-        let stream = Stamped::new(target.stream(CONNECT_WITHIN).await?)?;
+        let stream = TimestampedStream::new(target.stream(CONNECT_TIMEOUT).await?)?;
         let stamp = stream.stamp();
         let mut config = tokio_postgres::Config::new();
         config
@@ -67,7 +67,7 @@ impl Busy {
     }
 
     /// Waits for `by` more acknowledged commits.
-    pub async fn advance(&self, by: usize, within: Duration) -> anyhow::Result<()> {
+    pub async fn wait_for_commits(&self, by: usize, within: Duration) -> anyhow::Result<()> {
         let from = self.acknowledged().len();
         wait::until_true("acknowledged commits", within, || {
             self.acknowledged().len() >= from + by
@@ -76,7 +76,10 @@ impl Busy {
     }
 
     /// Waits until the session breaks, and returns the times of all acknowledgements.
-    pub async fn broken(mut self, within: Duration) -> anyhow::Result<Vec<SystemTime>> {
+    pub async fn wait_for_disconnect(
+        mut self,
+        within: Duration,
+    ) -> anyhow::Result<Vec<SystemTime>> {
         tokio::time::timeout(within, &mut self.task)
             .await
             .with_context(|| format!("backend {} still serves", self.backend))??;
@@ -84,13 +87,13 @@ impl Busy {
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusySession {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn commit(client: Client, stamp: Stamp, acknowledged: Arc<Mutex<Vec<SystemTime>>>) {
+async fn commit(client: Client, stamp: ReceiveTime, acknowledged: Arc<Mutex<Vec<SystemTime>>>) {
     while client.batch_execute(COMMIT).await.is_ok() {
         let at = stamp.last();
         let mut acknowledged = acknowledged.lock();
@@ -100,40 +103,40 @@ async fn commit(client: Client, stamp: Stamp, acknowledged: Arc<Mutex<Vec<System
 
 /// Wall-clock arrival time of the latest bytes, shared with the task that waits for a response.
 #[derive(Debug, Clone, Default)]
-pub struct Stamp(Arc<AtomicU64>);
+pub struct ReceiveTime(Arc<AtomicU64>);
 
-/// A TCP connection that keeps a [`Stamp`].
+/// A TCP connection that keeps a [`ReceiveTime`].
 #[derive(Debug)]
-pub struct Stamped {
+pub struct TimestampedStream {
     stream: TcpStream,
-    stamp: Stamp,
+    stamp: ReceiveTime,
 }
 
-impl Stamp {
+impl ReceiveTime {
     /// Returns the arrival time of the bytes read last.
     pub fn last(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(self.0.load(Ordering::Acquire))
     }
 
-    fn keep(&self, at: SystemTime) {
+    fn set(&self, at: SystemTime) {
         let at = at.duration_since(SystemTime::UNIX_EPOCH);
         let nanos = u64::try_from(at.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
         self.0.store(nanos, Ordering::Release);
     }
 }
 
-impl Stamped {
+impl TimestampedStream {
     /// Enables kernel receive timestamps on the stream.
     pub fn new(stream: TcpStream) -> anyhow::Result<Self> {
         setsockopt(&stream, sockopt::ReceiveTimestampns, &true)?;
         Ok(Self {
             stream,
-            stamp: Stamp::default(),
+            stamp: ReceiveTime::default(),
         })
     }
 
     /// Returns a shared handle to the latest receive time.
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> ReceiveTime {
         self.stamp.clone()
     }
 
@@ -157,7 +160,7 @@ impl Stamped {
     }
 }
 
-impl AsyncRead for Stamped {
+impl AsyncRead for TimestampedStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut task::Context<'_>,
@@ -171,7 +174,7 @@ impl AsyncRead for Stamped {
                 .try_io(Interest::READABLE, || self.receive(space))
             {
                 Ok((read, at)) => {
-                    self.stamp.keep(at.unwrap_or_else(SystemTime::now));
+                    self.stamp.set(at.unwrap_or_else(SystemTime::now));
                     buffer.advance(read);
                     return Poll::Ready(Ok(()));
                 }
@@ -182,7 +185,7 @@ impl AsyncRead for Stamped {
     }
 }
 
-impl AsyncWrite for Stamped {
+impl AsyncWrite for TimestampedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut task::Context<'_>,
@@ -211,7 +214,10 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    async fn kernel_stamps(client: &Stamped, server: &mut TcpStream) -> anyhow::Result<()> {
+    async fn wait_for_kernel_timestamps(
+        client: &TimestampedStream,
+        server: &mut TcpStream,
+    ) -> anyhow::Result<()> {
         let began = SystemTime::now();
         loop {
             server.write_all(b"0").await?;
@@ -226,12 +232,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_read_late_has_the_time_of_its_arrival() -> anyhow::Result<()> {
+    async fn a_late_read_reports_the_arrival_time() -> anyhow::Result<()> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let stream = TcpStream::connect(listener.local_addr()?).await?;
-        let mut client = Stamped::new(stream)?;
+        let mut client = TimestampedStream::new(stream)?;
         let (mut server, _) = listener.accept().await?;
-        kernel_stamps(&client, &mut server).await?;
+        wait_for_kernel_timestamps(&client, &mut server).await?;
         let before = SystemTime::now();
         server.write_all(b"1").await?;
         let sent = SystemTime::now();

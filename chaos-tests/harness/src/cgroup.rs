@@ -78,7 +78,7 @@ impl Freezer {
     }
 
     /// Returns the reason why processes cannot be frozen here, if any.
-    pub fn obstacle() -> Option<String> {
+    pub fn unavailable_reason() -> Option<String> {
         let tried = Self::empty().and_then(|freezer| freezer.0.set("cgroup.freeze", 1));
         tried.err().map(|error| format!("{error:#}"))
     }

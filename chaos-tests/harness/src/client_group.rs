@@ -15,32 +15,32 @@ use crate::sql::{ConnectError, Session, Target};
 use crate::wait;
 
 /// Longer than the ports hold a connection, so that the port times out first.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A group of running clients.
-pub(crate) struct Witnesses<T> {
-    pub(crate) notes: Notes<T>,
+pub(crate) struct ClientGroup<T> {
+    pub(crate) recorder: Recorder<T>,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 /// A client's handle to the shared clock, results and stop signal.
 #[derive(Clone)]
-pub(crate) struct Notes<T> {
+pub(crate) struct Recorder<T> {
     /// Recorded times are relative to this instant.
     pub(crate) origin: Instant,
-    noted: Arc<Mutex<T>>,
+    recorded: Arc<Mutex<T>>,
     stopped: watch::Receiver<bool>,
 }
 
-impl<T: Default> Witnesses<T> {
+impl<T: Default> ClientGroup<T> {
     /// Creates an empty group.
     pub(crate) fn new(origin: Instant) -> Self {
         let (stop, stopped) = watch::channel(false);
         Self {
-            notes: Notes {
+            recorder: Recorder {
                 origin,
-                noted: Arc::default(),
+                recorded: Arc::default(),
                 stopped,
             },
             stop,
@@ -49,23 +49,23 @@ impl<T: Default> Witnesses<T> {
     }
 
     /// Starts another client.
-    pub(crate) fn begin(&mut self, client: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&mut self, client: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(tokio::spawn(client));
     }
 
     /// Stops the clients, allowing each `within` to finish its operation, and returns the results.
-    pub(crate) async fn end(self, who: &str, within: Duration) -> anyhow::Result<T> {
+    pub(crate) async fn finish(self, who: &str, within: Duration) -> anyhow::Result<T> {
         self.stop.send_replace(true);
         for task in self.tasks {
             tokio::time::timeout(within, task)
                 .await
                 .with_context(|| format!("{who} does not end"))??;
         }
-        Ok(std::mem::take(&mut *self.notes.lock()))
+        Ok(std::mem::take(&mut *self.recorder.lock()))
     }
 }
 
-impl<T> Notes<T> {
+impl<T> Recorder<T> {
     /// Returns the time on the shared clock.
     pub(crate) fn now(&self) -> Duration {
         self.origin.elapsed()
@@ -73,12 +73,12 @@ impl<T> Notes<T> {
 
     /// Locks the shared results.
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        self.noted.lock()
+        self.recorded.lock()
     }
 
     /// Returns true once the client must stop.
-    pub(crate) fn is_over(&self) -> bool {
-        wait::is_over(&self.stopped)
+    pub(crate) fn should_stop(&self) -> bool {
+        wait::should_stop(&self.stopped)
     }
 }
 
@@ -101,29 +101,29 @@ pub struct Tally {
     /// Sessions that ended before their answer, by SQLSTATE or `closed`.
     pub ended: BTreeMap<String, u64>,
     /// Sessions that reached a server that is not a primary.
-    pub astray: u64,
+    pub misrouted: u64,
 }
 
 /// Clients that each reconnect in a loop over their own list of ports.
-pub struct Storm(Witnesses<Vec<Tally>>);
+pub struct ConnectionStorm(ClientGroup<Vec<Tally>>);
 
-impl Storm {
+impl ConnectionStorm {
     /// Starts one client for each list of targets.
     pub fn start(rounds: Vec<Vec<Target>>) -> Self {
-        let mut clients = Witnesses::<Vec<Tally>>::new(Instant::now());
+        let mut clients = ClientGroup::<Vec<Tally>>::new(Instant::now());
         clients
-            .notes
+            .recorder
             .lock()
             .resize_with(rounds.len(), Tally::default);
         for (number, targets) in rounds.into_iter().enumerate() {
-            clients.begin(connect_for_ever(targets, number, clients.notes.clone()));
+            clients.spawn(connect_loop(targets, number, clients.recorder.clone()));
         }
         Self(clients)
     }
 
     /// Waits until every client was answered so many more times.
-    pub async fn advance(&self, answers: u64, within: Duration) -> anyhow::Result<()> {
-        let tallies = || self.0.notes.lock();
+    pub async fn wait_for_answers(&self, answers: u64, within: Duration) -> anyhow::Result<()> {
+        let tallies = || self.0.recorder.lock();
         let goals: Vec<u64> = tallies()
             .iter()
             .map(|seen| seen.answered + answers)
@@ -141,18 +141,18 @@ impl Storm {
     /// Stops the clients after their current connections, and returns their results in the order of
     /// the lists.
     pub async fn stop(self) -> anyhow::Result<Vec<Tally>> {
-        self.0.end("a client of the storm", PATIENCE * 2).await
+        self.0.finish("a client of the storm", TIMEOUT * 2).await
     }
 }
 
-async fn connect_for_ever(targets: Vec<Target>, number: usize, tallies: Notes<Vec<Tally>>) {
+async fn connect_loop(targets: Vec<Target>, number: usize, tallies: Recorder<Vec<Tally>>) {
     for target in targets.iter().cycle() {
-        if tallies.is_over() {
+        if tallies.should_stop() {
             return;
         }
-        let opened = target.connect(PATIENCE).await;
+        let opened = target.connect(TIMEOUT).await;
         let asked = match &opened {
-            Ok(session) => Some(ask(session).await),
+            Ok(session) => Some(query_in_recovery(session).await),
             Err(_) => None,
         };
         let tally = &mut tallies.lock()[number];
@@ -162,7 +162,7 @@ async fn connect_for_ever(targets: Vec<Target>, number: usize, tallies: Notes<Ve
                 tally.logins += 1;
                 match answer {
                     Some(Ok(false)) => tally.answered += 1,
-                    Some(Ok(true)) => tally.astray += 1,
+                    Some(Ok(true)) => tally.misrouted += 1,
                     Some(Err(code)) => *tally.ended.entry(code).or_default() += 1,
                     None => {}
                 }
@@ -172,9 +172,9 @@ async fn connect_for_ever(targets: Vec<Target>, number: usize, tallies: Notes<Ve
 }
 
 /// Whether the server is in recovery, or how the session ended.
-async fn ask(session: &Session) -> Result<bool, String> {
-    let question = "SELECT pg_is_in_recovery()";
-    let answer = tokio::time::timeout(PATIENCE, session.client().query_one(question, &[])).await;
+async fn query_in_recovery(session: &Session) -> Result<bool, String> {
+    let query = "SELECT pg_is_in_recovery()";
+    let answer = tokio::time::timeout(TIMEOUT, session.client().query_one(query, &[])).await;
     match answer {
         Ok(Ok(row)) => row.try_get(0).map_err(|error| error.to_string()),
         Ok(Err(error)) => Err(error

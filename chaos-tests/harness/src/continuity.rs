@@ -9,11 +9,11 @@ use anyhow::Context;
 use crate::checker;
 use crate::cluster::Cluster;
 use crate::load::{Load, LoadOptions};
-use crate::member::Part;
+use crate::member::Component;
 use crate::sql::Session;
 
 /// After an outage of 20 s, TCP's next retransmission may take as long again.
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// Rows that each session must write to count as working.
 const ROWS: usize = 3;
 
@@ -35,10 +35,15 @@ struct Identity {
 
 impl Identity {
     async fn of(cluster: &Cluster) -> anyhow::Result<Self> {
-        let status = cluster.wait_healthy(WITHIN).await?;
+        let status = cluster.wait_healthy(TIMEOUT).await?;
         let mut postmasters = Vec::new();
         for member in &cluster.members {
-            postmasters.extend(member.part(Part::Postmaster)?.iter().map(|one| one.pid));
+            postmasters.extend(
+                member
+                    .processes_of(Component::Postmaster)?
+                    .iter()
+                    .map(|one| one.pid),
+            );
         }
         Ok(Self {
             primary: status.primary.context("no primary")?,
@@ -50,8 +55,8 @@ impl Identity {
 
 impl Continuity {
     /// Opens the sessions. Each use on one cluster needs its own `number`; a writer inserts a row
-    /// `every` so often.
-    pub async fn begin(cluster: &Cluster, number: u32, every: Duration) -> anyhow::Result<Self> {
+    /// `interval` so often.
+    pub async fn begin(cluster: &Cluster, number: u32, interval: Duration) -> anyhow::Result<Self> {
         let before = Identity::of(cluster).await?;
         let direct = cluster.direct(&before.primary)?;
         let mut targets = vec![("the direct session".to_owned(), direct)];
@@ -62,7 +67,7 @@ impl Continuity {
                 format!("the session on the read-write port of {name}"),
                 port,
             ));
-            let reader = cluster.read_only(&name)?.connect(WITHIN).await?;
+            let reader = cluster.read_only(&name)?.connect(TIMEOUT).await?;
             readers.push((
                 format!("the session on the read-only port of {name}"),
                 reader,
@@ -73,14 +78,14 @@ impl Continuity {
         let mut writers = Vec::new();
         for ((name, target), writer) in targets.into_iter().zip(numbers) {
             let options = LoadOptions {
-                every,
-                connect_within: WITHIN,
-                answer_within: WITHIN,
+                interval,
+                connect_timeout: TIMEOUT,
+                statement_timeout: TIMEOUT,
                 positions: false,
                 ..LoadOptions::new(writer, vec![target])
             };
             let load = Load::start(options).await?;
-            load.advance(ROWS, WITHIN).await?;
+            load.wait_for_rows(ROWS, TIMEOUT).await?;
             writers.push((name, load));
         }
         Ok(Self {
@@ -93,7 +98,7 @@ impl Continuity {
     /// Waits until every session works again, and fails if one has ended or a server has changed.
     pub async fn check(&self, cluster: &Cluster) -> anyhow::Result<()> {
         for (name, load) in &self.writers {
-            let advanced = load.advance(ROWS, WITHIN).await;
+            let advanced = load.wait_for_rows(ROWS, TIMEOUT).await;
             advanced.with_context(|| format!("{name} does not write"))?;
         }
         let (before, now) = (&self.before, Identity::of(cluster).await?);
@@ -118,7 +123,7 @@ impl Continuity {
         }
         let present = checker::read_rows(&cluster.direct(&self.before.primary)?).await?;
         let verdict = checker::compare(&attempts, &present)?;
-        verdict.nothing_lost()?;
+        verdict.assert_nothing_lost()?;
         Ok(verdict.acknowledged)
     }
 }

@@ -18,18 +18,18 @@ use crate::options::PASSWORD;
 use crate::sql::Target;
 
 /// Longer than any command's default deadline, so that the command times out first.
-const RUN_WITHIN: Duration = Duration::from_secs(90);
+const RUN_TIMEOUT: Duration = Duration::from_secs(90);
 /// A Raft leader takes a snapshot after every 500 entries and keeps 200 behind it: a member that
 /// lacks more than both has to be sent the snapshot.
-const FOR_A_SNAPSHOT: usize = 701;
+const ENTRIES_TO_FORCE_SNAPSHOT: usize = 701;
 /// Sequential changes would wait 701 times for the disks of two members.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 
 /// `pgha-ctl` with the endpoints of a cluster.
 #[derive(Debug, Clone)]
 pub struct Ctl {
     /// Path of the binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// `--endpoint`.
     pub endpoints: Vec<String>,
     /// The network namespace that it runs in.
@@ -40,7 +40,7 @@ pub struct Ctl {
 
 /// Exit code and output of a command.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct CommandOutput {
     /// Exit code, or -1 if it was killed by a signal.
     pub code: i32,
     /// Standard output.
@@ -51,7 +51,7 @@ pub struct Answer {
 
 impl Ctl {
     /// Returns a client that uses only this endpoint.
-    pub fn through(&self, endpoint: &str) -> Self {
+    pub fn with_endpoint(&self, endpoint: &str) -> Self {
         Self {
             endpoints: vec![endpoint.to_owned()],
             ..self.clone()
@@ -59,7 +59,7 @@ impl Ctl {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Namespace::command(self.namespace.as_ref(), &self.program);
+        let mut command = Namespace::command(self.namespace.as_ref(), &self.binary);
         command
             .arg("--endpoint")
             .arg(self.endpoints.join(","))
@@ -71,18 +71,18 @@ impl Ctl {
     }
 
     /// Runs a command without a terminal.
-    pub async fn run(&self, arguments: &[&str]) -> anyhow::Result<Answer> {
+    pub async fn run(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut command = tokio::process::Command::from(self.command(arguments));
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(RUN_WITHIN, command.output())
+        let output = tokio::time::timeout(RUN_TIMEOUT, command.output())
             .await
-            .with_context(|| format!("pgha-ctl {arguments:?} still runs after {RUN_WITHIN:?}"))?
-            .with_context(|| format!("cannot run {}", self.program.display()))?;
+            .with_context(|| format!("pgha-ctl {arguments:?} still runs after {RUN_TIMEOUT:?}"))?
+            .with_context(|| format!("cannot run {}", self.binary.display()))?;
         Ok(output.into())
     }
 
     /// Runs a command that must succeed.
-    pub async fn done(&self, arguments: &[&str]) -> anyhow::Result<Answer> {
+    pub async fn run_ok(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let answer = self.run(arguments).await?;
         anyhow::ensure!(answer.code == 0, "pgha-ctl {arguments:?}: {answer:?}");
         Ok(answer)
@@ -91,13 +91,13 @@ impl Ctl {
     /// Runs a command with `--output json` and reads the answer.
     pub async fn json<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
         let arguments = [&["--output", "json"], arguments].concat();
-        let answer = self.done(&arguments).await?;
+        let answer = self.run_ok(&arguments).await?;
         serde_json::from_str(&answer.stdout)
             .with_context(|| format!("pgha-ctl {arguments:?} printed: {}", answer.stdout))
     }
 }
 
-impl From<std::process::Output> for Answer {
+impl From<std::process::Output> for CommandOutput {
     fn from(output: std::process::Output) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Self {
@@ -108,19 +108,19 @@ impl From<std::process::Output> for Answer {
     }
 }
 
-impl Answer {
+impl CommandOutput {
     /// Fails unless the code is `code` and stderr is one line that holds all of `words`.
-    pub fn refused(&self, code: i32, words: &[&str]) -> anyhow::Result<()> {
+    pub fn assert_refused(&self, code: i32, words: &[&str]) -> anyhow::Result<()> {
         anyhow::ensure!(self.code == code, "expected exit {code}: {self:?}");
-        one_line(&self.stderr, words)
+        assert_one_line(&self.stderr, words)
     }
 
     /// Like `refused`, for a daemon that had started logging: the last line must be the reason, and
     /// the only error.
-    pub fn ends_with(&self, code: i32, words: &[&str]) -> anyhow::Result<()> {
+    pub fn assert_fatal_error(&self, code: i32, words: &[&str]) -> anyhow::Result<()> {
         anyhow::ensure!(self.code == code, "expected exit {code}: {self:?}");
         let mut lines: Vec<&str> = self.stderr.trim().lines().collect();
-        one_line(lines.pop().unwrap_or_default(), words)?;
+        assert_one_line(lines.pop().unwrap_or_default(), words)?;
         let harmless = |line: &&str| line.contains(" INFO ") || line.contains(" WARN ");
         anyhow::ensure!(lines.iter().all(harmless), "more than one reason: {self:?}");
         Ok(())
@@ -128,7 +128,7 @@ impl Answer {
 }
 
 /// Fails unless `text` is one line that holds all of `words`.
-pub fn one_line(text: &str, words: &[&str]) -> anyhow::Result<()> {
+pub fn assert_one_line(text: &str, words: &[&str]) -> anyhow::Result<()> {
     let lines: Vec<&str> = text
         .lines()
         .filter(|line| !line.trim().is_empty())
@@ -145,7 +145,7 @@ pub fn one_line(text: &str, words: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Changes a setting through this member until an absent member can only catch up by snapshot.
-pub async fn until_a_snapshot_is_due(member: &Target, within: Duration) -> anyhow::Result<()> {
+pub async fn force_raft_snapshot(member: &Target, within: Duration) -> anyhow::Result<()> {
     let (to, from) = (member.address, member.clone());
     // A member in a network namespace is only reachable from inside it.
     let connector = tower::service_fn(move |_: Uri| {
@@ -156,10 +156,11 @@ pub async fn until_a_snapshot_is_due(member: &Target, within: Duration) -> anyho
     let client = AdminClient::new(endpoint.connect_with_connector(connector).await?);
     let started = Instant::now();
     let mut entries = 0;
-    while entries < FOR_A_SNAPSHOT {
+    while entries < ENTRIES_TO_FORCE_SNAPSHOT {
         anyhow::ensure!(started.elapsed() < within, "only {entries} in {within:?}");
-        let changes = (entries..FOR_A_SNAPSHOT).map(|number| is_entry(client.clone(), number));
-        let changes = stream::iter(changes).buffer_unordered(AT_ONCE);
+        let changes = (entries..ENTRIES_TO_FORCE_SNAPSHOT)
+            .map(|number| try_append_entry(client.clone(), number));
+        let changes = stream::iter(changes).buffer_unordered(CONCURRENCY);
         let made: Vec<bool> = changes.try_collect().await?;
         entries += made.into_iter().filter(|made| *made).count();
     }
@@ -167,7 +168,7 @@ pub async fn until_a_snapshot_is_due(member: &Target, within: Duration) -> anyho
 }
 
 /// Submits a settings change, and returns true if it was appended to the log.
-async fn is_entry(mut client: AdminClient<Channel>, number: usize) -> anyhow::Result<bool> {
+async fn try_append_entry(mut client: AdminClient<Channel>, number: usize) -> anyhow::Result<bool> {
     let request = v1::SetSettingsRequest {
         values: [("proxy.hold_ms".to_owned(), (10_000 + number).to_string())].into(),
         ..v1::SetSettingsRequest::default()

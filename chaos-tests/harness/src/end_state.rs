@@ -10,7 +10,7 @@ use anyhow::Context;
 use pgha_core::Lsn;
 
 use crate::cluster::Cluster;
-use crate::ctl::one_line;
+use crate::ctl::assert_one_line;
 use crate::member::Member;
 use crate::sql::Session;
 use crate::status::Status;
@@ -19,39 +19,35 @@ use crate::wait;
 /// A digest of every row of the load and of all databases' tables that tests make.
 const DIGEST: &str = "SELECT coalesce(md5(string_agg(writer || ':' || number, ',' \
      ORDER BY writer, number)), 'empty') FROM pgha_load";
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-const WITHIN: Duration = Duration::from_secs(90);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Cluster {
     /// Waits until exactly one member's PostgreSQL is out of recovery, all others stream from it on
     /// its timeline, all hold the same rows, and every read-write port routes to it. Writes must
     /// have stopped. Returns the primary's name.
-    pub async fn ends_in_one_primary_and_all_streaming(
-        &self,
-        within: Duration,
-    ) -> anyhow::Result<String> {
-        self.these_end_in_one_primary_and_all_streaming(&self.names(), within)
-            .await
+    pub async fn wait_converged(&self, within: Duration) -> anyhow::Result<String> {
+        self.wait_members_converged(&self.names(), within).await
     }
 
-    /// Like `ends_in_one_primary_and_all_streaming`, for the named members while the others are
+    /// Like `wait_converged`, for the named members while the others are
     /// down.
-    pub async fn these_end_in_one_primary_and_all_streaming(
+    pub async fn wait_members_converged(
         &self,
         names: &BTreeSet<String>,
         within: Duration,
     ) -> anyhow::Result<String> {
         wait::until("one primary and all others streaming", within, || {
-            self.end_state(names)
+            self.check_converged(names)
         })
         .await
     }
 
-    async fn end_state(&self, names: &BTreeSet<String>) -> anyhow::Result<String> {
+    async fn check_converged(&self, names: &BTreeSet<String>) -> anyhow::Result<String> {
         let mut primaries = Vec::new();
         let mut replicas = Vec::new();
         for name in names {
-            let session = self.direct(name)?.connect(CONNECT_WITHIN).await?;
+            let session = self.direct(name)?.connect(CONNECT_TIMEOUT).await?;
             let in_recovery: bool = session.value("SELECT pg_is_in_recovery()").await?;
             if in_recovery {
                 &mut replicas
@@ -64,19 +60,19 @@ impl Cluster {
             let names: Vec<_> = primaries.iter().map(|(name, _)| name).collect();
             anyhow::bail!("out of recovery: {names:?}, expected one");
         };
-        all_stream(session, &replicas).await?;
+        assert_all_streaming(session, &replicas).await?;
         for (name, replica) in &replicas {
-            follows(session, replica)
+            assert_caught_up(session, replica)
                 .await
                 .with_context(|| name.clone())?;
         }
-        same_rows(session, &replicas).await?;
-        self.ports_lead_to(session, names).await?;
+        assert_same_rows(session, &replicas).await?;
+        self.assert_ports_route_to(session, names).await?;
         Ok(primary.clone())
     }
 
     /// The read-write port of each of these members reaches the PostgreSQL of that session.
-    async fn ports_lead_to(
+    async fn assert_ports_route_to(
         &self,
         primary: &Session,
         names: &BTreeSet<String>,
@@ -91,7 +87,10 @@ impl Cluster {
     }
 }
 
-async fn all_stream(primary: &Session, replicas: &[(String, Session)]) -> anyhow::Result<()> {
+async fn assert_all_streaming(
+    primary: &Session,
+    replicas: &[(String, Session)],
+) -> anyhow::Result<()> {
     let rows = primary
         .rows("SELECT application_name FROM pg_stat_replication WHERE state = 'streaming'")
         .await?;
@@ -106,7 +105,7 @@ async fn all_stream(primary: &Session, replicas: &[(String, Session)]) -> anyhow
 
 /// Checks the WAL receiver's status and also the replay position, because a replica on a forked
 /// timeline reports "streaming" too.
-async fn follows(primary: &Session, replica: &Session) -> anyhow::Result<()> {
+async fn assert_caught_up(primary: &Session, replica: &Session) -> anyhow::Result<()> {
     let timeline = "SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)";
     let expected: String = primary.value(timeline).await?;
     let rows = replica
@@ -134,7 +133,7 @@ async fn follows(primary: &Session, replica: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn same_rows(primary: &Session, replicas: &[(String, Session)]) -> anyhow::Result<()> {
+async fn assert_same_rows(primary: &Session, replicas: &[(String, Session)]) -> anyhow::Result<()> {
     let table: Option<String> = primary
         .value("SELECT to_regclass('pgha_load')::text")
         .await?;
@@ -150,61 +149,61 @@ async fn same_rows(primary: &Session, replicas: &[(String, Session)]) -> anyhow:
 }
 
 /// Checks that the status table has the reason, its meaning and the details on one line.
-pub fn said_in_one_line(table: &str, start: &str, words: &[&str]) -> anyhow::Result<()> {
+pub fn assert_status_line(table: &str, start: &str, words: &[&str]) -> anyhow::Result<()> {
     let line = table.lines().find(|line| line.contains(start));
-    one_line(line.unwrap_or_default(), &[&[start], words].concat())
+    assert_one_line(line.unwrap_or_default(), &[&[start], words].concat())
 }
 
 impl Cluster {
     /// Waits until the member at `address` reports `reason` for not having joined a cluster.
-    pub async fn waits_for(
+    pub async fn wait_for_formation_reason(
         &self,
         address: SocketAddr,
         reason: &str,
         words: &[&str],
     ) -> anyhow::Result<()> {
-        let ctl = self.ctl().through(&address.to_string());
-        wait::until(reason, WITHIN, || async {
+        let ctl = self.ctl().with_endpoint(&address.to_string());
+        wait::until(reason, TIMEOUT, || async {
             let status: Status = ctl.json(&["status"]).await?;
             anyhow::ensure!(status.reason.as_deref() == Some(reason), "{status:?}");
             anyhow::ensure!(status.epoch.is_none() && status.primary.is_none());
-            one_line(&status.detail.unwrap_or_default(), words)?;
-            said_in_one_line(&ctl.done(&["status"]).await?.stdout, reason, words)
+            assert_one_line(&status.detail.unwrap_or_default(), words)?;
+            assert_status_line(&ctl.run_ok(&["status"]).await?.stdout, reason, words)
         })
         .await
     }
 
     /// Waits until the cluster shows this state and reason of a member.
-    pub async fn shows(
+    pub async fn wait_for_member_state(
         &self,
         name: &str,
         (state, reason): (&str, &str),
         words: &[&str],
     ) -> anyhow::Result<()> {
-        wait::until(&format!("{name} {state} {reason}"), WITHIN, || async {
+        wait::until(&format!("{name} {state} {reason}"), TIMEOUT, || async {
             let status = self.status().await?;
             let member = status.member(name).cloned();
             let seen = member
                 .as_ref()
                 .map(|member| (member.state.as_str(), member.reason.as_deref()));
             anyhow::ensure!(seen == Some((state, Some(reason))), "{member:?}");
-            let table = self.ctl().done(&["status"]).await?.stdout;
-            said_in_one_line(&table, &format!("{name}: {reason}: "), words)
+            let table = self.ctl().run_ok(&["status"]).await?.stdout;
+            assert_status_line(&table, &format!("{name}: {reason}: "), words)
         })
         .await
     }
 
     /// Checks that a write through the member's port succeeds.
-    pub async fn goes_on(&self, name: &str) -> anyhow::Result<()> {
+    pub async fn assert_writable(&self, name: &str) -> anyhow::Result<()> {
         let sql = "CREATE TABLE IF NOT EXISTS went_on (n int); INSERT INTO went_on VALUES (1)";
         self.read_write(name)?.run(sql).await
     }
 
     /// Waits until pgha and PostgreSQL both show a healthy cluster, and checks that the history has
     /// `changes` changes of primary.
-    pub async fn is_whole(&self, changes: usize) -> anyhow::Result<()> {
-        self.wait_healthy(WITHIN).await?;
-        self.ends_in_one_primary_and_all_streaming(WITHIN).await?;
+    pub async fn wait_recovered(&self, changes: usize) -> anyhow::Result<()> {
+        self.wait_healthy(TIMEOUT).await?;
+        self.wait_converged(TIMEOUT).await?;
         let history = self.history().await?;
         anyhow::ensure!(history.len() == changes, "{history:?}");
         Ok(())
@@ -213,7 +212,7 @@ impl Cluster {
 
 impl Member {
     /// Fails unless the sidecar is running and has not created a PostgreSQL data directory.
-    pub fn formed_nothing(&mut self) -> anyhow::Result<()> {
+    pub fn assert_not_bootstrapped(&mut self) -> anyhow::Result<()> {
         anyhow::ensure!(self.is_up(), "{} gave up", self.name);
         let there = self.postgres_directory().join("PG_VERSION").exists();
         anyhow::ensure!(!there, "{} made a PostgreSQL", self.name);

@@ -12,39 +12,39 @@ use anyhow::Context;
 use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;
 
-use crate::busy::{self, Busy};
+use crate::busy::{self, BusySession};
 use crate::cluster::Cluster;
 use crate::member::Member;
-use crate::process::{self, Owned, Process, Watch};
+use crate::process::{self, KillOnDrop, Process, Watch};
 use crate::status::HistoryEntry;
 use crate::{plain, wait};
 
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const SESSIONS: usize = 16;
 /// Commits per session before the fault is injected.
-const WARM: usize = 20;
+const WARMUP_COMMITS: usize = 20;
 /// After this long, a suspended backend is assumed to block the other sessions' commits.
-const ALONE_WITHIN: Duration = Duration::from_secs(3);
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3);
 /// Data from PostgreSQL waits in the socket until the client is scheduled, even after the server
 /// has died. A process that the watch missed would keep answering for longer than this.
-const HEARD_WITHIN: Duration = Duration::from_millis(100);
+const RECEIVE_TOLERANCE: Duration = Duration::from_millis(100);
 const PROCEDURE: &str = "DO $$ BEGIN LOOP INSERT INTO busy (at) VALUES (clock_timestamp()); COMMIT; \
                          END LOOP; END $$";
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A primary under load, ready for a fault to be injected.
-pub struct Loaded {
+pub struct LoadedPrimary {
     /// All members.
     pub cluster: Cluster,
     /// The member whose process tree is watched.
     pub primary: String,
-    sessions: Vec<Busy>,
-    procedure: Owned,
+    sessions: Vec<BusySession>,
+    procedure: KillOnDrop,
     /// When the first session's backend was suspended.
     stopped_at: SystemTime,
     before: HistoryEntry,
     tree: Vec<Process>,
-    watch: Watch<Seen>,
+    watch: Watch<FencingObservations>,
 }
 
 fn tree(cluster: &Cluster, primary: &str) -> anyhow::Result<Vec<Process>> {
@@ -53,7 +53,11 @@ fn tree(cluster: &Cluster, primary: &str) -> anyhow::Result<Vec<Process>> {
     Ok(tree)
 }
 
-fn signs(cluster: &Cluster, primary: &str, timeline: u32) -> anyhow::Result<Signs> {
+fn failover_indicators(
+    cluster: &Cluster,
+    primary: &str,
+    timeline: u32,
+) -> anyhow::Result<FailoverIndicators> {
     let others = || cluster.members.iter().filter(|m| m.name != primary);
     let length = |member: &Member| Ok((member.log.clone(), member.log.metadata()?.len()));
     let promotions: Vec<PathBuf> = others()
@@ -64,7 +68,7 @@ fn signs(cluster: &Cluster, primary: &str, timeline: u32) -> anyhow::Result<Sign
         "timeline {} was begun before",
         timeline + 1
     );
-    Ok(Signs {
+    Ok(FailoverIndicators {
         guard: cluster.member(primary)?.guard_pid()?,
         logs: others().map(length).collect::<anyhow::Result<_>>()?,
         promotions,
@@ -77,7 +81,7 @@ fn history_file(member: &Member, timeline: u32) -> PathBuf {
     member.postgres_directory().join(name)
 }
 
-fn on_the_socket(cluster: &Cluster, primary: &str) -> anyhow::Result<Owned> {
+fn start_socket_writer(cluster: &Cluster, primary: &str) -> anyhow::Result<KillOnDrop> {
     let member = cluster.member(primary)?;
     let mut command = cluster
         .account
@@ -92,30 +96,32 @@ fn on_the_socket(cluster: &Cluster, primary: &str) -> anyhow::Result<Owned> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    Ok(Owned(command.spawn().context("psql does not start")?))
+    Ok(KillOnDrop(command.spawn().context("psql does not start")?))
 }
 
 /// Waits for all sessions at once: they take every processor for as long as they run.
-async fn all_advance(sessions: &[Busy], within: Duration) -> anyhow::Result<()> {
-    let waits = sessions.iter().map(|session| session.advance(WARM, within));
+async fn wait_for_all_commits(sessions: &[BusySession], within: Duration) -> anyhow::Result<()> {
+    let waits = sessions
+        .iter()
+        .map(|session| session.wait_for_commits(WARMUP_COMMITS, within));
     try_join_all(waits).await.map(drop)
 }
 
 /// Suspends the first session's backend while all others continue, and returns the time.
-async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
+async fn suspend_first_backend(sessions: &[BusySession]) -> anyhow::Result<SystemTime> {
     let (first, others) = sessions.split_first().context("sessions")?;
-    wait::until("a backend that can be stopped alone", WITHIN, || async {
+    wait::until("a backend that can be stopped alone", TIMEOUT, || async {
         process::signal(first.backend, Signal::SIGSTOP);
-        wait::until_true("a stopped backend", WITHIN, || {
+        wait::until_true("a stopped backend", TIMEOUT, || {
             Process::of(first.backend).is_some_and(|process| process.state == 'T')
         })
         .await?;
         let stopped_at = SystemTime::now();
         // About 5% of attempts hit a backend that is flushing WAL for the others. They would all
         // block, and no client would be served until the fault.
-        if let Err(reason) = all_advance(others, ALONE_WITHIN).await {
+        if let Err(reason) = wait_for_all_commits(others, BLOCKED_TIMEOUT).await {
             process::signal(first.backend, Signal::SIGCONT);
-            first.advance(1, WITHIN).await?;
+            first.wait_for_commits(1, TIMEOUT).await?;
             return Err(reason);
         }
         Ok(stopped_at)
@@ -123,16 +129,16 @@ async fn stop_first(sessions: &[Busy]) -> anyhow::Result<SystemTime> {
     .await
 }
 
-impl Loaded {
+impl LoadedPrimary {
     /// Loads the primary of a cluster that admits direct logins, stops one of the busy backends,
     /// and begins to watch.
     pub async fn begin(cluster: Cluster) -> anyhow::Result<Self> {
         let primary = cluster.primary().await?;
         let direct = cluster.direct(&primary)?;
         direct.run(busy::TABLE).await?;
-        let sessions = try_join_all((0..SESSIONS).map(|_| Busy::start(&direct))).await?;
-        let procedure = on_the_socket(&cluster, &primary)?;
-        wait::until("the procedure to commit", WITHIN, || async {
+        let sessions = try_join_all((0..SESSIONS).map(|_| BusySession::start(&direct))).await?;
+        let procedure = start_socket_writer(&cluster, &primary)?;
+        wait::until("the procedure to commit", TIMEOUT, || async {
             let sql = "SELECT count(*) FROM pg_stat_activity \
                        WHERE query LIKE 'DO %' AND client_port = -1 AND state = 'active'";
             let found: i64 = direct.value(sql).await?;
@@ -140,14 +146,14 @@ impl Loaded {
             Ok(())
         })
         .await?;
-        all_advance(&sessions, WITHIN).await?;
-        let stopped_at = stop_first(&sessions).await?;
-        let before = newest(&cluster).await?;
-        let signs = signs(&cluster, &primary, before.timeline)?;
+        wait_for_all_commits(&sessions, TIMEOUT).await?;
+        let stopped_at = suspend_first_backend(&sessions).await?;
+        let before = latest_history_entry(&cluster).await?;
+        let signs = failover_indicators(&cluster, &primary, before.timeline)?;
         let tree = tree(&cluster, &primary)?;
-        let watch = Watch::begin(LOOK_EVERY, {
+        let watch = Watch::start(POLL_INTERVAL, {
             let tree = tree.clone();
-            move |seen| look(&tree, &signs, seen)
+            move |seen| poll(&tree, &signs, seen)
         });
         Ok(Self {
             cluster,
@@ -164,10 +170,16 @@ impl Loaded {
     /// Waits for a later epoch to serve. Checks that no process of the old tree was running when
     /// that became possible, and that none acknowledged a commit afterwards. The sessions must have
     /// been served until `served_until`.
-    pub async fn ends_before_the_next(self, served_until: SystemTime) -> anyhow::Result<Cluster> {
+    pub async fn assert_fenced_before_next_primary(
+        self,
+        served_until: SystemTime,
+    ) -> anyhow::Result<Cluster> {
         let cluster = self.cluster;
-        wait::until("a later epoch to serve", WITHIN, || async {
-            let (last, status) = (newest(&cluster).await?, cluster.status().await?);
+        wait::until("a later epoch to serve", TIMEOUT, || async {
+            let (last, status) = (
+                latest_history_entry(&cluster).await?,
+                cluster.status().await?,
+            );
             anyhow::ensure!(last.epoch > self.before.epoch, "{last:?}");
             anyhow::ensure!(status.primary.as_ref() == Some(&last.primary), "{status:?}");
             // The journal records the opening of the gate with a short delay.
@@ -178,7 +190,7 @@ impl Loaded {
         .await?;
         let mut newest_at = SystemTime::UNIX_EPOCH;
         for (index, session) in self.sessions.into_iter().enumerate() {
-            let acknowledged = session.broken(WITHIN).await?;
+            let acknowledged = session.wait_for_disconnect(TIMEOUT).await?;
             let last = *acknowledged.last().context("never served")?;
             if index == 0 {
                 anyhow::ensure!(last <= self.stopped_at, "a stopped backend acknowledged");
@@ -187,8 +199,8 @@ impl Loaded {
         }
         anyhow::ensure!(newest_at >= served_until, "the sessions ended too early");
         let is_gone = || !self.tree.iter().any(Process::has_memory);
-        wait::until_true("the old tree to exit", WITHIN, is_gone).await?;
-        let seen = self.watch.end()?;
+        wait::until_true("the old tree to exit", TIMEOUT, is_gone).await?;
+        let seen = self.watch.stop()?;
         drop(self.procedure);
         anyhow::ensure!(
             seen.alive_after_release.is_empty(),
@@ -203,7 +215,7 @@ impl Loaded {
         seen.empty_at.context("the tree was never empty")?;
         let released_at = seen.released_at.context("no sign of a release")?;
         anyhow::ensure!(
-            newest_at <= released_at + HEARD_WITHIN,
+            newest_at <= released_at + RECEIVE_TOLERANCE,
             "acknowledged after the release"
         );
         let opened_at = opened_at(&cluster, &self.before).await?;
@@ -217,14 +229,14 @@ impl Loaded {
     }
 }
 
-async fn newest(cluster: &Cluster) -> anyhow::Result<HistoryEntry> {
+async fn latest_history_entry(cluster: &Cluster) -> anyhow::Result<HistoryEntry> {
     let mut history = cluster.history().await?;
     history.pop().context("no change of primary")
 }
 
 /// Returns when the current primary was promoted or started, according to PostgreSQL itself.
 async fn opened_at(cluster: &Cluster, before: &HistoryEntry) -> anyhow::Result<SystemTime> {
-    let last = newest(cluster).await?;
+    let last = latest_history_entry(cluster).await?;
     if last.timeline > before.timeline {
         let file = history_file(cluster.member(&last.primary)?, last.timeline);
         return Ok(file.metadata()?.modified()?);
@@ -235,7 +247,7 @@ async fn opened_at(cluster: &Cluster, before: &HistoryEntry) -> anyhow::Result<S
 }
 
 /// Formats the event times as milliseconds before the promotion.
-fn describe(seen: &Seen, newest: SystemTime, promoted: SystemTime) -> String {
+fn describe(seen: &FencingObservations, newest: SystemTime, promoted: SystemTime) -> String {
     let before = |at: SystemTime| promoted.duration_since(at).unwrap_or_default().as_millis();
     format!(
         "before the promotion: last acknowledged {} ms, tree empty {} ms, release {} ms",
@@ -247,7 +259,7 @@ fn describe(seen: &Seen, newest: SystemTime, promoted: SystemTime) -> String {
 
 /// What the watch observed.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct FencingObservations {
     /// The first poll that found no process of the tree.
     pub empty_at: Option<SystemTime>,
     /// The first poll that found evidence of the release or of the next primary.
@@ -262,7 +274,7 @@ pub struct Seen {
 
 /// Externally visible evidence that the lease was released or another member was promoted.
 #[derive(Debug, Clone)]
-pub struct Signs {
+pub struct FailoverIndicators {
     /// The guard of the tree: without a sidecar it has a child that sends the release.
     pub guard: i32,
     /// The other members' logs, which would record a release, with their initial lengths.
@@ -273,7 +285,7 @@ pub struct Signs {
 
 /// Checks the indicators before the tree, so a process found alive certainly outlived the release,
 /// even if the watch is delayed.
-fn look(tree: &[Process], signs: &Signs, seen: &mut Seen) {
+fn poll(tree: &[Process], signs: &FailoverIndicators, seen: &mut FencingObservations) {
     if seen.released_at.is_some() && seen.empty_at.is_some() {
         return;
     }
@@ -301,9 +313,13 @@ fn look(tree: &[Process], signs: &Signs, seen: &mut Seen) {
     }
 }
 
-impl Signs {
+impl FailoverIndicators {
     fn is_released(&self) -> bool {
-        sends_release(self.guard) || self.logs.iter().any(|(log, before)| heard(log, *before))
+        is_sending_release(self.guard)
+            || self
+                .logs
+                .iter()
+                .any(|(log, before)| has_logged_release(log, *before))
     }
 
     fn is_promoted(&self) -> bool {
@@ -311,13 +327,13 @@ impl Signs {
     }
 }
 
-fn heard(log: &std::path::Path, before: u64) -> bool {
+fn has_logged_release(log: &std::path::Path, before: u64) -> bool {
     let text = std::fs::read(log).unwrap_or_default();
     let news = usize::try_from(before).map_or(&[][..], |from| text.get(from..).unwrap_or_default());
     String::from_utf8_lossy(news).contains("an epoch was released")
 }
 
-fn sends_release(guard: i32) -> bool {
+fn is_sending_release(guard: i32) -> bool {
     let children = std::fs::read_to_string(format!("/proc/{guard}/task/{guard}/children"));
     children
         .unwrap_or_default()
@@ -338,28 +354,28 @@ mod tests {
 
     #[test]
     fn a_suspended_process_is_fenced_until_it_runs_again() -> anyhow::Result<()> {
-        let writer = Owned(Command::new("yes").stdout(Stdio::null()).spawn()?);
+        let writer = KillOnDrop(Command::new("yes").stdout(Stdio::null()).spawn()?);
         let pid = i32::try_from(writer.0.id())?;
         let tree = [Process::of(pid).context("it was started")?];
         let suspend = || {
             process::signal(pid, Signal::SIGSTOP);
             while !tree[0].is_stopped() {}
         };
-        let signs = Signs {
+        let signs = FailoverIndicators {
             guard: pid,
             logs: Vec::new(),
             promotions: vec!["/".into()],
         };
-        let mut seen = Seen::default();
+        let mut seen = FencingObservations::default();
         suspend();
-        look(&tree, &signs, &mut seen);
+        poll(&tree, &signs, &mut seen);
         assert!(seen.unfenced.is_empty() && seen.alive_after_release.is_empty());
         // The process runs only between two polls.
         let before = tree[0].written_bytes();
         process::signal(pid, Signal::SIGCONT);
         while tree[0].written_bytes() == before {}
         suspend();
-        look(&tree, &signs, &mut seen);
+        poll(&tree, &signs, &mut seen);
         assert_eq!(seen.unfenced, tree);
         Ok(())
     }

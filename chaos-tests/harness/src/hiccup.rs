@@ -9,7 +9,7 @@ use anyhow::Context;
 
 use crate::cgroup::Freezer;
 use crate::cluster::Cluster;
-use crate::loop_disk::{Hung, LoopDisk};
+use crate::loop_disk::{FrozenDisk, LoopDisk};
 use crate::netns::{Cut, Delay, Network};
 use crate::process::Process;
 use crate::tracer::{self, Tracer};
@@ -65,28 +65,28 @@ pub enum Hiccup {
 /// A hiccup in progress. Drop it before the cluster, whose processes cannot exit while their disk
 /// hangs.
 #[derive(Default)]
-pub struct Active {
+pub struct ActiveHiccup {
     cut: Option<Cut>,
     delay: Option<Delay>,
     freezer: Option<Freezer>,
-    hung: Vec<Hung>,
+    hung: Vec<FrozenDisk>,
     tracer: Option<Tracer>,
 }
 
 impl Hiccup {
     /// Returns the reason why it cannot be injected here, if any. All hiccups also need namespaces.
-    pub fn obstacle(self) -> Option<String> {
+    pub fn unavailable_reason(self) -> Option<String> {
         match self {
-            Self::Pause => Freezer::obstacle(),
-            Self::HungDisk(_) => LoopDisk::obstacle(),
-            Self::SlowFsync(_) => tracer::obstacle(),
+            Self::Pause => Freezer::unavailable_reason(),
+            Self::HungDisk(_) => LoopDisk::unavailable_reason(),
+            Self::SlowFsync(_) => tracer::unavailable_reason(),
             Self::Blip | Self::Isolated(_) | Self::Latency(..) | Self::PacketLoss(_) => None,
         }
     }
 
     /// Injects it.
-    pub async fn begin(self, hosts: Hosts<'_>) -> anyhow::Result<Active> {
-        let mut active = Active::default();
+    pub async fn begin(self, hosts: Hosts<'_>) -> anyhow::Result<ActiveHiccup> {
+        let mut active = ActiveHiccup::default();
         match self {
             Self::Blip => active.cut = Some(Cut::Everything),
             Self::Isolated(host) => active.cut = Some(Cut::Isolated(host)),
@@ -121,13 +121,16 @@ impl Hiccup {
     }
 }
 
-impl Active {
+impl ActiveHiccup {
     /// Ends it. Fails if it affected no frame or no fsync, because it then proves nothing.
     pub fn end(self, hosts: Hosts<'_>) -> anyhow::Result<()> {
         if let Some(cut) = self.cut {
-            anyhow::ensure!(hosts.network.mend(cut)? > 0, "{cut:?} affected no frame");
+            anyhow::ensure!(
+                hosts.network.heal_cut(cut)? > 0,
+                "{cut:?} affected no frame"
+            );
         }
-        self.tracer.map_or(Ok(()), Tracer::end)
+        self.tracer.map_or(Ok(()), Tracer::detach)
     }
 }
 

@@ -10,7 +10,7 @@ use pgha_http_client::Connection;
 
 use crate::netns::{self, Namespace};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Status code and body.
 #[derive(Debug, Clone)]
@@ -32,22 +32,22 @@ pub async fn get_from(
     address: SocketAddr,
     path: &str,
 ) -> anyhow::Result<Response> {
-    ask("GET", namespace, address, path).await
+    send_request("GET", namespace, address, path).await
 }
 
 /// Sends a request with any HTTP method.
-pub async fn ask(
+pub async fn send_request(
     method: &str,
     namespace: Option<&Namespace>,
     address: SocketAddr,
     path: &str,
 ) -> anyhow::Result<Response> {
     let exchange = async {
-        let stream = netns::stream(namespace, address, ANSWER_WITHIN).await?;
+        let stream = netns::stream(namespace, address, RESPONSE_TIMEOUT).await?;
         let mut connection = Connection::open(stream, address, usize::MAX).await?;
         anyhow::Ok(connection.request(method.parse()?, path).await?)
     };
-    let (status, body) = tokio::time::timeout(ANSWER_WITHIN, exchange)
+    let (status, body) = tokio::time::timeout(RESPONSE_TIMEOUT, exchange)
         .await
         .with_context(|| format!("{address}{path} is silent"))?
         .with_context(|| format!("{address}{path}"))?;
@@ -84,19 +84,19 @@ pub fn parse(text: &str) -> anyhow::Result<Metrics> {
     let mut metrics = Metrics::new();
     let mut helped = BTreeSet::new();
     for line in text.lines() {
-        read(line, &mut metrics, &mut helped).with_context(|| line.to_owned())?;
+        parse_line(line, &mut metrics, &mut helped).with_context(|| line.to_owned())?;
     }
     for (name, metric) in &metrics {
         anyhow::ensure!(!metric.samples.is_empty(), "{name} has no sample");
         if metric.kind == "histogram" {
-            adds_up(name, metric).with_context(|| format!("{metric:?}"))?;
+            validate_histogram(name, metric).with_context(|| format!("{metric:?}"))?;
         }
     }
     Ok(metrics)
 }
 
 /// Returns the documented metric names with their types.
-pub fn documented() -> anyhow::Result<BTreeMap<String, String>> {
+pub fn documented_metrics() -> anyhow::Result<BTreeMap<String, String>> {
     let rows = table("metrics")?.into_iter();
     rows.map(|cells| {
         let [name, kind, _] = cells[..] else {
@@ -108,7 +108,7 @@ pub fn documented() -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 /// The documented names of PostgreSQL's own statistics.
-pub fn statistics() -> anyhow::Result<BTreeSet<String>> {
+pub fn documented_statistics() -> anyhow::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for cells in table("statistics")? {
         let [begin, _, rest, _] = cells[..] else {
@@ -122,8 +122,8 @@ pub fn statistics() -> anyhow::Result<BTreeSet<String>> {
 }
 
 /// Returns the metric names in an expression that do not exist.
-pub fn unknown(expression: &str) -> anyhow::Result<Vec<String>> {
-    let (documented, statistics) = (documented()?, statistics()?);
+pub fn unknown_metrics(expression: &str) -> anyhow::Result<Vec<String>> {
+    let (documented, statistics) = (documented_metrics()?, documented_statistics()?);
     let is_known = |name: &str| {
         let parts = ["_bucket", "_sum", "_count"];
         let base = parts.iter().find_map(|part| name.strip_suffix(part));
@@ -152,17 +152,21 @@ fn table(name: &str) -> anyhow::Result<Vec<Vec<&'static str>>> {
     Ok(rows.map(cells).collect())
 }
 
-fn read(line: &str, metrics: &mut Metrics, helped: &mut BTreeSet<String>) -> anyhow::Result<()> {
+fn parse_line(
+    line: &str,
+    metrics: &mut Metrics,
+    helped: &mut BTreeSet<String>,
+) -> anyhow::Result<()> {
     if let Some(help) = line.strip_prefix("# HELP ") {
         let (name, _) = help.split_once(' ').context("no text")?;
-        well_named(name)?;
+        validate_name(name)?;
         anyhow::ensure!(!metrics.contains_key(name), "help after the type");
         anyhow::ensure!(helped.insert(name.to_owned()), "a second help");
         return Ok(());
     }
     if let Some(kind) = line.strip_prefix("# TYPE ") {
         let (name, kind) = kind.split_once(' ').context("no type")?;
-        well_named(name)?;
+        validate_name(name)?;
         let known = ["counter", "gauge", "histogram"].contains(&kind);
         anyhow::ensure!(known, "type {kind}");
         let metric = Metric {
@@ -176,9 +180,9 @@ fn read(line: &str, metrics: &mut Metrics, helped: &mut BTreeSet<String>) -> any
     let (sample, value) = line.rsplit_once(' ').context("no value")?;
     let value = value.parse::<f64>()?;
     let name = sample.split('{').next().unwrap_or_default();
-    well_named(name)?;
-    labelled(sample.strip_prefix(name).unwrap_or_default())?;
-    let metric = of(name, metrics).context("no type before it")?;
+    validate_name(name)?;
+    validate_labels(sample.strip_prefix(name).unwrap_or_default())?;
+    let metric = metric_for_sample(name, metrics).context("no type before it")?;
     anyhow::ensure!(value >= 0.0, "below zero or no number");
     let before = metric.samples.insert(sample.to_owned(), value);
     anyhow::ensure!(before.is_none(), "a second value");
@@ -186,7 +190,7 @@ fn read(line: &str, metrics: &mut Metrics, helped: &mut BTreeSet<String>) -> any
 }
 
 /// Finds the metric that a sample belongs to. Histogram samples have suffixed names.
-fn of<'a>(sample: &str, metrics: &'a mut Metrics) -> Option<&'a mut Metric> {
+fn metric_for_sample<'a>(sample: &str, metrics: &'a mut Metrics) -> Option<&'a mut Metric> {
     let parts = ["_bucket", "_sum", "_count"];
     let base = parts.iter().find_map(|part| sample.strip_suffix(part));
     match base.filter(|base| metrics.get(*base).is_some_and(|m| m.kind == "histogram")) {
@@ -195,7 +199,7 @@ fn of<'a>(sample: &str, metrics: &'a mut Metrics) -> Option<&'a mut Metric> {
     }
 }
 
-fn well_named(name: &str) -> anyhow::Result<()> {
+fn validate_name(name: &str) -> anyhow::Result<()> {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let begins = name.starts_with(|c: char| c.is_ascii_lowercase());
     anyhow::ensure!(begins && name.chars().all(fits), "the name `{name}`");
@@ -203,7 +207,7 @@ fn well_named(name: &str) -> anyhow::Result<()> {
 }
 
 /// `{name="value",...}` or nothing. In a value, quotes, backslashes and line feeds are escaped.
-fn labelled(labels: &str) -> anyhow::Result<()> {
+fn validate_labels(labels: &str) -> anyhow::Result<()> {
     if labels.is_empty() {
         return Ok(());
     }
@@ -211,7 +215,7 @@ fn labelled(labels: &str) -> anyhow::Result<()> {
     let mut rest = inner.context("no brackets")?;
     loop {
         let (name, value) = rest.split_once("=\"").context("no label")?;
-        well_named(name)?;
+        validate_name(name)?;
         let mut escaped = false;
         let end = value.find(|c| {
             let ends = c == '"' && !escaped;
@@ -227,7 +231,7 @@ fn labelled(labels: &str) -> anyhow::Result<()> {
 }
 
 /// Checks that the buckets are cumulative and that the last one equals the count.
-fn adds_up(name: &str, metric: &Metric) -> anyhow::Result<()> {
+fn validate_histogram(name: &str, metric: &Metric) -> anyhow::Result<()> {
     let bucket = format!("{name}_bucket{{le=\"");
     let mut buckets = Vec::new();
     for (sample, value) in &metric.samples {
@@ -277,20 +281,20 @@ mod tests {
     }
 
     #[test]
-    fn expressions_ask_for_what_is_documented() -> anyhow::Result<()> {
+    fn undocumented_metrics_in_expressions_are_found() -> anyhow::Result<()> {
         let good = "max by (member) (pgha_member_streaming) + rate(pgha_lease_renewal_seconds_bucket[1m]) \
              + pg_stat_database_xact_commit{datname=~\"$pg\"}";
-        assert!(unknown(good)?.is_empty());
+        assert!(unknown_metrics(good)?.is_empty());
         let wrong = "pgha_epoch_bucket + pg_locks_count + pg_stat_database_xact_comit";
         assert_eq!(
-            unknown(wrong)?,
+            unknown_metrics(wrong)?,
             ["pgha_epoch_bucket", "pg_stat_database_xact_comit"]
         );
         Ok(())
     }
 
     #[test]
-    fn what_prometheus_does_not_read_is_wrong() {
+    fn invalid_prometheus_text_is_rejected() {
         for (from, to) in [
             ("pgha_a 1", "pgha_a one"),
             ("pgha_a 1", "pgha_a"),

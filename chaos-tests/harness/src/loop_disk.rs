@@ -19,19 +19,19 @@ pub struct LoopDisk {
 
 /// A disk on which every write blocks, unkillably, until this is dropped.
 #[derive(Debug)]
-pub struct Hung {
+pub struct FrozenDisk {
     path: PathBuf,
 }
 
 impl LoopDisk {
     /// Returns the reason why there can be no such disk here, if any.
-    pub fn obstacle() -> Option<String> {
+    pub fn unavailable_reason() -> Option<String> {
         static FOUND: OnceLock<Option<String>> = OnceLock::new();
         let attempt = || -> anyhow::Result<()> {
             let account = Account::detect()?;
             let scratch = Scratch::new(&account)?;
             let path = scratch.path().join("probe");
-            account.directory(&path, 0o700)?;
+            account.create_dir(&path, 0o700)?;
             Self::mount(&path, &account)?.hang().map(drop)
         };
         FOUND
@@ -45,36 +45,36 @@ impl LoopDisk {
         let image = path.with_extension("img");
         std::fs::File::create(&image)?.set_len(BYTES)?;
         let lazy = ["-q", "-E", "lazy_journal_init=1"];
-        process::done(Command::new("mkfs.ext4").args(lazy).arg(&image))?;
+        process::run_ok(Command::new("mkfs.ext4").args(lazy).arg(&image))?;
         let options = ["-o", "loop,noinit_itable"];
-        process::done(Command::new("mount").args(options).args([&image, path]))?;
+        process::run_ok(Command::new("mount").args(options).args([&image, path]))?;
         let disk = Self {
             path: path.to_owned(),
         };
         std::fs::remove_dir(path.join("lost+found"))?;
         std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
-        account.own(path)?;
+        account.chown(path)?;
         Ok(disk)
     }
 
     /// Freezes the file system.
-    pub fn hang(&self) -> anyhow::Result<Hung> {
-        process::done(Command::new("fsfreeze").arg("--freeze").arg(&self.path))?;
-        Ok(Hung {
+    pub fn hang(&self) -> anyhow::Result<FrozenDisk> {
+        process::run_ok(Command::new("fsfreeze").arg("--freeze").arg(&self.path))?;
+        Ok(FrozenDisk {
             path: self.path.clone(),
         })
     }
 }
 
-impl Drop for Hung {
+impl Drop for FrozenDisk {
     fn drop(&mut self) {
-        let _best_effort = process::done(Command::new("fsfreeze").arg("-u").arg(&self.path));
+        let _best_effort = process::run_ok(Command::new("fsfreeze").arg("-u").arg(&self.path));
     }
 }
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
         // Lazily, because a process that is exiting may still use it.
-        let _best_effort = process::done(Command::new("umount").arg("--lazy").arg(&self.path));
+        let _best_effort = process::run_ok(Command::new("umount").arg("--lazy").arg(&self.path));
     }
 }

@@ -17,7 +17,7 @@ use crate::wait;
 
 mod processes;
 
-pub use processes::{NothingThere, Part};
+pub use processes::{Component, NoSuchProcess};
 
 /// A member and what the test did to it.
 #[derive(Debug)]
@@ -36,11 +36,11 @@ pub struct Member {
     pub environment: Vec<(String, String)>,
     /// The stderr of its successive sidecars.
     pub log: PathBuf,
-    program: PathBuf,
+    binary: PathBuf,
     account: Account,
     sidecar: Option<Child>,
     /// Exit statuses of sidecars that the test neither stopped nor waited for.
-    pub ended: Vec<ExitStatus>,
+    pub unexpected_exits: Vec<ExitStatus>,
 }
 
 impl Member {
@@ -50,7 +50,7 @@ impl Member {
         directory: PathBuf,
         addresses: Addresses,
         flags: Vec<String>,
-        program: &Path,
+        binary: &Path,
         account: &Account,
         namespace: Option<Namespace>,
     ) -> Self {
@@ -62,10 +62,10 @@ impl Member {
             flags,
             namespace,
             environment: Vec::new(),
-            program: program.to_owned(),
+            binary: binary.to_owned(),
             account: account.clone(),
             sidecar: None,
-            ended: Vec::new(),
+            unexpected_exits: Vec::new(),
         }
     }
 
@@ -76,7 +76,7 @@ impl Member {
             .append(true)
             .open(&self.log)?;
         let mut command = if self.environment.is_empty() {
-            self.account.command(&self.program, self.namespace.as_ref())
+            self.account.command(&self.binary, self.namespace.as_ref())
         } else {
             // Set the variables after switching user and namespace, so that they do not affect the
             // tools that do so.
@@ -85,7 +85,7 @@ impl Member {
                 .environment
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"));
-            command.args(set).arg(&self.program);
+            command.args(set).arg(&self.binary);
             command
         };
         command.arg("run").args(&self.flags).current_dir("/");
@@ -97,14 +97,15 @@ impl Member {
             .spawn()
             .with_context(|| format!("cannot start {command:?}"))?;
         if let Some(mut former) = self.sidecar.replace(child) {
-            self.ended.extend(former.try_wait().ok().flatten());
+            self.unexpected_exits
+                .extend(former.try_wait().ok().flatten());
         }
         Ok(())
     }
 
     /// Sets the binary for the next start. Directory, flags and ports stay the same.
-    pub fn set_program(&mut self, program: &Path) {
-        program.clone_into(&mut self.program);
+    pub fn set_binary(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.binary);
     }
 
     /// Sets or adds a flag for the next start.
@@ -156,7 +157,7 @@ impl Member {
     }
 
     /// Waits until the sidecar exits on its own.
-    pub async fn exit(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
+    pub async fn wait_for_exit(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         let mut child = self.sidecar.take().context("the sidecar was not started")?;
         let ended = wait::until(&format!("{} to exit", self.name), within, || {
             let status = child.try_wait();
@@ -172,17 +173,17 @@ impl Member {
     /// Sends SIGTERM and waits for the sidecar to exit.
     pub async fn stop(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         process::signal(self.sidecar_pid()?, Signal::SIGTERM);
-        self.exit(within).await
+        self.wait_for_exit(within).await
     }
 
     /// Removes PostgreSQL's data directory like an operator's `rm -rf`, even while it is in use.
     pub fn remove_postgres_directory(&self) -> anyhow::Result<()> {
-        remove_under_writers(&self.postgres_directory())
+        remove_dir_with_retry(&self.postgres_directory())
     }
 
     /// Removes the Raft store.
     pub fn remove_raft_directory(&self) -> anyhow::Result<()> {
-        remove_under_writers(&self.raft_directory())
+        remove_dir_with_retry(&self.raft_directory())
     }
 
     /// The log so far.
@@ -205,12 +206,12 @@ impl Member {
 
     /// The last log lines for a failure report. They are few and short so that the failure itself
     /// is not truncated.
-    pub fn log_gist(&self) -> String {
+    pub fn log_excerpt(&self) -> String {
         const LINES: usize = 10;
         const LENGTH: usize = 240;
         let text = self.log_text();
-        let told = text.lines().rev().filter(|line| !line.contains(" TRACE "));
-        let mut last: Vec<String> = told
+        let relevant = text.lines().rev().filter(|line| !line.contains(" TRACE "));
+        let mut last: Vec<String> = relevant
             .take(LINES)
             .map(|line| line.chars().take(LENGTH).collect())
             .collect();
@@ -261,7 +262,7 @@ pub fn first_number(path: &Path) -> anyhow::Result<i32> {
 }
 
 /// Removes a directory with retries, because a writer may add a file between listing and removal.
-fn remove_under_writers(path: &Path) -> anyhow::Result<()> {
+fn remove_dir_with_retry(path: &Path) -> anyhow::Result<()> {
     let mut last = None;
     for _ in 0..20 {
         match std::fs::remove_dir_all(path) {

@@ -13,9 +13,9 @@ use crate::netns::{Network, POSTGRES, RAFT, READ_ONLY, READ_WRITE};
 pub(crate) const PASSWORD: &str = "chaos-superuser";
 /// Below Linux's range for outgoing connections (32768 and up): a port that `bind(0)` hands out can
 /// be taken by any connection between the probe and the daemon's own bind.
-const FIRST: u16 = 12_000;
+const FIRST_PORT: u16 = 12_000;
 /// Ports of one reservation.
-const BLOCK: u16 = 40;
+const PORTS_PER_BLOCK: u16 = 40;
 const BLOCKS: u16 = 500;
 /// The smallest reserve that pgha accepts. On tmpfs the kernel zeroes every page of the reserve
 /// file.
@@ -47,7 +47,7 @@ pub struct ClusterOptions {
 impl ClusterOptions {
     /// `members` members on loopback.
     pub fn new(members: usize) -> Self {
-        let usual = Self::with_usual_sizes(members);
+        let usual = Self::with_default_sizes(members);
         // Binaries of another version may support neither option.
         if std::env::var_os(crate::binaries::BIN_DIR_VARIABLE).is_some() {
             return usual;
@@ -68,7 +68,7 @@ impl ClusterOptions {
     }
 
     /// `members` members on loopback, with pgha's default sizes.
-    pub fn with_usual_sizes(members: usize) -> Self {
+    pub fn with_default_sizes(members: usize) -> Self {
         Self {
             members,
             cluster: "chaos".to_owned(),
@@ -177,13 +177,13 @@ impl Ports {
         let registry = Path::new(REGISTRY);
         std::fs::create_dir_all(registry)?;
         // Another account's tests share the registry; whose directory it is does not matter.
-        let _ = open_to_all(registry);
+        let _ = make_world_writable(registry);
         let start = u16::try_from(std::process::id() % u32::from(BLOCKS)).unwrap_or(0);
         for step in 0..BLOCKS {
             let block = (start + step) % BLOCKS;
             if let Some(lock) = lock(&registry.join(block.to_string()))? {
-                self.next = FIRST + block * BLOCK;
-                self.end = self.next + BLOCK;
+                self.next = FIRST_PORT + block * PORTS_PER_BLOCK;
+                self.end = self.next + PORTS_PER_BLOCK;
                 self.locks.push(lock);
                 return Ok(());
             }
@@ -213,11 +213,11 @@ fn lock(path: &Path) -> anyhow::Result<Option<nix::fcntl::Flock<File>>> {
         .write(true)
         .open(path)
         .with_context(|| format!("cannot open {}", path.display()))?;
-    let _ = open_to_all(path);
+    let _ = make_world_writable(path);
     Ok(nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusiveNonblock).ok())
 }
 
-fn open_to_all(path: &Path) -> std::io::Result<()> {
+fn make_world_writable(path: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))
 }

@@ -9,19 +9,19 @@ use anyhow::Context;
 use nix::sys::signal::Signal;
 
 use crate::account::{Account, BIN_DIR, Certificate};
-use crate::process::{self, Owned};
+use crate::process::{self, KillOnDrop};
 use crate::sql::Target;
 use crate::wait;
 
 /// Time allowed for killed processes to exit.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The password of its superuser.
 pub const PASSWORD: &str = "plain";
-const STARTED_WITHIN: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A data directory and, once started, its postmaster.
-pub struct Plain {
+pub struct PlainPostgres {
     /// The data directory.
     pub directory: PathBuf,
     /// Where it listens.
@@ -59,31 +59,31 @@ pub fn binaries() -> anyhow::Result<PathBuf> {
 
 /// Returns the output of `postgres --version`.
 pub fn version() -> anyhow::Result<String> {
-    process::done(Command::new(binaries()?.join("postgres")).arg("--version"))
+    process::run_ok(Command::new(binaries()?.join("postgres")).arg("--version"))
 }
 
 /// Returns the major version of the selected PostgreSQL.
 pub fn major() -> anyhow::Result<u32> {
-    let said = version()?;
-    let digits = said
+    let output = version()?;
+    let digits = output
         .split(|c: char| !c.is_ascii_digit())
         .find(|part| !part.is_empty());
     let major = digits.and_then(|digits| digits.parse().ok());
-    major.with_context(|| format!("`{}` names no version", said.trim()))
+    major.with_context(|| format!("`{}` names no version", output.trim()))
 }
 
 /// Runs a PostgreSQL binary as the account.
-pub fn program(account: &Account, name: &str, arguments: &[&str]) -> anyhow::Result<String> {
+pub fn run_binary(account: &Account, name: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let mut command = account.command(binaries()?.join(name), None);
-    process::done(command.args(arguments).current_dir("/"))
+    process::run_ok(command.args(arguments).current_dir("/"))
 }
 
-impl Plain {
+impl PlainPostgres {
     /// Runs `initdb` in `directory`, which need not exist.
     pub fn init(account: &Account, directory: &Path, port: u16) -> anyhow::Result<Self> {
         let password = directory.with_extension("password");
-        account.file(&password, PASSWORD.as_bytes(), 0o600)?;
-        program(
+        account.write_file(&password, PASSWORD.as_bytes(), 0o600)?;
+        run_binary(
             account,
             "initdb",
             &[
@@ -94,11 +94,11 @@ impl Plain {
                 &format!("--pgdata={}", directory.display()),
             ],
         )?;
-        Ok(Self::there(account, directory, port))
+        Ok(Self::from_existing(account, directory, port))
     }
 
     /// A server on an existing data directory.
-    pub fn there(account: &Account, directory: &Path, port: u16) -> Self {
+    pub fn from_existing(account: &Account, directory: &Path, port: u16) -> Self {
         Self {
             directory: directory.to_owned(),
             port,
@@ -159,7 +159,12 @@ impl Plain {
 
     /// Creates another server from a base backup of this one: a standby, or a primary that diverges
     /// on the same timeline.
-    pub fn copy(&self, directory: &Path, port: u16, is_standby: bool) -> anyhow::Result<Self> {
+    pub fn base_backup(
+        &self,
+        directory: &Path,
+        port: u16,
+        is_standby: bool,
+    ) -> anyhow::Result<Self> {
         let source = format!(
             "host=127.0.0.1 port={} user=postgres password={PASSWORD}",
             self.port
@@ -176,14 +181,14 @@ impl Plain {
         if is_standby {
             arguments.push("--write-recovery-conf");
         }
-        program(&self.account, "pg_basebackup", &arguments)?;
-        Ok(Self::there(&self.account, directory, port))
+        run_binary(&self.account, "pg_basebackup", &arguments)?;
+        Ok(Self::from_existing(&self.account, directory, port))
     }
 
     /// Shuts it down cleanly, with a checkpoint.
     pub fn stop(&mut self) -> anyhow::Result<()> {
         let directory = self.directory.display().to_string();
-        program(
+        run_binary(
             &self.account,
             "pg_ctl",
             &["stop", "-m", "fast", "-D", &directory],
@@ -197,7 +202,7 @@ impl Plain {
     /// Kills the whole process tree with SIGKILL. Its memory is released when this returns.
     pub fn kill(&mut self) {
         let kill = || {
-            let inside = process::inside(&self.directory);
+            let inside = process::in_directory(&self.directory);
             process::signal_all(&inside, Signal::SIGKILL);
             inside.iter().filter(|process| process.is_running()).count()
         };
@@ -207,14 +212,14 @@ impl Plain {
         }
         // A process forked during the scan holds the shared memory, and would prevent the next
         // postmaster from starting.
-        let until = Instant::now() + GONE_WITHIN;
+        let until = Instant::now() + EXIT_TIMEOUT;
         while kill() > 0 && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 }
 
-impl Drop for Plain {
+impl Drop for PlainPostgres {
     fn drop(&mut self) {
         self.kill();
     }
@@ -224,7 +229,7 @@ impl Drop for Plain {
 #[derive(Debug)]
 pub struct HaProxy {
     /// Its first process.
-    pub child: Owned,
+    pub child: KillOnDrop,
 }
 
 impl HaProxy {
@@ -240,9 +245,9 @@ impl HaProxy {
             .spawn()
             .context("haproxy does not start: run scripts/install.sh")?;
         let started = Self {
-            child: Owned(child),
+            child: KillOnDrop(child),
         };
-        wait::until("HAProxy", STARTED_WITHIN, || async move {
+        wait::until("HAProxy", START_TIMEOUT, || async move {
             tokio::net::TcpStream::connect(("127.0.0.1", port)).await?;
             Ok(())
         })

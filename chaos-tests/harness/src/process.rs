@@ -68,7 +68,7 @@ impl Process {
 
     /// True while the very same process (not a later one of that pid) runs.
     pub fn is_running(&self) -> bool {
-        self.now().is_some_and(|now| !now.is_zombie())
+        self.reread().is_some_and(|now| !now.is_zombie())
     }
 
     /// True while the very same process has an address space: without one it runs no code.
@@ -79,7 +79,8 @@ impl Process {
 
     /// Returns true if this same process is stopped by a signal.
     pub fn is_stopped(&self) -> bool {
-        self.now().is_some_and(|now| matches!(now.state, 'T' | 't'))
+        self.reread()
+            .is_some_and(|now| matches!(now.state, 'T' | 't'))
     }
 
     /// Returns true if the process can run its own code: it is neither stopped, nor killed, nor
@@ -98,7 +99,7 @@ impl Process {
         })
     }
 
-    fn now(&self) -> Option<Self> {
+    fn reread(&self) -> Option<Self> {
         Self::of(self.pid).filter(|now| now.started == self.started)
     }
 }
@@ -123,14 +124,14 @@ pub fn running() -> Vec<Process> {
 }
 
 /// Reads only the processes whose pid passes the filter: there are hundreds, and tests poll often.
-pub(crate) fn running_among(may_be: impl Fn(i32) -> bool) -> Vec<Process> {
+pub(crate) fn running_among(is_candidate: impl Fn(i32) -> bool) -> Vec<Process> {
     let Ok(entries) = std::fs::read_dir("/proc") else {
         return Vec::new();
     };
     entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(|pid| may_be(*pid))
+        .filter(|pid| is_candidate(*pid))
         .filter_map(Process::of)
         .filter(|process| !process.is_zombie())
         .collect()
@@ -138,7 +139,7 @@ pub(crate) fn running_among(may_be: impl Fn(i32) -> bool) -> Vec<Process> {
 
 /// Returns the processes whose working directory is `directory`, such as PostgreSQL's, including
 /// orphans.
-pub fn inside(directory: &Path) -> Vec<Process> {
+pub fn in_directory(directory: &Path) -> Vec<Process> {
     let real = directory
         .canonicalize()
         .unwrap_or_else(|_| directory.to_owned());
@@ -193,7 +194,7 @@ pub fn cpu_time(pid: i32) -> Option<Duration> {
 }
 
 /// CPU time of a process's exited children, with the kernel's resolution of 10 ms.
-pub fn cpu_time_of_ended(pid: i32) -> Option<Duration> {
+pub fn cpu_time_of_exited_children(pid: i32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, rest) = stat.rsplit_once(") ")?;
     let fields: Vec<&str> = rest.split_whitespace().collect();
@@ -232,27 +233,27 @@ pub fn memory(pid: i32) -> Option<Memory> {
 }
 
 /// Runs a command that must succeed, and returns its stdout.
-pub fn done(command: &mut Command) -> anyhow::Result<String> {
+pub fn run_ok(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output();
     let program = command.get_program().to_string_lossy();
     let output =
         output.with_context(|| format!("`{program}` does not start: run scripts/install.sh"))?;
-    let [printed, complaint] =
+    let [stdout, stderr] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
     let arguments: Vec<_> = command.get_args().collect();
     anyhow::ensure!(
         output.status.success(),
-        "`{program}` {arguments:?} failed: {printed}{}",
-        complaint.trim()
+        "`{program}` {arguments:?} failed: {stdout}{}",
+        stderr.trim()
     );
-    Ok(printed)
+    Ok(stdout)
 }
 
 /// A child process that is killed when dropped.
 #[derive(Debug)]
-pub struct Owned(pub Child);
+pub struct KillOnDrop(pub Child);
 
-impl Drop for Owned {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ended = self.0.kill();
         let _reaped = self.0.wait();
@@ -267,14 +268,14 @@ pub struct Watch<T> {
 
 impl<T: Default + Send + 'static> Watch<T> {
     /// Starts the thread. Each poll adds to the observations.
-    pub fn begin(every: Duration, mut look: impl FnMut(&mut T) + Send + 'static) -> Self {
+    pub fn start(every: Duration, mut poll: impl FnMut(&mut T) + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut seen = T::default();
             loop {
                 let is_last = stopped.load(Ordering::Relaxed);
-                look(&mut seen);
+                poll(&mut seen);
                 if is_last {
                     return seen;
                 }
@@ -285,7 +286,7 @@ impl<T: Default + Send + 'static> Watch<T> {
     }
 
     /// Stops the thread after a final poll, and returns all observations.
-    pub fn end(self) -> anyhow::Result<T> {
+    pub fn stop(self) -> anyhow::Result<T> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().ok().context("the watch panicked")
     }

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use pgha_core::Lsn;
 
-use crate::client_group::{Notes, Witnesses, ticks};
+use crate::client_group::{ClientGroup, Recorder, ticks};
 use crate::sql::{END_OF_WAL, Session, Target, end_of_wal};
 
-const EVERY: Duration = Duration::from_millis(300);
-const PATIENCE: Duration = Duration::from_secs(2);
-const END_WITHIN: Duration = Duration::from_secs(20);
+const READ_INTERVAL: Duration = Duration::from_millis(300);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Selects each writer's row numbers as contiguous ranges. The WAL position is read after the
 /// snapshot is taken, so every visible commit precedes it.
-const RUNS: &str = "WITH runs AS (\
+const RANGES_SQL: &str = "WITH runs AS (\
        SELECT writer, min(number) AS first, max(number) AS last FROM (\
          SELECT writer, number, number - row_number() OVER (PARTITION BY writer ORDER BY number) AS run \
          FROM pgha_load WHERE writer >= $1) AS numbered \
@@ -25,7 +25,7 @@ const RUNS: &str = "WITH runs AS (\
 
 /// The row numbers of each writer, as contiguous ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Runs(BTreeMap<i32, Vec<(i64, i64)>>);
+pub struct RowRanges(BTreeMap<i32, Vec<(i64, i64)>>);
 
 /// The result of one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,13 +39,13 @@ pub struct Read {
     /// The server's timeline.
     pub timeline: u32,
     /// The visible rows.
-    pub rows: Runs,
+    pub rows: RowRanges,
 }
 
 /// A client that reads until it is stopped.
-pub struct Reader(Witnesses<Vec<Read>>);
+pub struct Reader(ClientGroup<Vec<Read>>);
 
-impl Runs {
+impl RowRanges {
     /// Whether that row was there.
     pub fn contains(&self, writer: i32, number: i64) -> bool {
         self.0.get(&writer).is_some_and(|runs| {
@@ -63,7 +63,7 @@ impl Runs {
     }
 }
 
-impl FromStr for Runs {
+impl FromStr for RowRanges {
     type Err = anyhow::Error;
 
     /// `writer:first:last,...`, as the query makes it.
@@ -80,7 +80,7 @@ impl FromStr for Runs {
     }
 }
 
-impl FromIterator<(i32, i64)> for Runs {
+impl FromIterator<(i32, i64)> for RowRanges {
     fn from_iter<T: IntoIterator<Item = (i32, i64)>>(rows: T) -> Self {
         let mut runs: BTreeMap<i32, Vec<(i64, i64)>> = BTreeMap::new();
         for (writer, number) in rows {
@@ -94,27 +94,27 @@ impl FromIterator<(i32, i64)> for Runs {
 impl Reader {
     /// Reads the rows of all writers from `writer` on, through the ports in turn. Its times count
     /// from `origin`.
-    pub fn begin(targets: Vec<Target>, writer: i32, origin: Instant) -> Self {
-        let mut client = Witnesses::new(origin);
-        client.begin(read_for_ever(targets, writer, client.notes.clone()));
+    pub fn start(targets: Vec<Target>, writer: i32, origin: Instant) -> Self {
+        let mut client = ClientGroup::new(origin);
+        client.spawn(read_loop(targets, writer, client.recorder.clone()));
         Self(client)
     }
 
     /// Stops the reader and returns its reads.
-    pub async fn end(self) -> anyhow::Result<Vec<Read>> {
-        self.0.end("the reader", END_WITHIN).await
+    pub async fn stop(self) -> anyhow::Result<Vec<Read>> {
+        self.0.finish("the reader", STOP_TIMEOUT).await
     }
 }
 
-async fn read_for_ever(targets: Vec<Target>, writer: i32, reads: Notes<Vec<Read>>) {
-    let mut tick = ticks(EVERY);
+async fn read_loop(targets: Vec<Target>, writer: i32, reads: Recorder<Vec<Read>>) {
+    let mut tick = ticks(READ_INTERVAL);
     let mut ports = targets.iter().cycle();
     let mut session = None;
-    while !reads.is_over() {
+    while !reads.should_stop() {
         tick.tick().await;
         if session.is_none() {
             let Some(port) = ports.next() else { return };
-            session = port.connect(PATIENCE).await.ok();
+            session = port.connect(QUERY_TIMEOUT).await.ok();
         }
         let Some(usable) = session.take() else {
             continue;
@@ -129,9 +129,12 @@ async fn read_for_ever(targets: Vec<Target>, writer: i32, reads: Notes<Vec<Read>
 async fn read(session: &Session, writer: i32, origin: Instant) -> Option<Read> {
     let sent = origin.elapsed();
     let from: [&(dyn tokio_postgres::types::ToSql + Sync); 1] = [&writer];
-    let question = format!("{RUNS}, {END_OF_WAL} FROM runs");
-    let answer = session.client().query_one(&question, &from);
-    let row = tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()?;
+    let query = format!("{RANGES_SQL}, {END_OF_WAL} FROM runs");
+    let answer = session.client().query_one(&query, &from);
+    let row = tokio::time::timeout(QUERY_TIMEOUT, answer)
+        .await
+        .ok()?
+        .ok()?;
     let ended = origin.elapsed();
     let (before, timeline) = end_of_wal(&row, 1);
     Some(Read {
@@ -148,8 +151,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_hold_what_they_say() -> anyhow::Result<()> {
-        let runs: Runs = "1:5:7,1:1:3,2:9:9".parse()?;
+    fn parsed_ranges_contain_their_rows() -> anyhow::Result<()> {
+        let runs: RowRanges = "1:5:7,1:1:3,2:9:9".parse()?;
         let held: Vec<_> = runs.iter().collect();
         let expected = [(1, 1), (1, 2), (1, 3), (1, 5), (1, 6), (1, 7), (2, 9)];
         assert_eq!(held, expected);
@@ -157,8 +160,8 @@ mod tests {
             assert_eq!(runs.contains(1, number), expected.contains(&(1, number)));
         }
         assert!(!runs.contains(3, 1) && runs.contains(2, 9));
-        assert!("1:2".parse::<Runs>().is_err());
-        assert!("".parse::<Runs>()?.iter().next().is_none());
+        assert!("1:2".parse::<RowRanges>().is_err());
+        assert!("".parse::<RowRanges>()?.iter().next().is_none());
         Ok(())
     }
 }

@@ -11,20 +11,20 @@ use rand::{Rng, SeedableRng};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Row, Statement};
 
-use crate::client_group::{Notes, Witnesses, ticks};
+use crate::client_group::{ClientGroup, Recorder, ticks};
 use crate::load::{Attempt, Outcome};
 use crate::sql::{END_OF_WAL, Session, Target, end_of_wal};
 
 /// Keys of one round.
 pub const KEYS: i32 = 8;
-const END_WITHIN: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The table of all registers.
 const TABLE: &str =
     "CREATE TABLE IF NOT EXISTS pgha_register (key int PRIMARY KEY, value bigint NOT NULL)";
 /// Also applies to logins: on a busy machine, clients that time out and reconnect are what keeps it
 /// busy.
-const PATIENCE: Duration = Duration::from_secs(3);
-const EVERY: Duration = Duration::from_millis(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+const OPERATION_INTERVAL: Duration = Duration::from_millis(15);
 /// Values of one client differ by this, so that no two clients write the same.
 const CLIENTS_MAX: i64 = 16;
 /// Sets the value and inserts the row in one transaction. A null expected value makes the write
@@ -48,7 +48,7 @@ pub async fn prepare(session: &Session, first: i32) -> anyhow::Result<()> {
 
 /// A client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Asked {
+pub enum Request {
     /// Read the value.
     Read,
     /// Set the value.
@@ -64,17 +64,17 @@ pub enum Asked {
 
 /// The response that a client received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Told {
+pub enum Response {
     /// The value that was read.
     Value(i64),
     /// It was written.
     Done,
     /// The current value was not the expected one.
-    Differs,
+    Mismatch,
     /// Rejected before it could take effect.
     Refused,
     /// No response, or an error that leaves the outcome unknown.
-    Nothing,
+    Unknown,
 }
 
 /// One operation.
@@ -85,9 +85,9 @@ pub struct Operation {
     /// On which register.
     pub key: i32,
     /// What the client requested.
-    pub asked: Asked,
+    pub request: Request,
     /// What the client received.
-    pub told: Told,
+    pub response: Response,
     /// When it was sent, relative to the start of the round.
     pub sent: Duration,
     /// When it completed, relative to the start of the round.
@@ -101,12 +101,12 @@ pub struct Operation {
 impl Operation {
     /// Returns the row that the operation inserts, if any, as an attempt of its client.
     pub fn attempt(&self) -> Option<Attempt> {
-        let number = self.asked.value()?;
-        let outcome = match self.told {
-            Told::Done => Outcome::Acknowledged,
-            Told::Refused => Outcome::Refused,
-            Told::Nothing => Outcome::Unknown,
-            Told::Differs | Told::Value(_) => return None,
+        let number = self.request.value()?;
+        let outcome = match self.response {
+            Response::Done => Outcome::Acknowledged,
+            Response::Refused => Outcome::Refused,
+            Response::Unknown => Outcome::Unknown,
+            Response::Mismatch | Response::Value(_) => return None,
         };
         Some(Attempt {
             writer: self.writer,
@@ -121,7 +121,7 @@ impl Operation {
     }
 }
 
-impl Asked {
+impl Request {
     /// What it would set, if anything.
     pub(crate) const fn value(self) -> Option<i64> {
         match self {
@@ -132,30 +132,32 @@ impl Asked {
 }
 
 /// The running register clients.
-pub struct Registers(Witnesses<Vec<Operation>>);
+pub struct Registers(ClientGroup<Vec<Operation>>);
 
 impl Registers {
     /// Starts one client for each port, on registers that are there. Keys and writers are numbered
     /// from `first` on; times count from `origin`.
-    pub fn begin(targets: &[Target], first: i32, origin: Instant) -> Self {
-        let mut clients = Witnesses::new(origin);
+    pub fn start(targets: &[Target], first: i32, origin: Instant) -> Self {
+        let mut clients = ClientGroup::new(origin);
         let mut targets = targets.to_vec();
         for writer in (first..).take(targets.len()) {
             let client = Client {
                 targets: targets.clone(),
                 writer,
                 first_writer: first,
-                done: clients.notes.clone(),
+                history: clients.recorder.clone(),
             };
-            clients.begin(client.run());
+            clients.spawn(client.run());
             targets.rotate_left(1);
         }
         Self(clients)
     }
 
     /// Stops the clients and returns their operations in completion order.
-    pub async fn end(self) -> anyhow::Result<Vec<Operation>> {
-        self.0.end("a client of the registers", END_WITHIN).await
+    pub async fn stop(self) -> anyhow::Result<Vec<Operation>> {
+        self.0
+            .finish("a client of the registers", STOP_TIMEOUT)
+            .await
     }
 }
 
@@ -163,10 +165,10 @@ pub(super) struct Client {
     pub(super) targets: Vec<Target>,
     pub(super) writer: i32,
     pub(super) first_writer: i32,
-    pub(super) done: Notes<Vec<Operation>>,
+    pub(super) history: Recorder<Vec<Operation>>,
 }
 
-struct Prepared {
+struct PreparedSession {
     session: Session,
     read: Statement,
     write: Statement,
@@ -174,13 +176,13 @@ struct Prepared {
 
 impl Client {
     pub(super) async fn run(self) {
-        let mut tick = ticks(EVERY);
+        let mut tick = ticks(OPERATION_INTERVAL);
         let mut rng = StdRng::seed_from_u64(self.writer.unsigned_abs().into());
         let mut ports = self.targets.iter().cycle();
         let mut session = None;
         let mut known = [0; KEYS as usize];
         let mut counter = 0;
-        while !self.done.is_over() {
+        while !self.history.should_stop() {
             tick.tick().await;
             if session.is_none() {
                 let Some(port) = ports.next() else { return };
@@ -192,79 +194,82 @@ impl Client {
             let index = rng.random_range(0..KEYS as usize);
             counter += 1;
             let value = counter * CLIENTS_MAX + i64::from(self.writer - self.first_writer);
-            let asked = match rng.random_range(0..10) {
-                0..=4 => Asked::Read,
-                5..=6 => Asked::Write(value),
-                _ => Asked::Swap {
+            let request = match rng.random_range(0..10) {
+                0..=4 => Request::Read,
+                5..=6 => Request::Write(value),
+                _ => Request::Swap {
                     from: known[index],
                     to: value,
                 },
             };
             let key = self.first_writer + i32::try_from(index).unwrap_or(0);
-            let operation = self.operate(&usable, key, asked).await;
-            match (operation.asked, operation.told) {
-                (_, Told::Value(seen)) => known[index] = seen,
-                (Asked::Write(to) | Asked::Swap { to, .. }, Told::Done) => known[index] = to,
+            let operation = self.operate(&usable, key, request).await;
+            match (operation.request, operation.response) {
+                (_, Response::Value(seen)) => known[index] = seen,
+                (Request::Write(to) | Request::Swap { to, .. }, Response::Done) => {
+                    known[index] = to
+                }
                 _ => {}
             }
-            if !matches!(operation.told, Told::Nothing | Told::Refused) {
+            if !matches!(operation.response, Response::Unknown | Response::Refused) {
                 session = Some(usable);
             }
-            self.done.lock().push(operation);
+            self.history.lock().push(operation);
         }
     }
 
-    async fn operate(&self, prepared: &Prepared, key: i32, asked: Asked) -> Operation {
-        let sent = self.done.now();
-        let answer = tokio::time::timeout(PATIENCE, self.ask(prepared, key, asked)).await;
-        let (told, row) = match answer {
-            Ok(Ok((told, row))) => (told, Some(row)),
-            Ok(Err(error)) if Outcome::of(&error) == Outcome::Refused => (Told::Refused, None),
-            Ok(Err(_)) | Err(_) => (Told::Nothing, None),
+    async fn operate(&self, prepared: &PreparedSession, key: i32, request: Request) -> Operation {
+        let sent = self.history.now();
+        let answer =
+            tokio::time::timeout(QUERY_TIMEOUT, self.execute(prepared, key, request)).await;
+        let (response, row) = match answer {
+            Ok(Ok((response, row))) => (response, Some(row)),
+            Ok(Err(error)) if Outcome::of(&error) == Outcome::Refused => (Response::Refused, None),
+            Ok(Err(_)) | Err(_) => (Response::Unknown, None),
         };
         let (before_commit, timeline) = row.map_or((None, None), |row| end_of_wal(&row, 1));
         Operation {
             writer: self.writer,
             key,
-            asked,
-            told,
+            request,
+            response,
             sent,
-            ended: self.done.now(),
+            ended: self.history.now(),
             before_commit,
             timeline,
         }
     }
 
-    async fn ask(
+    async fn execute(
         &self,
-        prepared: &Prepared,
+        prepared: &PreparedSession,
         key: i32,
-        asked: Asked,
-    ) -> Result<(Told, Row), tokio_postgres::Error> {
+        request: Request,
+    ) -> Result<(Response, Row), tokio_postgres::Error> {
         let client = prepared.session.client();
-        let (value, expected) = match asked {
-            Asked::Read => {
+        let (value, expected) = match request {
+            Request::Read => {
                 let values: [&(dyn ToSql + Sync); 1] = [&key];
                 let row = client.query_one(&prepared.read, &values).await?;
-                return Ok((Told::Value(row.try_get(0)?), row));
+                return Ok((Response::Value(row.try_get(0)?), row));
             }
-            Asked::Write(value) => (value, None),
-            Asked::Swap { from, to } => (to, Some(from)),
+            Request::Write(value) => (value, None),
+            Request::Swap { from, to } => (to, Some(from)),
         };
         let values: [&(dyn ToSql + Sync); 4] = [&key, &value, &expected, &self.writer];
         let row = client.query_one(&prepared.write, &values).await?;
-        let noted: i64 = row.try_get(0)?;
-        let told = if noted == 1 {
-            Told::Done
+        let inserted: i64 = row.try_get(0)?;
+        let response = if inserted == 1 {
+            Response::Done
         } else {
-            Told::Differs
+            Response::Mismatch
         };
-        Ok((told, row))
+        Ok((response, row))
     }
 }
 
-async fn connect(port: &Target) -> Option<Prepared> {
-    let session = port.connect(PATIENCE).await.ok()?;
+async fn connect(port: &Target) -> Option<PreparedSession> {
+    let session = port.connect(QUERY_TIMEOUT).await.ok()?;
     let read = format!("SELECT value, {END_OF_WAL} FROM pgha_register WHERE key = $1");
     let write = format!("{WRITE}, {END_OF_WAL}");
     let prepare = async {
@@ -272,8 +277,8 @@ async fn connect(port: &Target) -> Option<Prepared> {
         let write = session.client().prepare(&write).await.ok()?;
         Some((read, write))
     };
-    let (read, write) = tokio::time::timeout(PATIENCE, prepare).await.ok()??;
-    Some(Prepared {
+    let (read, write) = tokio::time::timeout(QUERY_TIMEOUT, prepare).await.ok()??;
+    Some(PreparedSession {
         session,
         read,
         write,

@@ -21,7 +21,7 @@ pub fn table_of<const N: usize>(columns: [&str; N]) -> Table {
 }
 
 /// Writes the results, replacing any file of that name, and returns the path.
-pub fn keep(directory: &Path, name: &str, results: &impl Serialize) -> anyhow::Result<PathBuf> {
+pub fn save(directory: &Path, name: &str, results: &impl Serialize) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(directory)?;
     let path = directory.join(format!("{name}.json"));
     let next = path.with_extension("next");
@@ -49,7 +49,7 @@ pub struct Machine {
 
 impl Machine {
     /// Asks the kernel, the processor and PostgreSQL.
-    pub fn look() -> anyhow::Result<Self> {
+    pub fn detect() -> anyhow::Result<Self> {
         let cpu = std::fs::read_to_string("/proc/cpuinfo")?;
         let model = cpu.lines().find_map(|line| line.strip_prefix("model name"));
         let memory = std::fs::read_to_string("/proc/meminfo")?;

@@ -35,7 +35,7 @@ impl Scratch {
             .with_context(|| format!("cannot make a directory in {}", sweep::home().display()))?;
         let path = directory.path().to_owned();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
-        account.own(&path)?;
+        account.chown(&path)?;
         Ok(Self {
             directory: Some(directory),
             path,
@@ -50,21 +50,21 @@ impl Scratch {
     /// Keeps the directory for debugging.
     pub fn keep(&mut self) {
         if let Some(directory) = self.directory.take() {
-            let _marked = std::fs::write(directory.path().join(sweep::KEPT), "");
+            let _marked = std::fs::write(directory.path().join(sweep::KEEP_MARKER), "");
             let _kept = directory.keep();
         }
     }
 }
 
 /// Why no file system can be mounted here, if so.
-pub fn obstacle() -> Option<String> {
+pub fn mount_unavailable_reason() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
     let mounted = || -> anyhow::Result<()> {
         // The sweep finds it by this name.
         let directory = tempfile::Builder::new()
             .prefix(&sweep::prefix())
             .tempdir_in(sweep::home())?;
-        SmallDisk::over(directory.path(), 1).map(drop)
+        SmallDisk::mount_tmpfs(directory.path(), 1).map(drop)
     };
     FOUND
         .get_or_init(|| mounted().err().map(|error| format!("{error:#}")))
@@ -80,8 +80,8 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Mounts a tmpfs of `mebibytes` over `path`.
-    pub fn over(path: &Path, mebibytes: u32) -> anyhow::Result<Self> {
-        process::done(
+    pub fn mount_tmpfs(path: &Path, mebibytes: u32) -> anyhow::Result<Self> {
+        process::run_ok(
             Command::new("mount")
                 .args([
                     "-t",
@@ -99,11 +99,11 @@ impl SmallDisk {
 
     /// Mounts an XFS of `mebibytes` over `path`. Its sparse image lies beside it, and it cannot be
     /// resized.
-    pub fn xfs_over(path: &Path, mebibytes: u32) -> anyhow::Result<Self> {
+    pub fn mount_xfs(path: &Path, mebibytes: u32) -> anyhow::Result<Self> {
         let image = path.with_extension("img");
         File::create(&image)?.set_len(u64::from(mebibytes) << 20)?;
-        process::done(Command::new("mkfs.xfs").arg("-q").arg(&image))?;
-        process::done(
+        process::run_ok(Command::new("mkfs.xfs").arg("-q").arg(&image))?;
+        process::run_ok(
             Command::new("mount")
                 .args(["-o", "loop"])
                 .args([&image, path]),
@@ -117,12 +117,12 @@ impl SmallDisk {
     pub fn fill(&self) -> anyhow::Result<()> {
         // The filler uses memory, so shrink the disk first. Below this size pgha would lower its
         // reserve.
-        const LEAST: u64 = 512 << 20;
+        const MIN_SIZE: u64 = 512 << 20;
         let seen = statvfs(&self.path)?;
         let used = (seen.blocks() - seen.blocks_free()) * seen.fragment_size();
-        let size = format!("remount,size={}", (used + LEAST / 8).max(LEAST));
-        if seen.blocks() * seen.fragment_size() > 2 * LEAST {
-            process::done(Command::new("mount").args(["-o", &size]).arg(&self.path))?;
+        let size = format!("remount,size={}", (used + MIN_SIZE / 8).max(MIN_SIZE));
+        if seen.blocks() * seen.fragment_size() > 2 * MIN_SIZE {
+            process::run_ok(Command::new("mount").args(["-o", &size]).arg(&self.path))?;
         }
         let mut file = File::options()
             .append(true)
@@ -145,20 +145,20 @@ impl SmallDisk {
     /// Enlarges the file system while it is in use.
     pub fn grow(&self, mebibytes: u32) -> anyhow::Result<()> {
         let size = format!("remount,size={mebibytes}m");
-        process::done(Command::new("mount").args(["-o", &size]).arg(&self.path)).map(drop)
+        process::run_ok(Command::new("mount").args(["-o", &size]).arg(&self.path)).map(drop)
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Lazily, because a process that is exiting may still use it.
-        let _best_effort = process::done(Command::new("umount").arg("--lazy").arg(&self.path));
+        let _best_effort = process::run_ok(Command::new("umount").arg("--lazy").arg(&self.path));
     }
 }
 
 /// The name, owner, size and times of every file below a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Footprint(BTreeMap<PathBuf, Entry>);
+pub struct DirSnapshot(BTreeMap<PathBuf, Entry>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Entry {
@@ -168,26 +168,26 @@ struct Entry {
     modified: (i64, i64),
 }
 
-impl Footprint {
+impl DirSnapshot {
     /// Takes a snapshot of the directory and everything below it.
     pub fn of(directory: &Path) -> anyhow::Result<Self> {
-        Self::of_some(&[directory.to_owned()], |_, _| true)
+        Self::of_filtered(&[directory.to_owned()], |_, _| true)
     }
 
     /// Takes a snapshot of the entries in these directory trees that `counts` accepts.
-    pub fn of_some(
+    pub fn of_filtered(
         directories: &[PathBuf],
         counts: impl Fn(&Path, &Metadata) -> bool,
     ) -> anyhow::Result<Self> {
         let mut entries = BTreeMap::new();
-        let mut ahead = directories.to_vec();
-        while let Some(path) = ahead.pop() {
+        let mut pending = directories.to_vec();
+        while let Some(path) = pending.pop() {
             let metadata = path.symlink_metadata();
             let metadata =
                 metadata.with_context(|| format!("cannot look at {}", path.display()))?;
             if metadata.is_dir() {
                 for entry in std::fs::read_dir(&path)? {
-                    ahead.push(entry?.path());
+                    pending.push(entry?.path());
                 }
             }
             if counts(&path, &metadata) {
@@ -204,12 +204,12 @@ impl Footprint {
     }
 
     /// Fails with the files that were created, changed or removed since the snapshot.
-    pub fn is_unchanged(&self, directory: &Path) -> anyhow::Result<()> {
-        self.is_still(&Self::of(directory)?)
+    pub fn assert_unchanged(&self, directory: &Path) -> anyhow::Result<()> {
+        self.assert_same_as(&Self::of(directory)?)
     }
 
     /// Fails with the files that differ in a later snapshot.
-    pub fn is_still(&self, now: &Self) -> anyhow::Result<()> {
+    pub fn assert_same_as(&self, now: &Self) -> anyhow::Result<()> {
         let differing: Vec<&PathBuf> = (self.0.keys())
             .chain(now.0.keys().filter(|path| !self.0.contains_key(*path)))
             .filter(|path| self.0.get(*path) != now.0.get(*path))
@@ -224,20 +224,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_made_changed_or_removed_is_seen() -> anyhow::Result<()> {
+    fn created_changed_and_removed_files_are_detected() -> anyhow::Result<()> {
         let directory = tempfile::tempdir()?;
         let below = directory.path().join("below");
         std::fs::create_dir(&below)?;
         std::fs::write(below.join("kept"), "1")?;
-        let before = Footprint::of(directory.path())?;
-        before.is_unchanged(directory.path())?;
+        let before = DirSnapshot::of(directory.path())?;
+        before.assert_unchanged(directory.path())?;
         std::fs::write(below.join("kept"), "12")?;
-        assert!(before.is_unchanged(directory.path()).is_err());
-        let before = Footprint::of(directory.path())?;
+        assert!(before.assert_unchanged(directory.path()).is_err());
+        let before = DirSnapshot::of(directory.path())?;
         std::fs::write(below.join("made"), "")?;
-        assert!(before.is_unchanged(directory.path()).is_err());
+        assert!(before.assert_unchanged(directory.path()).is_err());
         std::fs::remove_file(below.join("kept"))?;
-        assert!(before.is_unchanged(directory.path()).is_err());
+        assert!(before.assert_unchanged(directory.path()).is_err());
         Ok(())
     }
 }

@@ -13,45 +13,45 @@ use crate::http;
 use crate::options::ClusterOptions;
 use crate::process::{self, Process, Watch};
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The file with the replication role's password, readable only by the member's account.
 const PASSFILE: &str = "conf/replication.pgpass";
 
 /// A text that must not have the secret in it.
 #[derive(Debug)]
-pub struct Place {
+pub struct ExposedText {
     /// Where the text came from.
     pub name: String,
     /// The complete text.
     pub text: String,
     /// A string that must be present, to prove that the search could have found a secret.
-    pub sign: String,
+    pub marker: String,
 }
 
-impl Place {
+impl ExposedText {
     /// Creates a text with its required marker.
-    pub fn new(name: impl Into<String>, text: String, sign: impl Into<String>) -> Self {
+    pub fn new(name: impl Into<String>, text: String, marker: impl Into<String>) -> Self {
         Self {
             name: name.into(),
             text,
-            sign: sign.into(),
+            marker: marker.into(),
         }
     }
 
     /// Fails if the text contains the secret or lacks the marker.
-    pub fn lacks(&self, secret: &str) -> anyhow::Result<()> {
+    pub fn assert_no_leak(&self, secret: &str) -> anyhow::Result<()> {
         let has = |word: &str| !word.is_empty() && self.text.contains(word);
         anyhow::ensure!(!has(secret), "the secret is in {}", self.name);
-        let (name, sign) = (&self.name, &self.sign);
-        anyhow::ensure!(has(sign), "no `{sign}` in {name}: {}", self.text);
+        let (name, marker) = (&self.name, &self.marker);
+        anyhow::ensure!(has(marker), "no `{marker}` in {name}: {}", self.text);
         Ok(())
     }
 }
 
 /// What a process exposed at one poll.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Shown {
+pub struct ProcessInfo {
     /// Its command line.
     pub command: String,
     /// Its environment.
@@ -60,14 +60,14 @@ pub struct Shown {
 
 /// Watches all processes that have the directory in their command line or as their working
 /// directory.
-pub fn watch(directory: &Path) -> Watch<BTreeSet<Shown>> {
+pub fn watch(directory: &Path) -> Watch<BTreeSet<ProcessInfo>> {
     let directory = directory.to_owned();
-    Watch::begin(LOOK_EVERY, move |shown: &mut BTreeSet<Shown>| {
-        shown.extend(look(&directory));
+    Watch::start(POLL_INTERVAL, move |shown: &mut BTreeSet<ProcessInfo>| {
+        shown.extend(scan_processes(&directory));
     })
 }
 
-fn look(directory: &Path) -> impl Iterator<Item = Shown> {
+fn scan_processes(directory: &Path) -> impl Iterator<Item = ProcessInfo> {
     let name = directory.display().to_string();
     let belongs = move |process: &Process| {
         let at = process.directory.as_ref();
@@ -76,14 +76,14 @@ fn look(directory: &Path) -> impl Iterator<Item = Shown> {
     process::running()
         .into_iter()
         .filter(belongs)
-        .map(|process| Shown {
+        .map(|process| ProcessInfo {
             environment: process.environment(),
             command: process.command,
         })
 }
 
 /// Enables the most verbose logging in PostgreSQL and the sidecars.
-pub fn talkative(options: ClusterOptions) -> ClusterOptions {
+pub fn with_verbose_logging(options: ClusterOptions) -> ClusterOptions {
     options
         .initial("postgres.parameters.log_statement", "all")
         .flag("--log-level", "trace")
@@ -91,7 +91,7 @@ pub fn talkative(options: ClusterOptions) -> ClusterOptions {
 
 /// A sidecar that crashes leaves no core dump, which would have its secrets in it. PostgreSQL keeps
 /// the limit that its user gave.
-pub fn only_postgresql_dumps_core(cluster: &Cluster) -> anyhow::Result<()> {
+pub fn assert_only_postgres_dumps_core(cluster: &Cluster) -> anyhow::Result<()> {
     let (given, most) = getrlimit(Resource::RLIMIT_CORE)?;
     for member in &cluster.members {
         let (sidecar, postgres) = (member.sidecar_pid()?, member.postmaster_pid()?);
@@ -138,25 +138,25 @@ pub fn replication_secret(cluster: &Cluster) -> anyhow::Result<String> {
 
 /// Collects all texts that must not contain a secret: logs, settings, responses, and what processes
 /// exposed since the watch started.
-pub async fn places(
+pub async fn exposed_texts(
     cluster: &Cluster,
-    processes: Watch<BTreeSet<Shown>>,
-) -> anyhow::Result<Vec<Place>> {
-    let mut places = answers(cluster).await?;
-    places.extend(logs_and_settings(cluster).await?);
-    places.extend(by_program(&processes.end()?));
-    Ok(places)
+    processes: Watch<BTreeSet<ProcessInfo>>,
+) -> anyhow::Result<Vec<ExposedText>> {
+    let mut texts = api_responses(cluster).await?;
+    texts.extend(logs_and_settings(cluster).await?);
+    texts.extend(group_by_binary(&processes.stop()?));
+    Ok(texts)
 }
 
 /// What sidecar, guard and PostgreSQL wrote, and what PostgreSQL shows of its settings and roles.
-async fn logs_and_settings(cluster: &Cluster) -> anyhow::Result<Vec<Place>> {
-    let mut places = Vec::new();
+async fn logs_and_settings(cluster: &Cluster) -> anyhow::Result<Vec<ExposedText>> {
+    let mut texts = Vec::new();
     for member in &cluster.members {
         let session = cluster.direct(&member.name)?;
-        let session = session.connect(CONNECT_WITHIN).await?;
+        let session = session.connect(CONNECT_TIMEOUT).await?;
         let settings = "SELECT string_agg(name || '=' || setting, chr(10)) FROM pg_settings";
         let roles = "SELECT string_agg(rolname || ' ' || rolpassword, chr(10)) FROM pg_authid";
-        for (what, text, sign) in [
+        for (what, text, marker) in [
             ("log", member.log_text(), "TRACE"),
             (
                 "PostgreSQL's log",
@@ -166,17 +166,21 @@ async fn logs_and_settings(cluster: &Cluster) -> anyhow::Result<Vec<Place>> {
             ("settings", session.value(settings).await?, "work_mem="),
             ("roles", session.value(roles).await?, "SCRAM-SHA-256$"),
         ] {
-            places.push(Place::new(format!("{what} of {}", member.name), text, sign));
+            texts.push(ExposedText::new(
+                format!("{what} of {}", member.name),
+                text,
+                marker,
+            ));
         }
     }
-    Ok(places)
+    Ok(texts)
 }
 
 /// What `pgha-ctl` and the sidecars answer.
-async fn answers(cluster: &Cluster) -> anyhow::Result<Vec<Place>> {
+async fn api_responses(cluster: &Cluster) -> anyhow::Result<Vec<ExposedText>> {
     let primary = cluster.primary().await?;
-    let mut places = Vec::new();
-    for (command, sign) in [
+    let mut texts = Vec::new();
+    for (command, marker) in [
         (&["status"][..], primary.as_str()),
         (&["history"], &primary),
         (&["explain"], &primary),
@@ -185,25 +189,25 @@ async fn answers(cluster: &Cluster) -> anyhow::Result<Vec<Place>> {
     ] {
         for output in ["table", "json", "yaml"] {
             let arguments = [&["--output", output], command].concat();
-            let answer = cluster.ctl().done(&arguments).await?;
+            let answer = cluster.ctl().run_ok(&arguments).await?;
             let name = format!("pgha-ctl {command:?} as {output}");
             let text = answer.stdout + &answer.stderr;
-            places.push(Place::new(name, text, sign));
+            texts.push(ExposedText::new(name, text, marker));
         }
     }
     for member in &cluster.members {
-        for (path, sign) in [("/metrics", "pgha_epoch"), ("/health", "lag_bytes")] {
+        for (path, marker) in [("/metrics", "pgha_epoch"), ("/health", "lag_bytes")] {
             let answer = http::get(member.addresses.http, path).await?;
             let name = format!("{path} of {}", member.name);
-            places.push(Place::new(name, answer.body, sign));
+            texts.push(ExposedText::new(name, answer.body, marker));
         }
     }
-    Ok(places)
+    Ok(texts)
 }
 
 /// Groups the observations by binary. `pg_basebackup`, which is given the secret, must be among
 /// them.
-fn by_program(shown: &BTreeSet<Shown>) -> Vec<Place> {
+fn group_by_binary(shown: &BTreeSet<ProcessInfo>) -> Vec<ExposedText> {
     let programs = [
         ("pgha run", "--data-dir", "PATH="),
         ("pgha guard", "guard", "PATH="),
@@ -211,20 +215,20 @@ fn by_program(shown: &BTreeSet<Shown>) -> Vec<Place> {
         ("pg_basebackup", "replication.pgpass", "LC_ALL=C"),
         ("", "pgha", "PATH="),
     ];
-    let of = |program: &str, what: fn(&Shown) -> &String| -> String {
+    let of = |program: &str, what: fn(&ProcessInfo) -> &String| -> String {
         let shown = shown.iter().filter(|one| one.command.contains(program));
         shown.map(what).cloned().collect::<Vec<_>>().join("\n")
     };
-    let mut places = Vec::new();
+    let mut texts = Vec::new();
     for (program, command, environment) in programs {
         let commands = of(program, |shown| &shown.command);
         let name = format!("command lines of {program}");
-        places.push(Place::new(name, commands, command));
+        texts.push(ExposedText::new(name, commands, command));
         let environments = of(program, |shown| &shown.environment);
         let name = format!("environments of {program}");
-        places.push(Place::new(name, environments, environment));
+        texts.push(ExposedText::new(name, environments, environment));
     }
-    places
+    texts
 }
 
 #[cfg(test)]
@@ -232,11 +236,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_seen_and_so_is_a_look_at_nothing() {
-        let place = |text: &str| Place::new("a log", text.to_owned(), "started");
-        assert!(place("started with s3cret").lacks("s3cret").is_err());
-        assert!(place("").lacks("s3cret").is_err());
-        assert!(place("started").lacks("s3cret").is_ok());
+    fn a_leak_or_a_missing_marker_fails() {
+        let place = |text: &str| ExposedText::new("a log", text.to_owned(), "started");
+        assert!(
+            place("started with s3cret")
+                .assert_no_leak("s3cret")
+                .is_err()
+        );
+        assert!(place("").assert_no_leak("s3cret").is_err());
+        assert!(place("started").assert_no_leak("s3cret").is_ok());
     }
 
     #[test]
@@ -249,11 +257,12 @@ mod tests {
             .current_dir(directory.path())
             .stdin(std::process::Stdio::piped())
             .spawn()?;
-        let shown = watch.end();
+        let shown = watch.stop();
         drop(child.stdin.take());
         child.wait()?;
         let shown = shown?;
-        let given = |s: &Shown| s.command.contains("s3cret") && s.environment.contains("s4cret");
+        let given =
+            |s: &ProcessInfo| s.command.contains("s3cret") && s.environment.contains("s4cret");
         assert!(shown.iter().any(given), "{shown:?}");
         Ok(())
     }

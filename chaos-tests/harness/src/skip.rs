@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 /// Reports a skipped test directly on stderr, because the runner hides the output of passing tests.
-pub fn say(test: &str, reason: impl Display) {
+pub fn report(test: &str, reason: impl Display) {
     let mut terminal = std::io::stderr();
     let _closed = writeln!(terminal, "SKIPPED {test}: {reason}");
 }
@@ -16,7 +16,7 @@ pub fn say(test: &str, reason: impl Display) {
 #[derive(Debug)]
 pub struct TimeBudget {
     name: &'static str,
-    within: Duration,
+    limit: Duration,
     clock: Mutex<Clock>,
 }
 
@@ -29,14 +29,14 @@ struct Clock {
 
 /// Held by a test while it uses the budget.
 #[derive(Debug)]
-pub struct Turn(&'static TimeBudget);
+pub struct BudgetGuard(&'static TimeBudget);
 
 impl TimeBudget {
     /// Creates an unused budget.
-    pub const fn new(name: &'static str, within: Duration) -> Self {
+    pub const fn new(name: &'static str, limit: Duration) -> Self {
         Self {
             name,
-            within,
+            limit,
             clock: Mutex::new(Clock {
                 began: None,
                 running: 0,
@@ -50,18 +50,18 @@ impl TimeBudget {
     }
 
     /// Registers a running test until the returned guard is dropped.
-    pub fn begin(&'static self) -> Turn {
+    pub fn begin(&'static self) -> BudgetGuard {
         let mut clock = self.clock();
         clock.began.get_or_insert_with(Instant::now);
         clock.running += 1;
-        Turn(self)
+        BudgetGuard(self)
     }
 
     fn describe(&self, rounds: usize, took: Duration) -> String {
-        let (name, took_s, within) = (self.name, took.as_secs(), self.within.as_secs());
+        let (name, took_s, within) = (self.name, took.as_secs(), self.limit.as_secs());
         let text = format!("{name}: {rounds} rounds took {took_s} s together");
         // Only a warning, because the duration also depends on the machine's load.
-        if took > self.within {
+        if took > self.limit {
             format!("WARNING {text}, more than the {within} s that they may take")
         } else {
             format!("{text} (of {within} s)")
@@ -70,27 +70,27 @@ impl TimeBudget {
 
     /// Fails once the rounds have taken twice the budget, which load from other tests cannot
     /// explain.
-    fn is_in_time(&self, took: Duration) -> anyhow::Result<()> {
-        let (name, took_s, within) = (self.name, took.as_secs(), self.within.as_secs());
+    fn check_hard_limit(&self, took: Duration) -> anyhow::Result<()> {
+        let (name, took_s, within) = (self.name, took.as_secs(), self.limit.as_secs());
         anyhow::ensure!(
-            took <= self.within * 2,
+            took <= self.limit * 2,
             "{name} has taken {took_s} s, which is more than twice the {within} s that it may take"
         );
         Ok(())
     }
 }
 
-impl Turn {
+impl BudgetGuard {
     /// Counts a new round, and fails if there is no time left for it.
-    pub fn plays(&self) -> anyhow::Result<()> {
+    pub fn start_round(&self) -> anyhow::Result<()> {
         let mut clock = self.0.clock();
         clock.rounds += 1;
         let took = clock.began.map(|began| began.elapsed());
-        self.0.is_in_time(took.unwrap_or_default())
+        self.0.check_hard_limit(took.unwrap_or_default())
     }
 }
 
-impl Drop for Turn {
+impl Drop for BudgetGuard {
     /// No test knows that it is the last, so this prints whenever none is running. It writes
     /// directly to stderr, because the runner hides the output of passing tests.
     fn drop(&mut self) {
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_takes_too_long_is_a_warning_and_then_an_error() {
+    fn exceeding_the_budget_warns_and_then_fails() {
         let budget = TimeBudget::new("chaos", Duration::from_secs(480));
         let fine = budget.describe(7, Duration::from_secs(300));
         assert_eq!(fine, "chaos: 7 rounds took 300 s together (of 480 s)");
@@ -118,8 +118,8 @@ mod tests {
             slow.starts_with("WARNING chaos: 7 rounds took 500 s"),
             "{slow}"
         );
-        assert!(budget.is_in_time(Duration::from_secs(500)).is_ok());
-        assert!(budget.is_in_time(Duration::from_secs(961)).is_err());
+        assert!(budget.check_hard_limit(Duration::from_secs(500)).is_ok());
+        assert!(budget.check_hard_limit(Duration::from_secs(961)).is_err());
     }
 
     #[test]
@@ -131,11 +131,11 @@ mod tests {
         };
         let first = PART.begin();
         let second = PART.begin();
-        first.plays()?;
+        first.start_round()?;
         drop(first);
         assert_eq!(counts(), (1, 1));
-        second.plays()?;
-        second.plays()?;
+        second.start_round()?;
+        second.start_round()?;
         drop(second);
         assert_eq!(counts(), (0, 3));
         Ok(())

@@ -19,7 +19,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use crate::netns::{self, Namespace};
 
 /// Time limit for any single query of a test.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The end of a primary's WAL and its timeline, two columns for [`end_of_wal`].
 pub(crate) const END_OF_WAL: &str = "pg_current_wal_insert_lsn()::text, \
@@ -38,7 +38,7 @@ pub struct Target {
     pub tls: Option<Tls>,
 }
 
-type Encryption = <MakeRustlsConnect as MakeTlsConnect<TcpStream>>::TlsConnect;
+type TlsConnector = <MakeRustlsConnect as MakeTlsConnect<TcpStream>>::TlsConnect;
 
 /// TLS that verifies the server against one certificate.
 #[derive(Clone)]
@@ -55,7 +55,7 @@ pub enum ConnectError {
     Refused(SocketAddr, tokio_postgres::Error),
     /// The connection was held, or the server did not respond.
     #[error("{0} did not answer within {1:?}")]
-    Silent(SocketAddr, Duration),
+    TimedOut(SocketAddr, Duration),
 }
 
 impl ConnectError {
@@ -63,7 +63,7 @@ impl ConnectError {
     pub fn code(&self) -> Option<&str> {
         match self {
             Self::Refused(_, error) => error.code().map(|state| state.code()),
-            Self::Socket(..) | Self::Silent(..) => None,
+            Self::Socket(..) | Self::TimedOut(..) => None,
         }
     }
 }
@@ -89,7 +89,7 @@ impl Tls {
     }
 
     /// Returns a TLS connector for one connection to `address`.
-    fn to(&self, address: SocketAddr) -> std::io::Result<Encryption> {
+    fn connector(&self, address: SocketAddr) -> std::io::Result<TlsConnector> {
         let host = address.ip().to_string();
         MakeTlsConnect::<TcpStream>::make_tls_connect(&mut self.0.clone(), &host)
             .map_err(std::io::Error::other)
@@ -101,7 +101,7 @@ impl Target {
     pub async fn connect(&self, within: Duration) -> Result<Session, ConnectError> {
         tokio::time::timeout(within, self.open(within))
             .await
-            .unwrap_or(Err(ConnectError::Silent(self.address, within)))
+            .unwrap_or(Err(ConnectError::TimedOut(self.address, within)))
     }
 
     async fn open(&self, within: Duration) -> Result<Session, ConnectError> {
@@ -109,7 +109,7 @@ impl Target {
             .stream(within)
             .await
             .map_err(|e| ConnectError::Socket(self.address, e))?;
-        self.begin(stream).await
+        self.handshake(stream).await
     }
 
     /// Opens a session as another client would, from that address of this host.
@@ -121,10 +121,10 @@ impl Target {
         };
         let stream = stream.await;
         let stream = stream.map_err(|e| ConnectError::Socket(self.address, e))?;
-        self.begin(stream).await
+        self.handshake(stream).await
     }
 
-    async fn begin(&self, stream: TcpStream) -> Result<Session, ConnectError> {
+    async fn handshake(&self, stream: TcpStream) -> Result<Session, ConnectError> {
         let mut config = tokio_postgres::Config::new();
         config
             .user("postgres")
@@ -138,7 +138,7 @@ impl Target {
             }
             Some(tls) => {
                 config.ssl_mode(tokio_postgres::config::SslMode::Require);
-                let tls = tls.to(self.address);
+                let tls = tls.connector(self.address);
                 let tls = tls.map_err(|error| ConnectError::Socket(self.address, error))?;
                 Session::start(&config, stream, tls).await
             }
@@ -159,7 +159,7 @@ impl Target {
             match &self.tls {
                 None => token.cancel_query_raw(stream, NoTls).await.ok(),
                 Some(tls) => token
-                    .cancel_query_raw(stream, tls.to(self.address).ok()?)
+                    .cancel_query_raw(stream, tls.connector(self.address).ok()?)
                     .await
                     .ok(),
             }
@@ -190,13 +190,13 @@ impl Session {
     {
         let (client, mut connection) = config.connect_raw(stream, tls).await?;
         let notices = Arc::new(Mutex::new(Vec::new()));
-        let heard = Arc::clone(&notices);
+        let received = Arc::clone(&notices);
         let driver = tokio::spawn(async move {
             loop {
                 match std::future::poll_fn(|cx| connection.poll_message(cx)).await? {
                     Ok(AsyncMessage::Notice(notice)) => {
                         let entry = (Instant::now(), notice.message().to_owned());
-                        heard.lock().push(entry);
+                        received.lock().push(entry);
                     }
                     Ok(_) => {}
                     Err(error) => return Some(error),
@@ -222,22 +222,22 @@ impl Session {
 
     /// Runs statements as one simple query.
     pub async fn run(&self, sql: &str) -> anyhow::Result<()> {
-        answered(sql, self.client.batch_execute(sql)).await
+        with_query_timeout(sql, self.client.batch_execute(sql)).await
     }
 
     /// Rows of a statement.
     pub async fn rows(&self, sql: &str) -> anyhow::Result<Vec<Row>> {
-        answered(sql, self.client.query(sql, &[])).await
+        with_query_timeout(sql, self.client.query(sql, &[])).await
     }
 
     /// One value of one row.
     pub async fn value<T: FromSqlOwned>(&self, sql: &str) -> anyhow::Result<T> {
-        let row = answered(sql, self.client.query_one(sql, &[])).await?;
+        let row = with_query_timeout(sql, self.client.query_one(sql, &[])).await?;
         row.try_get(0).with_context(|| sql.to_owned())
     }
 
     /// Waits until the server or the port closes the session, and returns the error, if any.
-    pub async fn ended(
+    pub async fn wait_closed(
         &mut self,
         within: Duration,
     ) -> anyhow::Result<Option<tokio_postgres::Error>> {
@@ -260,12 +260,12 @@ pub(crate) fn end_of_wal(row: &Row, first: usize) -> (Option<Lsn>, Option<u32>) 
     (position, timeline)
 }
 
-async fn answered<T>(
+async fn with_query_timeout<T>(
     sql: &str,
     answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> anyhow::Result<T> {
-    tokio::time::timeout(ANSWER_WITHIN, answer)
+    tokio::time::timeout(QUERY_TIMEOUT, answer)
         .await
-        .with_context(|| format!("no answer within {ANSWER_WITHIN:?} to: {sql}"))?
+        .with_context(|| format!("no answer within {QUERY_TIMEOUT:?} to: {sql}"))?
         .with_context(|| sql.to_owned())
 }

@@ -9,19 +9,23 @@ use anyhow::Context;
 
 use crate::account::Account;
 use crate::cluster::Cluster;
-use crate::ctl::Answer;
+use crate::ctl::CommandOutput;
 use crate::member::set_flag;
 use crate::netns::Namespace;
-use crate::scratch::Footprint;
+use crate::scratch::DirSnapshot;
 use crate::wait;
 
 /// A refusal comes before the daemon has anything to wait for.
-const REFUSED_WITHIN: Duration = Duration::from_secs(15);
-const WITHIN: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `pgha` with `arguments` as the account and waits for it to exit.
-pub async fn run(account: &Account, pgha: &Path, arguments: &[String]) -> anyhow::Result<Answer> {
-    finish(account.command(pgha, None), arguments).await
+pub async fn run(
+    account: &Account,
+    pgha: &Path,
+    arguments: &[String],
+) -> anyhow::Result<CommandOutput> {
+    run_to_exit(account.command(pgha, None), arguments).await
 }
 
 /// Like `run`, in a member's network namespace.
@@ -30,19 +34,19 @@ pub async fn run_in(
     namespace: Option<&Namespace>,
     pgha: &Path,
     arguments: &[String],
-) -> anyhow::Result<Answer> {
-    finish(account.command(pgha, namespace), arguments).await
+) -> anyhow::Result<CommandOutput> {
+    run_to_exit(account.command(pgha, namespace), arguments).await
 }
 
 /// Like `run`, as the test's own user, which may be root.
-pub async fn run_as_caller(pgha: &Path, arguments: &[String]) -> anyhow::Result<Answer> {
-    finish(std::process::Command::new(pgha), arguments).await
+pub async fn run_as_caller(pgha: &Path, arguments: &[String]) -> anyhow::Result<CommandOutput> {
+    run_to_exit(std::process::Command::new(pgha), arguments).await
 }
 
-async fn finish(
+async fn run_to_exit(
     mut command: std::process::Command,
     arguments: &[String],
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<CommandOutput> {
     command.args(arguments).current_dir("/");
     command
         .stdin(Stdio::null())
@@ -53,14 +57,14 @@ async fn finish(
         .kill_on_drop(true)
         .spawn()
         .context("pgha does not start")?;
-    let output = tokio::time::timeout(REFUSED_WITHIN, child.wait_with_output())
+    let output = tokio::time::timeout(EXIT_TIMEOUT, child.wait_with_output())
         .await
         .with_context(|| format!("pgha {arguments:?} runs instead of refusing"))??;
     Ok(output.into())
 }
 
 /// A cluster with one replica that was shut down cleanly.
-pub struct Scene {
+pub struct StoppedReplica {
     /// All three members.
     pub cluster: Cluster,
     /// The name of the stopped replica.
@@ -69,14 +73,14 @@ pub struct Scene {
     pub primary: String,
 }
 
-impl Scene {
+impl StoppedReplica {
     /// Starts a cluster and stops one replica.
     pub async fn new() -> anyhow::Result<Self> {
         let mut cluster = Cluster::start(3).await?;
         let primary = cluster.primary().await?;
         let name = cluster.names().into_iter().find(|name| *name != primary);
         let name = name.context("three members")?;
-        cluster.member_mut(&name)?.stop(WITHIN).await?;
+        cluster.member_mut(&name)?.stop(TIMEOUT).await?;
         let port = cluster.read_write(&primary)?;
         port.run("CREATE TABLE went_on (n int)").await?;
         Ok(Self {
@@ -92,14 +96,18 @@ impl Scene {
     }
 
     /// The PostgreSQL data directory of the stopped member.
-    pub fn postgres(&self) -> anyhow::Result<PathBuf> {
+    pub fn postgres_directory(&self) -> anyhow::Result<PathBuf> {
         Ok(self.cluster.member(&self.name)?.postgres_directory())
     }
 
     /// `pgha run` as that member with other values for some flags.
-    pub async fn run(&self, name: &str, others: &[(&str, &str)]) -> anyhow::Result<Answer> {
+    pub async fn run(
+        &self,
+        name: &str,
+        overrides: &[(&str, &str)],
+    ) -> anyhow::Result<CommandOutput> {
         let mut flags = self.cluster.member(name)?.flags.clone();
-        for (flag, value) in others {
+        for (flag, value) in overrides {
             set_flag(&mut flags, flag, value);
         }
         let arguments = [vec!["run".to_owned()], flags].concat();
@@ -109,25 +117,26 @@ impl Scene {
 
     /// Checks that the stopped member refuses to start, leaves its files untouched, and affects no
     /// other member.
-    pub async fn refused(
+    pub async fn assert_refused(
         &self,
         code: i32,
-        others: &[(&str, &str)],
+        overrides: &[(&str, &str)],
         words: &[&str],
     ) -> anyhow::Result<()> {
         let directory = self.directory()?;
-        let before = Footprint::of(&directory)?;
-        let refusal = self.run(&self.name, others).await?;
-        let context = || format!("{others:?} {words:?}");
-        let said = refusal.ends_with(code, words);
-        said.and_then(|()| before.is_unchanged(&directory))
+        let before = DirSnapshot::of(&directory)?;
+        let refusal = self.run(&self.name, overrides).await?;
+        let context = || format!("{overrides:?} {words:?}");
+        let checked = refusal.assert_fatal_error(code, words);
+        checked
+            .and_then(|()| before.assert_unchanged(&directory))
             .map_err(|error| error.context(context()))?;
-        self.goes_on().await
+        self.assert_cluster_unaffected().await
     }
 
     /// Checks in PostgreSQL that the same primary still accepts writes and the other replica
     /// receives them.
-    pub async fn goes_on(&self) -> anyhow::Result<()> {
+    pub async fn assert_cluster_unaffected(&self) -> anyhow::Result<()> {
         let status = self.cluster.status().await?;
         anyhow::ensure!(status.primary.as_ref() == Some(&self.primary), "{status:?}");
         let direct = self.cluster.direct(&self.primary)?;
@@ -138,7 +147,7 @@ impl Scene {
         let port = self.cluster.read_write(&other)?;
         port.run("INSERT INTO went_on VALUES (1)").await?;
         let replica = self.cluster.direct(&other)?;
-        wait::until("the row on the other replica", WITHIN, || async {
+        wait::until("the row on the other replica", TIMEOUT, || async {
             let now: i64 = replica.value("SELECT count(*) FROM went_on").await?;
             anyhow::ensure!(now == rows + 1, "{now} rows");
             Ok(())
@@ -147,13 +156,10 @@ impl Scene {
     }
 
     /// Checks that the refused starts did no harm: the member rejoins as it is.
-    pub async fn returns(mut self) -> anyhow::Result<()> {
+    pub async fn assert_rejoins(mut self) -> anyhow::Result<()> {
         self.cluster.member_mut(&self.name)?.start()?;
-        self.cluster.wait_healthy(WITHIN).await?;
-        let primary = self
-            .cluster
-            .ends_in_one_primary_and_all_streaming(WITHIN)
-            .await?;
+        self.cluster.wait_healthy(TIMEOUT).await?;
+        let primary = self.cluster.wait_converged(TIMEOUT).await?;
         anyhow::ensure!(primary == self.primary, "the primary moved to {primary}");
         let history = self.cluster.history().await?;
         anyhow::ensure!(history.len() == 1, "the primary moved: {history:?}");

@@ -102,14 +102,14 @@ impl Status {
 
     /// Returns why the cluster is unhealthy, if it is. Healthy means a quorum, a running primary,
     /// and all others streaming.
-    pub fn ailment(&self, names: &BTreeSet<String>) -> Option<String> {
+    pub fn unhealthy_reason(&self, names: &BTreeSet<String>) -> Option<String> {
         let voters: BTreeSet<String> = self.raft.voters.iter().cloned().collect();
-        self.ailment_of(names)
+        self.unhealthy_reason_among(names)
             .or_else(|| (voters != *names).then(|| format!("voters are {voters:?}, not {names:?}")))
     }
 
     /// Like `ailment`, for the named members while the others are down.
-    pub fn ailment_of(&self, names: &BTreeSet<String>) -> Option<String> {
+    pub fn unhealthy_reason_among(&self, names: &BTreeSet<String>) -> Option<String> {
         let Some(primary) = &self.primary else {
             return Some(format!(
                 "no primary (reason {:?}, quorum {})",
@@ -231,15 +231,15 @@ mod tests {
     #[test]
     fn the_documented_example_is_healthy() -> anyhow::Result<()> {
         let status: Status = serde_json::from_str(EXAMPLE)?;
-        assert_eq!(status.ailment(&names(&["n1", "n2"])), None);
+        assert_eq!(status.unhealthy_reason(&names(&["n1", "n2"])), None);
         Ok(())
     }
 
     #[test]
-    fn every_departure_is_named() -> anyhow::Result<()> {
+    fn every_unhealthy_state_is_reported() -> anyhow::Result<()> {
         let broken = |from: &str, to: &str| -> anyhow::Result<Option<String>> {
             let status: Status = serde_json::from_str(&EXAMPLE.replace(from, to))?;
-            Ok(status.ailment(&names(&["n1", "n2"])))
+            Ok(status.unhealthy_reason(&names(&["n1", "n2"])))
         };
         for (from, to) in [
             (r#""primary":"n2""#, r#""primary":null"#),

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::process::Owned;
+use crate::process::KillOnDrop;
 use crate::wait;
 
 /// The injection that fails each flush.
-pub(crate) const FAILS: &str = "error=EIO";
-const CALLS: &str = "fsync,fdatasync";
+pub(crate) const INJECT_EIO: &str = "error=EIO";
+const SYSCALLS: &str = "fsync,fdatasync";
 /// An unprivileged uid.
 const NOBODY: u32 = 65_534;
-const ATTACHED_WITHIN: Duration = Duration::from_secs(10);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why no process can be traced here, if so.
-pub(crate) fn obstacle() -> Option<String> {
+pub(crate) fn unavailable_reason() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
     FOUND
         .get_or_init(|| trace_once().err().map(|error| format!("{error:#}")))
@@ -43,9 +43,9 @@ fn trace_once() -> anyhow::Result<()> {
         }
         let attached = is_traced(pid);
         victim.kill()?;
-        let said = tracer.wait_with_output()?.stderr;
-        let said = String::from_utf8_lossy(&said);
-        anyhow::ensure!(attached, "nobody can be traced: {}", said.trim());
+        let stderr = tracer.wait_with_output()?.stderr;
+        let stderr = String::from_utf8_lossy(&stderr);
+        anyhow::ensure!(attached, "nobody can be traced: {}", stderr.trim());
         Ok(())
     });
     victim.kill()?;
@@ -60,7 +60,7 @@ pub(crate) fn delay(delay: Duration) -> String {
 
 /// A running strace; dropping it detaches.
 pub(crate) struct Tracer {
-    process: Owned,
+    process: KillOnDrop,
     log: PathBuf,
 }
 
@@ -70,8 +70,8 @@ impl Tracer {
         let _of_an_earlier_round = std::fs::remove_file(&log);
         let mut command = Command::new("strace");
         command.arg("-f").arg("-o").arg(&log);
-        command.args(["-e", &format!("trace={CALLS}")]);
-        command.args(["-e", &format!("inject={CALLS}:{what}")]);
+        command.args(["-e", &format!("trace={SYSCALLS}")]);
+        command.args(["-e", &format!("inject={SYSCALLS}:{what}")]);
         for pid in pids {
             command.args(["-p", &pid.to_string()]);
         }
@@ -82,25 +82,25 @@ impl Tracer {
             .spawn()
             .context("strace does not start: run scripts/install.sh")?;
         let tracer = Self {
-            process: Owned(child),
+            process: KillOnDrop(child),
             log,
         };
         // The first failed flush may terminate the processes between two polls.
-        let traced = || pids.iter().any(|pid| is_traced(*pid)) || has_struck(&tracer.log);
-        wait::until_true("the tracer to attach", ATTACHED_WITHIN, traced).await?;
+        let traced = || pids.iter().any(|pid| is_traced(*pid)) || has_injected(&tracer.log);
+        wait::until_true("the tracer to attach", ATTACH_TIMEOUT, traced).await?;
         Ok(tracer)
     }
 
     /// Detaches, and fails if no process has flushed meanwhile.
-    pub(crate) fn end(self) -> anyhow::Result<()> {
+    pub(crate) fn detach(self) -> anyhow::Result<()> {
         let Self { process, log } = self;
         drop(process);
-        anyhow::ensure!(has_struck(&log), "nothing was flushed: {}", log.display());
+        anyhow::ensure!(has_injected(&log), "nothing was flushed: {}", log.display());
         Ok(())
     }
 }
 
-fn has_struck(log: &Path) -> bool {
+fn has_injected(log: &Path) -> bool {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     text.contains("(INJECTED)") || text.contains("(DELAYED)")
 }

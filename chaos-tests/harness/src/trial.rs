@@ -7,71 +7,69 @@ use anyhow::Context;
 
 use crate::cluster::Cluster;
 use crate::load::{Load, LoadOptions, Record};
-use crate::member::Part;
+use crate::member::Component;
 use crate::netns::Cut;
 use crate::sql::Target;
 use crate::{checker, plain};
 
 /// Time limit for writes to work again, even on a busy machine.
-const SERVICE_WITHIN: Duration = Duration::from_secs(40);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time limit for all members to stream again after the fault is healed, including rewind or clone.
-const CONVERGED_WITHIN: Duration = Duration::from_secs(90);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Default of `max_lag_on_failover`.
 const LAG_MAX: u64 = 16 << 20;
 /// A renewal interval and two thirds of the lease, at the default of 1500 ms (P3).
-pub const EXPOSED: Duration = Duration::from_millis(1150);
+pub const LOSS_WINDOW: Duration = Duration::from_millis(1150);
 
 /// Runs clients beside the insert load through a fault; see the client mix.
-pub trait Companion {
+pub trait ExtraClients {
     /// Called once the load writes again after the fault, before persistent faults are healed.
-    fn service_is_back(&mut self) -> impl Future<Output = anyhow::Result<()>>;
+    fn on_service_restored(&mut self) -> impl Future<Output = anyhow::Result<()>>;
 }
 
 /// The insert load alone.
-pub struct Alone;
+pub struct NoExtraClients;
 
-impl Companion for Alone {
-    async fn service_is_back(&mut self) -> anyhow::Result<()> {
+impl ExtraClients for NoExtraClients {
+    async fn on_service_restored(&mut self) -> anyhow::Result<()> {
         Ok(())
     }
 }
 
 /// Injects the fault while `writer` inserts, waits for service, heals the fault, waits for
 /// convergence, and checks the rows.
-pub async fn survive(
+pub async fn assert_survives(
     cluster: &mut Cluster,
     fault: Fault,
     writer: i32,
-    companion: &mut impl Companion,
+    extra_clients: &mut impl ExtraClients,
 ) -> anyhow::Result<()> {
     let victim = fault.victim(cluster).await?;
-    let before = placement(cluster).await?;
+    let before = primary_and_timeline(cluster).await?;
     let targets = ports_for(cluster, fault, &victim)?;
     let load = Load::start(LoadOptions::new(writer, targets)).await?;
-    load.advance(60, SERVICE_WITHIN).await?;
+    load.wait_for_rows(60, RECOVERY_TIMEOUT).await?;
     eprintln!("{fault:?} on {victim}");
-    let struck = Instant::now();
-    fault.strike(cluster, &victim).await?;
-    if fault.impact() == Impact::EveryPortEnds {
-        fault.heal(cluster, &victim, struck).await?;
+    let injected_at = Instant::now();
+    fault.inject(cluster, &victim).await?;
+    if fault.impact() == Impact::AllPortsLost {
+        fault.heal(cluster, &victim, injected_at).await?;
     }
-    load.advance(30, SERVICE_WITHIN).await?;
-    companion.service_is_back().await?;
-    if fault.impact() != Impact::EveryPortEnds {
-        fault.heal(cluster, &victim, struck).await?;
+    load.wait_for_rows(30, RECOVERY_TIMEOUT).await?;
+    extra_clients.on_service_restored().await?;
+    if fault.impact() != Impact::AllPortsLost {
+        fault.heal(cluster, &victim, injected_at).await?;
     }
-    load.advance(30, SERVICE_WITHIN).await?;
-    cluster.wait_healthy(CONVERGED_WITHIN).await?;
+    load.wait_for_rows(30, RECOVERY_TIMEOUT).await?;
+    cluster.wait_healthy(CONVERGE_TIMEOUT).await?;
     let record = load.stop().await?;
-    cluster
-        .ends_in_one_primary_and_all_streaming(CONVERGED_WITHIN)
-        .await?;
-    let after = placement(cluster).await?;
-    judge(cluster, record, before == after).await
+    cluster.wait_converged(CONVERGE_TIMEOUT).await?;
+    let after = primary_and_timeline(cluster).await?;
+    check_rows(cluster, record, before == after).await
 }
 
 /// Who is primary on which timeline.
-async fn placement(cluster: &Cluster) -> anyhow::Result<(Option<String>, Option<u32>)> {
+async fn primary_and_timeline(cluster: &Cluster) -> anyhow::Result<(Option<String>, Option<u32>)> {
     let status = cluster.status().await?;
     Ok((status.primary, status.timeline))
 }
@@ -79,24 +77,24 @@ async fn placement(cluster: &Cluster) -> anyhow::Result<(Option<String>, Option<
 /// The ports of the members that the fault leaves alone; all where it spares none.
 pub fn ports_for(cluster: &Cluster, fault: Fault, victim: &str) -> anyhow::Result<Vec<Target>> {
     match fault.impact() {
-        Impact::PrimaryEnds if fault == Fault::Switchover => cluster.read_write_except(&[]),
-        Impact::EveryPortEnds => cluster.read_write_except(&[]),
-        Impact::PrimaryEnds | Impact::Untouched => cluster.read_write_except(&[victim]),
+        Impact::PrimaryLost if fault == Fault::Switchover => cluster.read_write_except(&[]),
+        Impact::AllPortsLost => cluster.read_write_except(&[]),
+        Impact::PrimaryLost | Impact::Untouched => cluster.read_write_except(&[victim]),
     }
 }
 
 /// Checks the acknowledged rows against the database, and against the journal if a failover may
 /// have lost some.
-pub async fn judge(cluster: &Cluster, record: Record, in_place: bool) -> anyhow::Result<()> {
+pub async fn check_rows(cluster: &Cluster, record: Record, in_place: bool) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     let present = checker::read_rows(&cluster.direct(&primary)?).await?;
-    let verdict = checker::judge(&record.attempts, &present)?;
+    let verdict = checker::check(&record.attempts, &present)?;
     if in_place {
-        return verdict.nothing_lost();
+        return verdict.assert_nothing_lost();
     }
-    let exposed_bytes = checker::wal_bytes_in_any(&record.attempts, EXPOSED);
+    let exposed_bytes = checker::peak_wal_bytes(&record.attempts, LOSS_WINDOW);
     let journal = cluster.history().await?;
-    verdict.losses_reported(&journal, LAG_MAX + exposed_bytes)
+    verdict.assert_losses_reported(&journal, LAG_MAX + exposed_bytes)
 }
 
 /// A fault to inject into a cluster.
@@ -117,9 +115,9 @@ pub enum Fault {
     /// The primary's host neither receives nor sends packets; healed later.
     NetworkCut(Duration),
     /// An operator runs `pg_ctl stop` on the primary.
-    StoppedByHand,
+    StoppedManually,
     /// An operator runs `pg_ctl promote` on a replica.
-    PromotedByHand,
+    PromotedManually,
     /// The data directory of a replica is gone.
     ReplicaRemoved,
     /// The data directory of the primary is gone, and with it its processes.
@@ -134,9 +132,9 @@ pub enum Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Impact {
     /// Their primary stops.
-    PrimaryEnds,
+    PrimaryLost,
     /// All ports go down too.
-    EveryPortEnds,
+    AllPortsLost,
     /// Nothing that they talk to is touched.
     Untouched,
 }
@@ -145,8 +143,8 @@ impl Fault {
     /// What it means for clients of other members.
     pub const fn impact(self) -> Impact {
         match self {
-            Self::PromotedByHand | Self::ReplicaRemoved => Impact::Untouched,
-            Self::AllKilled => Impact::EveryPortEnds,
+            Self::PromotedManually | Self::ReplicaRemoved => Impact::Untouched,
+            Self::AllKilled => Impact::AllPortsLost,
             Self::PostmasterKilled
             | Self::SidecarKilled
             | Self::GuardKilled
@@ -154,9 +152,9 @@ impl Fault {
             | Self::SidecarFrozen(_)
             | Self::NodeFrozen(_)
             | Self::NetworkCut(_)
-            | Self::StoppedByHand
+            | Self::StoppedManually
             | Self::PrimaryRemoved
-            | Self::Switchover => Impact::PrimaryEnds,
+            | Self::Switchover => Impact::PrimaryLost,
         }
     }
 
@@ -164,7 +162,7 @@ impl Fault {
     pub async fn victim(self, cluster: &Cluster) -> anyhow::Result<String> {
         let primary = cluster.primary().await?;
         match self {
-            Self::PromotedByHand | Self::ReplicaRemoved => {
+            Self::PromotedManually | Self::ReplicaRemoved => {
                 let mut others = cluster.names().into_iter().filter(|name| *name != primary);
                 others.next().context("a cluster of one has no replica")
             }
@@ -173,15 +171,15 @@ impl Fault {
     }
 
     /// Injects the fault.
-    pub async fn strike(self, cluster: &mut Cluster, victim: &str) -> anyhow::Result<()> {
+    pub async fn inject(self, cluster: &mut Cluster, victim: &str) -> anyhow::Result<()> {
         let member = cluster.member_mut(victim)?;
         match self {
-            Self::PostmasterKilled => member.kill(Part::Postmaster),
-            Self::SidecarKilled => member.kill(Part::Sidecar),
-            Self::GuardKilled => member.kill(Part::Guard),
-            Self::NodeKilled => member.kill(Part::Node),
-            Self::SidecarFrozen(_) => member.freeze(Part::Sidecar),
-            Self::NodeFrozen(_) => member.freeze(Part::Node),
+            Self::PostmasterKilled => member.kill(Component::Postmaster),
+            Self::SidecarKilled => member.kill(Component::Sidecar),
+            Self::GuardKilled => member.kill(Component::Guard),
+            Self::NodeKilled => member.kill(Component::Node),
+            Self::SidecarFrozen(_) => member.freeze(Component::Sidecar),
+            Self::NodeFrozen(_) => member.freeze(Component::Node),
             Self::ReplicaRemoved => member.remove_postgres_directory(),
             Self::PrimaryRemoved => {
                 member.remove_postgres_directory()?;
@@ -196,17 +194,17 @@ impl Fault {
                 let network = cluster.network.as_ref().context("no namespaces to cut")?;
                 network.cut(Cut::Host(index))
             }
-            Self::StoppedByHand => pg_ctl(cluster, victim, &["stop", "-m", "fast"]),
-            Self::PromotedByHand => pg_ctl(cluster, victim, &["promote"]),
+            Self::StoppedManually => pg_ctl(cluster, victim, &["stop", "-m", "fast"]),
+            Self::PromotedManually => pg_ctl(cluster, victim, &["promote"]),
             Self::AllKilled => {
                 for member in &mut cluster.members {
-                    member.kill(Part::Node)?;
+                    member.kill(Component::Node)?;
                 }
                 Ok(())
             }
             Self::Switchover => cluster
                 .ctl()
-                .done(&["switchover", "--yes"])
+                .run_ok(&["switchover", "--yes"])
                 .await
                 .map(|_| ()),
         }
@@ -218,21 +216,21 @@ impl Fault {
         self,
         cluster: &mut Cluster,
         victim: &str,
-        struck: Instant,
+        injected_at: Instant,
     ) -> anyhow::Result<()> {
         if let Self::SidecarFrozen(length) | Self::NodeFrozen(length) | Self::NetworkCut(length) =
             self
         {
-            tokio::time::sleep(length.saturating_sub(struck.elapsed())).await;
+            tokio::time::sleep(length.saturating_sub(injected_at.elapsed())).await;
         }
         match self {
             // The guard kills its tree and exits; the sidecar may have been terminated with it.
-            Self::SidecarFrozen(_) => cluster.member(victim)?.thaw(Part::Sidecar)?,
-            Self::NodeFrozen(_) => cluster.member(victim)?.thaw(Part::Node)?,
+            Self::SidecarFrozen(_) => cluster.member(victim)?.thaw(Component::Sidecar)?,
+            Self::NodeFrozen(_) => cluster.member(victim)?.thaw(Component::Node)?,
             Self::NetworkCut(_) => cluster.network.as_ref().context("no network")?.heal()?,
             _ => {}
         }
-        cluster.restart_fallen()
+        cluster.restart_stopped()
     }
 }
 
@@ -241,5 +239,5 @@ pub fn pg_ctl(cluster: &Cluster, name: &str, arguments: &[&str]) -> anyhow::Resu
     let directory = cluster.member(name)?.postgres_directory();
     let directory = directory.display().to_string();
     let arguments = [arguments, &["--no-wait", "-D", &directory]].concat();
-    plain::program(&cluster.account, "pg_ctl", &arguments).map(|_| ())
+    plain::run_binary(&cluster.account, "pg_ctl", &arguments).map(|_| ())
 }

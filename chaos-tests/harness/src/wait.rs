@@ -8,10 +8,10 @@ use tokio::sync::watch;
 
 /// Bounds of the poll interval. Each poll may start a process, so polling fast for seconds would
 /// take CPU from what is being waited for.
-const LOOK_FIRST: Duration = Duration::from_millis(50);
-const LOOK_LAST: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The poll interval is the time waited so far divided by this.
-const LOOKS: u32 = 8;
+const BACKOFF_DIVISOR: u32 = 8;
 
 /// Polls `probe` until it returns `Ok`. After `within`, fails with the last error.
 ///
@@ -29,7 +29,8 @@ where
             Ok(Err(reason)) => last = format!("{reason:#}"),
             Err(_) => break,
         }
-        let pause = (started.elapsed() / LOOKS).clamp(LOOK_FIRST, LOOK_LAST);
+        let pause =
+            (started.elapsed() / BACKOFF_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         tokio::time::sleep(pause).await;
     }
     anyhow::bail!(
@@ -55,7 +56,7 @@ pub async fn until_true(
 }
 
 /// Returns true if a client was asked to stop, or its owner is gone.
-pub fn is_over(stopped: &watch::Receiver<bool>) -> bool {
+pub fn should_stop(stopped: &watch::Receiver<bool>) -> bool {
     *stopped.borrow() || stopped.has_changed().is_err()
 }
 
@@ -87,18 +88,18 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_an_owner_ends() {
+    fn a_client_without_an_owner_stops() {
         let (stop, stopped) = watch::channel(false);
-        assert!(!is_over(&stopped));
+        assert!(!should_stop(&stopped));
         stop.send_replace(true);
-        assert!(is_over(&stopped));
+        assert!(should_stop(&stopped));
         let (stop, stopped) = watch::channel(false);
         drop(stop);
-        assert!(is_over(&stopped));
+        assert!(should_stop(&stopped));
     }
 
     #[tokio::test]
-    async fn the_last_reason_is_told() {
+    async fn the_last_error_is_reported() {
         let answer: anyhow::Result<()> = until("rain", Duration::from_millis(60), || async {
             anyhow::bail!("dry")
         })

@@ -112,7 +112,7 @@ async fn main() -> anyhow::Result<ExitCode> {
 /// Runs all scenarios, even after a failure, as each has its own cluster.
 pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
     let started = Instant::now();
-    let old = Binaries::within(&plan.from)?;
+    let old = Binaries::in_directory(&plan.from)?;
     let mut report = Report::default();
     for scenario in &plan.plays {
         let name = scenario.name();
@@ -136,7 +136,7 @@ impl Report {
         if result.is_ok() {
             rollout.cluster.finish();
         } else {
-            rollout.cluster.give_up();
+            rollout.cluster.abandon();
         }
         result.map_err(|error| error.context(format!("the logs are {}/n?.log", logs.display())))
     }

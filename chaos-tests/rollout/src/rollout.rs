@@ -10,7 +10,7 @@ use super::checks::{self, ExpectedChange, Logs};
 use super::versions::{Version, Versions};
 use pgha_harness::binaries::Binaries;
 use pgha_harness::checker;
-use pgha_harness::cluster::{Cluster, FORMED_WITHIN};
+use pgha_harness::cluster::{Cluster, FORMATION_TIMEOUT};
 use pgha_harness::ctl::Ctl;
 use pgha_harness::load::{Load, LoadOptions};
 use pgha_harness::options::ClusterOptions;
@@ -68,20 +68,20 @@ impl Rollout {
     /// Starts a healthy cluster of three members with the old binaries.
     pub(super) async fn begin(old: &Binaries) -> anyhow::Result<Self> {
         let started = Instant::now();
-        let options = ClusterOptions::with_usual_sizes(MEMBERS)
+        let options = ClusterOptions::with_default_sizes(MEMBERS)
             // Each member would size it for the whole host, and older releases do not know `sizes`.
             .initial("postgres.parameters.shared_buffers", "32MB");
         let mut cluster = Cluster::prepare(options)?;
         // A warning in `doctor` below level 8. Older releases have no flag for it.
         let rule = b"postgres: {hba: [host app app 10.0.0.0/8 scram-sha-256]}";
         let config = cluster.scratch.path().join("pgha.yml");
-        cluster.account.file(&config, rule, 0o600)?;
+        cluster.account.write_file(&config, rule, 0o600)?;
         for member in &mut cluster.members {
             member.set_flag("--config", &config.display().to_string());
         }
         let versions = Versions::install_old(&mut cluster, old)?;
-        cluster.restart_fallen()?;
-        cluster.wait_healthy(FORMED_WITHIN).await?;
+        cluster.restart_stopped()?;
+        cluster.wait_healthy(FORMATION_TIMEOUT).await?;
         let mut rollout = Self {
             cluster,
             versions,
@@ -137,21 +137,21 @@ impl Rollout {
     ) -> anyhow::Result<Duration> {
         self.writer += 1;
         let load = Load::start(LoadOptions::new(self.writer, self.ports()?)).await?;
-        load.advance(ROWS, TIMEOUT).await?;
+        load.wait_for_rows(ROWS, TIMEOUT).await?;
         action(self).await?;
-        load.advance(ROWS, TIMEOUT).await?;
+        load.wait_for_rows(ROWS, TIMEOUT).await?;
         self.wait_healthy().await?;
         let record = load.stop().await?;
         let running = self.running_members();
         let primary = self
             .cluster
-            .these_end_in_one_primary_and_all_streaming(&running, TIMEOUT)
+            .wait_members_converged(&running, TIMEOUT)
             .await?;
         let gap = record.longest_gap(Duration::ZERO);
         let gap = gap.map_or(Duration::ZERO, |gap| gap.length());
         let acknowledged = record.acknowledged().map(|row| (row.writer, row.number));
         let acknowledged: Vec<_> = acknowledged.collect();
-        trial::judge(&self.cluster, record, !expected.may_lose_commits()).await?;
+        trial::check_rows(&self.cluster, record, !expected.may_lose_commits()).await?;
         self.check_rows_kept(&primary).await?;
         self.check_primary_changes(expected).await?;
         wait::until("the same settings everywhere", TIMEOUT, || {
@@ -210,7 +210,11 @@ impl Rollout {
         }
         let running = self.running_members();
         wait::until("the members that run", TIMEOUT, || async {
-            let problem = self.cluster.status().await?.ailment_of(&running);
+            let problem = self
+                .cluster
+                .status()
+                .await?
+                .unhealthy_reason_among(&running);
             problem.map_or(Ok(()), |problem| anyhow::bail!(problem))
         })
         .await
@@ -245,7 +249,7 @@ impl Rollout {
     /// `pgha-ctl` of a version, with one member as endpoint.
     pub(super) fn ctl(&self, version: Version, member: &str) -> anyhow::Result<Ctl> {
         Ok(Ctl {
-            program: self.versions.binaries(version).pgha_ctl.clone(),
+            binary: self.versions.binaries(version).pgha_ctl.clone(),
             ..self.cluster.ctl_of(member)?
         })
     }
@@ -301,7 +305,7 @@ impl Rollout {
             to: Some(to.to_owned()),
         };
         self.step(&what, expected, async |_| {
-            ctl.done(&["switchover", "--to", to, "--yes"]).await?;
+            ctl.run_ok(&["switchover", "--to", to, "--yes"]).await?;
             Ok(())
         })
         .await

@@ -15,8 +15,8 @@ use super::TIMEOUT;
 use super::checks::{self, ExpectedChange};
 use super::rollout::Rollout;
 use super::versions::Version;
-use pgha_harness::member::Part;
-use pgha_harness::scratch::Footprint;
+use pgha_harness::member::Component;
+use pgha_harness::scratch::DirSnapshot;
 use pgha_harness::status::Status;
 use pgha_harness::{ctl, startup_failure, wait};
 
@@ -112,10 +112,10 @@ impl Rollout {
 
     /// Changes the settings until a snapshot replaces the Raft log.
     async fn snapshot_step(&mut self, through: &str) -> anyhow::Result<()> {
-        let member = self.cluster.orders(through)?;
+        let member = self.cluster.grpc_target(through)?;
         let what = "the settings change so often that a snapshot replaces the Raft log";
         self.step(what, ExpectedChange::Nothing, async |_| {
-            ctl::until_a_snapshot_is_due(&member, TIMEOUT).await
+            ctl::force_raft_snapshot(&member, TIMEOUT).await
         })
         .await
     }
@@ -180,7 +180,7 @@ impl Rollout {
             format!("{primary}, primary with the {version} program, is killed and comes back");
         let of = primary.to_owned();
         self.step(&what, ExpectedChange::Death { of }, async |rollout| {
-            rollout.cluster.member_mut(primary)?.kill(Part::Node)?;
+            rollout.cluster.member_mut(primary)?.kill(Component::Node)?;
             let next = rollout.cluster.wait_primary_other_than(primary, TIMEOUT);
             next.await?;
             rollout.start(primary)
@@ -223,7 +223,7 @@ impl Rollout {
             self.replace_step(name, New).await?;
             // Scripts continue with the next member only if `doctor` passes.
             let ctl = self.ctl(New, name)?;
-            wait::until("`doctor` to pass", TIMEOUT, || ctl.done(&["doctor"])).await?;
+            wait::until("`doctor` to pass", TIMEOUT, || ctl.run_ok(&["doctor"])).await?;
             if turn + 1 < sequence.len() {
                 self.wait_for_level(self.old_level).await?;
             }
@@ -242,7 +242,7 @@ impl Rollout {
         let secret = self.cluster.scratch.path().join("secret");
         self.cluster
             .account
-            .file(&secret, &generated.stdout, 0o600)?;
+            .write_file(&secret, &generated.stdout, 0o600)?;
         for member in &mut self.cluster.members {
             // Use a variable, because the old binary would reject an unknown flag.
             let file = ("PGHA_SECRET_FILE".to_owned(), secret.display().to_string());
@@ -255,7 +255,7 @@ impl Rollout {
         self.step(
             "the cluster asks for its secret",
             ExpectedChange::Nothing,
-            async |_| ctl.done(&close).await.map(drop),
+            async |_| ctl.run_ok(&close).await.map(drop),
         )
         .await
     }
@@ -349,8 +349,8 @@ impl Rollout {
             let arguments = [&["run".to_owned()], &member.flags[..]].concat();
             let old = &rollout.versions.binaries(Old).pgha;
             let refused = startup_failure::run(&rollout.cluster.account, old, &arguments).await?;
-            refused.ends_with(1, &["newer version of pgha", "Nothing was changed"])?;
-            before.is_still(&files(&directories)?)?;
+            refused.assert_fatal_error(1, &["newer version of pgha", "Nothing was changed"])?;
+            before.assert_same_as(&files(&directories)?)?;
             rollout.start(&name)
         })
         .await?;
@@ -365,8 +365,8 @@ impl Rollout {
 }
 
 /// Returns a member's files, except those that the old binary may write before it refuses.
-fn files(directories: &[PathBuf]) -> anyhow::Result<Footprint> {
-    Footprint::of_some(directories, |path, metadata| {
+fn files(directories: &[PathBuf]) -> anyhow::Result<DirSnapshot> {
+    DirSnapshot::of_filtered(directories, |path, metadata| {
         // The lock names the process that has the store open. The store's database rewrites its
         // files whenever it is opened; starting the new binary shows whether its contents survived.
         let is_written = path.ends_with("lock")
@@ -409,14 +409,14 @@ mod tests {
         let before = content()?;
         fs::write(path.join("lock"), "77")?;
         fs::write(path.join("raft/store/log/db"), "77")?;
-        before.is_still(&content()?)?;
+        before.assert_same_as(&content()?)?;
         fs::write(path.join("raft/store/tip"), "12")?;
-        assert!(before.is_still(&content()?).is_err());
+        assert!(before.assert_same_as(&content()?).is_err());
         let before = content()?;
         fs::write(path.join("raft/store/opening"), "")?;
         let with = content()?;
-        assert!(before.is_still(&with).is_err());
-        assert!(with.is_still(&before).is_err());
+        assert!(before.assert_same_as(&with).is_err());
+        assert!(with.assert_same_as(&before).is_err());
         Ok(())
     }
 }

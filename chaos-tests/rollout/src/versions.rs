@@ -47,16 +47,16 @@ impl Versions {
         let account = &cluster.account;
         let copy = |from: &Binaries, name: &str| -> anyhow::Result<Binaries> {
             let to = scratch.join(name);
-            account.directory(&to, 0o755)?;
+            account.create_dir(&to, 0o755)?;
             for binary in [&from.pgha, &from.pgha_ctl] {
                 let file = binary.file_name().context("a program without a name")?;
                 fs::copy(binary, to.join(file))
                     .with_context(|| format!("cannot copy {}", binary.display()))?;
             }
-            Binaries::within(&to)
+            Binaries::in_directory(&to)
         };
         let installed = scratch.join("installed");
-        account.directory(&installed, 0o755)?;
+        account.create_dir(&installed, 0o755)?;
         let (old, new) = (copy(old, "old")?, copy(&cluster.binaries, "new")?);
         let mut versions = Self {
             differ: version_output(&old)? != version_output(&new)?,
@@ -67,7 +67,7 @@ impl Versions {
         };
         for member in &mut cluster.members {
             let binary = versions.install(&member.name, Version::Old)?;
-            member.set_program(&binary);
+            member.set_binary(&binary);
         }
         Ok(versions)
     }

@@ -36,7 +36,7 @@ pub(crate) fn new_secret(
         .output()?;
     anyhow::ensure!(output.status.success(), "{output:?}");
     let file = directory.join(name);
-    account.file(&file, &output.stdout, 0o600)?;
+    account.write_file(&file, &output.stdout, 0o600)?;
     Ok(file)
 }
 
@@ -105,7 +105,7 @@ async fn an_open_cluster_is_closed_under_load() -> anyhow::Result<()> {
         member.set_flag(FLAG, &shown(&secret));
         member.stop(WITHIN).await?;
         member.start()?;
-        cluster.wait_support_again(name, WITHIN).await?;
+        cluster.wait_grant_after_restart(name, WITHIN).await?;
         cluster.wait_healthy(WITHIN).await?;
     }
     strangers_get(&cluster, None).await?;
@@ -115,7 +115,7 @@ async fn an_open_cluster_is_closed_under_load() -> anyhow::Result<()> {
     let changes = cluster.history().await?.len();
     set(&cluster, &close).await?;
     // A row each 10 ms: longer than two leases.
-    load.advance(400, WITHIN).await?;
+    load.wait_for_rows(400, WITHIN).await?;
     strangers_get(&cluster, Some(Code::Unauthenticated)).await?;
     replication_is_encrypted(&cluster, true).await?;
     assert_eq!(cluster.history().await?.len(), changes, "a lease was lost");
@@ -136,16 +136,17 @@ async fn the_secret_lets_in_and_is_shown_nowhere() -> anyhow::Result<()> {
     let account = Account::detect()?;
     let files = Scratch::new(&account)?;
     let secret = new_secret(files.path(), "secret", &account)?;
-    let options = secret_leaks::talkative(ClusterOptions::new(3)).flag(FLAG, &shown(&secret));
+    let options =
+        secret_leaks::with_verbose_logging(ClusterOptions::new(3)).flag(FLAG, &shown(&secret));
     let mut cluster = Cluster::prepare(options)?;
     let processes = secret_leaks::watch(cluster.scratch.path());
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await?;
     strangers_get(&cluster, Some(Code::Unauthenticated)).await?;
     replication_is_encrypted(&cluster, true).await?;
     replicas_ask_the_primary_for_a_proof(&cluster).await?;
     identities_get_what_their_role_has(&cluster, &secret, files.path()).await?;
-    secret_leaks::only_postgresql_dumps_core(&cluster)?;
+    secret_leaks::assert_only_postgres_dumps_core(&cluster)?;
     a_copy_is_made_whatever_people_set(&cluster, files.path()).await?;
 
     let old = std::fs::read(&secret)?;
@@ -157,9 +158,9 @@ async fn the_secret_lets_in_and_is_shown_nowhere() -> anyhow::Result<()> {
     let new = std::fs::read_to_string(&secret)?;
     let old = String::from_utf8(old)?;
     assert_ne!(new, old);
-    for place in secret_leaks::places(&cluster, processes).await? {
-        place.lacks(new.trim())?;
-        place.lacks(old.trim())?;
+    for place in secret_leaks::exposed_texts(&cluster, processes).await? {
+        place.assert_no_leak(new.trim())?;
+        place.assert_no_leak(old.trim())?;
     }
     cluster.finish();
     Ok(())
@@ -186,8 +187,8 @@ async fn a_copy_is_made_whatever_people_set(
     let settings = |name: &str| {
         let path = |end: &str| directory.join(format!("{name}.{end}"));
         let (certificate, key) = (path("crt"), path("key"));
-        cluster.account.own(&certificate)?;
-        cluster.account.own(&key)?;
+        cluster.account.chown(&certificate)?;
+        cluster.account.chown(&key)?;
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600))?;
         let parameters = [
             "ssl=on".to_owned(),
@@ -201,7 +202,7 @@ async fn a_copy_is_made_whatever_people_set(
     refuses(cluster, &settings("ed")?, &["ed.crt", "ED25519"]).await?;
     set(cluster, &settings("v1")?).await?;
     let [_, replica] = primary_first(cluster).await?;
-    cluster.ctl().done(&["reinit", &replica, "--yes"]).await?;
+    cluster.ctl().run_ok(&["reinit", &replica, "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     Ok(())
 }
@@ -215,7 +216,7 @@ async fn the_secret_is_rotated(
     directory: &Path,
 ) -> anyhow::Result<()> {
     let left_behind = directory.join("old");
-    cluster.account.file(&left_behind, old, 0o600)?;
+    cluster.account.write_file(&left_behind, old, 0o600)?;
     let [primary, name] = primary_first(cluster).await?;
     let changes = cluster.history().await?.len();
     let ctl = cluster.ctl();
@@ -224,7 +225,7 @@ async fn the_secret_is_rotated(
     cluster.member_mut(&name)?.stop(WITHIN).await?;
     wait::until("a refusal", WITHIN, || async {
         let refused = ctl.run(&rotate).await?;
-        refused.refused(1, &[&name, "--without"])
+        refused.assert_refused(1, &[&name, "--without"])
     })
     .await?;
     let without = [&rotate[..], &["--without", &name]].concat();
@@ -232,7 +233,7 @@ async fn the_secret_is_rotated(
     let viewer = shown(&directory.join("viewer"));
     wait::until("the end of the old identities", WITHIN, || async {
         let refused = ctl.run(&["--identity", &viewer, "status"]).await?;
-        refused.refused(3, &["another secret"])
+        refused.assert_refused(3, &["another secret"])
     })
     .await?;
 
@@ -244,7 +245,7 @@ async fn the_secret_is_rotated(
     // The member reloads its secret file automatically.
     cluster
         .account
-        .file(&left_behind, &std::fs::read(secret)?, 0o600)?;
+        .write_file(&left_behind, &std::fs::read(secret)?, 0o600)?;
     cluster.wait_healthy(WITHIN).await?;
     assert_eq!(cluster.history().await?.len(), changes, "a lease was lost");
     Ok(())
@@ -261,30 +262,33 @@ async fn identities_get_what_their_role_has(
         let secret = ["--secret-file", &shown(secret)];
         let identity = ["identity", "new", "--name", "ann", "--role", role];
         let file = ["--file", &new(role)];
-        ctl.done(&[&secret[..], &identity, &file].concat()).await?;
+        ctl.run_ok(&[&secret[..], &identity, &file].concat())
+            .await?;
     }
     let (viewer, operator) = (new("viewer"), new("operator"));
-    ctl.done(&["--identity", &viewer, "status"]).await?;
+    ctl.run_ok(&["--identity", &viewer, "status"]).await?;
     let pause = ctl.run(&["--identity", &viewer, "pause"]).await?;
-    pause.refused(1, &["ann", "viewer", "operator"])?;
-    ctl.done(&["--identity", &operator, "pause"]).await?;
-    ctl.done(&["--identity", &operator, "resume"]).await?;
+    pause.assert_refused(1, &["ann", "viewer", "operator"])?;
+    ctl.run_ok(&["--identity", &operator, "pause"]).await?;
+    ctl.run_ok(&["--identity", &operator, "resume"]).await?;
     let add = ["--identity", &operator, "member", "add", "n9"];
-    ctl.run(&add).await?.refused(1, &["operator", "admin"])?;
+    ctl.run(&add)
+        .await?
+        .assert_refused(1, &["operator", "admin"])?;
     let switch = ["--identity", &operator, "switchover", "--yes"];
-    ctl.done(&switch).await?;
+    ctl.run_ok(&switch).await?;
     let signature = "ann (operator) at 127.0.0.1";
     told(&ctl, &["events"], &[signature]).await?;
     told(&ctl, &["history"], &[signature]).await?;
     cluster.wait_healthy(WITHIN).await?;
 
-    ctl.done(&["identity", "revoke", "ann"]).await?;
+    ctl.run_ok(&["identity", "revoke", "ann"]).await?;
     wait::until("a refusal", WITHIN, || async {
         let refused = ctl.run(&["--identity", &viewer, "status"]).await?;
-        refused.refused(1, &["ann", "revoked"])
+        refused.assert_refused(1, &["ann", "revoked"])
     })
     .await?;
-    ctl.done(&["identity", "restore", "ann"]).await?;
+    ctl.run_ok(&["identity", "restore", "ann"]).await?;
     Ok(())
 }
 
@@ -341,7 +345,7 @@ async fn certificates_take_the_place_of_the_secret() -> anyhow::Result<()> {
     let directory = cluster.scratch.path().to_owned();
     let write = |name: &str, text: &str| {
         let path = directory.join(name);
-        account.file(&path, text.as_bytes(), 0o600)?;
+        account.write_file(&path, text.as_bytes(), 0o600)?;
         anyhow::Ok(shown(&path))
     };
     let (root, token) = (write("ca.crt", &authority.pem)?, write("token", TOKEN)?);
@@ -378,9 +382,9 @@ async fn certificates_take_the_place_of_the_secret() -> anyhow::Result<()> {
     let (certificate, key) = authority.issue(&ann)?;
     let ann = write("ann.identity", &[certificate, key, authority.pem].concat())?;
     let ctl = cluster.ctl();
-    ctl.done(&["--identity", &ann, "status"]).await?;
+    ctl.run_ok(&["--identity", &ann, "status"]).await?;
     let pause = ctl.run(&["--identity", &ann, "pause"]).await?;
-    pause.refused(1, &["ann", "viewer", "operator"])?;
+    pause.assert_refused(1, &["ann", "viewer", "operator"])?;
 
     let port = cluster.member("n1")?.addresses.http;
     let ask = |request: &str| https(port, Path::new(&root), request);

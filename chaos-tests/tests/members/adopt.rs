@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use pgha_harness::cluster::FORMED_WITHIN;
-use pgha_harness::plain::{self, Plain};
+use pgha_harness::cluster::FORMATION_TIMEOUT;
+use pgha_harness::plain::{self, PlainPostgres};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions};
 use serde_json::Value;
@@ -25,9 +25,9 @@ async fn arrives(cluster: &Cluster, name: &str, rows: i64) -> anyhow::Result<()>
 }
 
 /// Starts a plain server with 1000 rows in a member's data directory.
-async fn old_server(cluster: &mut Cluster, name: &str) -> anyhow::Result<Plain> {
+async fn old_server(cluster: &mut Cluster, name: &str) -> anyhow::Result<PlainPostgres> {
     let directory = cluster.member(name)?.postgres_directory();
-    let mut server = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
+    let mut server = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     server.start(None).await?;
     server.target().run(ROWS).await?;
     Ok(server)
@@ -40,14 +40,14 @@ const ROWS: &str = "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS n";
 async fn a_plain_server_becomes_the_first_primary() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
     old_server(&mut cluster, "n2").await?.stop()?;
-    cluster.restart_fallen()?;
-    let status = cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.restart_stopped()?;
+    let status = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     assert_eq!(status.primary.as_deref(), Some("n2"), "{status:?}");
     for name in cluster.names() {
         arrives(&cluster, &name, 1000).await?;
     }
     let ctl = cluster.ctl();
-    ctl.done(&["switchover", "--to", "n1", "--yes"]).await?;
+    ctl.run_ok(&["switchover", "--to", "n1", "--yes"]).await?;
     let insert = "INSERT INTO kept VALUES (0)";
     as_before(cluster.read_write("n3")?).run(insert).await?;
     arrives(&cluster, "n2", 1001).await?;
@@ -56,7 +56,9 @@ async fn a_plain_server_becomes_the_first_primary() -> anyhow::Result<()> {
 }
 
 fn touch(cluster: &Cluster, directory: &Path) -> anyhow::Result<()> {
-    cluster.account.file(&directory.join("canary"), b"", 0o600)
+    cluster
+        .account
+        .write_file(&directory.join("canary"), b"", 0o600)
 }
 
 /// n2 was the primary and n3 its standby. n1 has a copy that diverged on the same timeline, which
@@ -66,10 +68,10 @@ async fn a_standby_is_kept_and_a_twin_is_moved_aside() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
     let mut primary = old_server(&mut cluster, "n2").await?;
     let standby = cluster.member("n3")?.postgres_directory();
-    let mut standby_server = primary.copy(&standby, cluster.ports.take()?, true)?;
+    let mut standby_server = primary.base_backup(&standby, cluster.ports.take()?, true)?;
     standby_server.start(None).await?;
     let twin = cluster.member("n1")?.postgres_directory();
-    let mut twin_server = primary.copy(&twin, cluster.ports.take()?, false)?;
+    let mut twin_server = primary.base_backup(&twin, cluster.ports.take()?, false)?;
     twin_server.start(None).await?;
     twin_server
         .target()
@@ -84,8 +86,8 @@ async fn a_standby_is_kept_and_a_twin_is_moved_aside() -> anyhow::Result<()> {
         touch(&cluster, directory)?;
     }
 
-    cluster.restart_fallen()?;
-    let status = cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.restart_stopped()?;
+    let status = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     assert_eq!(status.primary.as_deref(), Some("n2"), "{status:?}");
     for name in cluster.names() {
         arrives(&cluster, &name, 50_000).await?;
@@ -105,7 +107,7 @@ async fn damaged_data_stops_formation() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(2))?;
     let directory = cluster.member("n2")?.postgres_directory();
     let port = cluster.ports.take()?;
-    drop(Plain::init(&cluster.account, &directory, port)?);
+    drop(PlainPostgres::init(&cluster.account, &directory, port)?);
     let control = directory.join("global/pg_control");
     let content = std::fs::read(&control)?;
     std::fs::write(&control, &content[..100])?;
@@ -113,14 +115,16 @@ async fn damaged_data_stops_formation() -> anyhow::Result<()> {
 
     let refused = run_as(&cluster, cluster.member("n2")?).await?;
     let shown = format!("postgres.data_dir = {}", directory.display());
-    refused.ends_with(1, &[&shown, "is damaged", "Restore it, or move it away"])?;
+    refused.assert_fatal_error(1, &[&shown, "is damaged", "Restore it, or move it away"])?;
     let at = cluster.member("n1")?.addresses.raft;
-    cluster.waits_for(at, "peer_missing", &["n2"]).await?;
+    cluster
+        .wait_for_formation_reason(at, "peer_missing", &["n2"])
+        .await?;
     assert!(!cluster.member("n1")?.postgres_directory().exists());
 
     std::fs::write(&control, &content)?;
     cluster.member_mut("n2")?.start()?;
-    let status = cluster.wait_healthy(FORMED_WITHIN).await?;
+    let status = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     assert_eq!(status.primary.as_deref(), Some("n2"), "{status:?}");
     cluster.finish();
     Ok(())
@@ -134,10 +138,10 @@ async fn a_crashed_server_moves_in_and_who_joins_later_copies_it() -> anyhow::Re
     let later = cluster.add_member(&options)?;
     let port = cluster.ports.take()?;
     let directory = cluster.member("n1")?.postgres_directory();
-    let mut plain = Plain::init(&cluster.account, &directory, port)?;
+    let mut plain = PlainPostgres::init(&cluster.account, &directory, port)?;
     plain.start(None).await?;
     let old = cluster.member(&later)?.postgres_directory();
-    drop(plain.copy(&old, port, true)?);
+    drop(plain.base_backup(&old, port, true)?);
     touch(&cluster, &old)?;
     plain.target().run(ROWS).await?;
     plain.kill();
@@ -145,7 +149,7 @@ async fn a_crashed_server_moves_in_and_who_joins_later_copies_it() -> anyhow::Re
     cluster.member_mut("n1")?.start()?;
     arrives(&cluster, "n1", 1000).await?;
     let ctl = cluster.ctl_of("n1")?;
-    ctl.done(&["member", "add", &later]).await?;
+    ctl.run_ok(&["member", "add", &later]).await?;
     cluster.member_mut(&later)?.start()?;
     arrives(&cluster, &later, 1000).await?;
     let aside = old.with_file_name("postgres.before-pgha-1");
@@ -177,7 +181,7 @@ pub(crate) fn login(cluster: &Cluster, name: &str, user: &str) -> anyhow::Result
     let port = cluster.member(name)?.addresses.read_write.port();
     let url = format!("postgresql://{user}:{user}@127.0.0.1:{port}/postgres");
     let asks = ["-XAtc", "SELECT current_user", &url];
-    let output = plain::program(&cluster.account, "psql", &asks)?;
+    let output = plain::run_binary(&cluster.account, "psql", &asks)?;
     Ok(output.trim().to_owned())
 }
 
@@ -186,7 +190,7 @@ async fn settings_rules_roles_and_slots_are_kept_on_every_member() -> anyhow::Re
     let mut cluster = Cluster::prepare(ClusterOptions::new(2))?;
     let directory = cluster.member("n2")?.postgres_directory();
     let port = cluster.ports.take()?;
-    let mut plain = Plain::init(&cluster.account, &directory, port)?;
+    let mut plain = PlainPostgres::init(&cluster.account, &directory, port)?;
     let conf = directory.join("postgresql.conf");
     let text = std::fs::read_to_string(&conf)? + SETTINGS;
     std::fs::write(&conf, text)?;
@@ -213,13 +217,13 @@ async fn settings_rules_roles_and_slots_are_kept_on_every_member() -> anyhow::Re
     assert!(conf.exists() && !directory.join("pgha.hba").exists());
 
     plain.stop()?;
-    cluster.restart_fallen()?;
-    cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.restart_stopped()?;
+    cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'backup'";
     let slots: i64 = as_before(cluster.direct("n2")?).value(slots).await?;
     assert_eq!(slots, 1);
     let switch = ["switchover", "--to", "n1", "--yes"];
-    cluster.ctl().done(&switch).await?;
+    cluster.ctl().run_ok(&switch).await?;
     cluster.wait_healthy(WITHIN).await?;
     for name in cluster.names() {
         for (setting, wanted) in [
@@ -248,24 +252,26 @@ async fn data_that_another_program_manages_is_refused() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let directory = cluster.member("n1")?.postgres_directory();
     let port = cluster.ports.take()?;
-    drop(Plain::init(&cluster.account, &directory, port)?);
+    drop(PlainPostgres::init(&cluster.account, &directory, port)?);
     // Patroni is a script as well.
     let program = cluster.scratch.path().join("patroni");
     let config = cluster.scratch.path().join("patroni.yml");
-    cluster.account.file(&program, b"read line", 0o644)?;
+    cluster.account.write_file(&program, b"read line", 0o644)?;
     let text = format!("postgresql:\n  data_dir: {}\n", directory.display());
-    cluster.account.file(&config, text.as_bytes(), 0o644)?;
+    cluster
+        .account
+        .write_file(&config, text.as_bytes(), 0o644)?;
     let mut command = cluster.account.command("sh", None);
     command.arg(&program).arg(&config).stdin(Stdio::piped());
     let mut manager = command.spawn()?;
     let refused = run_as(&cluster, cluster.member("n1")?).await?;
     let shown = format!("postgres.data_dir = {}", directory.display());
-    refused.ends_with(1, &[&shown, "another manager: patroni runs", "`kill "])?;
+    refused.assert_fatal_error(1, &[&shown, "another manager: patroni runs", "`kill "])?;
     // It exits when its stdin is closed.
     drop(manager.stdin.take());
     manager.wait()?;
     cluster.member_mut("n1")?.start()?;
-    cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     cluster.finish();
     Ok(())
 }
@@ -275,9 +281,9 @@ async fn data_that_another_program_manages_is_refused() -> anyhow::Result<()> {
 fn the_programs_are_of_the_datas_version() -> anyhow::Result<()> {
     let cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let directory = cluster.member("n1")?.postgres_directory();
-    drop(Plain::init(&cluster.account, &directory, 1)?);
+    drop(PlainPostgres::init(&cluster.account, &directory, 1)?);
     let newer = cluster.scratch.path().join("newer");
-    cluster.account.directory(&newer, 0o755)?;
+    cluster.account.create_dir(&newer, 0o755)?;
     let programs = [
         "postgres",
         "initdb",
@@ -289,7 +295,9 @@ fn the_programs_are_of_the_datas_version() -> anyhow::Result<()> {
     ];
     for program in programs {
         let script = b"#!/bin/sh\necho 'postgres (PostgreSQL) 18.99'\n";
-        cluster.account.file(&newer.join(program), script, 0o755)?;
+        cluster
+            .account
+            .write_file(&newer.join(program), script, 0o755)?;
     }
     let mut command = cluster.account.command(&cluster.binaries.pgha, None);
     command.env("PATH", format!("{}:/usr/bin:/bin", newer.display()));

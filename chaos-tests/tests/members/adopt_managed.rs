@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_harness::plain::{self, Plain};
+use pgha_harness::plain::{self, PlainPostgres};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
@@ -112,13 +112,13 @@ async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
         let refused = run_as(&cluster, cluster.member(name)?).await?;
         let plan = plan(&cluster, name)?;
         let command = plan["first"][0]["command"].as_str().context("no command")?;
-        refused.ends_with(1, &["has another manager", pair.manager, command])?;
+        refused.assert_fatal_error(1, &["has another manager", pair.manager, command])?;
         clear(&cluster, name, pair.manager).await?;
     }
     for name in ["n1", "n2"] {
         clear(&cluster, name, "PostgreSQL runs").await?;
         let canary = cluster.member(name)?.postgres_directory().join("canary");
-        cluster.account.file(&canary, b"", 0o600)?;
+        cluster.account.write_file(&canary, b"", 0o600)?;
     }
     drop(pair.programs);
     let (first, second) = (plan(&cluster, "n1")?, plan(&cluster, "n2")?);
@@ -127,7 +127,7 @@ async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
     let slots = first["slots"].as_array().context("no slots")?;
     assert!(slots.contains(&"backup".into()), "{first}");
 
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     until_state(&cluster, "n1", "running").await?;
     until_state(&cluster, "n2", "streaming").await?;
     for name in ["n1", "n2"] {
@@ -157,7 +157,7 @@ fn add_rule(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let data = cluster.member(name)?.postgres_directory();
     let file = data.join("pg_hba.conf");
     let text = RULE.to_owned() + &std::fs::read_to_string(&file)?;
-    cluster.account.file(&file, text.as_bytes(), 0o600)
+    cluster.account.write_file(&file, text.as_bytes(), 0o600)
 }
 
 fn repmgr_config(cluster: &Cluster, index: usize, port: u16) -> anyhow::Result<String> {
@@ -175,7 +175,7 @@ fn repmgr_config(cluster: &Cluster, index: usize, port: u16) -> anyhow::Result<S
         directory.display(),
         plain::PASSWORD,
     );
-    cluster.account.file(&file, text.as_bytes(), 0o600)?;
+    cluster.account.write_file(&file, text.as_bytes(), 0o600)?;
     Ok(shown.to_string())
 }
 
@@ -190,10 +190,10 @@ async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
     }
     let (cluster, ports) = prepared()?;
     let directories = [0, 1].map(|index| cluster.members[index].postgres_directory());
-    let mut primary = Plain::init(&cluster.account, &directories[0], ports[0])?;
+    let mut primary = PlainPostgres::init(&cluster.account, &directories[0], ports[0])?;
     let rules = format!("{RULE}host all,replication all 127.0.0.1/32 trust\n");
     let file = directories[0].join("pg_hba.conf");
-    cluster.account.file(&file, rules.as_bytes(), 0o600)?;
+    cluster.account.write_file(&file, rules.as_bytes(), 0o600)?;
     let conf = directories[0].join("postgresql.conf");
     let text = std::fs::read_to_string(&conf)? + "\nshared_preload_libraries = 'repmgr'\n";
     std::fs::write(&conf, text)?;
@@ -202,7 +202,7 @@ async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
         repmgr_config(&cluster, 0, ports[0])?,
         repmgr_config(&cluster, 1, ports[1])?,
     ];
-    let repmgr = |arguments: &[&str]| plain::program(&cluster.account, "repmgr", arguments);
+    let repmgr = |arguments: &[&str]| plain::run_binary(&cluster.account, "repmgr", arguments);
     repmgr(&["-f", &configs[0], "primary", "register"])?;
     let source = format!(
         "host=127.0.0.1 port={} user=postgres password={} dbname=postgres",
@@ -211,7 +211,7 @@ async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
     );
     let clone = ["standby", "clone", "--fast-checkpoint"];
     repmgr(&[&["-f", &configs[1], "-d", &source], &clone[..]].concat())?;
-    let mut standby = Plain::there(&cluster.account, &directories[1], ports[1]);
+    let mut standby = PlainPostgres::from_existing(&cluster.account, &directories[1], ports[1]);
     standby.start(None).await?;
     // The standby's daemon exits if its entry has not yet reached its own database.
     repmgr(&["-f", &configs[1], "standby", "register", "--wait-sync=60"])?;
@@ -281,7 +281,7 @@ fn patroni_config(
         password = plain::PASSWORD,
     );
     let file = cluster.scratch.path().join(format!("patroni{index}.yml"));
-    cluster.account.file(&file, text.as_bytes(), 0o600)?;
+    cluster.account.write_file(&file, text.as_bytes(), 0o600)?;
     Ok(file)
 }
 
@@ -370,7 +370,7 @@ async fn a_pair_of_pg_auto_failover_moves_in() -> anyhow::Result<()> {
     let (mut cluster, ports) = prepared()?;
     let port = cluster.ports.take()?;
     let home = cluster.scratch.path().join("autoctl");
-    cluster.account.directory(&home, 0o700)?;
+    cluster.account.create_dir(&home, 0o700)?;
     let at = cluster.scratch.path().join("monitor");
     autoctl_create(&cluster, "monitor", &at, port, &[])?;
     let _monitor = autoctl_run(&cluster, &at)?;

@@ -117,7 +117,7 @@ async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
         fs::write(&file, format!("roles: [early]\n{text}"))?;
         ctl.run(&["apply", &file, "--yes"])
             .await?
-            .refused(1, &[word])?;
+            .assert_refused(1, &[word])?;
     }
     ensure!(
         port.value::<bool>("SELECT to_regrole('early') IS NULL")
@@ -125,7 +125,7 @@ async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
     );
 
     fs::write(&file, example)?;
-    let mut watch = Command::new(&ctl.program);
+    let mut watch = Command::new(&ctl.binary);
     let watch = watch.args([
         "--endpoint",
         &ctl.endpoints[0],
@@ -166,7 +166,7 @@ async fn an_open_cluster_takes_no_roles() -> anyhow::Result<()> {
         .ctl()
         .run(&["apply", &shown(&file), "--yes"])
         .await?;
-    answer.refused(1, &["Close an open cluster"])?;
+    answer.assert_refused(1, &["Close an open cluster"])?;
     let made = "SELECT count(*) FROM pg_roles WHERE rolname = 'intruder'";
     assert_eq!(cluster.direct("n1")?.value::<i64>(made).await?, 0);
     cluster.finish();

@@ -31,7 +31,7 @@ pub(crate) async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3).initial("lease_ms", 4_000))?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     let repository = cluster.scratch.path().join("repository");
-    cluster.account.directory(&repository, 0o700)?;
+    cluster.account.create_dir(&repository, 0o700)?;
     let repository = format!("{keeper}{}", shown(&repository));
     for member in &mut cluster.members {
         member.set_flag(FLAG, &shown(&secret));
@@ -79,13 +79,13 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     set(&cluster, &["slots.receive=physical"]).await?;
     let wal = cluster.scratch.path().join("wal");
     let receiver = receive(&cluster, &wal)?;
-    let made = ctl.done(&["backup", "now", "--yes"]).await?;
+    let made = ctl.run_ok(&["backup", "now", "--yes"]).await?;
     let primary = cluster.primary().await?;
     ensure!(
         !made.stdout.contains(&format!("{primary} has made")),
         "a replica is fit: {made:?}"
     );
-    ctl.done(&["backup", "prove"]).await?;
+    ctl.run_ok(&["backup", "prove"]).await?;
     let answer = http::get(cluster.member(&primary)?.addresses.http, "/metrics").await?;
     let two = "\npgha_backup_count 2\n";
     ensure!(answer.body.contains(two), "{}", answer.body);
@@ -102,10 +102,10 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     let ctl = cluster.ctl_of(&next)?;
     // There is no other replica to clone from.
     let last = third(&cluster, &primary, &next)?;
-    ctl.done(&["reinit", &last, "--yes"]).await?;
+    ctl.run_ok(&["reinit", &last, "--yes"]).await?;
     let log = cluster.member(&last)?.log_text();
     ensure!(log.contains("the data came from the repository"), "{log}");
-    let check = || async { ctl.done(&["backup", "check"]).await };
+    let check = || async { ctl.run_ok(&["backup", "check"]).await };
     wait::until("the archive", WITHIN, check).await?;
     // This row never reaches the repository.
     write(&port, "the last one").await?;
@@ -178,7 +178,7 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     set(cluster, &["sync.mode=strict"]).await?;
     // A standby with the backup's lower limit would pause recovery at this change.
     set(cluster, &["postgres.parameters.max_connections=150"]).await?;
-    ctl.done(&["restart", "--pending", "--yes"]).await?;
+    ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     let port = cluster.read_write("n1")?;
     let point = "SELECT pg_create_restore_point('before_release')";
@@ -196,31 +196,33 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     open.run("COMMIT").await?;
     // This puts the WAL before the target into a segment of the next timeline, and makes the latest
     // backup unusable for the target.
-    ctl.done(&["switchover", "--yes"]).await?;
+    ctl.run_ok(&["switchover", "--yes"]).await?;
     port.run("DELETE FROM kept").await?;
-    ctl.done(&["backup", "now", "--yes"]).await?;
+    ctl.run_ok(&["backup", "now", "--yes"]).await?;
 
-    let said = ctl.done(&["restore", "--to", &target]).await?.stdout;
+    let said = ctl.run_ok(&["restore", "--to", &target]).await?.stdout;
     for (table, rows) in [("kept", "100"), ("dropped", "1")] {
         assert_eq!(rows_beside(cluster, &said, table)?, rows, "{table}");
     }
-    ctl.done(&["restore", "back"]).await?;
+    ctl.run_ok(&["restore", "back"]).await?;
     let accept = ["restore", "accept", "--yes"];
-    ctl.run(&accept).await?.refused(1, &["no restored data"])?;
+    ctl.run(&accept)
+        .await?
+        .assert_refused(1, &["no restored data"])?;
     let count = "SELECT count(*) FROM kept";
     let rows: i64 = port.value(count).await?;
     assert_eq!(rows, 0, "the data stays as it is");
 
     // The last restore point of that name is used, and it is older than the last backup.
-    ctl.done(&["restore", "--to", "before_release"]).await?;
-    ctl.done(&accept).await?;
+    ctl.run_ok(&["restore", "--to", "before_release"]).await?;
+    ctl.run_ok(&accept).await?;
     cluster.wait_healthy(WITHIN).await?;
     let primary = cluster.primary().await?;
     for name in cluster.names() {
         let rows: i64 = cluster.direct(&name)?.value(count).await?;
         assert_eq!(rows, 100, "{name}");
     }
-    ctl.done(&["backup", "prove"]).await?;
+    ctl.run_ok(&["backup", "prove"]).await?;
     Ok(primary)
 }
 
@@ -243,11 +245,11 @@ async fn it_goes_back_in_time_and_survives_a_lost_repository() -> anyhow::Result
     let way_out = "mount it, or let `pgha-ctl backup now` begin anew";
     until_told(&ctl, &["backup", "list"], &[way_out]).await?;
     let before = std::time::Instant::now();
-    ctl.done(&["switchover", "--yes"]).await?;
+    ctl.run_ok(&["switchover", "--yes"]).await?;
     let took = before.elapsed();
     ensure!(took < Duration::from_secs(10), "{took:?}");
-    ctl.done(&["backup", "now", "--yes"]).await?;
-    ctl.done(&["backup", "check"]).await?;
+    ctl.run_ok(&["backup", "now", "--yes"]).await?;
+    ctl.run_ok(&["backup", "check"]).await?;
     cluster.finish();
     Ok(())
 }
@@ -266,14 +268,14 @@ async fn a_member_keeps_the_repository_of_all() -> anyhow::Result<()> {
             // The end of a backup skips the rest of a WAL file, which the replica may still have to
             // get.
             wait::until("a switchover", WITHIN, || async {
-                ctl.done(&["switchover", "--to", to, "--yes"]).await
+                ctl.run_ok(&["switchover", "--to", to, "--yes"]).await
             })
             .await?;
         }
         told(&ctl, &["backup", "now", "--yes"], &["n3 has made"]).await?;
-        ctl.done(&["backup", "check"]).await?;
+        ctl.run_ok(&["backup", "check"]).await?;
     }
-    ctl.done(&["backup", "prove"]).await?;
+    ctl.run_ok(&["backup", "prove"]).await?;
     cluster.finish();
     Ok(())
 }
@@ -290,13 +292,13 @@ async fn a_second_backup_waits_and_replicas_archive_after_a_switchover() -> anyh
     let ctl = cluster.ctl();
     let now = ["backup", "now", "--yes"];
     tokio::try_join!(
-        ctl.done(&now),
-        ctl.done(&now),
+        ctl.run_ok(&now),
+        ctl.run_ok(&now),
         until_told(&ctl, &["backup", "list"], &["in progress on"]),
     )?;
 
     wait::until("a switchover", WITHIN, || {
-        ctl.done(&["switchover", "--yes"])
+        ctl.run_ok(&["switchover", "--yes"])
     })
     .await?;
     let is_archived = "SELECT coalesce(bool_or(name ~ '^00000002.{16}.done') AND NOT bool_or(name ~ 'ready'), false) \
@@ -329,7 +331,7 @@ async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyho
         ],
     )
     .await?;
-    ctl.done(&["restart", "--pending", "--yes"]).await?;
+    ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     set(&cluster, &["slots.feed=logical:postgres:test_decoding"]).await?;
     let replica = third(&cluster, &cluster.primary().await?, "n1")?;
@@ -346,20 +348,20 @@ async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyho
         Ok(())
     };
     wait::until("the copy of the slot", WITHIN, has_copy).await?;
-    ctl.done(&["stop", &replica, "--yes"]).await?;
+    ctl.run_ok(&["stop", &replica, "--yes"]).await?;
     let needed: String = port
         .value("SELECT pg_walfile_name(pg_current_wal_lsn() + 1)")
         .await?;
     let left = format!("SELECT count(*) FROM pg_ls_waldir() WHERE name = '{needed}'");
     wait::until("the removal of the replica's WAL", WITHIN, || async {
-        ctl.done(&["backup", "check"]).await?;
+        ctl.run_ok(&["backup", "check"]).await?;
         consume().await?;
         ensure!(port.value::<i64>(&left).await? == 0);
         Ok(())
     })
     .await?;
 
-    ctl.done(&["start", &replica]).await?;
+    ctl.run_ok(&["start", &replica]).await?;
     until_logged(
         cluster.member(&replica)?,
         "came from the repository, in the place of a copy",

@@ -7,13 +7,13 @@ use std::path::Path;
 
 use pgha_harness::plain;
 use pgha_harness::skip;
-use pgha_harness::startup_failure::Scene;
+use pgha_harness::startup_failure::StoppedReplica;
 
 use crate::helpers::{others, shown};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_is_taken() -> anyhow::Result<()> {
-    let scene = Scene::new().await?;
+    let scene = StoppedReplica::new().await?;
     let at = scene.cluster.member(&scene.name)?.addresses;
     for (key, address) in [
         ("listen", at.raft),
@@ -25,21 +25,21 @@ async fn a_port_is_taken() -> anyhow::Result<()> {
         let taken = TcpListener::bind(address)?;
         let address = address.to_string();
         let words = [key, &address, "taken", "stop that one"];
-        scene.refused(1, &[], &words).await?;
+        scene.assert_refused(1, &[], &words).await?;
         drop(taken);
     }
     // An address that no interface of this host has.
     let away = [("--http-listen", "192.0.2.1:8008")];
     let words = ["http.listen", "192.0.2.1:8008", "address of this host"];
-    scene.refused(1, &away, &words).await?;
-    scene.returns().await
+    scene.assert_refused(1, &away, &words).await?;
+    scene.assert_rejoins().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_directory_is_not_ours_to_use() -> anyhow::Result<()> {
-    let scene = Scene::new().await?;
+    let scene = StoppedReplica::new().await?;
     let account = &scene.cluster.account;
-    let postgres = scene.postgres()?;
+    let postgres = scene.postgres_directory()?;
     let place = shown(&postgres);
 
     // Data of another major version.
@@ -49,44 +49,44 @@ async fn the_data_directory_is_not_ours_to_use() -> anyhow::Result<()> {
     let installed = format!("found is {}", version.trim());
     let found = ["postgres.data_dir", &place, "PostgreSQL 12"];
     let words = [&found[..], &[&installed, "postgres.bin_dir"]].concat();
-    scene.refused(1, &[], &words).await?;
+    scene.assert_refused(1, &[], &words).await?;
     std::fs::write(&file, version)?;
 
     // Files that are not PostgreSQL's.
     let aside = postgres.with_file_name("elsewhere");
     std::fs::rename(&postgres, &aside)?;
-    account.directory(&postgres, 0o700)?;
-    account.file(&postgres.join("accounts.xls"), b"mine", 0o600)?;
+    account.create_dir(&postgres, 0o700)?;
+    account.write_file(&postgres.join("accounts.xls"), b"mine", 0o600)?;
     let words = ["postgres.data_dir", &place, "accounts.xls", "set another"];
-    scene.refused(1, &[], &words).await?;
+    scene.assert_refused(1, &[], &words).await?;
     std::fs::remove_dir_all(&postgres)?;
     std::fs::rename(&aside, &postgres)?;
 
-    if !account.switches() {
-        skip::say("data of another user", "this is not root");
-        return scene.returns().await;
+    if !account.switches_user() {
+        skip::report("data of another user", "this is not root");
+        return scene.assert_rejoins().await;
     }
     let own = scene.directory()?;
     for (key, directory) in [("postgres.data_dir", &postgres), ("data_dir", &own)] {
         chown(directory, Some(0), Some(0))?;
         let place = format!("{key} = {} ", directory.display());
         let words = [&place, "user id 0", "run pgha as its owner"];
-        scene.refused(1, &[], &words).await?;
-        account.own(directory)?;
+        scene.assert_refused(1, &[], &words).await?;
+        account.chown(directory)?;
     }
-    scene.returns().await
+    scene.assert_rejoins().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
-    let scene = Scene::new().await?;
+    let scene = StoppedReplica::new().await?;
     let programs = scene.cluster.scratch.path().join("programs");
-    scene.cluster.account.directory(&programs, 0o755)?;
+    scene.cluster.account.create_dir(&programs, 0o755)?;
     let shown = programs.display().to_string();
     let way_out = "install the server package";
     let bin_dir = [("--pg-bin-dir", shown.as_str())];
     let words = ["postgres.bin_dir", &shown, "postgres, initdb", way_out];
-    scene.refused(1, &bin_dir, &words).await?;
+    scene.assert_refused(1, &bin_dir, &words).await?;
 
     for program in [
         "postgres",
@@ -100,19 +100,19 @@ async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
         std::fs::copy(plain::binaries()?.join(program), programs.join(program))?;
     }
     let words = ["postgres.bin_dir", &shown, "lacks pg_rewind:", way_out];
-    scene.refused(1, &bin_dir, &words).await?;
+    scene.assert_refused(1, &bin_dir, &words).await?;
 
     let words = ["postgres.bin_dir", "/nowhere", way_out];
     scene
-        .refused(1, &[("--pg-bin-dir", "/nowhere")], &words)
+        .assert_refused(1, &[("--pg-bin-dir", "/nowhere")], &words)
         .await?;
-    scene.returns().await
+    scene.assert_rejoins().await
 }
 
 /// A second sidecar must neither start nor mistake the first one's PostgreSQL for a leftover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
-    let mut scene = Scene::new().await?;
+    let mut scene = StoppedReplica::new().await?;
     let flags = [
         "--listen",
         "--http-listen",
@@ -127,7 +127,7 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
     let addresses = addresses.iter().map(String::as_str);
     let elsewhere: Vec<(&str, &str)> = flags.into_iter().zip(addresses).collect();
     let own = scene.cluster.scratch.path().join("second");
-    scene.cluster.account.directory(&own, 0o700)?;
+    scene.cluster.account.create_dir(&own, 0o700)?;
     let own = own.display().to_string();
     for victim in others(&scene.cluster, &scene.name) {
         let member = scene.cluster.member(&victim)?;
@@ -141,7 +141,7 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
 
         let refusal = scene.run(&victim, &elsewhere).await?;
         let in_use = "in use by another sidecar";
-        refusal.ends_with(1, &["data_dir", &data_dir, in_use, "stop that one"])?;
+        refusal.assert_fatal_error(1, &["data_dir", &data_dir, in_use, "stop that one"])?;
 
         let others = [
             elsewhere.clone(),
@@ -150,11 +150,11 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
         .concat();
         let refusal = scene.run(&victim, &others).await?;
         let key = "postgres.data_dir";
-        refusal.ends_with(1, &[key, &postgres, in_use, "stop that one"])?;
+        refusal.assert_fatal_error(1, &[key, &postgres, in_use, "stop that one"])?;
 
         assert_eq!(processes()?, before);
         assert!(!Path::new(&own).join("raft").exists());
-        scene.goes_on().await?;
+        scene.assert_cluster_unaffected().await?;
     }
-    scene.returns().await
+    scene.assert_rejoins().await
 }

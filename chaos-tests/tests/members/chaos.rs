@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pgha_harness::campaign::{self, Stage};
-use pgha_harness::nemesis::{self, Dose, Entry, Kind, Place, Schedule};
+use pgha_harness::campaign::{self, RoundRunner};
+use pgha_harness::nemesis::{self, Entry, FaultTarget, Intensity, Kind, Schedule};
 use pgha_harness::round::{Outcome, Verdict};
-use pgha_harness::skip::{TimeBudget, Turn};
+use pgha_harness::skip::{BudgetGuard, TimeBudget};
 use pgha_harness::{Cluster, netns, skip, wait};
 use tokio::sync::Mutex;
 
@@ -27,7 +27,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 async fn endure(test: &str, kinds: &[Kind]) -> anyhow::Result<()> {
     let drawn = |(at, kind): (usize, &Kind)| {
         let before = kinds[..at].iter().filter(|other| *other == kind);
-        Schedule::draw(*kind, SEED, before.count() as u64)
+        Schedule::generate(*kind, SEED, before.count() as u64)
     };
     let schedules: Vec<Schedule> = kinds.iter().enumerate().map(drawn).collect();
     play(test, &schedules).await.map(drop)
@@ -36,7 +36,7 @@ async fn endure(test: &str, kinds: &[Kind]) -> anyhow::Result<()> {
 /// Returns the schedules that can run here, and reports the others as skipped.
 fn playable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
     let mut skipped: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let obstacle = |kind: Kind| netns::obstacle().or_else(|| kind.obstacle());
+    let obstacle = |kind: Kind| netns::unavailable_reason().or_else(|| kind.unavailable_reason());
     let mut playable = Vec::new();
     for schedule in schedules {
         match obstacle(schedule.kind) {
@@ -49,22 +49,22 @@ fn playable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
     }
     for (reason, kinds) in skipped {
         let kinds: Vec<String> = kinds.into_iter().collect();
-        skip::say(&format!("{} ({test})", kinds.join(", ")), reason);
+        skip::report(&format!("{} ({test})", kinds.join(", ")), reason);
     }
     playable
 }
 
 /// Runs the schedules sequentially. An inconclusive round fails the test too.
 async fn play(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec<Outcome>> {
-    let (mut outcomes, mut stage) = (Vec::new(), Stage::default());
+    let (mut outcomes, mut stage) = (Vec::new(), RoundRunner::default());
     let playable = playable(test, schedules);
     let turn = (!playable.is_empty()).then(|| PART.begin());
     let _alone = ONE_AT_A_TIME.lock().await;
     for schedule in playable {
-        turn.iter().try_for_each(Turn::plays)?;
+        turn.iter().try_for_each(BudgetGuard::start_round)?;
         let kind = schedule.kind.name();
         eprintln!("{kind}, {schedule}");
-        let outcome = stage.play(schedule).await;
+        let outcome = stage.run_round(schedule).await;
         let told = campaign::describe(&outcome);
         eprintln!("  {told}");
         let passed = outcome.verdict() == Verdict::Pass;
@@ -96,9 +96,9 @@ async fn two_writers_are_seen_where_there_are_two() -> anyhow::Result<()> {
     let entry = |at_ms, kind, length_ms| Entry {
         at: Duration::from_millis(at_ms),
         kind,
-        place: Place::Replica(0),
+        place: FaultTarget::Replica(0),
         length: Duration::from_millis(length_ms),
-        dose: Dose::None,
+        dose: Intensity::None,
     };
     let schedule = Schedule {
         seed: SEED,
@@ -130,17 +130,17 @@ async fn disks_and_jobs_that_fail() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_that_was_copied_anew_has_its_wal_on_the_small_disk_again() -> anyhow::Result<()> {
     let test = "data_that_was_copied_anew_has_its_wal_on_the_small_disk_again";
-    if let Some(reason) = Kind::WalDiskFull.obstacle() {
-        skip::say(test, reason);
+    if let Some(reason) = Kind::WalDiskFull.unavailable_reason() {
+        skip::report(test, reason);
         return Ok(());
     }
     let turn = PART.begin();
-    turn.plays()?;
+    turn.start_round()?;
     let mut cluster = Cluster::start(3).await?;
-    let mut schedule = Schedule::draw(Kind::WalDiskFull, SEED, 0);
-    schedule.entries[0].place = Place::Replica(0);
+    let mut schedule = Schedule::generate(Kind::WalDiskFull, SEED, 0);
+    schedule.entries[0].place = FaultTarget::Replica(0);
     let lay = nemesis::prepare(&mut cluster, &schedule).await?;
-    let victim = lay.names_at(Place::Replica(0)).remove(0);
+    let victim = lay.resolve(FaultTarget::Replica(0)).remove(0);
     let wal = cluster.member(&victim)?.postgres_directory().join("pg_wal");
     let first = wal.read_link()?;
     // Remove the link first: a clone that starts during the removal would find it and keep the WAL

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::{Context, bail, ensure};
 use pgha_harness::options::Ports;
 use pgha_harness::plain::HaProxy;
-use pgha_harness::plain::Plain;
+use pgha_harness::plain::PlainPostgres;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -113,7 +113,7 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(options).await?;
     let primary = cluster.primary().await?;
     let directory = cluster.scratch.path().join("plain");
-    let mut plain = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
+    let mut plain = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     plain.start(None).await?;
     let seed = std::env::var("PGHA_SEED").ok();
     let seed: u64 = seed.map_or_else(|| Ok(rand::random()), |text| text.parse())?;
@@ -153,7 +153,7 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         let settings = numbered.map(|(at, rule)| format!("postgres.hba.{at:02}={rule}"));
         set(&cluster, &settings.collect::<Vec<_>>()).await?;
         // A read-only port may show one replica's rules and route the next client to the other.
-        cluster.ctl().done(&["wait"]).await?;
+        cluster.ctl().run_ok(&["wait"]).await?;
         for port in ports.iter().chain([&plain.target().address]) {
             wait::until("the new rules", WITHIN, || async {
                 let mut config = Config::new();

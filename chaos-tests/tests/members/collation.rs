@@ -4,8 +4,8 @@
 use std::process::Command;
 
 use anyhow::ensure;
-use pgha_harness::member::Part;
-use pgha_harness::plain::Plain;
+use pgha_harness::member::Component;
+use pgha_harness::plain::PlainPostgres;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
 use crate::adopt::as_before;
@@ -22,18 +22,18 @@ type Environment = Vec<(String, String)>;
 fn hosts(cluster: &Cluster) -> anyhow::Result<[Environment; 2]> {
     let [debian, alpine] = ["debian", "alpine"].map(|name| cluster.scratch.path().join(name));
     for directory in [&debian, &alpine] {
-        cluster.account.directory(directory, 0o755)?;
+        cluster.account.create_dir(directory, 0o755)?;
     }
     let (define, copy) = (
         ["-i", "en_US", "-f", "UTF-8"],
         ["-r", "/usr/lib/locale/C.utf8"],
     );
-    process::done(
+    process::run_ok(
         Command::new("localedef")
             .args(define)
             .arg(debian.join("en_US.utf8")),
     )?;
-    process::done(Command::new("cp").args(copy).arg(alpine.join("en_US.utf8")))?;
+    process::run_ok(Command::new("cp").args(copy).arg(alpine.join("en_US.utf8")))?;
     std::os::unix::fs::symlink("en_US.utf8", alpine.join("en_NZ.utf8"))?;
     Ok([debian, alpine].map(|directory| vec![("LOCPATH".to_owned(), shown(&directory))]))
 }
@@ -56,7 +56,7 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     for (member, host) in cluster.members.iter_mut().zip([&debian, &debian, &alpine]) {
         member.environment.clone_from(host);
     }
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let first = cluster.wait_healthy(WITHIN).await?.primary;
     ensure!(first.as_deref() == Some("n1"), "{first:?}");
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n3")?);
@@ -88,8 +88,8 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     }
 
     // n2 keeps its vote, but cannot become primary.
-    ctl.done(&["stop", "n2", "--yes"]).await?;
-    cluster.member_mut("n1")?.kill(Part::Node)?;
+    ctl.run_ok(&["stop", "n2", "--yes"]).await?;
+    cluster.member_mut("n1")?.kill(Component::Node)?;
     let ctl = cluster.ctl_of("n3")?;
     until_told(
         &ctl,
@@ -114,14 +114,14 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     port.run(&insert()).await?;
     until_value(&port, COUNT, &3000_i64).await?;
     wait::until("the end of the trouble", WITHIN, || async {
-        let status = ctl.done(&["status"]).await?.stdout;
+        let status = ctl.run_ok(&["status"]).await?.stdout;
         ensure!(!status.contains("another order"), "{status}");
         Ok(())
     })
     .await?;
 
     // The data now uses n3's collation.
-    ctl.done(&["start", "n2"]).await?;
+    ctl.run_ok(&["start", "n2"]).await?;
     until_member(&cluster, "n2", "another order", |it| {
         it.reason.as_deref() == Some("sorts_differently")
     })
@@ -139,13 +139,13 @@ async fn data_from_a_host_that_sorts_differently_takes_no_client_until_it_is_men
     let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let [debian, alpine] = hosts(&cluster)?;
     let directory = cluster.member("n1")?.postgres_directory();
-    let mut server = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
+    let mut server = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     server.environment = alpine;
     server.start(None).await?;
     server.target().run(&table()).await?;
     server.stop()?;
     cluster.member_mut("n1")?.environment = debian;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let words = [
         "primary -",
         "clients are kept out",
@@ -176,11 +176,12 @@ async fn a_failed_collation_check_warns_and_leaves_a_primary() -> anyhow::Result
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     // The comparison needs this function.
     port.run("ALTER FUNCTION sha256 RENAME TO hidden").await?;
-    ctl.done(&["restart", "n1", "--in-place", "--yes"]).await?;
+    ctl.run_ok(&["restart", "n1", "--in-place", "--yes"])
+        .await?;
     until_told(&ctl, &["status"], &["primary n1", UNKNOWN]).await?;
     port.run("ALTER FUNCTION hidden RENAME TO sha256").await?;
     wait::until("a result", WITHIN, || async {
-        let status = ctl.done(&["status"]).await?.stdout;
+        let status = ctl.run_ok(&["status"]).await?.stdout;
         ensure!(!status.contains(UNKNOWN), "{status}");
         Ok(())
     })

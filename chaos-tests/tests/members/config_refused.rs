@@ -22,7 +22,7 @@ impl Desk {
     fn new() -> anyhow::Result<Self> {
         let account = Account::detect()?;
         let scratch = Scratch::new(&account)?;
-        let pgha = Binaries::find()?.reachable(scratch.path())?.pgha;
+        let pgha = Binaries::find()?.make_accessible(scratch.path())?.pgha;
         Ok(Self {
             account,
             pgha,
@@ -51,14 +51,14 @@ impl Desk {
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let refusal = startup_failure::run(&self.account, &self.pgha, &arguments).await?;
         refusal
-            .refused(2, words)
+            .assert_refused(2, words)
             .with_context(|| format!("{flags:?}"))?;
         self.untouched()
     }
 
     fn config(&self, text: &str) -> anyhow::Result<String> {
         let path = self.scratch.path().join("pgha.yaml");
-        self.account.file(&path, text.as_bytes(), 0o644)?;
+        self.account.write_file(&path, text.as_bytes(), 0o644)?;
         Ok(path.display().to_string())
     }
 
@@ -171,14 +171,14 @@ async fn check_config_says_the_same() -> anyhow::Result<()> {
     ];
     let arguments = arguments.map(str::to_owned);
     let refusal = startup_failure::run(&desk.account, &desk.pgha, &arguments).await?;
-    refusal.refused(2, &["hba", "sure"])
+    refusal.assert_refused(2, &["hba", "sure"])
 }
 
 #[tokio::test]
 async fn root_is_refused() -> anyhow::Result<()> {
     let desk = Desk::new()?;
-    if !desk.account.switches() {
-        skip::say("root_is_refused", "this is not root");
+    if !desk.account.switches_user() {
+        skip::report("root_is_refused", "this is not root");
         return Ok(());
     }
     let directory = desk.scratch.path().join("data").display().to_string();
@@ -190,7 +190,7 @@ async fn root_is_refused() -> anyhow::Result<()> {
         &directory,
     ];
     let refusal = startup_failure::run_as_caller(&desk.pgha, &arguments.map(str::to_owned)).await?;
-    refusal.refused(2, &["root", "setpriv"])?;
+    refusal.assert_refused(2, &["root", "setpriv"])?;
     desk.untouched()
 }
 

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use pgha_harness::end_state::said_in_one_line;
-use pgha_harness::member::{Member, Part};
+use pgha_harness::end_state::assert_status_line;
+use pgha_harness::member::{Component, Member};
 use pgha_harness::options::Addresses;
-use pgha_harness::plain::Plain;
-use pgha_harness::scratch::Footprint;
+use pgha_harness::plain::PlainPostgres;
+use pgha_harness::scratch::DirSnapshot;
 use pgha_harness::scratch::{self, SmallDisk};
 use pgha_harness::{Cluster, ClusterOptions, skip};
 
@@ -45,7 +45,7 @@ async fn a_foreign_cluster_at_a_peers_address_when_forming() -> anyhow::Result<(
             ..ClusterOptions::new(1)
         };
         let foreign = Cluster::start_with(options).await?;
-        foreign.goes_on("n1").await?;
+        foreign.assert_writable("n1").await?;
         let theirs = foreign.members[0].addresses.raft.to_string();
         for member in &mut cluster.members[1..] {
             replace_in_flags(member, &first, &theirs);
@@ -53,21 +53,23 @@ async fn a_foreign_cluster_at_a_peers_address_when_forming() -> anyhow::Result<(
         }
         for member in &cluster.members[1..] {
             let at = member.addresses.raft;
-            cluster.waits_for(at, "foreign_cluster", &words).await?;
+            cluster
+                .wait_for_formation_reason(at, "foreign_cluster", &words)
+                .await?;
         }
         tokio::time::sleep(QUIET).await;
         for member in &mut cluster.members[1..] {
-            member.formed_nothing()?;
+            member.assert_not_bootstrapped()?;
             member.stop(WITHIN).await?;
             replace_in_flags(member, &theirs, &first);
         }
-        foreign.goes_on("n1").await?;
-        foreign.is_whole(1).await?;
+        foreign.assert_writable("n1").await?;
+        foreign.wait_recovered(1).await?;
         assert_eq!(foreign.status().await?.members.len(), 1);
         foreign.finish();
     }
-    cluster.restart_fallen()?;
-    cluster.is_whole(1).await?;
+    cluster.restart_stopped()?;
+    cluster.wait_recovered(1).await?;
     cluster.finish();
     Ok(())
 }
@@ -91,16 +93,16 @@ async fn a_foreign_cluster_at_the_address_of_a_member_that_is_down() -> anyhow::
     let address = address.to_string();
     let words = [address.as_str(), "belongs to cluster", id.as_str()];
     cluster
-        .shows(&name, ("unreachable", "unreachable"), &words)
+        .wait_for_member_state(&name, ("unreachable", "unreachable"), &words)
         .await?;
-    cluster.goes_on(&primary).await?;
-    foreign.goes_on("n1").await?;
-    foreign.is_whole(1).await?;
+    cluster.assert_writable(&primary).await?;
+    foreign.assert_writable("n1").await?;
+    foreign.wait_recovered(1).await?;
     foreign.members[0].stop(WITHIN).await?;
     foreign.finish();
 
     cluster.member_mut(&name)?.start()?;
-    cluster.is_whole(1).await?;
+    cluster.wait_recovered(1).await?;
     cluster.finish();
     Ok(())
 }
@@ -114,7 +116,7 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
         let original = cluster.member(&name)?.addresses;
         let flags = cluster.member(&name)?.flags.clone();
         let directory = cluster.scratch.path().join(format!("second-{name}"));
-        cluster.account.directory(&directory, 0o700)?;
+        cluster.account.create_dir(&directory, 0o700)?;
         let at = Addresses::on_loopback(&mut cluster.ports)?;
         let data_dir = cluster.member(&name)?.directory.clone();
         let mut second = Member::new(
@@ -146,29 +148,33 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
         second.start()?;
         let listed = original.raft.to_string();
         let words = [name.as_str(), "alive", listed.as_str(), "unique"];
-        cluster.waits_for(at.raft, "name_taken", &words).await?;
-        second.formed_nothing()?;
+        cluster
+            .wait_for_formation_reason(at.raft, "name_taken", &words)
+            .await?;
+        second.assert_not_bootstrapped()?;
         second.stop(WITHIN).await?;
 
         // Its peer list has the first sidecar's address, and it advertises another.
         second.flags[peers_at] = peers;
         let refused = run_as(&cluster, &second).await?;
         let own = at.raft.to_string();
-        refused.refused(2, &["advertise", &own, &listed, "make both equal"])?;
+        refused.assert_refused(2, &["advertise", &own, &listed, "make both equal"])?;
 
         // Its peer list has the first sidecar's address, and it advertises none.
         second.flags = without_flag(&second.flags, "--advertise");
         second.start()?;
         let words = [name.as_str(), listed.as_str(), "another sidecar"];
-        cluster.waits_for(at.raft, "name_taken", &words).await?;
-        second.formed_nothing()?;
+        cluster
+            .wait_for_formation_reason(at.raft, "name_taken", &words)
+            .await?;
+        second.assert_not_bootstrapped()?;
         second.stop(WITHIN).await?;
-        cluster.goes_on(&name).await?;
+        cluster.assert_writable(&name).await?;
     }
     let after = cluster.status().await?;
     assert_eq!(before.raft.voters, after.raft.voters);
     assert_eq!(before.epoch, after.epoch);
-    cluster.is_whole(1).await?;
+    cluster.wait_recovered(1).await?;
     cluster.finish();
     Ok(())
 }
@@ -189,31 +195,31 @@ async fn a_data_directory_of_another_cluster() -> anyhow::Result<()> {
         member.postgres_directory(),
         member.directory.join("elsewhere"),
     );
-    member.kill(Part::Node)?;
+    member.kill(Component::Node)?;
     std::fs::rename(&directory, &aside)?;
-    let foreign = Plain::init(&account, &directory, port)?;
-    let before = Footprint::of(&directory)?;
+    let foreign = PlainPostgres::init(&account, &directory, port)?;
+    let before = DirSnapshot::of(&directory)?;
     member.start()?;
 
     let new = cluster.wait_primary_other_than(&old, WITHIN).await?;
     let shown = format!("postgres.data_dir = {}", directory.display());
     let words = [shown.as_str(), mine.as_str(), "move it away"];
     cluster
-        .shows(&old, ("failed", "data_foreign"), &words)
+        .wait_for_member_state(&old, ("failed", "data_foreign"), &words)
         .await?;
-    cluster.goes_on(&new).await?;
+    cluster.assert_writable(&new).await?;
     tokio::time::sleep(QUIET).await;
-    before.is_unchanged(&directory)?;
+    before.assert_unchanged(&directory)?;
     assert!(cluster.member(&old)?.postgres_processes().is_empty());
 
     let member = cluster.member_mut(&old)?;
     member.stop(WITHIN).await?;
-    before.is_unchanged(&directory)?;
+    before.assert_unchanged(&directory)?;
     drop(foreign);
     std::fs::remove_dir_all(&directory)?;
     std::fs::rename(&aside, &directory)?;
     member.start()?;
-    cluster.is_whole(2).await?;
+    cluster.wait_recovered(2).await?;
     cluster.finish();
     Ok(())
 }
@@ -225,32 +231,34 @@ async fn data_directories_of_different_clusters_at_formation() -> anyhow::Result
     for index in 0..2 {
         let directory = cluster.members[index].postgres_directory();
         let port = cluster.ports.take()?;
-        let plain = Plain::init(&cluster.account, &directory, port)?;
-        let before = Footprint::of(&directory)?;
+        let plain = PlainPostgres::init(&cluster.account, &directory, port)?;
+        let before = DirSnapshot::of(&directory)?;
         found.push((plain, before, directory));
     }
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     for member in &cluster.members {
         let reason = "system_identifiers_differ";
         let words = ["n1", "n2", "different clusters", "move the wrong one away"];
         let at = member.addresses.raft;
-        let ctl = cluster.ctl().through(&at.to_string());
-        cluster.waits_for(at, reason, &words[..2]).await?;
-        said_in_one_line(&ctl.done(&["status"]).await?.stdout, reason, &words)?;
+        let ctl = cluster.ctl().with_endpoint(&at.to_string());
+        cluster
+            .wait_for_formation_reason(at, reason, &words[..2])
+            .await?;
+        assert_status_line(&ctl.run_ok(&["status"]).await?.stdout, reason, &words)?;
     }
     tokio::time::sleep(QUIET).await;
-    cluster.members[2].formed_nothing()?;
+    cluster.members[2].assert_not_bootstrapped()?;
     for member in &mut cluster.members {
         assert!(member.is_up(), "{} gave up", member.name);
         member.stop(WITHIN).await?;
     }
     for (plain, before, directory) in found {
-        before.is_unchanged(&directory)?;
+        before.assert_unchanged(&directory)?;
         drop(plain);
         std::fs::rename(&directory, directory.with_file_name("elsewhere"))?;
     }
-    cluster.restart_fallen()?;
-    cluster.is_whole(1).await?;
+    cluster.restart_stopped()?;
+    cluster.wait_recovered(1).await?;
     cluster.finish();
     Ok(())
 }
@@ -259,30 +267,30 @@ async fn data_directories_of_different_clusters_at_formation() -> anyhow::Result
 /// member is affected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_disk_is_full_while_cloning() -> anyhow::Result<()> {
-    if let Some(reason) = scratch::obstacle() {
-        skip::say("the_disk_is_full_while_cloning", reason);
+    if let Some(reason) = scratch::mount_unavailable_reason() {
+        skip::report("the_disk_is_full_while_cloning", reason);
         return Ok(());
     }
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
     let mount = cluster.scratch.path().join("small");
-    cluster.account.directory(&mount, 0o700)?;
-    let disk = SmallDisk::over(&mount, 10)?;
-    cluster.account.own(&mount)?;
+    cluster.account.create_dir(&mount, 0o700)?;
+    let disk = SmallDisk::mount_tmpfs(&mount, 10)?;
+    cluster.account.chown(&mount)?;
     let directory = mount.join("postgres");
     // n1 makes the first data directory.
     cluster.members[2].set_flag("--pg-data-dir", &shown(&directory));
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let words = ["ran out of disk space", "enlarge the disk"];
     cluster
-        .shows("n3", ("cloning", "job_failed"), &words)
+        .wait_for_member_state("n3", ("cloning", "job_failed"), &words)
         .await?;
     assert!(cluster.members[2].is_up());
-    cluster.goes_on("n3").await?;
+    cluster.assert_writable("n3").await?;
     let copied = directory.join("PG_VERSION").exists();
     assert!(!copied, "half a copy is in {}", directory.display());
 
     disk.grow(2000)?;
-    cluster.is_whole(1).await?;
+    cluster.wait_recovered(1).await?;
     cluster.members[2].stop(WITHIN).await?;
     cluster.finish();
     Ok(())

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use anyhow::ensure;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, wait};
 
 use crate::backup::{PROGRAM, backed_up};
@@ -39,8 +39,8 @@ async fn damaged_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<(
     port.run("CREATE TABLE kept (n int) WITH (autovacuum_enabled = off); INSERT INTO kept SELECT generate_series(1, 10000)").await?;
     port.run("VACUUM FREEZE kept").await?;
     let file: String = port.value("SELECT pg_relation_filepath('kept')").await?;
-    ctl.done(&["checkpoint"]).await?;
-    ctl.done(&["restart", &replica, "--yes"]).await?;
+    ctl.run_ok(&["checkpoint"]).await?;
+    ctl.run_ok(&["restart", &replica, "--yes"]).await?;
 
     // PostgreSQL itself finds it.
     damage(&cluster, &replica, &file)?;
@@ -124,10 +124,10 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
 
     // A power loss tears a page, and the host returns without the tablespace. Three failed starts
     // would cause a re-clone.
-    cluster.member_mut(&replica)?.kill(Part::Node)?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
     damage(&cluster, &replica, &file)?;
     fs::rename(&mounted, &unmounted)?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     wait::until("four refused starts", WITHIN, || async {
         let log = cluster.member(&replica)?.log_text();
         ensure!(log.matches("PostgreSQL cannot be started").count() > 3);
@@ -137,7 +137,7 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
     until_told(&ctl, &["status"], &["a tablespace is missing", &version]).await?;
     fs::rename(&unmounted, &mounted)?;
     cluster.wait_healthy(WITHIN).await?;
-    ctl.done(&["verify", &replica]).await?;
+    ctl.run_ok(&["verify", &replica]).await?;
 
     // A file that cannot be opened leaves the result unknown.
     let quiet: String = port
@@ -166,11 +166,11 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
     // The tablespace disappears under a running server, and is lost.
     fs::rename(&mounted, &unmounted)?;
     until_told(&ctl, &["status"], &["missing files", "disk is mounted"]).await?;
-    cluster.member_mut(&replica)?.kill(Part::Node)?;
-    cluster.restart_fallen()?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
+    cluster.restart_stopped()?;
     until_told(&ctl, &["status"], &["a tablespace is missing"]).await?;
-    ctl.done(&["reinit", &replica, "--yes"]).await?;
-    ctl.done(&["verify", &replica]).await?;
+    ctl.run_ok(&["reinit", &replica, "--yes"]).await?;
+    ctl.run_ok(&["verify", &replica]).await?;
     cluster.finish();
     Ok(())
 }

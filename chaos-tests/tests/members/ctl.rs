@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pgha_harness::http::Metrics;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::status::HistoryEntry;
 use pgha_harness::status::Status;
 use pgha_harness::{Cluster, Member, http, wait};
@@ -22,7 +22,10 @@ async fn every_member_tells_the_same_and_settings_are_whole() -> anyhow::Result<
         // Members may receive the last report at different times.
         let status = wait::until("the same view", WITHIN, || async {
             let status: Status = ctl.json(&["status"]).await?;
-            anyhow::ensure!(status.ailment(&cluster.names()).is_none(), "{status:?}");
+            anyhow::ensure!(
+                status.unhealthy_reason(&cluster.names()).is_none(),
+                "{status:?}"
+            );
             Ok(status)
         })
         .await?;
@@ -41,7 +44,7 @@ async fn every_member_tells_the_same_and_settings_are_whole() -> anyhow::Result<
     parameters_reach_postgresql(&cluster).await?;
     usage_errors(&cluster).await?;
     health_checks(&cluster, &primary).await?;
-    let doctor = cluster.ctl().done(&["doctor"]).await?;
+    let doctor = cluster.ctl().run_ok(&["doctor"]).await?;
     assert!(!doctor.stdout.is_empty());
     sessions_and_monitoring(&cluster).await?;
     cluster.finish();
@@ -53,7 +56,7 @@ async fn psql_on_a_member_uses_the_generated_password() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(pgha_harness::ClusterOptions::new(1)).await?;
     let (ctl, directory) = (cluster.ctl(), &cluster.members[0].directory);
     let psql = async |arguments: &[&str]| {
-        let mut command = tokio::process::Command::new(&ctl.program);
+        let mut command = tokio::process::Command::new(&ctl.binary);
         command.args([
             "--endpoint",
             &ctl.endpoints[0],
@@ -62,7 +65,10 @@ async fn psql_on_a_member_uses_the_generated_password() -> anyhow::Result<()> {
             "SELECT current_user",
         ]);
         command.args(arguments).env("PGHA_DATA_DIR", directory);
-        command.output().await.map(pgha_harness::ctl::Answer::from)
+        command
+            .output()
+            .await
+            .map(pgha_harness::ctl::CommandOutput::from)
     };
     assert!(
         psql(&[])
@@ -98,7 +104,7 @@ async fn sessions_and_monitoring(cluster: &Cluster) -> anyhow::Result<()> {
         (&["--read-only", "--user"], "t\n"),
     ] {
         let arguments = [&["psql"], place, &["postgres"], &asks].concat();
-        let answer = cluster.ctl().done(&arguments).await?;
+        let answer = cluster.ctl().run_ok(&arguments).await?;
         assert_eq!(answer.stdout, expected, "{place:?}");
     }
     // A replica that has just started reports no lag yet.
@@ -115,14 +121,18 @@ async fn sessions_and_monitoring(cluster: &Cluster) -> anyhow::Result<()> {
     assert!(answer.stdout.starts_with("PGHA WARNING - "), "{answer:?}");
     assert_eq!(answer.stdout.lines().count(), 1, "{answer:?}");
     assert_eq!(answer.stderr, "");
-    let topology = cluster.ctl().done(&["topology"]).await?.stdout;
+    let topology = cluster.ctl().run_ok(&["topology"]).await?.stdout;
     assert_eq!(topology.matches("- n").count(), 2, "{topology}");
     told(&cluster.ctl(), &["doctor"], &["ok       links: "]).await?;
     let archive = cluster.members[0].directory.join("report.tar.gz");
     let archive = archive.to_string_lossy();
     let written: serde_json::Value = cluster.ctl().json(&["bundle", &archive]).await?;
     assert_eq!(written["missing"], serde_json::json!([]), "{written}");
-    let nowhere = cluster.ctl().through("127.0.0.1:1").run(&["check"]).await?;
+    let nowhere = cluster
+        .ctl()
+        .with_endpoint("127.0.0.1:1")
+        .run(&["check"])
+        .await?;
     assert_eq!(nowhere.code, 3, "{nowhere:?}");
     assert!(nowhere.stdout.starts_with("PGHA UNKNOWN - "), "{nowhere:?}");
     Ok(())
@@ -131,7 +141,7 @@ async fn sessions_and_monitoring(cluster: &Cluster) -> anyhow::Result<()> {
 async fn settings_change_as_a_whole(cluster: &Cluster) -> anyhow::Result<()> {
     let ctl = cluster.ctl();
     let show = ["--output", "json", "settings", "show"];
-    let before = ctl.done(&show).await?.stdout;
+    let before = ctl.run_ok(&show).await?.stdout;
     for (bad, word) in [
         ("lease_ms=500", "lease_ms"),
         ("max_lag_on_failover=much", "much"),
@@ -143,7 +153,7 @@ async fn settings_change_as_a_whole(cluster: &Cluster) -> anyhow::Result<()> {
         ),
     ] {
         refuses(cluster, &["proxy.hold_ms=7000", bad], &[word]).await?;
-        let now = ctl.done(&show).await?.stdout;
+        let now = ctl.run_ok(&show).await?.stdout;
         assert_eq!(now, before, "{bad} was refused, but something changed");
     }
     set(cluster, &["proxy.hold_ms=7000", "read.max_lag=8MiB"]).await?;
@@ -156,7 +166,7 @@ async fn settings_change_as_a_whole(cluster: &Cluster) -> anyhow::Result<()> {
 async fn parameters_reach_postgresql(cluster: &Cluster) -> anyhow::Result<()> {
     set(cluster, &["postgres.parameters.work_mem=7MB"]).await?;
     // By then every member has it, whichever one is asked.
-    cluster.ctl().done(&["wait"]).await?;
+    cluster.ctl().run_ok(&["wait"]).await?;
     for name in cluster.names() {
         let direct = cluster.direct(&name)?;
         let value: String = direct.value("SELECT current_setting('work_mem')").await?;
@@ -182,7 +192,7 @@ async fn usage_errors(cluster: &Cluster) -> anyhow::Result<()> {
     ] {
         assert_eq!(ctl.run(wrong).await?.code, 2, "{wrong:?}");
     }
-    let nobody = ctl.through("127.0.0.1:9");
+    let nobody = ctl.with_endpoint("127.0.0.1:9");
     assert_eq!(nobody.run(&["status"]).await?.code, 3);
     let second = pgha_harness::ctl::Ctl {
         endpoints: [vec!["127.0.0.1:9".to_owned()], ctl.endpoints.clone()].concat(),
@@ -222,7 +232,7 @@ async fn health_checks(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
                 member.name, answer.body
             );
             for method in ["HEAD", "OPTIONS"] {
-                let asked = http::ask(method, None, member.addresses.http, path).await?;
+                let asked = http::send_request(method, None, member.addresses.http, path).await?;
                 assert_eq!(asked.status, code, "{} {method} {path}", member.name);
             }
         }
@@ -249,8 +259,8 @@ async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
         Ok(metrics)
     })
     .await?;
-    let mut documented = http::documented()?;
-    let statistics = http::statistics()?;
+    let mut documented = http::documented_metrics()?;
+    let statistics = http::documented_statistics()?;
     let (metrics, told): (Metrics, Metrics) = metrics
         .into_iter()
         .partition(|(name, _)| documented.contains_key(name));
@@ -295,7 +305,7 @@ async fn history_and_explanation_outlive_the_old_primary() -> anyhow::Result<()>
     let first = cluster.history().await?;
     assert_eq!(first.len(), 1, "{first:?}");
     let member = cluster.member_mut(&old)?;
-    member.kill(Part::Node)?;
+    member.kill(Component::Node)?;
     let directory = member.directory.clone();
     std::fs::remove_dir_all(&directory)?;
     let new = cluster.wait_primary_other_than(&old, WITHIN).await?;
@@ -347,7 +357,7 @@ async fn without_a_quorum_status_works_and_changes_are_refused() -> anyhow::Resu
     let mut cluster = Cluster::start(3).await?;
     let primary = cluster.primary().await?;
     for name in others(&cluster, &primary) {
-        cluster.member_mut(&name)?.kill(Part::Node)?;
+        cluster.member_mut(&name)?.kill(Component::Node)?;
     }
     let lost = until_no_quorum(&cluster, &primary).await?;
     assert_eq!(lost.raft.leader, None);
@@ -359,7 +369,7 @@ async fn without_a_quorum_status_works_and_changes_are_refused() -> anyhow::Resu
     let direct = cluster.direct(&primary)?;
     until_value(&direct, "SELECT pg_is_in_recovery()", &true).await?;
     let ctl = cluster.ctl_of(&primary)?;
-    ctl.done(&["history"]).await?;
+    ctl.run_ok(&["history"]).await?;
     for change in [
         &["switchover", "--yes"][..],
         &["switchover", "--to", "n9", "--yes"],
@@ -369,6 +379,6 @@ async fn without_a_quorum_status_works_and_changes_are_refused() -> anyhow::Resu
         assert_eq!(answer.code, 1, "{change:?}: {answer:?}");
         assert!(answer.stderr.contains("quorum"), "{answer:?}");
     }
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     ends_whole(cluster).await
 }

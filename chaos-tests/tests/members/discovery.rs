@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use anyhow::Context;
-use pgha_harness::cluster::FORMED_WITHIN;
+use pgha_harness::cluster::FORMATION_TIMEOUT;
 use pgha_harness::netns::{self, Network, RAFT};
 use pgha_harness::options::Addresses;
 use pgha_harness::status::{MemberStatus, Status};
@@ -49,7 +49,7 @@ fn resolves_to(cluster: &Cluster, members: &[usize]) -> anyhow::Result<()> {
         addresses.extend([second_address(*index)?, Network::address(*index)]);
     }
     for host in 0..cluster.members.len() {
-        network.resolve(host, NAME, &addresses)?;
+        network.set_dns(host, NAME, &addresses)?;
     }
     Ok(())
 }
@@ -69,19 +69,23 @@ async fn all_serve(cluster: &Cluster) -> anyhow::Result<Status> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> anyhow::Result<()> {
-    if netns::skipped("members_find_each_other_by_a_name_and_again_after_all_have_moved") {
+    if netns::skip_if_unavailable(
+        "members_find_each_other_by_a_name_and_again_after_all_have_moved",
+    ) {
         return Ok(());
     }
     let mut cluster = hosts(4, 3)?;
     // A DNS server may return only some of the addresses at a time.
     resolves_to(&cluster, &[0, 1])?;
     let mut later = cluster.members.pop().context("the fourth")?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let third = cluster.members[2].addresses.raft;
     let some = ["db:7400 leads to 2 of the 3 members that are expected: n1, n2"];
-    cluster.waits_for(third, "peer_missing", &some).await?;
+    cluster
+        .wait_for_formation_reason(third, "peer_missing", &some)
+        .await?;
     resolves_to(&cluster, &[1, 2])?;
-    let formed = cluster.wait_healthy(FORMED_WITHIN).await?;
+    let formed = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     let port = cluster.read_write("n1")?;
     port.run("CREATE TABLE kept AS SELECT 1 AS i").await?;
 
@@ -105,7 +109,7 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
         member.addresses = Addresses::in_namespace(MOVED + index);
     }
     resolves_to(&cluster, &[MOVED, MOVED + 1, MOVED + 2, MOVED + 3])?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let moved = all_serve(&cluster).await?;
     assert_eq!(moved.cluster_id, formed.cluster_id);
     let port = cluster.read_write("n4")?;
@@ -118,7 +122,7 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Result<()> {
-    if netns::skipped("a_name_that_leads_to_too_few_or_to_two_clusters_is_told") {
+    if netns::skip_if_unavailable("a_name_that_leads_to_too_few_or_to_two_clusters_is_told") {
         return Ok(());
     }
     let mut cluster = hosts(3, 3)?;
@@ -130,21 +134,25 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
     }
     let few = ["db:7400 leads to 2 of the 3 members that are expected: n1, n2"];
     for index in [0, 1] {
-        cluster.waits_for(at[index], "peer_missing", &few).await?;
+        cluster
+            .wait_for_formation_reason(at[index], "peer_missing", &few)
+            .await?;
     }
     resolves_to(&cluster, &[])?;
     let unknown = ["db:7400 cannot be resolved"];
-    cluster.waits_for(at[0], "peer_missing", &unknown).await?;
+    cluster
+        .wait_for_formation_reason(at[0], "peer_missing", &unknown)
+        .await?;
 
     // Each of them forms a cluster of its own.
     for index in [0, 1] {
         cluster.members[index].stop(WITHIN).await?;
         cluster.members[index].set_flag("--expect", "1");
         let network = cluster.network.as_ref().context("no network")?;
-        network.resolve(index, NAME, &[Network::address(index)])?;
+        network.set_dns(index, NAME, &[Network::address(index)])?;
         cluster.members[index].start()?;
-        let ctl = cluster.ctl().through(&at[index].to_string());
-        ctl.done(&["--timeout", "60", "wait"]).await?;
+        let ctl = cluster.ctl().with_endpoint(&at[index].to_string());
+        ctl.run_ok(&["--timeout", "60", "wait"]).await?;
     }
     resolves_to(&cluster, &[0, 1, 2])?;
     cluster.members[2].start()?;
@@ -153,7 +161,9 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
         "10.77.0.2:7400",
         "belong to different clusters",
     ];
-    cluster.waits_for(at[2], "foreign_cluster", &two).await?;
+    cluster
+        .wait_for_formation_reason(at[2], "foreign_cluster", &two)
+        .await?;
     assert!(!cluster.members[2].postgres_directory().exists());
     cluster.finish();
     Ok(())
@@ -162,12 +172,12 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
 /// A member must advertise an address, which it derives from the name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_that_leads_nowhere_is_told_at_the_start() -> anyhow::Result<()> {
-    if netns::skipped("a_name_that_leads_nowhere_is_told_at_the_start") {
+    if netns::skip_if_unavailable("a_name_that_leads_nowhere_is_told_at_the_start") {
         return Ok(());
     }
     let cluster = hosts(1, 3)?;
     let refused = run_as(&cluster, &cluster.members[0]).await?;
-    refused.ends_with(2, &["db:7400 cannot be resolved", "--advertise"])?;
+    refused.assert_fatal_error(2, &["db:7400 cannot be resolved", "--advertise"])?;
     cluster.finish();
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use pgha_harness::loop_disk::LoopDisk;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::scratch::{self, SmallDisk};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, http, plain, process, skip, wait};
@@ -25,7 +25,9 @@ const GROW: &str = "INSERT INTO big SELECT n, repeat('x', 1000) FROM generate_se
 /// Members that each have all of their files on a disk of their own, with the tables `big` and
 /// `kept`. `None` where this host cannot mount one.
 async fn on_small_disks(test: &str, options: ClusterOptions) -> anyhow::Result<Option<Cluster>> {
-    on_disks(test, options, |path| SmallDisk::over(path, MEBIBYTES))
+    on_disks(test, options, |path| {
+        SmallDisk::mount_tmpfs(path, MEBIBYTES)
+    })
 }
 
 fn on_disks(
@@ -33,25 +35,25 @@ fn on_disks(
     options: ClusterOptions,
     mount_disk: fn(&Path) -> anyhow::Result<SmallDisk>,
 ) -> anyhow::Result<Option<Cluster>> {
-    if let Some(reason) = scratch::obstacle() {
-        skip::say(test, reason);
+    if let Some(reason) = scratch::mount_unavailable_reason() {
+        skip::report(test, reason);
         return Ok(None);
     }
     // So much writing keeps the processors busy, and must not cause a failover.
     let mut cluster = Cluster::prepare(options.initial("lease_ms", 4_000))?;
     for name in cluster.names() {
         let mount = cluster.scratch.path().join(format!("{name}-disk"));
-        cluster.account.directory(&mount, 0o700)?;
+        cluster.account.create_dir(&mount, 0o700)?;
         let small = match mount_disk(&mount) {
             Ok(small) => small,
             Err(error) => {
-                skip::say(test, format!("{error:#}"));
+                skip::report(test, format!("{error:#}"));
                 cluster.finish();
                 return Ok(None);
             }
         };
         cluster.disks.push((name.clone(), small));
-        cluster.account.own(&mount)?;
+        cluster.account.chown(&mount)?;
         let member = cluster.member_mut(&name)?;
         member.directory = mount.join(&name);
         member.set_flag("--data-dir", &shown(&member.directory.clone()));
@@ -61,7 +63,7 @@ fn on_disks(
 }
 
 async fn begin(cluster: &mut Cluster) -> anyhow::Result<Target> {
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await?;
     let port = cluster.read_write(&cluster.primary().await?)?;
     // If autovacuum truncated `big`, a replica that restarts would need space to replay the earlier
@@ -217,7 +219,7 @@ async fn full_is_not_down() -> anyhow::Result<()> {
         "7000",
     )
     .await?;
-    cluster.member_mut(&primary)?.kill(Part::Node)?;
+    cluster.member_mut(&primary)?.kill(Component::Node)?;
     cluster.wait_primary_other_than(&primary, WITHIN).await?;
     ensure!(cluster.primary().await? == roomy);
     cluster.read_write(&roomy)?.run(GROW).await?;
@@ -235,7 +237,7 @@ async fn what_is_not_read_does_not_fill_a_disk() -> anyhow::Result<()> {
     let [primary, away, _] = primary_first(&cluster).await?;
     port.run("SELECT pg_create_physical_replication_slot('forgotten', true)")
         .await?;
-    cluster.member_mut(&away)?.kill(Part::Node)?;
+    cluster.member_mut(&away)?.kill(Component::Node)?;
     write_wal(&port, 5).await?;
     until_told(
         &cluster.ctl(),
@@ -289,7 +291,7 @@ async fn an_archive_that_is_away_does_not_fill_a_disk() -> anyhow::Result<()> {
         return Ok(());
     };
     let repository = cluster.scratch.path().join("repository");
-    cluster.account.directory(&repository, 0o700)?;
+    cluster.account.create_dir(&repository, 0o700)?;
     crate::backup::backs_up(&mut cluster.members[0], &shown(&repository));
     let port = begin(&mut cluster).await?;
     until_told(&cluster.ctl(), &["doctor"], &["WAL and backups arrive"]).await?;
@@ -338,7 +340,7 @@ async fn writes_return_when_an_archive_command_is_mended() -> anyhow::Result<()>
     .await?;
     fs::write(mended, "")?;
     // PostgreSQL tries the command again after a minute, or when it is woken.
-    cluster.ctl().done(&["reload"]).await?;
+    cluster.ctl().run_ok(&["reload"]).await?;
     writer.abort();
     wait::until("writes", WITHIN, || port.run(GROW)).await?;
     is_undisturbed(&cluster).await?;
@@ -368,7 +370,7 @@ async fn fill_with_tables(port: &Target, count: u32) -> anyhow::Result<i64> {
 async fn space_that_xfs_preallocates_counts_as_free() -> anyhow::Result<()> {
     let test = "space_that_xfs_preallocates_counts_as_free";
     let Some(mut cluster) = on_disks(test, ClusterOptions::new(1), |at| {
-        SmallDisk::xfs_over(at, 1024)
+        SmallDisk::mount_xfs(at, 1024)
     })?
     else {
         return Ok(());
@@ -385,7 +387,7 @@ async fn space_that_xfs_preallocates_counts_as_free() -> anyhow::Result<()> {
     let file: String = port.value("SELECT pg_relation_filepath('kept')").await?;
     let mut preallocate = Command::new("fallocate");
     preallocate.args(["--keep-size", "--length", "220MiB"]);
-    process::done(preallocate.arg(member.postgres_directory().join(file)))?;
+    process::run_ok(preallocate.arg(member.postgres_directory().join(file)))?;
     wait::until("the sidecar's count", WITHIN, || async {
         let metrics = http::get(member.addresses.http, "/metrics").await?.body;
         let line = metrics
@@ -462,7 +464,9 @@ async fn a_writer_that_outruns_checkpoints_is_cancelled() -> anyhow::Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_free_space_the_reserve_is_visible_and_harmless() -> anyhow::Result<()> {
     let test = "with_free_space_the_reserve_is_visible_and_harmless";
-    let Some(mut cluster) = on_disks(test, ClusterOptions::new(1), |at| SmallDisk::over(at, 8192))?
+    let Some(mut cluster) = on_disks(test, ClusterOptions::new(1), |at| {
+        SmallDisk::mount_tmpfs(at, 8192)
+    })?
     else {
         return Ok(());
     };
@@ -481,9 +485,9 @@ async fn with_free_space_the_reserve_is_visible_and_harmless() -> anyhow::Result
         .await?
     {
         let target = cluster.scratch.path().join("target");
-        cluster.account.directory(&target, 0o700)?;
-        let _small = SmallDisk::over(&target, 4)?;
-        cluster.account.own(&target)?;
+        cluster.account.create_dir(&target, 0o700)?;
+        let _small = SmallDisk::mount_tmpfs(&target, 4)?;
+        cluster.account.chown(&target)?;
         let (host, number) = (port.address.ip(), port.address.port());
         let mut backup = tokio::process::Command::new(plain::binaries()?.join("pg_basebackup"));
         backup.args([
@@ -504,8 +508,8 @@ async fn with_free_space_the_reserve_is_visible_and_harmless() -> anyhow::Result
 /// The Raft store hangs with the data, and processes that wait for the disk cannot be killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_whose_disk_hangs_is_replaced_and_rejoins() -> anyhow::Result<()> {
-    if let Some(reason) = LoopDisk::obstacle() {
-        skip::say("a_primary_whose_disk_hangs_is_replaced_and_rejoins", reason);
+    if let Some(reason) = LoopDisk::unavailable_reason() {
+        skip::report("a_primary_whose_disk_hangs_is_replaced_and_rejoins", reason);
         return Ok(());
     }
     let mut options = ClusterOptions::new(3).flag("--primary-hang-ms", "4000");

@@ -97,7 +97,7 @@ async fn endure(
         match event {
             Event::Switchover => cluster
                 .ctl()
-                .done(&["switchover", "--yes"])
+                .run_ok(&["switchover", "--yes"])
                 .await
                 .map(drop)?,
             Event::Failover => {
@@ -105,7 +105,7 @@ async fn endure(
                 lose(cluster, &primary).await?;
             }
         }
-        cluster.restart_fallen()?;
+        cluster.restart_stopped()?;
         all_go_on(&port(cluster)?, count).await?;
         cluster.wait_healthy(WITHIN).await?;
     }
@@ -177,7 +177,7 @@ async fn drivers_see_of_a_switchover_what_the_page_says() -> anyhow::Result<()> 
         (TOKIO_POSTGRES, &encrypted),
     ] {
         match obstacle(driver, Path::new(PYTHON)) {
-            Some(packages) => skip::say(driver.0, packages),
+            Some(packages) => skip::report(driver.0, packages),
             None => {
                 let started = Clients::start(driver, ports, EACH, 1000, Path::new(PYTHON))?;
                 clients.push((started, EACH));
@@ -200,7 +200,7 @@ async fn every_driver_sees_what_the_page_says() -> anyhow::Result<()> {
     let python = match python_with_wheels().await {
         Ok(python) => python,
         Err(why) => {
-            skip::say("the drivers of PyPI", format!("{why:#}"));
+            skip::report("the drivers of PyPI", format!("{why:#}"));
             PYTHON.into()
         }
     };
@@ -234,7 +234,7 @@ async fn every_driver_sees_what_the_page_says() -> anyhow::Result<()> {
         let mut clients = Vec::new();
         for driver in DRIVERS {
             if let Some(packages) = obstacle(driver, &python) {
-                skip::say(driver.0, packages);
+                skip::report(driver.0, packages);
                 continue;
             }
             for (ports, count) in [&plain, &encrypted, &pooled].into_iter().zip(SHARES) {

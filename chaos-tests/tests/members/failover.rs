@@ -6,9 +6,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::trial::Fault;
-use pgha_harness::trial::{self, Alone, survive};
+use pgha_harness::trial::{self, NoExtraClients, assert_survives};
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
 use crate::helpers::{
@@ -21,7 +21,7 @@ const FROZEN: Duration = Duration::from_secs(20);
 
 async fn endure(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<()> {
     for (writer, fault) in (1..).zip(faults) {
-        survive(cluster, *fault, writer, &mut Alone).await?;
+        assert_survives(cluster, *fault, writer, &mut NoExtraClients).await?;
     }
     Ok(())
 }
@@ -37,7 +37,7 @@ async fn frozen_processes() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_network() -> anyhow::Result<()> {
-    if netns::skipped("a_cut_network") {
+    if netns::skip_if_unavailable("a_cut_network") {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
@@ -51,7 +51,10 @@ async fn a_cut_network() -> anyhow::Result<()> {
 async fn a_directory_that_was_removed_in_part_is_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
     let replica = Fault::ReplicaRemoved.victim(&cluster).await?;
-    let postmaster = cluster.member(&replica)?.part(Part::Postmaster)?.remove(0);
+    let postmaster = cluster
+        .member(&replica)?
+        .processes_of(Component::Postmaster)?
+        .remove(0);
     let directory = cluster.member(&replica)?.postgres_directory();
     std::fs::remove_dir_all(directory.join("global"))?;
     std::fs::remove_file(directory.join("PG_VERSION"))?;
@@ -66,25 +69,25 @@ async fn a_directory_that_was_removed_in_part_is_replaced() -> anyhow::Result<()
 /// report it (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_removed_directory_alone_had_is_told() -> anyhow::Result<()> {
-    if netns::skipped("what_a_removed_directory_alone_had_is_told") {
+    if netns::skip_if_unavailable("what_a_removed_directory_alone_had_is_told") {
         return Ok(());
     }
     let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
     cut_streams(&cluster, &[(&primary, &one), (&primary, &other)])?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     cluster.member(&primary)?.remove_postgres_directory()?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     cluster.network.as_ref().context("no namespaces")?.heal()?;
     cluster.wait_healthy(WITHIN).await?;
     let record = load.stop().await?;
     is_whole(&cluster).await?;
     let survivor = cluster.direct(&cluster.primary().await?)?;
     let present = checker::read_rows(&survivor).await?;
-    let verdict = checker::judge(&record.attempts, &present)?;
+    let verdict = checker::check(&record.attempts, &present)?;
     assert!(verdict.lost.len() >= 30, "{} rows", verdict.lost.len());
-    trial::judge(&cluster, record, false).await?;
+    trial::check_rows(&cluster, record, false).await?;
     let journal = cluster.history().await?;
     let told = journal.iter().any(|entry| entry.lost_final == Some(true));
     assert!(told, "{journal:#?}");
@@ -100,12 +103,12 @@ async fn two_are_back_after_all_were_gone() -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
     for member in &mut cluster.members {
-        member.kill(Part::Node)?;
+        member.kill(Component::Node)?;
     }
     for name in others(&cluster, &primary) {
         cluster.member_mut(&name)?.start()?;
     }
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     assert_ne!(cluster.primary().await?, primary);
     cluster.member_mut(&primary)?.start()?;
     judge_load(&cluster, load, false).await?;
@@ -125,8 +128,8 @@ async fn a_primary_that_cannot_be_started_again() -> anyhow::Result<()> {
     let settings = data.join("pgha.conf");
     std::fs::remove_file(&settings)?;
     std::fs::create_dir_all(settings.join("in the way"))?;
-    cluster.member_mut(&primary)?.kill(Part::Postmaster)?;
-    load.advance(30, WITHIN).await?;
+    cluster.member_mut(&primary)?.kill(Component::Postmaster)?;
+    load.wait_for_rows(30, WITHIN).await?;
     assert_ne!(cluster.primary().await?, primary);
     match std::fs::remove_dir_all(&settings) {
         // The member was re-cloned meanwhile, and the obstruction was moved aside with the old
@@ -146,8 +149,11 @@ async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(options).await?;
     let primary = cluster.primary().await?;
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
-    let frozen = cluster.member(&primary)?.part(Part::Postmaster)?.remove(0);
-    cluster.member(&primary)?.freeze(Part::Postmaster)?;
+    let frozen = cluster
+        .member(&primary)?
+        .processes_of(Component::Postmaster)?
+        .remove(0);
+    cluster.member(&primary)?.freeze(Component::Postmaster)?;
     // Any member may become primary; on the same host it is a new PostgreSQL process.
     wait::until_true("the frozen one to be ended", WITHIN, || {
         !frozen.is_running()
@@ -155,7 +161,7 @@ async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
     .await?;
     let port = cluster.read_write(&primary)?;
     wait::until("new clients are let in", WITHIN, || port.run("SELECT 1")).await?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     judge_load(&cluster, load, false).await?;
     let log = cluster.member(&primary)?.log_text();
     assert!(log.contains("no new client is let in"), "{log}");
@@ -192,18 +198,18 @@ async fn a_replica_gets_what_only_a_spared_one_has() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [primary, next, spared] = primary_first(&cluster).await?;
     let spare = ["member", "set", &spared, "priority=0"];
-    cluster.ctl().done(&spare).await?;
+    cluster.ctl().run_ok(&spare).await?;
 
     let session = cluster.direct(&primary)?.connect(WITHIN).await?;
     session.run("CREATE TABLE rows (i int, text text)").await?;
-    cluster.member(&next)?.freeze(Part::Postgres)?;
+    cluster.member(&next)?.freeze(Component::Postgres)?;
     session.run(ROWS).await?;
     let end = "SELECT pg_current_wal_flush_lsn()::text";
     let end: String = session.value(end).await?;
     let has_all = format!("SELECT pg_last_wal_receive_lsn() >= '{end}'");
     until_value(&cluster.direct(&spared)?, &has_all, &true).await?;
-    cluster.member_mut(&primary)?.kill(Part::Node)?;
-    cluster.member(&next)?.thaw(Part::Postgres)?;
+    cluster.member_mut(&primary)?.kill(Component::Node)?;
+    cluster.member(&next)?.thaw(Component::Postgres)?;
 
     let elected = cluster.wait_primary_other_than(&primary, WITHIN).await?;
     ensure!(elected == next, "{elected} may not lead");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use pgha_core::Lsn;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::sql::Target;
 use pgha_harness::status::HistoryEntry;
@@ -140,7 +140,7 @@ async fn twin_returns(mut cluster: Cluster, twin: &str, row: Lsn) -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_double_failover_makes_no_twins() -> anyhow::Result<()> {
-    if netns::skipped("a_double_failover_makes_no_twins") {
+    if netns::skip_if_unavailable("a_double_failover_makes_no_twins") {
         return Ok(());
     }
     let mut cluster = cluster().await?;
@@ -149,7 +149,7 @@ async fn a_double_failover_makes_no_twins() -> anyhow::Result<()> {
     cut_streams(&cluster, &[(&one, &other)])?;
     let twin = lose(&mut cluster, &first).await?;
     let row = write_private(&cluster, &twin).await?;
-    cluster.member_mut(&twin)?.kill(Part::Node)?;
+    cluster.member_mut(&twin)?.kill(Component::Node)?;
     cluster.member_mut(&first)?.start()?;
     let next = cluster.wait_primary_other_than(&twin, WITHIN).await?;
     let direct = cluster.direct(&next)?;
@@ -159,7 +159,7 @@ async fn a_double_failover_makes_no_twins() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
-    if netns::skipped("a_frozen_history_is_not_followed") {
+    if netns::skip_if_unavailable("a_frozen_history_is_not_followed") {
         return Ok(());
     }
     let mut cluster = cluster().await?;
@@ -182,9 +182,11 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
     };
     if !history(&behind)?.exists() {
         let text = std::fs::read(history(&twin)?)?;
-        cluster.account.file(&history(&behind)?, &text, 0o600)?;
+        cluster
+            .account
+            .write_file(&history(&behind)?, &text, 0o600)?;
     }
-    cluster.member_mut(&twin)?.kill(Part::Node)?;
+    cluster.member_mut(&twin)?.kill(Component::Node)?;
     // The first primary keeps its vote, but has no data to be promoted with.
     cluster.member(&first)?.remove_postgres_directory()?;
     cluster.member_mut(&first)?.start()?;
@@ -206,7 +208,7 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
 /// proves nothing. Its lost WAL follows from where its own history diverged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
-    if netns::skipped("a_promotion_by_hand_hides_no_tail") {
+    if netns::skip_if_unavailable("a_promotion_by_hand_hides_no_tail") {
         return Ok(());
     }
     let cluster = cluster().await?;
@@ -245,7 +247,7 @@ async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
 /// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_of_a_promotion_by_hand_are_not_read() -> anyhow::Result<()> {
-    if netns::skipped("rows_of_a_promotion_by_hand_are_not_read") {
+    if netns::skip_if_unavailable("rows_of_a_promotion_by_hand_are_not_read") {
         return Ok(());
     }
     let cluster = cluster().await?;

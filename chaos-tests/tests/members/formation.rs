@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_harness::cluster::FORMED_WITHIN;
-use pgha_harness::member::{Member, Part};
+use pgha_harness::cluster::FORMATION_TIMEOUT;
+use pgha_harness::member::{Component, Member};
 use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
@@ -31,7 +31,7 @@ async fn waits_for(
     words: &[&str],
 ) -> anyhow::Result<()> {
     let at = cluster.member(name)?.addresses.raft;
-    cluster.waits_for(at, reason, words).await?;
+    cluster.wait_for_formation_reason(at, reason, words).await?;
     let status = status_of(cluster, name).await?;
     anyhow::ensure!(status.cluster_id.is_none(), "{status:?}");
     Ok(())
@@ -39,7 +39,7 @@ async fn waits_for(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
-    let options = secret_leaks::talkative(ClusterOptions::new(3));
+    let options = secret_leaks::with_verbose_logging(ClusterOptions::new(3));
     // A client that came early waits for `initdb`, too, which takes seconds on a busy disk.
     let options = options.initial("proxy.hold_ms", ENDED_WITHIN.as_millis());
     let mut cluster = Cluster::prepare(options)?;
@@ -55,15 +55,15 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     cluster.members[1].start()?;
     waits_for(&cluster, "n2", "peer_missing", &["n1"]).await?;
     let early = cluster.read_write("n2")?;
-    let early = tokio::spawn(async move { early.connect(FORMED_WITHIN).await.map(drop) });
+    let early = tokio::spawn(async move { early.connect(FORMATION_TIMEOUT).await.map(drop) });
     for member in &mut cluster.members[1..] {
-        member.formed_nothing()?;
+        member.assert_not_bootstrapped()?;
     }
     // The replication secret is generated during formation.
     let processes = secret_leaks::watch(cluster.scratch.path());
     cluster.members[0].start()?;
     early.await?.context("held until there is a primary")?;
-    cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     // The first primary admits clones before its gate opens; otherwise every new cluster's log
     // would start with a warning.
     let logs: String = cluster.members.iter().map(Member::log_text).collect();
@@ -80,7 +80,7 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     let (socket, port) = (shown(&member.directory), member.addresses.postgres.port());
     let url = format!("postgresql:///postgres?user=postgres&host={socket}/run&port={port}");
     let is_superuser = "SELECT rolsuper FROM pg_roles WHERE rolname = current_user";
-    let output = plain::program(&cluster.account, "psql", &["-XAtwc", is_superuser, &url])?;
+    let output = plain::run_binary(&cluster.account, "psql", &["-XAtwc", is_superuser, &url])?;
     assert_eq!(output, "t\n");
 
     // The superuser's password is in no command line, no log and no file that others may read.
@@ -94,8 +94,8 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
         }
     }
     let secret = secret_leaks::replication_secret(&cluster)?;
-    for place in secret_leaks::places(&cluster, processes).await? {
-        place.lacks(&secret)?;
+    for place in secret_leaks::exposed_texts(&cluster, processes).await? {
+        place.assert_no_leak(&secret)?;
     }
     cluster.finish();
     Ok(())
@@ -104,18 +104,18 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_restarted_in_the_middle() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     // Once the store is there the member takes part; PostgreSQL comes later.
     let store = cluster.members[1].raft_directory();
     wait::until_true("the store of n2", ENDED_WITHIN, || store.exists()).await?;
-    cluster.members[1].kill(Part::Sidecar)?;
+    cluster.members[1].kill(Component::Sidecar)?;
     cluster.members[1].start()?;
     // Also kill the member that runs initdb, while it runs.
     let directory = cluster.members[0].postgres_directory();
     wait::until_true("initdb on n1", ENDED_WITHIN, || directory.exists()).await?;
-    cluster.members[0].kill(Part::Node)?;
+    cluster.members[0].kill(Component::Node)?;
     cluster.members[0].start()?;
-    cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     writes_arrive_everywhere(&cluster).await?;
     cluster.finish();
     Ok(())
@@ -142,7 +142,7 @@ async fn one_member() -> anyhow::Result<()> {
     );
     assert!(cluster.members[0].processes().is_empty());
     cluster.members[0].start()?;
-    cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     let port = cluster.read_write("n1")?;
     assert_eq!(port.value::<i64>("SELECT count(*) FROM formed").await?, 100);
     cluster.finish();
@@ -159,18 +159,18 @@ async fn differing_peer_lists_form_nothing_until_they_agree() -> anyhow::Result<
         *flag = flag.replace(&format!("n2={n2}"), &format!("n2=127.0.0.1:{elsewhere}"));
     }
     assert_ne!(cluster.members[2].flags, right);
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let lists = [format!("n2={n2}"), format!("n2=127.0.0.1:{elsewhere}")];
     let lists = lists.each_ref().map(String::as_str);
     waits_for(&cluster, "n1", "peer_lists_differ", &lists).await?;
     tokio::time::sleep(QUIET).await;
     for member in &mut cluster.members {
-        member.formed_nothing()?;
+        member.assert_not_bootstrapped()?;
     }
     cluster.members[2].stop(Duration::from_secs(20)).await?;
     cluster.members[2].flags = right;
     cluster.members[2].start()?;
-    cluster.wait_healthy(FORMED_WITHIN).await?;
+    cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     writes_arrive_everywhere(&cluster).await?;
     cluster.finish();
     Ok(())

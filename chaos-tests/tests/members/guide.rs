@@ -78,7 +78,7 @@ const TABLE: &str = "psql -c 'CREATE TABLE kept AS SELECT generate_series(1, 100
 
 #[test]
 fn one_server_moves_in_grows_and_goes_back() -> anyhow::Result<()> {
-    if netns::skipped("one_server_moves_in_grows_and_goes_back") {
+    if netns::skip_if_unavailable("one_server_moves_in_grows_and_goes_back") {
         return Ok(());
     }
     let mut script = [HOSTS, &on("db1", SERVER), &on("db1", TABLE)].concat();
@@ -110,7 +110,7 @@ fn one_server_moves_in_grows_and_goes_back() -> anyhow::Result<()> {
 
 #[test]
 fn a_pair_moves_in() -> anyhow::Result<()> {
-    if netns::skipped("a_pair_moves_in") {
+    if netns::skip_if_unavailable("a_pair_moves_in") {
         return Ok(());
     }
     let mut script = [HOSTS, &on("db1", SERVER)].concat();
@@ -172,7 +172,7 @@ pub(crate) fn alone(script: &str) -> anyhow::Result<()> {
 
 #[test]
 fn the_tour_works_when_it_is_pasted_as_a_whole() -> anyhow::Result<()> {
-    if netns::skipped("the_tour_works_when_it_is_pasted_as_a_whole") {
+    if netns::skip_if_unavailable("the_tour_works_when_it_is_pasted_as_a_whole") {
         return Ok(());
     }
     let blocks = INSTALL.split("```sh\n").skip(1);
@@ -185,7 +185,7 @@ fn the_tour_works_when_it_is_pasted_as_a_whole() -> anyhow::Result<()> {
 
 #[test]
 fn a_demo_shows_a_cluster_and_leaves_nothing() -> anyhow::Result<()> {
-    if netns::skipped("a_demo_shows_a_cluster_and_leaves_nothing") {
+    if netns::skip_if_unavailable("a_demo_shows_a_cluster_and_leaves_nothing") {
         return Ok(());
     }
     alone(

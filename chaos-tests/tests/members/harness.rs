@@ -9,20 +9,20 @@ use std::time::Duration;
 use pgha_harness::account::Account;
 use pgha_harness::account::Certificate;
 use pgha_harness::load::Outcome;
-use pgha_harness::mix::{Doing, Mix};
+use pgha_harness::mix::{Activity, ClientMix};
 use pgha_harness::options::Ports;
-use pgha_harness::plain::Plain;
+use pgha_harness::plain::PlainPostgres;
 use pgha_harness::reader::Reader;
 use pgha_harness::registers::{self, Registers};
 use pgha_harness::scratch::Scratch;
 use pgha_harness::sql::{Target, Tls};
-use pgha_harness::trial::Companion;
+use pgha_harness::trial::ExtraClients;
 use pgha_harness::{checker, skip, wait};
 
 use crate::helpers::{WITHIN, start_load};
 
 struct Bench {
-    server: Plain,
+    server: PlainPostgres,
     certificate: Certificate,
     _ports: Ports,
     _scratch: Scratch,
@@ -32,8 +32,8 @@ async fn plain_server() -> anyhow::Result<Bench> {
     let account = Account::detect()?;
     let scratch = Scratch::new(&account)?;
     let mut ports = Ports::reserve()?;
-    let certificate = Certificate::make(scratch.path(), &account)?;
-    let mut server = Plain::init(&account, &scratch.path().join("plain"), ports.take()?)?;
+    let certificate = Certificate::generate(scratch.path(), &account)?;
+    let mut server = PlainPostgres::init(&account, &scratch.path().join("plain"), ports.take()?)?;
     server.start(Some(&certificate)).await?;
     Ok(Bench {
         server,
@@ -52,9 +52,12 @@ async fn a_crash_makes_a_gap_and_loses_nothing() -> anyhow::Result<()> {
     // Killing takes as long as finding what to kill, on a machine with many processes.
     let killed = load.now();
     // On a fast machine the server is back before the client tries again.
-    wait::until_true("a refusal", WITHIN, || load.has_met("connection refused")).await?;
+    wait::until_true("a refusal", WITHIN, || {
+        load.has_connection_failure("connection refused")
+    })
+    .await?;
     bench.server.start(Some(&bench.certificate)).await?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     let record = load.stop().await?;
 
     let gap = record
@@ -70,8 +73,8 @@ async fn a_crash_makes_a_gap_and_loses_nothing() -> anyhow::Result<()> {
     assert_eq!(last.timeline, Some(1));
 
     let present = checker::read_rows(&bench.server.target()).await?;
-    checker::judge(&record.attempts, &present)?.nothing_lost()?;
-    assert!(checker::wal_bytes_in_any(&record.attempts, Duration::from_secs(1)) > 0);
+    checker::check(&record.attempts, &present)?.assert_nothing_lost()?;
+    assert!(checker::peak_wal_bytes(&record.attempts, Duration::from_secs(1)) > 0);
     Ok(())
 }
 
@@ -86,15 +89,18 @@ async fn a_row_taken_away_is_missed() -> anyhow::Result<()> {
     let delete = format!("DELETE FROM pgha_load WHERE number = {last}");
     target.run(&delete).await?;
     let present = checker::read_rows(&target).await?;
-    let verdict = checker::judge(&record.attempts, &present)?;
+    let verdict = checker::check(&record.attempts, &present)?;
     assert_eq!(verdict.lost.len(), 1);
-    assert!(verdict.nothing_lost().is_err() && verdict.losses_reported(&[], u64::MAX).is_err());
+    assert!(
+        verdict.assert_nothing_lost().is_err()
+            && verdict.assert_losses_reported(&[], u64::MAX).is_err()
+    );
 
     let delete = "DELETE FROM pgha_load WHERE number = 30";
     target.run(delete).await?;
     let present = checker::read_rows(&target).await?;
     assert!(
-        checker::judge(&record.attempts, &present).is_err(),
+        checker::check(&record.attempts, &present).is_err(),
         "a hole passed as a cut tail"
     );
     Ok(())
@@ -111,24 +117,29 @@ async fn what_is_taken_back_is_seen_by_readers_and_registers() -> anyhow::Result
     registers::prepare(&session, FIRST).await?;
     for taken_back in [false, true] {
         let origin = std::time::Instant::now();
-        let reader = Reader::begin(vec![target.clone()], 1, origin);
+        let reader = Reader::start(vec![target.clone()], 1, origin);
         let ports = [target.clone(), target.clone(), target.clone()];
-        let clients = Registers::begin(&ports, FIRST, origin);
-        load.advance(100, WITHIN).await?;
+        let clients = Registers::start(&ports, FIRST, origin);
+        load.wait_for_rows(100, WITHIN).await?;
         if taken_back {
             session.run("UPDATE pgha_register SET value = -7").await?;
             session
                 .run("DELETE FROM pgha_load WHERE writer = 1 AND number = 30")
                 .await?;
         }
-        load.advance(100, WITHIN).await?;
-        let operations = clients.end().await?;
-        let reads = reader.end().await?;
+        load.wait_for_rows(100, WITHIN).await?;
+        let operations = clients.stop().await?;
+        let reads = reader.stop().await?;
         let present = checker::read_rows(&target).await?;
-        let wrong = checker::registers::judge(&operations, &reads, &present);
-        assert!(wrong.judged > 100 && !reads.is_empty(), "{wrong:?}");
-        assert_eq!(!wrong.wrong.is_empty(), taken_back, "{:?}", wrong.wrong);
-        let gone = checker::reads::judge(&[], &reads, &present, &[]);
+        let wrong = checker::registers::check(&operations, &reads, &present);
+        assert!(wrong.checked > 100 && !reads.is_empty(), "{wrong:?}");
+        assert_eq!(
+            !wrong.violations.is_empty(),
+            taken_back,
+            "{:?}",
+            wrong.violations
+        );
+        let gone = checker::reads::check(&[], &reads, &present, &[]);
         assert_eq!(!gone.is_empty(), taken_back, "{gone:?}");
         session.run("TRUNCATE pgha_register").await?;
         session
@@ -179,7 +190,7 @@ async fn tls_sessions_are_encrypted_and_verified() -> anyhow::Result<()> {
 
     let account = Account::detect()?;
     let elsewhere = Scratch::new(&account)?;
-    let other = Certificate::make(elsewhere.path(), &account)?;
+    let other = Certificate::generate(elsewhere.path(), &account)?;
     let tls = Some(Tls::trusting(&other.certificate)?);
     let refused = Target { tls, ..plain }
         .connect(Duration::from_secs(5))
@@ -197,18 +208,18 @@ async fn fifty_clients_tell_a_crash_from_none() -> anyhow::Result<()> {
     let target = bench.server.target();
     let tls = Tls::trusting(&bench.certificate.certificate)?;
     for (round, is_crash) in [(1, false), (2, true)] {
-        let mut mix = Mix::start(&tls, std::slice::from_ref(&target), round).await?;
+        let mut mix = ClientMix::start(&tls, std::slice::from_ref(&target), round).await?;
         if is_crash {
             bench.server.kill();
             bench.server.start(Some(&bench.certificate)).await?;
         }
-        mix.service_is_back().await?;
-        let fates = mix.fates().iter();
+        mix.on_service_restored().await?;
+        let fates = mix.outcomes().iter();
         for (class, fate) in fates.flat_map(|(c, fates)| fates.iter().map(move |f| (c, f))) {
-            let was_between_two = is_crash && class.doing == Doing::Cancelling;
+            let was_between_two = is_crash && class.activity == Activity::Cancelling;
             let is_right = fate.session_kept != is_crash || was_between_two;
-            assert!(is_right && fate.odd_ends.is_empty(), "{class:?}: {fate:?}");
-            let committed = (class.doing == Doing::InTransaction).then_some(!is_crash);
+            assert!(is_right && fate.anomalies.is_empty(), "{class:?}: {fate:?}");
+            let committed = (class.activity == Activity::InTransaction).then_some(!is_crash);
             assert_eq!(fate.committed, committed);
         }
     }
@@ -250,7 +261,7 @@ fn every_mutant_applies_and_says_what_it_breaks() {
         let output = match output {
             Ok(output) => output,
             Err(error) => {
-                skip::say("whether the mutants still apply", format!("git: {error}"));
+                skip::report("whether the mutants still apply", format!("git: {error}"));
                 return;
             }
         };

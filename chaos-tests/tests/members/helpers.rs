@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use pgha_harness::ctl::Ctl;
 use pgha_harness::load::{Load, LoadOptions};
-use pgha_harness::member::{Member, Part};
+use pgha_harness::member::{Component, Member};
 use pgha_harness::netns::{Cut, Network};
 use pgha_harness::sql::Target;
 use pgha_harness::status::{MemberStatus, Status};
 use pgha_harness::{Cluster, http, skip, trial, wait};
-use pgha_harness::{ctl::Answer, startup_failure};
+use pgha_harness::{ctl::CommandOutput, startup_failure};
 use tokio_postgres::types::FromSqlOwned;
 
 /// Long enough for whatever has to happen, on a machine that is busy with other tests.
@@ -30,7 +30,7 @@ pub(crate) fn lacks(test: &str, program: impl AsRef<Path>) -> bool {
     let program = program.as_ref();
     let is_missing = !program.exists();
     if is_missing {
-        skip::say(test, format!("there is no {}", program.display()));
+        skip::report(test, format!("there is no {}", program.display()));
     }
     is_missing
 }
@@ -68,7 +68,7 @@ pub(crate) fn read_write_ports(cluster: &Cluster) -> String {
 }
 
 /// `pgha run` as a member that must refuse to start.
-pub(crate) async fn run_as(cluster: &Cluster, member: &Member) -> anyhow::Result<Answer> {
+pub(crate) async fn run_as(cluster: &Cluster, member: &Member) -> anyhow::Result<CommandOutput> {
     let arguments = [vec!["run".to_owned()], member.flags.clone()].concat();
     let (namespace, pgha) = (member.namespace.as_ref(), &cluster.binaries.pgha);
     startup_failure::run_in(&cluster.account, namespace, pgha, &arguments).await
@@ -84,7 +84,7 @@ fn order(settings: &[impl AsRef<str>]) -> Vec<&str> {
 
 /// Changes settings of the cluster.
 pub(crate) async fn set(cluster: &Cluster, settings: &[impl AsRef<str>]) -> anyhow::Result<()> {
-    cluster.ctl().done(&order(settings)).await.map(drop)
+    cluster.ctl().run_ok(&order(settings)).await.map(drop)
 }
 
 /// The cluster refuses these settings, in one line that holds all of `words`.
@@ -94,12 +94,12 @@ pub(crate) async fn refuses(
     words: &[&str],
 ) -> anyhow::Result<()> {
     let answer = cluster.ctl().run(&order(settings)).await?;
-    answer.refused(1, words)
+    answer.assert_refused(1, words)
 }
 
 /// Runs a command and returns its stdout, which must contain all of `words`.
 pub(crate) async fn told(ctl: &Ctl, command: &[&str], words: &[&str]) -> anyhow::Result<String> {
-    let text = ctl.done(command).await?.stdout;
+    let text = ctl.run_ok(command).await?.stdout;
     for word in words {
         ensure!(
             text.contains(word),
@@ -241,7 +241,7 @@ pub(crate) async fn until_rows(cluster: &Cluster, table: &str, rows: i64) -> any
 /// Starts a continuous writer, and waits until it has written `rows` rows.
 pub(crate) async fn start_load(ports: Vec<Target>, rows: usize) -> anyhow::Result<Load> {
     let load = Load::start(LoadOptions::new(1, ports)).await?;
-    load.advance(rows, WITHIN).await?;
+    load.wait_for_rows(rows, WITHIN).await?;
     Ok(load)
 }
 
@@ -256,14 +256,14 @@ pub(crate) fn cut_streams(cluster: &Cluster, pairs: &[(&str, &str)]) -> anyhow::
 
 /// Kills the primary's node, and returns the next primary.
 pub(crate) async fn lose(cluster: &mut Cluster, primary: &str) -> anyhow::Result<String> {
-    cluster.member_mut(primary)?.kill(Part::Node)?;
+    cluster.member_mut(primary)?.kill(Component::Node)?;
     cluster.wait_primary_other_than(primary, WITHIN).await
 }
 
 /// Waits until pgha and PostgreSQL both show a healthy cluster, and returns the primary.
 pub(crate) async fn is_whole(cluster: &Cluster) -> anyhow::Result<String> {
     cluster.wait_healthy(WITHIN).await?;
-    cluster.ends_in_one_primary_and_all_streaming(WITHIN).await
+    cluster.wait_converged(WITHIN).await
 }
 
 /// Stops the load once the cluster is healthy. Checks that no row is missing or, if a failover may
@@ -276,7 +276,7 @@ pub(crate) async fn judge_load(
     cluster.wait_healthy(WITHIN).await?;
     let record = load.stop().await?;
     is_whole(cluster).await?;
-    trial::judge(cluster, record, in_place).await
+    trial::check_rows(cluster, record, in_place).await
 }
 
 /// Waits for the cluster to converge, and marks the test as passed.

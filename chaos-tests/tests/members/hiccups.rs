@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use pgha_harness::continuity::Continuity;
-use pgha_harness::hiccup::{Active, Hiccup, Hosts};
+use pgha_harness::hiccup::{ActiveHiccup, Hiccup, Hosts};
 use pgha_harness::load::{Load, LoadOptions};
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::process::Process;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, skip, wait};
@@ -22,8 +22,8 @@ fn options() -> ClusterOptions {
 }
 
 fn is_skipped(test: &str, hiccup: Hiccup) -> bool {
-    let obstacle = netns::obstacle().or_else(|| hiccup.obstacle());
-    obstacle.map(|reason| skip::say(test, reason)).is_some()
+    let obstacle = netns::unavailable_reason().or_else(|| hiccup.unavailable_reason());
+    obstacle.map(|reason| skip::report(test, reason)).is_some()
 }
 
 async fn rides_out_outages(cluster: Cluster) -> anyhow::Result<()> {
@@ -46,7 +46,7 @@ async fn rides_out_outages(cluster: Cluster) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outages_end_no_session() -> anyhow::Result<()> {
-    if netns::skipped("outages_end_no_session") {
+    if netns::skip_if_unavailable("outages_end_no_session") {
         return Ok(());
     }
     rides_out_outages(Cluster::start_with(options().with_secret()).await?).await
@@ -54,7 +54,7 @@ async fn outages_end_no_session() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outages_end_no_session_in_strict_mode() -> anyhow::Result<()> {
-    if netns::skipped("outages_end_no_session_in_strict_mode") {
+    if netns::skip_if_unavailable("outages_end_no_session_in_strict_mode") {
         return Ok(());
     }
     let cluster = Cluster::start_with(options()).await?;
@@ -65,13 +65,13 @@ async fn outages_end_no_session_in_strict_mode() -> anyhow::Result<()> {
 /// Starts a writer that never gives up its session.
 async fn writer(number: i32, target: Target) -> anyhow::Result<Load> {
     let options = LoadOptions {
-        connect_within: WITHIN,
-        answer_within: WITHIN,
+        connect_timeout: WITHIN,
+        statement_timeout: WITHIN,
         positions: false,
         ..LoadOptions::new(number, vec![target])
     };
     let load = Load::start(options).await?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     Ok(load)
 }
 
@@ -89,7 +89,7 @@ async fn successor(cluster: &Cluster, former: &str) -> anyhow::Result<Target> {
     .await
 }
 
-async fn isolate(cluster: &Cluster, name: &str) -> anyhow::Result<Active> {
+async fn isolate(cluster: &Cluster, name: &str) -> anyhow::Result<ActiveHiccup> {
     let isolated = Hiccup::Isolated(cluster.index(name)?);
     isolated.begin(Hosts::of(cluster)?).await
 }
@@ -98,7 +98,7 @@ async fn isolate(cluster: &Cluster, name: &str) -> anyhow::Result<Active> {
 async fn a_primary_that_is_cut_off_soon_stops_acknowledging() -> anyhow::Result<()> {
     /// The aim is 0.5 s. Two thirds of the lease would be 0.85 s or more.
     const ACKNOWLEDGES_FOR: Duration = Duration::from_millis(750);
-    if netns::skipped("a_primary_that_is_cut_off_soon_stops_acknowledging") {
+    if netns::skip_if_unavailable("a_primary_that_is_cut_off_soon_stops_acknowledging") {
         return Ok(());
     }
     let cluster = Cluster::start_with(options()).await?;
@@ -111,9 +111,9 @@ async fn a_primary_that_is_cut_off_soon_stops_acknowledging() -> anyhow::Result<
     let successor = successor(&cluster, &primary).await?;
     cut.end(Hosts::of(&cluster)?)?;
     wait::until_true("the old session to end", WITHIN, || load.failed() > 0).await?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     let record = load.stop().await?;
-    let verdict = checker::judge(&record.attempts, &checker::read_rows(&successor).await?)?;
+    let verdict = checker::check(&record.attempts, &checker::read_rows(&successor).await?)?;
     // By the time of sending, which a busy machine can only move away from the limit.
     let limit = cut_at + ACKNOWLEDGES_FOR;
     let late = verdict.lost.iter().find(|row| row.sent > limit);
@@ -125,17 +125,19 @@ async fn a_primary_that_is_cut_off_soon_stops_acknowledging() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies() -> anyhow::Result<()> {
-    if netns::skipped("a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies") {
+    if netns::skip_if_unavailable("a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies") {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(options()).await?;
-    for (number, part) in [(1, Part::Sidecar), (2, Part::Guard)] {
+    for (number, part) in [(1, Component::Sidecar), (2, Component::Guard)] {
         let primary = cluster.primary().await?;
         // Its next insert waits in the socket, and commits if the backend runs even briefly.
         let direct = writer(number, cluster.direct(&primary)?).await?;
         let cut = isolate(&cluster, &primary).await?;
         successor(&cluster, &primary).await?;
-        let tree = cluster.member(&primary)?.part(Part::Postgres)?;
+        let tree = cluster
+            .member(&primary)?
+            .processes_of(Component::Postgres)?;
         ensure!(
             tree.iter().all(Process::is_stopped),
             "not suspended: {tree:?}"
@@ -152,7 +154,7 @@ async fn a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies() -> anyh
         );
         drop(direct);
         cut.end(Hosts::of(&cluster)?)?;
-        cluster.restart_fallen()?;
+        cluster.restart_stopped()?;
         is_whole(&cluster).await?;
     }
     cluster.finish();
@@ -174,10 +176,11 @@ async fn a_primary_whose_disk_hangs_is_replaced() -> anyhow::Result<()> {
     let hung = Hiccup::HungDisk(Some(cluster.index(&primary)?));
     let hung = hung.begin(Hosts::of(&cluster)?).await?;
     let successor = successor(&cluster, &primary).await?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     hung.end(Hosts::of(&cluster)?)?;
     let record = load.stop().await?;
-    checker::judge(&record.attempts, &checker::read_rows(&successor).await?)?.nothing_lost()?;
+    checker::check(&record.attempts, &checker::read_rows(&successor).await?)?
+        .assert_nothing_lost()?;
     is_whole(&cluster).await?;
     cluster.finish();
     Ok(())

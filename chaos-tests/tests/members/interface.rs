@@ -7,32 +7,32 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use pgha_harness::interface::Programs;
-use pgha_harness::interface::{self, Seen};
+use pgha_harness::interface::BinaryRunner;
+use pgha_harness::interface::{self, ObservedOutput};
 use pgha_harness::options::Ports;
 use pgha_harness::{http, skip};
 use serde_json::{Value, json};
 
 #[test]
 fn the_programs_take_what_they_took_when_they_were_released() -> anyhow::Result<()> {
-    Programs::find()?.accept_the_list()
+    BinaryRunner::find()?.assert_inputs_accepted()
 }
 
 #[test]
 fn the_exit_codes_are_those_of_the_release() -> anyhow::Result<()> {
     let mut ports = Ports::reserve()?;
     let closed = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()?));
-    let mut seen = Seen::default();
-    Programs::find()?.exits(&mut seen, &closed.to_string())?;
+    let mut seen = ObservedOutput::default();
+    BinaryRunner::find()?.record_exit_codes(&mut seen, &closed.to_string())?;
     let printed = |line: &str| line.starts_with("exit ") || line.starts_with("json check-config ");
-    seen.keeps(|line| printed(line) && !interface::takes_a_cluster(line))
+    seen.assert_compatible(|line| printed(line) && !interface::needs_cluster(line))
 }
 
 #[test]
 fn the_list_is_sorted_and_names_everything_once() -> anyhow::Result<()> {
-    let list = interface::promises()?;
+    let list = interface::guarantees()?;
     assert!(list.is_sorted_by(|one, other| one < other));
-    let subjects = list.iter().map(|line| interface::parts(line).0);
+    let subjects = list.iter().map(|line| interface::split_line(line).0);
     let subjects: Vec<&str> = subjects.collect();
     assert!(
         subjects.is_sorted_by(|one, other| one != other),
@@ -47,7 +47,7 @@ const PAGE: &str = include_str!("../../../docs/monitoring.md");
 
 #[test]
 fn every_alert_asks_for_metrics_that_exist_and_is_documented() -> anyhow::Result<()> {
-    let unknown = http::unknown(RULES)?;
+    let unknown = http::unknown_metrics(RULES)?;
     ensure!(unknown.is_empty(), "there are no metrics {unknown:?}");
     let alerts = RULES
         .lines()
@@ -88,7 +88,7 @@ fn every_panel_asks_for_metrics_that_exist() -> anyhow::Result<()> {
     texts(&dashboard["annotations"], "expr", &mut asked);
     texts(&dashboard["templating"], "definition", &mut asked);
     for expression in &asked {
-        let unknown = http::unknown(expression)?;
+        let unknown = http::unknown_metrics(expression)?;
         ensure!(unknown.is_empty(), "there are no metrics {unknown:?}");
         ensure!(expression.contains("pg"), "no metric in `{expression}`");
     }
@@ -115,7 +115,7 @@ fn promtool(test: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let mut promtool = Command::new("promtool");
     match promtool.current_dir(directory).args(arguments).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            skip::say(test, "promtool is not installed");
+            skip::report(test, "promtool is not installed");
         }
         Err(error) => return Err(error.into()),
         Ok(done) => {

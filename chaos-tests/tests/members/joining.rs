@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::options::{Addresses, Ports};
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
@@ -29,23 +29,23 @@ async fn two_join_while_the_primary_dies_and_one_leaves() -> anyhow::Result<()> 
     let way_out = "pgha-ctl member add n4";
     until_logged(cluster.member(&stranger)?, way_out).await?;
     let ctl = cluster.ctl();
-    ctl.done(&["member", "add", "n4"]).await?;
-    ctl.done(&["member", "add", "n5"]).await?;
+    ctl.run_ok(&["member", "add", "n4"]).await?;
+    ctl.run_ok(&["member", "add", "n5"]).await?;
     let fifth = cluster.add_member(&options)?;
     cluster.member_mut(&fifth)?.start()?;
     let primary = cluster.primary().await?;
-    cluster.member_mut(&primary)?.kill(Part::Node)?;
-    load.advance(20, WITHIN).await?;
+    cluster.member_mut(&primary)?.kill(Component::Node)?;
+    load.wait_for_rows(20, WITHIN).await?;
     cluster.member_mut(&primary)?.start()?;
     let status = cluster.wait_healthy(WITHIN).await?;
     assert_eq!(status.raft.voters.len(), 5, "{status:?}");
-    load.advance(20, WITHIN).await?;
+    load.wait_for_rows(20, WITHIN).await?;
     judge_load(&cluster, load, true).await?;
 
     let now = status.primary.context("a primary")?;
     let leaves = others(&cluster, &now).remove(0);
     let ctl = cluster.ctl_of(&now)?;
-    ctl.done(&["member", "remove", &leaves, "--yes"]).await?;
+    ctl.run_ok(&["member", "remove", &leaves, "--yes"]).await?;
     // Its host may be turned off at once.
     let status = status_of(&cluster, &now).await?;
     assert!(!status.raft.voters.contains(&leaves), "{status:?}");
@@ -74,7 +74,7 @@ async fn dry_runs_change_nothing(cluster: &Cluster) -> anyhow::Result<()> {
     let ctl = cluster.ctl();
     let [primary, replica] = primary_first(cluster).await?;
     let changes = async || {
-        let events = ctl.done(&["events"]).await?.stdout;
+        let events = ctl.run_ok(&["events"]).await?.stdout;
         anyhow::Ok((cluster.history().await?.len(), events))
     };
     let before = changes().await?;
@@ -97,7 +97,7 @@ async fn dry_runs_change_nothing(cluster: &Cluster) -> anyhow::Result<()> {
         told(&ctl, &order, &["nothing was changed"]).await?;
     }
     let nobody = ["switchover", "--to", "n9", "--dry-run"];
-    ctl.run(&nobody).await?.refused(1, &["n9"])?;
+    ctl.run(&nobody).await?.assert_refused(1, &["n9"])?;
     assert_eq!(changes().await?, before);
     let status = cluster.wait_healthy(WITHIN).await?;
     assert_eq!(status.primary, Some(primary));
@@ -107,15 +107,15 @@ async fn dry_runs_change_nothing(cluster: &Cluster) -> anyhow::Result<()> {
 async fn a_stopped_member_is_not_restarted(cluster: &Cluster) -> anyhow::Result<()> {
     let ctl = cluster.ctl();
     let [_, replica] = primary_first(cluster).await?;
-    ctl.done(&["stop", &replica, "--yes"]).await?;
+    ctl.run_ok(&["stop", &replica, "--yes"]).await?;
     for command in ["restart", "reinit"] {
         let answer = ctl.run(&[command, &replica, "--yes"]).await?;
-        answer.refused(1, &[&format!("pgha-ctl start {replica}")])?;
+        answer.assert_refused(1, &[&format!("pgha-ctl start {replica}")])?;
     }
-    ctl.done(&["reload"]).await?;
-    let rolling = ctl.done(&["restart", "--rolling", "--dry-run"]).await?;
+    ctl.run_ok(&["reload"]).await?;
+    let rolling = ctl.run_ok(&["restart", "--rolling", "--dry-run"]).await?;
     assert!(rolling.stderr.contains("skipped"), "{rolling:?}");
-    ctl.done(&["start", &replica]).await?;
+    ctl.run_ok(&["start", &replica]).await?;
     cluster.wait_healthy(WITHIN).await.map(drop)
 }
 
@@ -130,36 +130,36 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
         before.push((started(&cluster, &name).await?, name));
     }
     let ctl = cluster.ctl();
-    ctl.done(&["restart", "--rolling", "--yes"]).await?;
+    ctl.run_ok(&["restart", "--rolling", "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     for (since, name) in before {
         let now = started(&cluster, &name).await?;
         assert_ne!(now, since, "{name} was restarted");
     }
     assert_eq!(cluster.history().await?.len(), 2, "one switchover");
-    load.advance(20, WITHIN).await?;
+    load.wait_for_rows(20, WITHIN).await?;
     judge_load(&cluster, load, true).await?;
 
     dry_runs_change_nothing(&cluster).await?;
     a_stopped_member_is_not_restarted(&cluster).await?;
     let primary = cluster.primary().await?;
     let refused = ctl.run(&["restart", &primary, "--yes"]).await?;
-    refused.refused(1, &["switchover", "--in-place"])?;
+    refused.assert_refused(1, &["switchover", "--in-place"])?;
     let in_place = ["restart", &primary, "--in-place", "--yes"];
-    ctl.done(&in_place).await?;
+    ctl.run_ok(&in_place).await?;
     assert_eq!(cluster.primary().await?, primary);
-    ctl.done(&["pause"]).await?;
+    ctl.run_ok(&["pause"]).await?;
     process::signal(cluster.member(&primary)?.postmaster_pid()?, Signal::SIGINT);
     until_told(&ctl, &["status"], &["PAUSED", "pgha-ctl resume"]).await?;
-    ctl.done(&["failover", "--to", &primary, "--yes"]).await?;
+    ctl.run_ok(&["failover", "--to", &primary, "--yes"]).await?;
     assert_eq!(cluster.primary().await?, primary);
-    ctl.done(&["resume"]).await?;
-    ctl.done(&["stop", "--all", "--yes"]).await?;
+    ctl.run_ok(&["resume"]).await?;
+    ctl.run_ok(&["stop", "--all", "--yes"]).await?;
     for member in &cluster.members {
         let runs = !member.postgres_processes().is_empty();
         anyhow::ensure!(!runs, "PostgreSQL of {} still runs", member.name);
     }
-    ctl.done(&["start", "--all"]).await?;
+    ctl.run_ok(&["start", "--all"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     let off = "automatic changes of primary are off";
     told(&ctl, &["events"], &[off]).await?;
@@ -180,7 +180,7 @@ async fn all_members_move_at_once_with_corrected_peers() -> anyhow::Result<()> {
     let mut free = Addresses::on_loopback(&mut ports)?;
     let mut peers = Vec::new();
     for member in &mut cluster.members {
-        member.kill(Part::Node)?;
+        member.kill(Component::Node)?;
         for (flag, address) in [
             ("--listen", free.raft),
             ("--advertise", free.raft),

@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use pgha_harness::fencing::Loaded;
-use pgha_harness::member::Part;
-use pgha_harness::nemesis::{Dose, Entry, Kind, Place, Schedule};
+use pgha_harness::fencing::LoadedPrimary;
+use pgha_harness::member::Component;
+use pgha_harness::nemesis::{Entry, FaultTarget, Intensity, Kind, Schedule};
 use pgha_harness::{Cluster, ClusterOptions, netns, round, skip, trial, wait};
 
 use crate::helpers::{WITHIN, is_whole, judge_load, start_load, status_of};
@@ -62,7 +62,7 @@ async fn nothing_moves() -> anyhow::Result<()> {
     cluster.wait_healthy(WITHIN).await?;
     nothing_moved(&cluster, &before, "busy cores").await?;
     raft_leader_killed(&mut cluster, &primary).await?;
-    load.advance(60, WITHIN).await?;
+    load.wait_for_rows(60, WITHIN).await?;
     nothing_moved(&cluster, &before, "the raft leader's death").await?;
 
     let record = load.stop().await?;
@@ -72,7 +72,7 @@ async fn nothing_moves() -> anyhow::Result<()> {
     let first = rows.find(|row| row.before_commit.is_none());
     assert!(first.is_none(), "a write failed: {first:?}");
     is_whole(&cluster).await?;
-    trial::judge(&cluster, record, true).await?;
+    trial::check_rows(&cluster, record, true).await?;
     cluster.finish();
     Ok(())
 }
@@ -93,10 +93,10 @@ async fn a_pause_of_the_whole_node_is_survived() -> anyhow::Result<()> {
     let since: String = cluster.direct(&primary)?.value(started).await?;
     let load = start_load(vec![cluster.read_write(&primary)?], 0).await?;
     for _ in 0..PAUSES {
-        cluster.member(&primary)?.freeze(Part::Node)?;
+        cluster.member(&primary)?.freeze(Component::Node)?;
         tokio::time::sleep(PAUSE).await;
-        cluster.member(&primary)?.thaw(Part::Node)?;
-        load.advance(60, WITHIN).await?;
+        cluster.member(&primary)?.thaw(Component::Node)?;
+        load.wait_for_rows(60, WITHIN).await?;
     }
     judge_load(&cluster, load, true).await?;
     nothing_moved(&cluster, &before, "a pause").await?;
@@ -117,9 +117,9 @@ async fn a_long_pause_of_the_only_member_ends_no_session() -> anyhow::Result<()>
     let session = cluster.read_write(&primary)?.connect(WITHIN).await?;
     session.run("CREATE TABLE pause (at timestamptz)").await?;
     for _ in 0..2 {
-        cluster.member(&primary)?.freeze(Part::Node)?;
+        cluster.member(&primary)?.freeze(Component::Node)?;
         tokio::time::sleep(PAUSE).await;
-        cluster.member(&primary)?.thaw(Part::Node)?;
+        cluster.member(&primary)?.thaw(Component::Node)?;
         session.run("INSERT INTO pause VALUES (now())").await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
         session.run("INSERT INTO pause VALUES (now())").await?;
@@ -141,14 +141,16 @@ async fn a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the
     const LEASE_MS: u32 = 6000;
     const CUT: Duration = Duration::from_secs(16);
     let test = "a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the_next";
-    if let Some(reason) = netns::obstacle().or_else(|| Kind::ClockRate.obstacle()) {
-        skip::say(test, reason);
+    if let Some(reason) =
+        netns::unavailable_reason().or_else(|| Kind::ClockRate.unavailable_reason())
+    {
+        skip::report(test, reason);
         return Ok(());
     }
     let entry = |kind, length, dose| Entry {
         at: Duration::from_millis(500),
         kind,
-        place: Place::Primary,
+        place: FaultTarget::Primary,
         length,
         dose,
     };
@@ -156,11 +158,11 @@ async fn a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the
         seed: 0,
         kind: Kind::ClockRate,
         entries: vec![
-            entry(Kind::ClockRate, Duration::ZERO, Dose::RatePpm(250_000)),
-            entry(Kind::HostCut, CUT, Dose::None),
+            entry(Kind::ClockRate, Duration::ZERO, Intensity::RatePpm(250_000)),
+            entry(Kind::HostCut, CUT, Intensity::None),
         ],
     };
-    let options = round::cluster().initial("lease_ms", LEASE_MS);
+    let options = round::cluster_options().initial("lease_ms", LEASE_MS);
     let mut cluster = Cluster::start_with(options).await?;
     let outcome = round::run(&mut cluster, &schedule, 1).await?;
     let seen = |what: &String| what.contains("two PostgreSQL completed writes");
@@ -213,7 +215,7 @@ async fn raft_leader_killed(cluster: &mut Cluster, primary: &str) -> anyhow::Res
         Ok(leader)
     })
     .await?;
-    cluster.member_mut(&leader)?.kill(Part::Node)?;
+    cluster.member_mut(&leader)?.kill(Component::Node)?;
     wait::until("another raft leader", WITHIN, || async {
         let now = status_of(cluster, primary).await?.raft.leader;
         let is_another = now.as_ref().is_some_and(|name| *name != leader);
@@ -221,7 +223,7 @@ async fn raft_leader_killed(cluster: &mut Cluster, primary: &str) -> anyhow::Res
         Ok(())
     })
     .await?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await.map(drop)
 }
 
@@ -242,7 +244,7 @@ async fn cluster(lease: Option<Duration>) -> anyhow::Result<Cluster> {
 }
 
 async fn heals(mut cluster: Cluster) -> anyhow::Result<Cluster> {
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     is_whole(&cluster).await?;
     Ok(cluster)
 }
@@ -255,17 +257,22 @@ async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
     let _turn = TURN.lock().await;
     let mut cluster = cluster(None).await?;
     for parts in [
-        &[Part::Postmaster][..],
-        &[Part::Sidecar],
-        &[Part::Postmaster, Part::Sidecar],
+        &[Component::Postmaster][..],
+        &[Component::Sidecar],
+        &[Component::Postmaster, Component::Sidecar],
     ] {
-        let mut loaded = Loaded::begin(cluster).await?;
+        let mut loaded = LoadedPrimary::begin(cluster).await?;
         eprintln!("{parts:?} killed");
         for part in parts {
             loaded.cluster.member_mut(&loaded.primary)?.kill(*part)?;
         }
         let served_until = SystemTime::UNIX_EPOCH;
-        cluster = heals(loaded.ends_before_the_next(served_until).await?).await?;
+        cluster = heals(
+            loaded
+                .assert_fenced_before_next_primary(served_until)
+                .await?,
+        )
+        .await?;
     }
     cluster.finish();
     Ok(())
@@ -276,19 +283,19 @@ async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guard_is_frozen_over_its_deadline() -> anyhow::Result<()> {
     let _turn = TURN.lock().await;
-    let loaded = Loaded::begin(cluster(Some(LONG_LEASE)).await?).await?;
+    let loaded = LoadedPrimary::begin(cluster(Some(LONG_LEASE)).await?).await?;
     let name = loaded.primary.clone();
     let member = loaded.cluster.member(&name)?;
     let began = Instant::now();
-    member.freeze(Part::Sidecar)?;
+    member.freeze(Component::Sidecar)?;
     // The latest renewal was sent at most 10% of the lease earlier.
     until(began, LONG_LEASE.mul_f64(0.4)).await;
-    member.freeze(Part::Guard)?;
+    member.freeze(Component::Guard)?;
     let frozen_at = SystemTime::now();
     until(began, LONG_LEASE.mul_f64(0.83)).await;
-    member.thaw(Part::Guard)?;
-    let cluster = loaded.ends_before_the_next(frozen_at).await?;
-    cluster.member(&name)?.thaw(Part::Sidecar)?;
+    member.thaw(Component::Guard)?;
+    let cluster = loaded.assert_fenced_before_next_primary(frozen_at).await?;
+    cluster.member(&name)?.thaw(Component::Sidecar)?;
     heals(cluster).await?.finish();
     Ok(())
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
-use pgha_harness::ctl::{Answer, Ctl};
-use pgha_harness::member::Part;
+use pgha_harness::ctl::{CommandOutput, Ctl};
+use pgha_harness::member::Component;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, skip, startup_failure, wait};
 use serde_json::Value;
@@ -39,7 +39,7 @@ fn programs(test: &str, major: u32) -> Option<String> {
     let fetched = Command::new(script).arg(major.to_string()).output().ok();
     let fetched = fetched.filter(|output| output.status.success());
     if fetched.is_none() {
-        skip::say(test, format!("PostgreSQL {major} could not be fetched"));
+        skip::report(test, format!("PostgreSQL {major} could not be fetched"));
     }
     Some(String::from_utf8_lossy(&fetched?.stdout).trim().to_owned())
 }
@@ -81,7 +81,7 @@ async fn single(test: &str, from: u32, to: u32) -> anyhow::Result<Option<Cluster
 /// Begins an upgrade whose cutover waits for `resume`.
 async fn follow_paused(ctl: &Ctl, to: u32) -> anyhow::Result<()> {
     order(ctl, &["--to", &to.to_string()], "preparing").await?;
-    ctl.done(&["pause"]).await?;
+    ctl.run_ok(&["pause"]).await?;
     until_following(ctl).await
 }
 
@@ -108,7 +108,7 @@ async fn until_problem(cluster: &Cluster, text: &str, is_there: bool) -> anyhow:
 }
 
 /// Runs a command of `upgrade postgres` to its end.
-async fn command(ctl: &Ctl, words: &[&str]) -> anyhow::Result<Answer> {
+async fn command(ctl: &Ctl, words: &[&str]) -> anyhow::Result<CommandOutput> {
     ctl.run(&[&["upgrade", "postgres"], words, &["--yes"]].concat())
         .await
 }
@@ -128,7 +128,7 @@ async fn expect(ctl: &Ctl, words: &[&str], code: i32, texts: &[&str]) -> anyhow:
 
 /// Requests an operation, and waits for the resulting stage.
 async fn order(ctl: &Ctl, words: &[&str], stage: &str) -> anyhow::Result<Value> {
-    ctl.done(&[&["upgrade", "postgres"], words, &["--yes", "--no-wait"]].concat())
+    ctl.run_ok(&[&["upgrade", "postgres"], words, &["--yes", "--no-wait"]].concat())
         .await?;
     until_stage(ctl, stage).await
 }
@@ -232,7 +232,7 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
          CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM books",
     )
     .await?;
-    ctl.done(&[
+    ctl.run_ok(&[
         "settings",
         "set",
         "--yes",
@@ -268,7 +268,7 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
         .await?;
         port.run("CREATE ROLE clerk LOGIN PASSWORD 'x' IN ROLE pg_monitor; ALTER ROLE clerk SET search_path = a, b").await?;
         let switchover = ctl.run(&["switchover", "--yes"]).await?;
-        switchover.ends_with(1, &["could follow no other primary"])?;
+        switchover.assert_fatal_error(1, &["could follow no other primary"])?;
         order(&ctl, &["back"], "none").await
     };
     let (back, written, read) = tokio::join!(
@@ -339,14 +339,14 @@ async fn a_failover_ends_the_change_and_leaves_nothing() -> anyhow::Result<()> {
     port.run("CREATE TABLE keyless (n bigint)").await?;
     order(&ctl, &["--to", "15", "--on", &lead], "preparing").await?;
     // There is no cutover while the cluster is paused.
-    ctl.done(&["pause"]).await?;
+    ctl.run_ok(&["pause"]).await?;
     until_told(&ctl, &["upgrade", "postgres"], &["pg_upgrade converts"]).await?;
-    cluster.member_mut(&lead)?.kill(Part::Sidecar)?;
+    cluster.member_mut(&lead)?.kill(Component::Sidecar)?;
     cluster.member_mut(&lead)?.start()?;
     until_told(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
 
-    cluster.member_mut(&primary)?.kill(Part::Node)?;
-    ctl.done(&["resume"]).await?;
+    cluster.member_mut(&primary)?.kill(Component::Node)?;
+    ctl.run_ok(&["resume"]).await?;
     cluster.wait_primary_other_than(&primary, WITHIN).await?;
     let ended = until_stage(&ctl, "none").await?;
     ensure!(
@@ -371,7 +371,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     };
     let mut cluster = prepared(&from, 3)?;
     let repository = cluster.scratch.path().join("repository");
-    cluster.account.directory(&repository, 0o700)?;
+    cluster.account.create_dir(&repository, 0o700)?;
     for member in &mut cluster.members {
         crate::backup::backs_up(member, &shown(&repository));
         member.set_flag(
@@ -414,10 +414,10 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     )
     .await?;
     let late = others(&cluster, &cluster.primary().await?).remove(1);
-    ctl.done(&["member", "set", &late, "apply_delay=1h"])
+    ctl.run_ok(&["member", "set", &late, "apply_delay=1h"])
         .await?;
     order(&ctl, &["--to", "15", "--in-place"], "preparing").await?;
-    ctl.done(&["pause"]).await?;
+    ctl.run_ok(&["pause"]).await?;
     wait::until("three twins", WITHIN, || async {
         let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
         ensure!(
@@ -429,11 +429,12 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     .await?;
     port.run("INSERT INTO notes VALUES ('late')").await?;
     // At this rate no clone of the new data would finish within the test.
-    ctl.done(&["settings", "set", "--yes", "clone.max_rate=32KiB"])
+    ctl.run_ok(&["settings", "set", "--yes", "clone.max_rate=32KiB"])
         .await?;
-    ctl.done(&["resume"]).await?;
+    ctl.run_ok(&["resume"]).await?;
     until_stage(&ctl, "none").await?;
-    ctl.done(&["member", "set", &late, "apply_delay="]).await?;
+    ctl.run_ok(&["member", "set", &late, "apply_delay="])
+        .await?;
     until_nothing_is_left(&cluster).await?;
     let large =
         format!("SELECT concat(({VERSION}), convert_from(lo_get(7), 'UTF8'), t) FROM notes");
@@ -447,7 +448,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     })
     .await?;
     let restored = cluster.scratch.path().join("restored");
-    cluster.account.directory(&restored, 0o700)?;
+    cluster.account.create_dir(&restored, 0o700)?;
     let (into, repository) = (shown(&restored), shown(&repository));
     let flags = [
         "restore",
@@ -490,11 +491,11 @@ async fn a_prepared_transaction_keeps_its_version() -> anyhow::Result<()> {
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     port.run("CREATE TABLE books (n int PRIMARY KEY)").await?;
     order(&ctl, &["--to", "15"], "preparing").await?;
-    ctl.done(&["pause"]).await?;
+    ctl.run_ok(&["pause"]).await?;
     until_told(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
     port.run("BEGIN; INSERT INTO books VALUES (1); PREPARE TRANSACTION 'late'")
         .await?;
-    ctl.done(&["resume"]).await?;
+    ctl.run_ok(&["resume"]).await?;
     let ended = until_stage(&ctl, "none").await?;
     ensure!(ended["major"] == 14, "{ended}");
     port.run("COMMIT PREPARED 'late'").await?;

@@ -4,9 +4,9 @@
 
 use anyhow::Context;
 use pgha_core::Lsn;
-use pgha_harness::ctl::Answer;
-use pgha_harness::interface::{self, Seen};
-use pgha_harness::member::Part;
+use pgha_harness::ctl::CommandOutput;
+use pgha_harness::interface::{self, ObservedOutput};
+use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::status::{HistoryEntry, MemberStatus};
 use pgha_harness::{Cluster, ClusterOptions, wait};
@@ -78,14 +78,14 @@ async fn fail_over(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_takes_over_from_who_is_well_and_from_who_is_cut_off() -> anyhow::Result<()> {
-    if netns::skipped("it_takes_over_from_who_is_well_and_from_who_is_cut_off") {
+    if netns::skip_if_unavailable("it_takes_over_from_who_is_well_and_from_who_is_cut_off") {
         return Ok(());
     }
     let (cluster, first, [one, other]) = cluster("lease_ms", LEASE_MS).await?;
     write(&cluster, &first, 1000).await?;
     let load = start_load(cluster.read_write_except(&[])?, 60).await?;
     fail_over(&cluster, &first, &one, &[], 1000).await?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     judge_load(&cluster, load, false).await?;
     assert_eq!(cluster.primary().await?, one);
 
@@ -126,7 +126,7 @@ fn is_told(entry: &HistoryEntry, row: Lsn) -> bool {
 async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -> anyhow::Result<()>
 {
     let name = "beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told";
-    if netns::skipped(name) {
+    if netns::skip_if_unavailable(name) {
         return Ok(());
     }
     let (mut cluster, first, [one, other]) = cluster("max_lag_on_failover", LAG_MAX).await?;
@@ -148,16 +148,16 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
         })
         .await?;
     }
-    cluster.member_mut(&first)?.kill(Part::Node)?;
+    cluster.member_mut(&first)?.kill(Component::Node)?;
 
     let unknown = no_member_takes_over(&cluster, &one, &other).await?;
     // This state, and the later one with a lost range, produce all the output that users rely on.
-    let mut seen = Seen::default();
-    seen.note("exit pgha-ctl outcome unknown", &unknown.code.to_string());
-    seen.look(&cluster, &[&one, &other]).await?;
+    let mut seen = ObservedOutput::default();
+    seen.record("exit pgha-ctl outcome unknown", &unknown.code.to_string());
+    seen.inspect(&cluster, &[&one, &other]).await?;
     let accepted = ["--allow-data-loss"];
     let (entry, done) = fail_over(&cluster, &first, &one, &accepted, 1000).await?;
-    seen.json("failover", &done)?;
+    seen.record_json("failover", &done)?;
     let tells = is_told(&entry, begin) && is_told(&entry, end);
     assert!(tells, "{begin} {end} {entry:?}");
     assert_eq!(entry.lost_final, Some(false), "{entry:?}");
@@ -178,16 +178,20 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
         Ok(())
     })
     .await?;
-    seen.look(&cluster, &[&one, &first, &other]).await?;
-    seen.change(&cluster).await?;
-    seen.keeps(interface::takes_a_cluster)?;
+    seen.inspect(&cluster, &[&one, &first, &other]).await?;
+    seen.record_operations(&cluster).await?;
+    seen.assert_compatible(interface::needs_cluster)?;
     cluster.finish();
     Ok(())
 }
 
 /// Checks that neither an automatic failover nor a manual one without accepted loss happens, and
 /// that both report why.
-async fn no_member_takes_over(cluster: &Cluster, one: &str, other: &str) -> anyhow::Result<Answer> {
+async fn no_member_takes_over(
+    cluster: &Cluster,
+    one: &str,
+    other: &str,
+) -> anyhow::Result<CommandOutput> {
     let ctl = cluster.ctl_of(one)?;
     // The Raft leader decides, but every member reports the reason.
     for name in [one, other] {
@@ -232,7 +236,7 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
             for name in cluster.names() {
                 let ctl = cluster.ctl_of(&name)?;
                 let answer = ctl.run(&[order, "--to", target, "--yes"]).await?;
-                answer.refused(1, &[&[target], &words[..]].concat())?;
+                answer.assert_refused(1, &[&[target], &words[..]].concat())?;
             }
         }
     }
@@ -249,7 +253,7 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
     let switch = ["switchover", "--to", &slow, "--yes"];
     let answer = cluster.ctl().run(&switch).await?;
     let limit = "max_lag_on_failover is 1048576";
-    answer.refused(1, &[&slow, "bytes behind", limit, "wait"])?;
+    answer.assert_refused(1, &[&slow, "bytes behind", limit, "wait"])?;
     replica.run("SELECT pg_wal_replay_resume()").await?;
     assert_eq!(is_whole(&cluster).await?, primary);
     assert_eq!(cluster.status().await?.epoch, before);
@@ -262,11 +266,11 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
     for order in ["switchover", "failover"] {
         let ctl = cluster.ctl_of(&primary)?;
         let answer = ctl.run(&[order, "--to", &gone, "--yes"]).await?;
-        answer.refused(1, &[&gone, "does not answer at", &address, "start it"])?;
+        answer.assert_refused(1, &[&gone, "does not answer at", &address, "start it"])?;
     }
 
     // Without a quorum every operation is refused, with the names of the missing members.
-    cluster.member_mut(&slow)?.kill(Part::Node)?;
+    cluster.member_mut(&slow)?.kill(Component::Node)?;
     until_no_quorum(&cluster, &primary).await?;
     for order in [
         &["switchover", "--yes"][..],
@@ -277,10 +281,10 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
     ] {
         let answer = cluster.ctl_of(&primary)?.run(order).await?;
         let missing = ["3 voting members", &slow, &gone];
-        answer.refused(1, &["no quorum", "start enough"])?;
-        answer.refused(1, &missing)?;
+        answer.assert_refused(1, &["no quorum", "start enough"])?;
+        answer.assert_refused(1, &missing)?;
     }
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     ends_whole(cluster).await
 }
 

@@ -2,8 +2,8 @@
 //! server.
 
 use anyhow::{Context, ensure};
-use pgha_harness::ctl::Answer;
-use pgha_harness::plain::Plain;
+use pgha_harness::ctl::CommandOutput;
+use pgha_harness::plain::PlainPostgres;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, startup_failure};
 
@@ -27,16 +27,20 @@ fn dsn(server: &Target) -> String {
     )
 }
 
-async fn pgha(cluster: &Cluster, command: &[String], more: &[&str]) -> anyhow::Result<Answer> {
+async fn pgha(
+    cluster: &Cluster,
+    command: &[String],
+    more: &[&str],
+) -> anyhow::Result<CommandOutput> {
     let more = more.iter().map(|word| (*word).to_owned());
     let arguments: Vec<_> = command.iter().cloned().chain(more).collect();
     startup_failure::run_in(&cluster.account, None, &cluster.binaries.pgha, &arguments).await
 }
 
-async fn plain_servers(cluster: &mut Cluster) -> anyhow::Result<Vec<Plain>> {
+async fn plain_servers(cluster: &mut Cluster) -> anyhow::Result<Vec<PlainPostgres>> {
     let mut servers = Vec::new();
     for name in ["before", "after"] {
-        let mut server = Plain::init(
+        let mut server = PlainPostgres::init(
             &cluster.account,
             &cluster.scratch.path().join(name),
             cluster.ports.take()?,
@@ -101,7 +105,7 @@ async fn a_database_moves_in_and_out() -> anyhow::Result<()> {
     before.run("SELECT lo_create(7)").await?;
     pgha(&cluster, &adopt, &[])
         .await?
-        .refused(1, &["nothing was changed", "large objects 7"])?;
+        .assert_refused(1, &["nothing was changed", "large objects 7"])?;
     before.run("SELECT lo_unlink(7)").await?;
     moves(&cluster, &adopt, &before).await?;
     ensure!(own.value::<String>(ALL).await? == "2 3 2 clerk 0");
@@ -114,7 +118,7 @@ async fn a_database_moves_in_and_out() -> anyhow::Result<()> {
     .await?;
     ensure!(after.value::<String>(ALL).await? == "4 10 4 clerk 0");
     after.run(WRITE).await?;
-    servers.iter_mut().for_each(Plain::kill);
+    servers.iter_mut().for_each(PlainPostgres::kill);
     cluster.finish();
     Ok(())
 }
@@ -162,7 +166,7 @@ async fn a_move_finishes_only_with_an_equal_database() -> anyhow::Result<()> {
     expect("--finish", 0, "3 rows of 2 tables").await?;
     let members = "SELECT string_agg(member::regrole::text, ' ') FROM pg_auth_members WHERE roleid = 'staff'::regrole";
     ensure!(target.value::<String>(members).await? == "heir");
-    servers.iter_mut().for_each(Plain::kill);
+    servers.iter_mut().for_each(PlainPostgres::kill);
     cluster.finish();
     Ok(())
 }

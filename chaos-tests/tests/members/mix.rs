@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use pgha_harness::mix::{Class, Doing, Driver, Fate, Mix};
+use pgha_harness::mix::{Activity, ClientClass, ClientMix, ClientOutcome, Driver};
 use pgha_harness::sql::Target;
 use pgha_harness::trial::{Fault, Impact};
-use pgha_harness::trial::{ports_for, survive};
+use pgha_harness::trial::{assert_survives, ports_for};
 use pgha_harness::{Cluster, ClusterOptions, netns};
 use tokio::sync::Mutex;
 
@@ -35,7 +35,7 @@ use Session::{Cut, Kept, Told, ToldUnlessKilled, ToldUnlessSpeaking};
 /// Idle, in a transaction, cancelling.
 const TABLE: [(Fault, [Session; 3]); 13] = [
     (Fault::Switchover, [Told, Told, ToldUnlessSpeaking]),
-    (Fault::StoppedByHand, [Told, Told, ToldUnlessSpeaking]),
+    (Fault::StoppedManually, [Told, Told, ToldUnlessSpeaking]),
     (Fault::PostmasterKilled, [ToldUnlessKilled; 3]),
     (Fault::GuardKilled, [ToldUnlessKilled; 3]),
     (Fault::PrimaryRemoved, [ToldUnlessKilled; 3]),
@@ -45,24 +45,24 @@ const TABLE: [(Fault, [Session; 3]); 13] = [
     (Fault::SidecarFrozen(LASTING), [Cut; 3]),
     (Fault::NodeFrozen(LASTING), [Cut; 3]),
     (Fault::NetworkCut(LASTING), [Cut; 3]),
-    (Fault::PromotedByHand, [Kept; 3]),
+    (Fault::PromotedManually, [Kept; 3]),
     (Fault::ReplicaRemoved, [Kept; 3]),
 ];
 
-fn expected(fault: Fault, doing: Doing) -> Session {
+fn expected(fault: Fault, doing: Activity) -> Session {
     let row = TABLE.iter().find(|(known, _)| *known == fault);
     let (_, [idle, in_transaction, cancelling]) = row.expect("every fault has its row");
     match doing {
-        Doing::Idle => *idle,
-        Doing::InTransaction => *in_transaction,
-        Doing::Cancelling => *cancelling,
+        Activity::Idle => *idle,
+        Activity::InTransaction => *in_transaction,
+        Activity::Cancelling => *cancelling,
     }
 }
 
-fn permits(expected: Session, class: Class, met: &str) -> bool {
+fn permits(expected: Session, class: ClientClass, met: &str) -> bool {
     // psql exits after each cancelled statement, so it may have had no session during the fault,
     // and its next one was held.
-    if class.doing == Doing::Cancelling && class.driver == Driver::Libpq && met == "kept" {
+    if class.activity == Activity::Cancelling && class.driver == Driver::Libpq && met == "kept" {
         return true;
     }
     match expected {
@@ -75,15 +75,15 @@ fn permits(expected: Session, class: Class, met: &str) -> bool {
 
 /// Checks the table's outcome, and also that nothing hangs, uncommitted rows are absent, and a new
 /// connection reaches a primary at the first try.
-fn check(fault: Fault, class: Class, fate: &Fate) -> anyhow::Result<()> {
-    let expected = expected(fault, class.doing);
-    let as_expected = permits(expected, class, fate.met());
-    let committed = (class.doing == Doing::InTransaction).then_some(fate.session_kept);
-    let rest = fate.odd_ends.is_empty() && fate.refusals.is_empty();
+fn check(fault: Fault, class: ClientClass, fate: &ClientOutcome) -> anyhow::Result<()> {
+    let expected = expected(fault, class.activity);
+    let as_expected = permits(expected, class, fate.session_result());
+    let committed = (class.activity == Activity::InTransaction).then_some(fate.session_kept);
+    let rest = fate.anomalies.is_empty() && fate.refusals.is_empty();
     anyhow::ensure!(
         as_expected && rest && fate.committed == committed,
         "{fault:?}, {class:?}: expected {expected:?}, met `{}`: {fate:?}",
-        fate.met()
+        fate.session_result()
     );
     Ok(())
 }
@@ -93,8 +93,8 @@ async fn ports(cluster: &Cluster, fault: Fault) -> anyhow::Result<Vec<Target>> {
     match fault {
         Fault::PostmasterKilled
         | Fault::GuardKilled
-        | Fault::StoppedByHand
-        | Fault::PromotedByHand
+        | Fault::StoppedManually
+        | Fault::PromotedManually
         | Fault::ReplicaRemoved
         | Fault::PrimaryRemoved
         | Fault::Switchover => cluster.read_write_except(&[]),
@@ -115,9 +115,9 @@ async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::
     let mut cluster = Cluster::start_with(options.with_tls()).await?;
     for (round, fault) in (1..).zip(faults) {
         let targets = ports(&cluster, *fault).await?;
-        let mut mix = Mix::start(&cluster.tls()?, &targets, round).await?;
-        survive(&mut cluster, *fault, round, &mut mix).await?;
-        for (class, fates) in mix.fates() {
+        let mut mix = ClientMix::start(&cluster.tls()?, &targets, round).await?;
+        assert_survives(&mut cluster, *fault, round, &mut mix).await?;
+        for (class, fates) in mix.outcomes() {
             for fate in fates {
                 check(*fault, *class, fate)?;
             }
@@ -131,8 +131,8 @@ async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::
 async fn planned_and_by_hand() -> anyhow::Result<()> {
     let faults = [
         Fault::Switchover,
-        Fault::StoppedByHand,
-        Fault::PromotedByHand,
+        Fault::StoppedManually,
+        Fault::PromotedManually,
         Fault::ReplicaRemoved,
     ];
     // No lease lapses here: a machine that is busy with other tests must not cause a failover.
@@ -165,7 +165,7 @@ async fn frozen_removed_and_all_at_once() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_off() -> anyhow::Result<()> {
-    if netns::skipped("cut_off") {
+    if netns::skip_if_unavailable("cut_off") {
         return Ok(());
     }
     let options = ClusterOptions::new(3).in_namespaces();

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions};
 
 use crate::helpers::{
@@ -34,7 +34,7 @@ async fn rules_for_all_roles_keep_no_replica_out() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     cluster.read_write(&primary)?.run(RULES).await?;
-    cluster.member_mut(&replica)?.kill(Part::Node)?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
     cluster.member_mut(&replica)?.start()?;
     cluster.wait_healthy(WITHIN).await?;
 
@@ -54,7 +54,7 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     let data = cluster.member(&replica)?.postgres_directory();
     let before = data.metadata()?.ino();
 
-    cluster.member_mut(&replica)?.kill(Part::Node)?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
     fs::rename(&key, key.with_extension("lost"))?;
     cluster.member_mut(&replica)?.start()?;
     until_member(&cluster, &replica, "streams without TLS", |member| {
@@ -68,7 +68,7 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     refuses(&cluster, &work_mem, &["would not start", "server.key"]).await?;
 
     fs::rename(key.with_extension("lost"), &key)?;
-    cluster.ctl().done(&["reload", &replica]).await?;
+    cluster.ctl().run_ok(&["reload", &replica]).await?;
     until_value(&cluster.direct(&replica)?, "SHOW ssl", "on").await?;
     until_member(&cluster, &replica, "is well", |it| it.detail.is_none()).await?;
 
@@ -106,7 +106,7 @@ DROP ROLE pgha_sidecar";
 
 async fn loses_its_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
-    cluster.member_mut(&primary)?.kill(Part::Node)?;
+    cluster.member_mut(&primary)?.kill(Component::Node)?;
     cluster.wait_primary_other_than(&primary, SOON).await?;
     cluster.member_mut(&primary)?.start()?;
     cluster.wait_healthy(WITHIN).await?;
@@ -168,24 +168,24 @@ async fn a_missing_folder_costs_no_copy_and_rows_are_copied_and_rewound() -> any
     let shut = cluster.scratch.path().join("shut");
     for parent in [&open, &shut] {
         fs::create_dir_all(parent.join("fast"))?;
-        cluster.account.own(&parent.join("fast"))?;
+        cluster.account.chown(&parent.join("fast"))?;
     }
-    cluster.account.own(&open)?;
+    cluster.account.chown(&open)?;
     let session = cluster.read_write(&first)?;
     for parent in [&open, &shut] {
-        ctl.done(&["stop", &one, &other, "--yes"]).await?;
+        ctl.run_ok(&["stop", &one, &other, "--yes"]).await?;
         let place = parent.join("fast");
         let create = format!("CREATE TABLESPACE fast LOCATION '{}'", place.display());
         session.run(&create).await?;
         session.run("DROP TABLESPACE fast").await?;
         fs::remove_dir_all(&place)?;
-        ctl.done(&["start", &one, &other]).await?;
+        ctl.run_ok(&["start", &one, &other]).await?;
         if parent == &shut {
             for name in [&one, &other] {
                 until_detail(&cluster, name, &[&shown(&place), "make it"]).await?;
             }
             fs::create_dir(&place)?;
-            cluster.account.own(&place)?;
+            cluster.account.chown(&place)?;
         }
         cluster.wait_healthy(WITHIN).await?;
     }
@@ -202,7 +202,7 @@ async fn a_missing_folder_costs_no_copy_and_rows_are_copied_and_rewound() -> any
     cluster.member_mut(&first)?.start()?;
     cluster.wait_healthy(WITHIN).await?;
     let third = third(&cluster, &first, &second)?;
-    cluster.ctl().done(&["reinit", &third, "--yes"]).await?;
+    cluster.ctl().run_ok(&["reinit", &third, "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     until_rows(&cluster, "kept", 2).await?;
     cluster.finish();

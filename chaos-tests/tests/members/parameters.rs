@@ -1,7 +1,7 @@
 //! PostgreSQL parameters: in a member's local configuration, per member or role in the cluster's
 //! settings, and their automatic reversal.
 
-use pgha_harness::startup_failure::Scene;
+use pgha_harness::startup_failure::StoppedReplica;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
@@ -57,7 +57,7 @@ async fn they_load_libraries_archive_and_go_before_the_clusters() -> anyhow::Res
     set(&cluster, &["postgres.parameters.work_mem=6MB"]).await?;
     until_value(&cluster.direct(&primary)?, "SHOW work_mem", "6MB").await?;
     shows(&cluster, own, "work_mem", "7MB").await?;
-    let shown = cluster.ctl().done(&["settings", "show"]).await?.stdout;
+    let shown = cluster.ctl().run_ok(&["settings", "show"]).await?.stdout;
     let line = shown.lines().find(|line| line.starts_with(own.as_str()));
     let line = line.expect("a line about the member");
     assert!(line.contains("work_mem=7MB"), "{line}");
@@ -68,7 +68,7 @@ async fn they_load_libraries_archive_and_go_before_the_clusters() -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
-    let mut scene = Scene::new().await?;
+    let mut scene = StoppedReplica::new().await?;
     for (given, words) in [
         (
             "no_such_thing=1",
@@ -87,7 +87,7 @@ async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
             ],
         ),
     ] {
-        scene.refused(2, &[(FLAG, given)], &words).await?;
+        scene.assert_refused(2, &[(FLAG, given)], &words).await?;
     }
 
     // PostgreSQL must not serve without a configured library, so the member stays down and keeps
@@ -102,7 +102,7 @@ async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
     ];
     let told = until_detail(&scene.cluster, &name, &words).await?;
     assert_eq!(told.reason.as_deref(), Some("start_failed"));
-    scene.goes_on().await?;
+    scene.assert_cluster_unaffected().await?;
 
     // An impossible size falls back to the cluster's value or PostgreSQL's default.
     let member = scene.cluster.member_mut(&name)?;
@@ -113,12 +113,12 @@ async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
     let words = ["shared_buffers = 7000GB", "runs without"];
     until_detail(&scene.cluster, &name, &words).await?;
     shows(&scene.cluster, &name, "shared_buffers", "128MB").await?;
-    scene.goes_on().await?;
+    scene.assert_cluster_unaffected().await?;
 
     let member = scene.cluster.member_mut(&name)?;
     member.stop(WITHIN).await?;
     member.set_flag(FLAG, "work_mem=7MB");
-    scene.returns().await
+    scene.assert_rejoins().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -163,14 +163,14 @@ async fn a_member_and_a_role_have_parameters_of_their_own() -> anyhow::Result<()
     shows(&next, "5MB").await?;
     shows(&own, "6MB").await?;
 
-    ctl.done(&["switchover", "--yes", "--to", &next]).await?;
+    ctl.run_ok(&["switchover", "--yes", "--to", &next]).await?;
     shows(&next, "4MB").await?;
     shows(&first, "5MB").await?;
     shows(&own, "6MB").await?;
 
     set(&cluster, &[of_own("shared_buffers", "64MB")]).await?;
     wait::until("one member to wait for a restart", WITHIN, || async {
-        let status = ctl.done(&["status"]).await?.stdout;
+        let status = ctl.run_ok(&["status"]).await?.stdout;
         let lines = status.lines();
         let waiting = lines.filter(|line| line.contains("restart --pending"));
         let waiting: Vec<&str> = waiting.collect();
@@ -179,7 +179,7 @@ async fn a_member_and_a_role_have_parameters_of_their_own() -> anyhow::Result<()
         Ok(())
     })
     .await?;
-    ctl.done(&["restart", "--pending", "--yes"]).await?;
+    ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
     let server = cluster.direct(&own)?;
     let now: String = server.value("SHOW shared_buffers").await?;
     assert_eq!(now, "64MB");
@@ -222,12 +222,12 @@ async fn it_stays_while_a_member_runs_with_it_and_is_taken_back_then() -> anyhow
 
     let [_, replica] = primary_first(&cluster).await?;
     let restart = ["restart", &replica, "--yes"];
-    ctl.done(&restart).await?;
+    ctl.run_ok(&restart).await?;
     until_detail(&cluster, &replica, &["ssl = on, and runs without"]).await?;
     let shown: Value = ctl.json(&["settings", "show"]).await?;
     assert_eq!(shown["values"][KEY], "on", "the others run with it");
 
-    ctl.done(&["restart", "--rolling", "--yes"]).await?;
+    ctl.run_ok(&["restart", "--rolling", "--yes"]).await?;
     wait::until("the setting to be taken back", WITHIN, || async {
         let shown: Value = ctl.json(&["settings", "show"]).await?;
         let value = &shown["values"][KEY];

@@ -60,7 +60,7 @@ async fn haproxy_and_check_patroni_work_unchanged() -> anyhow::Result<()> {
     let (writes, reads) = (through(writes), through(reads));
     written(&writes, "CREATE TABLE IF NOT EXISTS rows (n int)").await?;
     for _ in 0..2 {
-        cluster.ctl().done(&["switchover", "--yes"]).await?;
+        cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
         // HAProxy still sends clients to the former primary, whose port forwards them.
         written(&writes, "INSERT INTO rows VALUES (1)").await?;
         until_value(&reads, "SELECT pg_is_in_recovery()", &true).await?;
@@ -78,7 +78,7 @@ async fn haproxy_and_check_patroni_work_unchanged() -> anyhow::Result<()> {
     }
     match check_patroni() {
         Ok(program) => all_checks_pass(&cluster, &program).await?,
-        Err(why) => skip::say("check_patroni", format!("{why:#}")),
+        Err(why) => skip::report("check_patroni", format!("{why:#}")),
     }
     cluster.finish();
     Ok(())

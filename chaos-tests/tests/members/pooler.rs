@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::options::Ports;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
@@ -77,7 +77,7 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
         // The poolers read their files again for each new user.
         let role = format!("CREATE ROLE \"user {round}\" LOGIN PASSWORD 'secret'");
         targets[0].run(&role).await?;
-        cluster.ctl().done(&["switchover", "--yes"]).await?;
+        cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
         let before = done.load(Ordering::Relaxed);
         wait::until("clients that go on", WITHIN, || async {
             ensure!(done.load(Ordering::Relaxed) > before + 100);
@@ -87,7 +87,7 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
         cluster.wait_healthy(WITHIN).await?;
     }
     let restart = ["restart", "--rolling", "--yes"];
-    cluster.ctl().done(&restart).await?;
+    cluster.ctl().run_ok(&restart).await?;
     ends.store(true, Ordering::Relaxed);
     for client in clients {
         client.await?.context("a statement failed")?;
@@ -130,7 +130,7 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
     // A transaction that does not finish is disconnected, so that it stops blocking the others.
     let lasts = targets[2].connect(WITHIN).await?;
     lasts.run("BEGIN").await?;
-    cluster.ctl().done(&["switchover", "--yes"]).await?;
+    cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
     let ended = lasts.run("COMMIT").await;
     ensure!(ended.is_err(), "it outlived its primary");
     targets[2].run("SELECT 1").await?;
@@ -191,9 +191,9 @@ async fn it_runs_under_a_long_path_and_is_stopped_by_the_next_sidecar() -> anyho
     wait::until("the pooler", WITHIN, || pooler.run("SELECT 1")).await?;
 
     let member = &mut cluster.members[0];
-    member.kill(Part::Sidecar)?;
+    member.kill(Component::Sidecar)?;
     member.flags = without_pooler;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await?;
     ensure!(
         pooler.stream(WITHIN).await.is_err(),

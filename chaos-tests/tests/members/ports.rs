@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::sql::{ConnectError, Session, Target};
 use pgha_harness::{Cluster, ClusterOptions, plain, process, wait};
@@ -64,7 +64,7 @@ async fn where_sessions_and_cancel_requests_arrive() -> anyhow::Result<()> {
 /// unacknowledged bytes suppress TCP keepalives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_statement_through_a_member_that_lost_the_primary_ends() -> anyhow::Result<()> {
-    if netns::skipped("a_statement_through_a_member_that_lost_the_primary_ends") {
+    if netns::skip_if_unavailable("a_statement_through_a_member_that_lost_the_primary_ends") {
         return Ok(());
     }
     let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
@@ -247,7 +247,7 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
     // Reads need no primary.
     let reader = cluster.read_only(&left)?.connect(WITHIN).await?;
     assert!(reader.value("SELECT pg_is_in_recovery()").await?);
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     for client in held.drain(..) {
         let in_recovery = tokio::time::timeout(WITHIN, client)
             .await
@@ -276,7 +276,7 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
     let error = error.context("no error of PostgreSQL's kind")?;
     assert!(error.message().contains("pgha"), "{error}");
     encryption_is_declined_only_then(&port).await?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     ends_whole(cluster).await
 }
 
@@ -284,7 +284,7 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
 async fn alone(cluster: &mut Cluster) -> anyhow::Result<String> {
     let [_, left] = primary_first(cluster).await?;
     for name in others(cluster, &left) {
-        cluster.member_mut(&name)?.kill(Part::Node)?;
+        cluster.member_mut(&name)?.kill(Component::Node)?;
     }
     until_no_quorum(cluster, &left).await?;
     Ok(left)

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
-use pgha_harness::member::{Member, Part};
+use pgha_harness::member::{Component, Member};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, checker, http, netns, process, skip, wait};
 
@@ -67,16 +67,16 @@ async fn clients_of_localhost_follow_the_primary() -> anyhow::Result<()> {
     let load = start_load(vec![writes], 20).await?;
     ensure!(reads.value::<bool>("SELECT pg_is_in_recovery()").await?);
 
-    cluster.ctl().done(&["switchover", "--yes"]).await?;
-    load.advance(20, WITHIN).await?;
+    cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
+    load.wait_for_rows(20, WITHIN).await?;
     let second = cluster.wait_primary_other_than(&first, WITHIN).await?;
     leads_to(&log, &second).await?;
     cluster.wait_healthy(WITHIN).await?;
     // A login in progress cannot be moved to another server.
-    load.advance(20, WITHIN).await?;
+    load.wait_for_rows(20, WITHIN).await?;
 
-    cluster.member_mut(&second)?.kill(Part::Node)?;
-    load.advance(20, WITHIN).await?;
+    cluster.member_mut(&second)?.kill(Component::Node)?;
+    load.wait_for_rows(20, WITHIN).await?;
     let third = cluster.wait_primary_other_than(&second, WITHIN).await?;
     leads_to(&log, &third).await?;
 
@@ -132,7 +132,9 @@ fn with_rights(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     let script = format!(
         "#!/bin/sh\nexec {setpriv} --inh-caps={both} --ambient-caps={both} -- {pgha} \"$@\"\n"
     );
-    cluster.account.file(&program, script.as_bytes(), 0o755)?;
+    cluster
+        .account
+        .write_file(&program, script.as_bytes(), 0o755)?;
     Ok(program)
 }
 
@@ -181,11 +183,11 @@ async fn reach(at: &Target, is_replica: bool) -> anyhow::Result<Duration> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_follows_the_primary() -> anyhow::Result<()> {
     let test = "an_address_follows_the_primary";
-    if netns::skipped(test) {
+    if netns::skip_if_unavailable(test) {
         return Ok(());
     }
     if Command::new("setcap").arg("-h").output().is_err() {
-        skip::say(test, "`setcap` is missing: install libcap2-bin");
+        skip::report(test, "`setcap` is missing: install libcap2-bin");
         return Ok(());
     }
     let options = ClusterOptions::new(3)
@@ -195,7 +197,7 @@ async fn an_address_follows_the_primary() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(options)?;
     let program = with_rights(&cluster)?;
     for member in &mut cluster.members {
-        member.set_program(&program);
+        member.set_binary(&program);
         member.set_flag("--proxy-rw", "0.0.0.0:5432");
         member.set_flag("--proxy-ro", "0.0.0.0:7432");
         member.start()?;
@@ -219,7 +221,7 @@ async fn an_address_follows_the_primary() -> anyhow::Result<()> {
     assert_eq!(rights(member.guard_pid()?)?, 0);
     assert_eq!(rights(member.postmaster_pid()?)?, 0);
 
-    cluster.ctl().done(&["switchover", "--yes"]).await?;
+    cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
     let took = reach(&writes, false).await?;
     assert!(took < REACHED_WITHIN, "{took:?} after the switchover");
     let second = cluster.wait_primary_other_than(&first, WITHIN).await?;
@@ -231,21 +233,21 @@ async fn an_address_follows_the_primary() -> anyhow::Result<()> {
     let replaced = cluster.member(&first)?;
     let starts = || replaced.log_text().matches("the sidecar is up").count();
     let before = starts();
-    process::signal_all(&replaced.part(Part::Sidecar)?, Signal::SIGUSR2);
+    process::signal_all(&replaced.processes_of(Component::Sidecar)?, Signal::SIGUSR2);
     wait::until_true("the new sidecar", WITHIN, || starts() > before).await?;
     assert_eq!(rights(replaced.sidecar_pid()?)?, RIGHTS);
     cluster.wait_healthy(WITHIN).await?;
 
     // The kernel of the frozen host lives, and answers for the address until it drops it.
     let frozen = cluster.member(&second)?;
-    frozen.freeze(Part::Node)?;
+    frozen.freeze(Component::Node)?;
     let began = Instant::now();
     cluster.wait_primary_other_than(&second, WITHIN).await?;
     reach(&writes, false).await?;
     let took = began.elapsed();
     assert!(took < REACHED_WITHIN, "{took:?} after the freeze");
     holds(frozen, PRIMARY, false).await?;
-    frozen.thaw(Part::Node)?;
+    frozen.thaw(Component::Node)?;
     cluster.wait_healthy(WITHIN).await?;
     assert!(!has(frozen, PRIMARY)?);
     reach(&writes, false).await?;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_harness::interface::Seen;
-use pgha_harness::member::Part;
+use pgha_harness::interface::ObservedOutput;
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::helpers::{
@@ -30,7 +30,7 @@ pub(crate) async fn recover(
 ) -> anyhow::Result<serde_json::Value> {
     let order = ["quorum", "recover", "--confirm", id, "--yes"];
     let done: serde_json::Value = cluster.ctl_of(name)?.json(&order).await?;
-    Seen::printed("quorum recover", &done.to_string())?;
+    ObservedOutput::assert_json_compatible("quorum recover", &done.to_string())?;
     Ok(done)
 }
 
@@ -82,7 +82,7 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
     let direct = cluster.direct(&survivor)?;
     until_value(&direct, "SELECT count(*) FROM kept", &1000_i64).await?;
     for name in others(&cluster, &survivor) {
-        cluster.member_mut(&name)?.kill(Part::Node)?;
+        cluster.member_mut(&name)?.kill(Component::Node)?;
     }
     let mut seen = Vec::new();
     for after in KILL_AFTER_MS {
@@ -95,7 +95,7 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
                 .await
         });
         tokio::time::sleep(Duration::from_millis(after)).await;
-        cluster.member_mut(&survivor)?.kill(Part::Sidecar)?;
+        cluster.member_mut(&survivor)?.kill(Component::Sidecar)?;
         let answer = asked.await??;
         cluster.member_mut(&survivor)?.start()?;
         let status = wait::until("the survivor to answer", WITHIN, || async {
@@ -143,10 +143,10 @@ async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
     let order = ["quorum", "recover", "--confirm", "any", "--yes"];
     wait::until("n3 to answer", WITHIN, || async {
         let answer = cluster.ctl_of("n3")?.run(&order).await?;
-        answer.refused(1, &["no cluster yet"])
+        answer.assert_refused(1, &["no cluster yet"])
     })
     .await?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let id = wait::until("a cluster with a primary", WITHIN, || async {
         let status = status_of(&cluster, "n3").await?;
         status.primary.context("no primary yet")?;
@@ -154,11 +154,11 @@ async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
     })
     .await?;
     for name in ["n1", "n2"] {
-        cluster.member_mut(name)?.kill(Part::Node)?;
+        cluster.member_mut(name)?.kill(Component::Node)?;
     }
     let order = ["quorum", "recover", "--confirm", &id, "--yes"];
     let answer = cluster.ctl_of("n3")?.run(&order).await?;
-    answer.refused(1, &["n3 is a witness and has no data"])?;
+    answer.assert_refused(1, &["n3 is a witness and has no data"])?;
     assert_eq!(status_of(&cluster, "n3").await?.generation, 1);
     cluster.finish();
     Ok(())
@@ -169,7 +169,7 @@ async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
 async fn a_witness_comes_back_too() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(patient(3))?;
     cluster.member_mut("n3")?.flags.push("--witness".to_owned());
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let whole = async |cluster: &Cluster, generation: u64| {
         wait::until("a whole cluster", WITHIN, || async {
             let status = cluster.status().await?;
@@ -191,11 +191,11 @@ async fn a_witness_comes_back_too() -> anyhow::Result<()> {
     };
     let (primary, survivor, id) = whole(&cluster, 1).await?;
     for name in ["n3", primary.as_str()] {
-        cluster.member_mut(name)?.kill(Part::Node)?;
+        cluster.member_mut(name)?.kill(Component::Node)?;
     }
     until_fenced(&cluster, &survivor).await?;
     recover(&cluster, &survivor, &id).await?;
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     let (now, ..) = whole(&cluster, 2).await?;
     assert_eq!(now, survivor);
     for name in ["n3", primary.as_str()] {

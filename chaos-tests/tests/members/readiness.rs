@@ -70,11 +70,11 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
     billing.run("SET application_name = billing").await?;
 
     let rehearsals = async {
-        ctl.done(&["pause"]).await?;
+        ctl.run_ok(&["pause"]).await?;
         ctl.run(&["rehearse", "--yes"])
             .await?
-            .ends_with(1, &["paused"])?;
-        ctl.done(&["resume"]).await?;
+            .assert_fatal_error(1, &["paused"])?;
+        ctl.run_ok(&["resume"]).await?;
         until_connected(&port, 2).await?;
         let failed = ctl.run(&["rehearse", "--yes", "--output", "json"]).await?;
         let report: Value = serde_json::from_str(&failed.stdout)?;
@@ -143,7 +143,7 @@ async fn the_next_primary_knows_the_hot_tables_and_the_fate_of_commits() -> anyh
     let primary = cluster.primary().await?;
     let replicas = others(&cluster, &primary);
     let port = cluster.read_write(&replicas[0])?;
-    port.run(&cluster.ctl().done(&["commit-status-sql"]).await?.stdout)
+    port.run(&cluster.ctl().run_ok(&["commit-status-sql"]).await?.stdout)
         .await?;
     let token = || port.value::<String>("SELECT pgha_commits.token()");
     let status = async |port: &Target, token: &str| {
@@ -232,17 +232,17 @@ async fn a_replica_that_missed_a_failover_catches_up_from_the_repository() -> an
     // A re-clone would not preserve this file.
     let own = cluster.member("n3")?.postgres_directory().join("own");
     fs::write(&own, "")?;
-    ctl.done(&["stop", "n3", "--yes"]).await?;
+    ctl.run_ok(&["stop", "n3", "--yes"]).await?;
     let writes = async || {
         for _ in 0..3 {
             port.run("INSERT INTO notes VALUES (1); SELECT pg_switch_wal()")
                 .await?;
             port.run("CHECKPOINT").await?;
         }
-        ctl.done(&["backup", "check"]).await
+        ctl.run_ok(&["backup", "check"]).await
     };
     writes().await?;
-    ctl.done(&["switchover", "--yes", "--to", "n2"]).await?;
+    ctl.run_ok(&["switchover", "--yes", "--to", "n2"]).await?;
     writes().await?;
     let oldest = "SELECT count(*) FROM pg_ls_waldir() WHERE name LIKE '00000001%'";
     wait::until("the end of the old WAL", WITHIN, || async {
@@ -252,7 +252,7 @@ async fn a_replica_that_missed_a_failover_catches_up_from_the_repository() -> an
     })
     .await?;
 
-    ctl.done(&["start", "n3"]).await?;
+    ctl.run_ok(&["start", "n3"]).await?;
     until_logged(
         cluster.member("n3")?,
         "came from the repository, in the place of a copy",
@@ -261,7 +261,7 @@ async fn a_replica_that_missed_a_failover_catches_up_from_the_repository() -> an
     port.run("INSERT INTO notes VALUES (1)").await?;
     until_rows(&cluster, "notes", 7).await?;
     ensure!(own.exists());
-    ctl.done(&["switchover", "--yes", "--to", "n3"]).await?;
+    ctl.run_ok(&["switchover", "--yes", "--to", "n3"]).await?;
     cluster.finish();
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use anyhow::Context;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
@@ -18,10 +18,10 @@ async fn members_return_without_data_without_store_without_either() -> anyhow::R
     let load = start_load(cluster.read_write_except(&[])?, 60).await?;
     let before = cluster.status().await?;
     for (part, data, store) in [
-        (Part::Node, true, false),
-        (Part::Node, false, true),
-        (Part::Node, true, true),
-        (Part::Sidecar, false, true),
+        (Component::Node, true, false),
+        (Component::Node, false, true),
+        (Component::Node, true, true),
+        (Component::Sidecar, false, true),
     ] {
         let [_, name] = primary_first(&cluster).await?;
         let ids = raft_ids(&cluster).await?;
@@ -38,7 +38,7 @@ async fn members_return_without_data_without_store_without_either() -> anyhow::R
             returns_under_a_new_raft_id(&cluster, &name, &ids).await?;
         }
         cluster.wait_healthy(WITHIN).await?;
-        load.advance(20, WITHIN).await?;
+        load.wait_for_rows(20, WITHIN).await?;
     }
     judge_load(&cluster, load, true).await?;
     let after = cluster.status().await?;
@@ -49,7 +49,7 @@ async fn members_return_without_data_without_store_without_either() -> anyhow::R
     );
     // The returned ones vote: with one of them and the primary there is a quorum.
     let [_, _, third] = primary_first(&cluster).await?;
-    cluster.member_mut(&third)?.kill(Part::Node)?;
+    cluster.member_mut(&third)?.kill(Component::Node)?;
     set(&cluster, &["proxy.hold_ms=9000"]).await?;
     cluster.finish();
     Ok(())
@@ -72,7 +72,9 @@ async fn an_old_copy_of_a_store_does_not_vote() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached() -> anyhow::Result<()>
 {
-    if netns::skipped("an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached") {
+    if netns::skip_if_unavailable(
+        "an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached",
+    ) {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
@@ -105,19 +107,19 @@ async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<(
     for (name, starts_first) in [(one, false), (other, true)] {
         let first = raft_ids(&cluster).await?;
         let member = cluster.member_mut(&name)?;
-        member.kill(Part::Node)?;
+        member.kill(Component::Node)?;
         let store = member.raft_directory();
         let old = store.with_file_name("found-again");
         std::fs::rename(&store, &old)?;
         member.start()?;
         returns_under_a_new_raft_id(&cluster, &name, &first).await?;
         let second = raft_ids(&cluster).await?;
-        cluster.member_mut(&name)?.kill(Part::Node)?;
+        cluster.member_mut(&name)?.kill(Component::Node)?;
         std::fs::remove_dir_all(&store)?;
         std::fs::rename(&old, &store)?;
         if starts_first {
             for other in others(&cluster, &name) {
-                cluster.member_mut(&other)?.kill(Part::Node)?;
+                cluster.member_mut(&other)?.kill(Component::Node)?;
             }
         }
         cluster.member_mut(&name)?.start()?;
@@ -128,7 +130,7 @@ async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<(
                 Ok(())
             })
             .await?;
-            cluster.restart_fallen()?;
+            cluster.restart_stopped()?;
         }
         comes_back_without_it(&cluster, &name, &second).await?;
     }
@@ -143,13 +145,13 @@ async fn set_store_back(cluster: &mut Cluster) -> anyhow::Result<(String, BTreeM
     let before = raft_ids(cluster).await?;
     let copy = cluster.scratch.path().join("old-store");
     let member = cluster.member_mut(&name)?;
-    member.kill(Part::Node)?;
+    member.kill(Component::Node)?;
     let from = member.raft_directory();
     let copied = Command::new("cp").arg("-a").args([&from, &copy]).status()?;
     assert!(copied.success(), "{copied}");
     // Its last report keeps it healthy in the status for a while.
     wait::until("it is missed", WITHIN, || async {
-        let ailment = cluster.status().await?.ailment(&cluster.names());
+        let ailment = cluster.status().await?.unhealthy_reason(&cluster.names());
         ailment.map(drop).context("not yet")
     })
     .await?;
@@ -161,9 +163,9 @@ async fn set_store_back(cluster: &mut Cluster) -> anyhow::Result<(String, BTreeM
     // state. The switchover is refused until it streams, which an old report may wrongly suggest.
     let ctl = cluster.ctl();
     let to = ["switchover", "--to", &name, "--yes"];
-    wait::until("a switchover to it", WITHIN, || ctl.done(&to)).await?;
+    wait::until("a switchover to it", WITHIN, || ctl.run_ok(&to)).await?;
     cluster.wait_healthy(WITHIN).await?;
-    cluster.member_mut(&name)?.kill(Part::Node)?;
+    cluster.member_mut(&name)?.kill(Component::Node)?;
     std::fs::remove_dir_all(&from)?;
     std::fs::rename(&copy, &from)?;
     Ok((name, before))

@@ -21,7 +21,7 @@ async fn restart_with(cluster: &mut Cluster, release: &str, names: &[&str]) -> a
     member.stop(WITHIN).await?;
     for name in names {
         let (path, text) = (member.directory.join(name), fixture(release, name)?);
-        cluster.account.file(&path, text.as_bytes(), 0o600)?;
+        cluster.account.write_file(&path, text.as_bytes(), 0o600)?;
     }
     member.start()
 }
@@ -31,7 +31,7 @@ async fn commit_tokens_collations_and_corrupt_pages_of_0_3_are_kept() -> anyhow:
     let mut cluster = Cluster::start(1).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     port.run(&fixture("0.3.0", "pgha_commits.sql")?).await?;
-    port.run(&ctl.done(&["commit-status-sql"]).await?.stdout)
+    port.run(&ctl.run_ok(&["commit-status-sql"]).await?.stdout)
         .await?;
     let mut answers: Vec<String> = Vec::new();
     for token in fixture("0.3.0", "tokens")?.lines() {
@@ -70,10 +70,10 @@ async fn a_trial_restore_and_a_pending_restore_are_kept() -> anyhow::Result<()> 
     }
     let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let repository = cluster.scratch.path().join("repository");
-    cluster.account.directory(&repository, 0o700)?;
+    cluster.account.create_dir(&repository, 0o700)?;
     backs_up(&mut cluster.members[0], &shown(&repository));
     cluster.members[0].set_flag("--backup-proof", "none");
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await?;
     let files = ["pgbackrest/proof.json", "pgbackrest/restored.json"];
     for release in ["0.2.0", "0.3.0"] {

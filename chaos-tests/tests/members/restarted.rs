@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::signal::Signal;
-use pgha_harness::member::{Member, Part};
+use pgha_harness::member::{Component, Member};
 use pgha_harness::sql::Session;
 use pgha_harness::{Cluster, ClusterOptions, process, trial, wait};
 
@@ -32,15 +32,15 @@ async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::R
     let load = start_load(vec![cluster.read_write(&primary)?], 20).await?;
 
     let member = cluster.member_mut(&hangs)?;
-    let postgres = member.part(Part::Postgres)?;
+    let postgres = member.processes_of(Component::Postgres)?;
     process::signal_all(&postgres, Signal::SIGSTOP);
-    member.kill(Part::Sidecar)?;
+    member.kill(Component::Sidecar)?;
     member.start()?;
     tokio::time::sleep(START_WAIT).await;
-    cluster.member_mut(&lost)?.kill(Part::Node)?;
+    cluster.member_mut(&lost)?.kill(Component::Node)?;
     let gone = std::time::Instant::now();
     while gone.elapsed() < LEASE {
-        load.advance(10, LEASE).await?;
+        load.wait_for_rows(10, LEASE).await?;
     }
     let hangs = postgres.iter().any(process::Process::is_running);
     assert!(hangs, "it was ended too soon to prove anything");
@@ -58,7 +58,7 @@ async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::R
 async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [primary, replica] = primary_first(&cluster).await?;
-    let other = cluster.member(&primary)?.part(Part::Sidecar)?;
+    let other = cluster.member(&primary)?.processes_of(Component::Sidecar)?;
     let other = other.first().context("no sidecar")?.pid;
     // Pick a thread that lives as long as its process.
     let lives = |thread: &fs::DirEntry| {
@@ -69,10 +69,10 @@ async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow
     let taken = threads.find(lives).context("it has no such thread")?;
     let taken = taken.file_name().to_string_lossy().into_owned();
 
-    cluster.member_mut(&replica)?.kill(Part::Node)?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
     // Its last report keeps it healthy in the status for a while, even after its start.
     wait::until("it is missed", WITHIN, || async {
-        let ailment = cluster.status().await?.ailment(&cluster.names());
+        let ailment = cluster.status().await?.unhealthy_reason(&cluster.names());
         ailment.map(drop).context("not yet")
     })
     .await?;
@@ -133,9 +133,9 @@ async fn the_postgresql_of_a_replica_outlives_its_sidecar() -> anyhow::Result<()
     for name in others(&cluster, &primary) {
         let reader = Reader::at(&cluster, &name).await?;
         let member = cluster.member_mut(&name)?;
-        member.kill(Part::Sidecar)?;
+        member.kill(Component::Sidecar)?;
         member.start()?;
-        cluster.wait_support_again(&name, WITHIN).await?;
+        cluster.wait_grant_after_restart(&name, WITHIN).await?;
         cluster.wait_healthy(WITHIN).await?;
         reader.goes_on(&cluster).await?;
     }
@@ -178,7 +178,7 @@ async fn each_sidecar_is_replaced_and_the_primary_changes_once() -> anyhow::Resu
     let history = cluster.history().await?;
     let changes: Vec<&str> = history[before..].iter().map(|e| e.cause.as_str()).collect();
     assert_eq!(changes, ["switchover"]);
-    load.advance(20, WITHIN).await?;
+    load.wait_for_rows(20, WITHIN).await?;
     judge_load(&cluster, load, true).await?;
     cluster.finish();
     Ok(())
@@ -241,7 +241,7 @@ async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()
             member.set_flag(flag, wrong);
         }
         member.start()?;
-        let ended = member.exit(WITHIN).await?;
+        let ended = member.wait_for_exit(WITHIN).await?;
         let tail = member.log_tail(20);
         assert_eq!(ended.code(), Some(1), "{flags:?}: {tail}");
         assert!(member.log_text().contains(says), "{flags:?}: {tail}");
@@ -282,10 +282,13 @@ async fn all_that_was_acknowledged_is_there_after_an_orderly_stop_of_all() -> an
     let load = start_load(vec![cluster.read_write(&primary)?], 100).await?;
     let replicas = others(&cluster, &primary);
     for name in &replicas {
-        process::signal_all(&cluster.member(name)?.part(Part::Sidecar)?, Signal::SIGTERM);
+        process::signal_all(
+            &cluster.member(name)?.processes_of(Component::Sidecar)?,
+            Signal::SIGTERM,
+        );
     }
     for name in &replicas {
-        cluster.member_mut(name)?.exit(WITHIN).await?;
+        cluster.member_mut(name)?.wait_for_exit(WITHIN).await?;
     }
     let ended = cluster.member_mut(&primary)?.stop(WITHIN).await?;
     assert!(ended.success(), "{primary} ended with {ended}");
@@ -296,9 +299,9 @@ async fn all_that_was_acknowledged_is_there_after_an_orderly_stop_of_all() -> an
         && !log.contains("immediate shutdown request");
     assert!(is_clean, "not a clean stop: {last:?}");
 
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await?;
-    trial::judge(&cluster, record, true).await?;
+    trial::check_rows(&cluster, record, true).await?;
     cluster.finish();
     Ok(())
 }
@@ -315,7 +318,7 @@ async fn a_former_primary_that_is_stopped_as_a_replica_tells_of_no_loss() -> any
     trial::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
     cluster.wait_primary_other_than(&former, WITHIN).await?;
     cluster.wait_healthy(WITHIN).await?;
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     // Its control file is about the new timeline from then on.
     let replica = cluster.direct(&former)?;
     replica.run("CHECKPOINT").await?;

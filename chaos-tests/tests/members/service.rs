@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pgha_harness::account::Account;
 use pgha_harness::binaries::Binaries;
-use pgha_harness::ctl::Answer;
+use pgha_harness::ctl::CommandOutput;
 use pgha_harness::options::Ports;
 use pgha_harness::scratch::Scratch;
 use pgha_harness::skip;
@@ -32,7 +32,7 @@ fn systemd_takes_the_unit_and_calls_it_safe() -> anyhow::Result<()> {
         command.args(arguments).arg(&unit).output()
     };
     let Ok(verified) = analyze(&["verify", "--man=no"]) else {
-        skip::say("the unit of systemd", "systemd-analyze is not installed");
+        skip::report("the unit of systemd", "systemd-analyze is not installed");
         return Ok(());
     };
     // An unknown key prints a line but does not fail the command.
@@ -47,10 +47,10 @@ fn systemd_takes_the_unit_and_calls_it_safe() -> anyhow::Result<()> {
 fn a_member_that_waits_for_others_is_ready_and_says_so() -> anyhow::Result<()> {
     let account = Account::detect()?;
     let scratch = Scratch::new(&account)?;
-    let pgha = Binaries::find()?.reachable(scratch.path())?.pgha;
+    let pgha = Binaries::find()?.make_accessible(scratch.path())?.pgha;
     let socket = scratch.path().join("notify");
     let systemd = UnixDatagram::bind(&socket)?;
-    account.own(&socket)?;
+    account.chown(&socket)?;
     systemd.set_read_timeout(Some(TOLD_WITHIN))?;
     let mut ports = Ports::reserve()?;
     let mut port = || anyhow::Ok(format!("127.0.0.1:{}", ports.take()?));
@@ -104,7 +104,7 @@ impl Host {
             free.extend([flag.to_owned(), format!("0.0.0.0:{}", ports.take()?)]);
         }
         Ok(Self {
-            pgha: Binaries::find()?.reachable(scratch.path())?.pgha,
+            pgha: Binaries::find()?.make_accessible(scratch.path())?.pgha,
             free,
             _scratch: scratch,
         })
@@ -164,7 +164,7 @@ fn setup_refuses_in_one_line_what_cannot_work() -> anyhow::Result<()> {
     ];
     for (flags, words) in cases {
         let output = host.setup(flags)?;
-        Answer::from(output).refused(2, words)?;
+        CommandOutput::from(output).assert_refused(2, words)?;
     }
     Ok(())
 }

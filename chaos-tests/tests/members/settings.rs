@@ -1,6 +1,6 @@
 //! Settings that take effect only when PostgreSQL restarts.
 
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
@@ -20,7 +20,7 @@ async fn replicas_follow_a_primary_that_was_started_with_higher_settings() -> an
     set(&cluster, &[more]).await?;
     let show = ["--output", "json", "settings", "show"];
     until_told(&cluster.ctl(), &show, &["\"max_connections\""]).await?;
-    cluster.member_mut(&primary)?.kill(Part::Postmaster)?;
+    cluster.member_mut(&primary)?.kill(Component::Postmaster)?;
     let port = cluster.read_write(&primary)?;
     until_value(&port, SHOW, CONNECTIONS).await?;
     port.run("CREATE TABLE after_it (n int)").await?;
@@ -43,10 +43,10 @@ async fn replicas_follow_after_a_higher_setting_was_taken_back() -> anyhow::Resu
     let first = cluster.primary().await?;
     let more = format!("postgres.parameters.max_connections={CONNECTIONS}");
     set(&cluster, &[more]).await?;
-    ctl.done(&["switchover", "--yes"]).await?;
+    ctl.run_ok(&["switchover", "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     set(&cluster, &["--unset=postgres.parameters.max_connections"]).await?;
-    ctl.done(&["switchover", "--yes", "--to", &first]).await?;
+    ctl.run_ok(&["switchover", "--yes", "--to", &first]).await?;
     let runs_with: String = cluster.direct(&first)?.value(SHOW).await?;
     assert_eq!(runs_with, CONNECTIONS);
     let port = cluster.read_write(&first)?;
@@ -68,11 +68,13 @@ async fn a_file_is_tried_applied_and_remembered() -> anyhow::Result<()> {
         &["postgres.parameters.work_mem=7MB", "proxy.hold_ms=9000"],
     )
     .await?;
-    let shown = ctl.done(&["--output", "yaml", "settings", "show"]).await?;
+    let shown = ctl
+        .run_ok(&["--output", "yaml", "settings", "show"])
+        .await?;
     let file = cluster.scratch.path().join("settings.yaml");
     let path = file.display().to_string();
     let account = &cluster.account;
-    let write = |text: String| account.file(&file, text.as_bytes(), 0o644);
+    let write = |text: String| account.write_file(&file, text.as_bytes(), 0o644);
     let lines = shown.stdout.lines();
     let lines = lines.filter(|line| !line.contains("work_mem"));
     let text = lines.collect::<Vec<_>>().join("\r\n");
@@ -83,7 +85,7 @@ async fn a_file_is_tried_applied_and_remembered() -> anyhow::Result<()> {
         |value: &str| format!("postgres.parameters.shared_buffers: {value}\r\n  {hold}");
     write(text.replace(hold, &parameter("7000GB")))?;
     let tried = ctl.run(&["settings", "apply", &path, "--dry-run"]).await?;
-    tried.refused(1, &["nothing is changed", "would not start on n1, n2, n3"])?;
+    tried.assert_refused(1, &["nothing is changed", "would not start on n1, n2, n3"])?;
 
     write(text.replace(hold, &parameter("64MB")))?;
     let tried: Value = ctl.json(&["settings", "apply", &path, "--dry-run"]).await?;
@@ -96,8 +98,8 @@ async fn a_file_is_tried_applied_and_remembered() -> anyhow::Result<()> {
     let before: Value = ctl.json(&["settings", "show"]).await?;
     assert_eq!(before["version"], 1, "nothing was changed");
 
-    ctl.done(&["settings", "apply", &path, "--yes"]).await?;
-    let again = ctl.done(&["settings", "apply", &path, "--yes"]).await?;
+    ctl.run_ok(&["settings", "apply", &path, "--yes"]).await?;
+    let again = ctl.run_ok(&["settings", "apply", &path, "--yes"]).await?;
     assert_eq!(again.stdout, "nothing changed\n");
     let history: Value = ctl.json(&["settings", "history"]).await?;
     let last = history.as_array().and_then(|all| all.last());
@@ -155,7 +157,7 @@ async fn rules_for_logins_reach_every_member() -> anyhow::Result<()> {
         .await?;
     }
     // The sidecars still get in by their own map.
-    ctl.done(&["switchover", "--yes"]).await?;
+    ctl.run_ok(&["switchover", "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     set(&cluster, &["--unset=postgres.hba.10-guest"]).await?;
     for name in cluster.names() {
@@ -191,7 +193,7 @@ async fn limits_rise_and_fall_in_the_order_that_replicas_survive() -> anyhow::Re
         .await?;
         let line = format!("max_connections {running} -> {wanted}");
         told(&ctl, &["status"], &[&line]).await?;
-        ctl.done(&["restart", "--pending", "--yes"]).await?;
+        ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
         cluster.wait_healthy(WITHIN).await?;
         for name in cluster.names() {
             let now: String = cluster.direct(&name)?.value(SHOW).await?;

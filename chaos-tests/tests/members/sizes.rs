@@ -12,7 +12,7 @@ const BUFFERS: &str = "SELECT pg_size_bytes(current_setting('shared_buffers')) /
 async fn quarter(cluster: &Cluster, members: i64) -> anyhow::Result<i64> {
     let shown = cluster
         .ctl()
-        .done(&["settings", "show", "-o", "json"])
+        .run_ok(&["settings", "show", "-o", "json"])
         .await?;
     let shown: serde_json::Value = serde_json::from_str(&shown.stdout)?;
     let memory = shown["sizes"][0]["memory_bytes"].as_i64().expect("memory");
@@ -21,7 +21,7 @@ async fn quarter(cluster: &Cluster, members: i64) -> anyhow::Result<i64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
-    let cluster = Cluster::start_with(ClusterOptions::with_usual_sizes(2)).await?;
+    let cluster = Cluster::start_with(ClusterOptions::with_default_sizes(2)).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     let (first, second) = (cluster.direct(&primary)?, cluster.direct(&replica)?);
     let quarter = quarter(&cluster, 2).await?;
@@ -42,7 +42,7 @@ async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
     first.run("SELECT pg_reload_conf()").await?;
     until_value(&first, "SHOW maintenance_work_mem", "44MB").await?;
 
-    let shown = cluster.ctl().done(&["settings", "show"]).await?.stdout;
+    let shown = cluster.ctl().run_ok(&["settings", "show"]).await?.stdout;
     for (member, row) in [
         (&primary, format!("shared_buffers {quarter}MB fitted")),
         (&primary, "44MB ALTER SYSTEM".to_owned()),
@@ -81,7 +81,7 @@ async fn another_cluster_keeps_its_sizes_until_the_suggestion_is_accepted() -> a
 
     told(&ctl, &["settings", "suggest", "--yes"], &[&suggested]).await?;
     until_told(&ctl, &["settings", "show"], &["next time: shared_buffers"]).await?;
-    ctl.done(&["restart", "--pending", "--yes"]).await?;
+    ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
     cluster.wait_healthy(WITHIN).await?;
     for name in cluster.names() {
         assert_eq!(cluster.direct(&name)?.value::<i64>(BUFFERS).await?, quarter);

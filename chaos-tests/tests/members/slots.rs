@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::status::MemberStatus;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
@@ -42,15 +42,15 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
     let [primary, first, second] = primary_first(&cluster).await?;
     let server = cluster.direct(&primary)?;
     until_value(&server, "SHOW max_slot_wal_keep_size", "64MB").await?;
-    ctl.done(&["stop", &first, &second, "--yes"]).await?;
+    ctl.run_ok(&["stop", &first, &second, "--yes"]).await?;
     for name in [&first, &second] {
         until_state(&cluster, name, "stopped").await?;
     }
     outgrow_the_slots(&cluster).await?;
 
-    ctl.done(&["start", &first]).await?;
+    ctl.run_ok(&["start", &first]).await?;
     until_state(&cluster, &first, "cloning").await?;
-    ctl.done(&["start", &second]).await?;
+    ctl.run_ok(&["start", &second]).await?;
     until_member(&cluster, &second, "waits", |member| {
         let detail = member.detail.as_deref().unwrap_or_default();
         member.reason.as_deref() == Some("waiting_to_clone") && detail.contains(&first)
@@ -62,7 +62,7 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
     assert_eq!(copying, 1, "{status:?}");
 
     set(&cluster, &["--unset=clone.max_rate"]).await?;
-    cluster.member_mut(&first)?.kill(Part::Node)?;
+    cluster.member_mut(&first)?.kill(Component::Node)?;
     until_state(&cluster, &second, "streaming").await?;
     cluster.member_mut(&first)?.start()?;
     cluster.wait_healthy(WITHIN).await?;
@@ -75,7 +75,7 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
     // Without slots no WAL is kept: the member that is away has to find what `wal_keep_size` has
     // left.
     set(&cluster, &["use_slots=false"]).await?;
-    ctl.done(&["stop", &second, "--yes"]).await?;
+    ctl.run_ok(&["stop", &second, "--yes"]).await?;
     outgrow_the_slots(&cluster).await?;
     let server = cluster.direct(&cluster.primary().await?)?;
     wait::until("slots that keep no WAL", WITHIN, || async {
@@ -205,7 +205,7 @@ async fn a_replica_streams_from_another_falls_back_and_returns() -> anyhow::Resu
     let ctl = cluster.ctl();
     let from = format!("replicate_from={middle}");
     wait::until("tags of this version", WITHIN, || async {
-        ctl.done(&["member", "set", &last, &from]).await.map(drop)
+        ctl.run_ok(&["member", "set", &last, &from]).await.map(drop)
     })
     .await?;
     streams(&cluster, &last, &middle).await?;
@@ -213,19 +213,19 @@ async fn a_replica_streams_from_another_falls_back_and_returns() -> anyhow::Resu
     port.run("CREATE TABLE t AS SELECT 1 AS i").await?;
     until_value(&cluster.direct(&last)?, "SELECT count(*) FROM t", &1_i64).await?;
 
-    cluster.member_mut(&middle)?.kill(Part::Node)?;
+    cluster.member_mut(&middle)?.kill(Component::Node)?;
     streams(&cluster, &last, &first).await?;
     cluster.member_mut(&middle)?.start()?;
     streams(&cluster, &last, &middle).await?;
 
     // Another primary, on another timeline.
     for next in [&middle, &first] {
-        ctl.done(&["switchover", "--to", next, "--yes"]).await?;
+        ctl.run_ok(&["switchover", "--to", next, "--yes"]).await?;
         streams(&cluster, &last, &middle).await?;
     }
-    ctl.done(&["member", "set", &last, "no_fallback=true"])
+    ctl.run_ok(&["member", "set", &last, "no_fallback=true"])
         .await?;
-    cluster.member_mut(&middle)?.kill(Part::Node)?;
+    cluster.member_mut(&middle)?.kill(Component::Node)?;
     until_detail(&cluster, &last, &["no_fallback"]).await?;
     cluster.member_mut(&middle)?.start()?;
     cluster.wait_healthy(WITHIN).await?;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, http, wait};
 
 use crate::helpers::{WITHIN, lose, read_write_ports, until_rows, until_value};
@@ -20,7 +20,7 @@ async fn follows(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
     let source = ["--source", &ports, "--password-file", &secret];
     cluster
         .ctl()
-        .done(&[&order[..], &source].concat())
+        .run_ok(&[&order[..], &source].concat())
         .await
         .map(drop)
 }
@@ -64,7 +64,7 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
 
     follows(&there, &here).await?;
     until_rows(&there, "notes", 100).await?;
-    there.ctl().done(&["wait", "--timeout", "90"]).await?;
+    there.ctl().run_ok(&["wait", "--timeout", "90"]).await?;
     let leaders = (leaders(&here).await?, leaders(&there).await?);
     ensure!(leaders == (0, 1), "{leaders:?}");
     // The WAL crosses between the sites once, and the unused slot advances too.
@@ -94,7 +94,7 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
     lose(&mut here, &primary).await?;
     writes(&here, 10).await?;
     until_rows(&there, "notes", 110).await?;
-    here.restart_fallen()?;
+    here.restart_stopped()?;
     here.wait_healthy(WITHIN).await?;
 
     let timelines = (
@@ -104,10 +104,10 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
     ensure!(timelines.0 == timelines.1, "{timelines:?}");
 
     let refused = there.ctl().run(&["switchover", "--yes"]).await?;
-    refused.refused(1, &["follows"])?;
+    refused.assert_refused(1, &["follows"])?;
     let promote = ["promote-cluster", "--yes"];
     let refused = there.ctl().run(&promote).await?;
-    refused.refused(1, &["takes writes", "--source-is-down"])?;
+    refused.assert_refused(1, &["takes writes", "--source-is-down"])?;
     writes(&here, 1000).await?;
     follows(&here, &there).await?;
     wait::until("the end of the primary", WITHIN, || async {
@@ -116,11 +116,11 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    there.ctl().done(&promote).await?;
+    there.ctl().run_ok(&promote).await?;
     until_rows(&there, "notes", 1110).await?;
     writes(&there, 5).await?;
     until_rows(&here, "notes", 1115).await?;
-    here.ctl().done(&["wait", "--timeout", "90"]).await?;
+    here.ctl().run_ok(&["wait", "--timeout", "90"]).await?;
     here.finish();
     there.finish();
     Ok(())
@@ -160,23 +160,23 @@ async fn a_lost_place_comes_back_as_the_second_one() -> anyhow::Result<()> {
 
     // Freezing would not be enough: socket buffers can hold all these rows.
     for member in &mut there.members {
-        member.kill(Part::Node)?;
+        member.kill(Component::Node)?;
     }
     writes(&here, 400_000).await?;
     for member in &mut here.members {
-        member.kill(Part::Node)?;
+        member.kill(Component::Node)?;
     }
-    there.restart_fallen()?;
+    there.restart_stopped()?;
     until_rows(&there, "notes", 100).await?;
     let refused = there.ctl().run(&["promote-cluster", "--yes"]).await?;
-    refused.refused(1, &["is not known", "--source-is-down"])?;
+    refused.assert_refused(1, &["is not known", "--source-is-down"])?;
     let order = ["promote-cluster", "--yes", "--source-is-down"];
-    there.ctl().done(&order).await?;
+    there.ctl().run_ok(&order).await?;
     writes(&there, 7).await?;
     until_rows(&there, "notes", 107).await?;
     until_callbacks(&there, "primary replica").await?;
 
-    here.restart_fallen()?;
+    here.restart_stopped()?;
     here.wait_healthy(WITHIN).await?;
     follows(&here, &there).await?;
     until_rows(&here, "notes", 107).await?;

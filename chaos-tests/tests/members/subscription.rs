@@ -7,7 +7,7 @@ mod durability;
 use std::collections::BTreeMap;
 
 use pgha_harness::account::Account;
-use pgha_harness::plain::{self, Plain};
+use pgha_harness::plain::{self, PlainPostgres};
 use pgha_harness::scratch::Scratch;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, skip, wait};
@@ -22,7 +22,7 @@ async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {
         let reason = format!(
             "PostgreSQL {version} keeps no logical slots on replicas; PGHA_PG_BIN_DIR chooses another"
         );
-        skip::say("a_subscription_outlives_its_primary", reason);
+        skip::report("a_subscription_outlives_its_primary", reason);
         return Ok(());
     }
     let options = ClusterOptions::new(3)
@@ -36,7 +36,7 @@ async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {
         .await?;
 
     let directory = cluster.scratch.path().join("subscriber");
-    let mut subscriber = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
+    let mut subscriber = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     subscriber.start(None).await?;
     let there = subscriber.target();
     there.run("CREATE TABLE told (i int)").await?;
@@ -49,7 +49,7 @@ async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {
     for name in others(&cluster, &primary) {
         until_value(&cluster.direct(&name)?, ready, &1_i64).await?;
     }
-    cluster.ctl().done(&["switchover", "--yes"]).await?;
+    cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
     assert_ne!(cluster.primary().await?, primary);
     port.run("INSERT INTO told VALUES (2)").await?;
     until_value(&there, rows, &2_i64).await?;
@@ -120,7 +120,7 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
     wait::until("settings of this version", WITHIN, || set(&cluster, &slot)).await?;
 
     let directory = cluster.scratch.path().join("subscriber");
-    let mut subscriber = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
+    let mut subscriber = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     subscriber.start(None).await?;
     let there = subscriber.target();
     there
@@ -157,7 +157,8 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
         let before = names.map(|name| anyhow::Ok((name.clone(), copies(&cluster, &name)?)));
         let before: BTreeMap<_, _> = before.collect::<anyhow::Result<_>>()?;
         let next = if number == 1 {
-            ctl.done(&["switchover", "--yes", "--to", &second]).await?;
+            ctl.run_ok(&["switchover", "--yes", "--to", &second])
+                .await?;
             cluster.primary().await?
         } else {
             cluster.wait_healthy(WITHIN).await?;
@@ -174,11 +175,11 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
             is_everywhere(&cluster, &primary, &before).await?;
         }
     }
-    let events = ctl.done(&["events"]).await?.stdout;
+    let events = ctl.run_ok(&["events"]).await?.stdout;
     let made = events.matches("the logical slot mirror was made").count();
     assert_eq!(made, 1, "{events}");
     subscriber.kill();
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await?;
     cluster.finish();
     Ok(())

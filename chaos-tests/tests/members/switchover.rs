@@ -7,12 +7,12 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
 use pgha_harness::account::Account;
-use pgha_harness::client_group::Storm;
-use pgha_harness::interface::Seen;
+use pgha_harness::client_group::ConnectionStorm;
+use pgha_harness::interface::ObservedOutput;
 use pgha_harness::load::Record;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::sql::Target;
-use pgha_harness::trial::judge;
+use pgha_harness::trial::check_rows;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 
@@ -47,12 +47,12 @@ fn at_all_ports(cluster: &Cluster) -> anyhow::Result<Vec<Vec<Target>>> {
 async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(options().with_tls()).await?;
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
-    let storm = Storm::start(at_all_ports(&cluster)?);
-    load.advance(30, WITHIN).await?;
+    let storm = ConnectionStorm::start(at_all_ports(&cluster)?);
+    load.wait_for_rows(30, WITHIN).await?;
     let first = cluster.primary().await?;
     let mut served = vec![first.clone()];
     for step in 0..4 {
-        storm.advance(2, WITHIN).await?;
+        storm.wait_for_answers(2, WITHIN).await?;
         let target = match step {
             0 => None,
             3 => Some(first.clone()),
@@ -60,17 +60,17 @@ async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
         };
         let named = target.iter().flat_map(|name| ["--to", name]);
         let order: Vec<&str> = ["switchover", "--yes"].into_iter().chain(named).collect();
-        cluster.ctl().done(&order).await?;
-        storm.advance(2, WITHIN).await?;
+        cluster.ctl().run_ok(&order).await?;
+        storm.wait_for_answers(2, WITHIN).await?;
         let now = cluster.wait_healthy(WITHIN).await?.primary;
         let now = now.unwrap_or_default();
         assert_eq!(target.unwrap_or_else(|| now.clone()), now);
         served.push(now);
     }
-    load.advance(30, WITHIN).await?;
+    load.wait_for_rows(30, WITHIN).await?;
     let record = load.stop().await?;
     for met in storm.stop().await? {
-        assert!(met.failed.is_empty() && met.astray == 0, "{met:?}");
+        assert!(met.failed.is_empty() && met.misrouted == 0, "{met:?}");
     }
     nobody_was_refused(&record)?;
     assert_eq!(is_whole(&cluster).await?, first);
@@ -81,7 +81,7 @@ async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
         assert_eq!(entry.cause, "switchover", "{entry:?}");
         assert_eq!(entry.lost_bytes.unwrap_or(0), 0, "{entry:?}");
     }
-    judge(&cluster, record, true).await?;
+    check_rows(&cluster, record, true).await?;
     // All were primary, and a slot without a reader keeps WAL.
     for name in others(&cluster, &first) {
         let slots = "SELECT count(*) FROM pg_replication_slots";
@@ -110,8 +110,8 @@ async fn readers_of_the_third_member_stay() -> anyhow::Result<()> {
     assert!(!readers.is_empty(), "nobody reads at {third}");
     let order = ["--output", "json", "switchover", "--yes", "--to"];
     let order = [&order, &[target.as_str()][..]].concat();
-    let done = cluster.ctl().done(&order).await?;
-    Seen::printed("switchover", &done.stdout)?;
+    let done = cluster.ctl().run_ok(&order).await?;
+    ObservedOutput::assert_json_compatible("switchover", &done.stdout)?;
     cluster.wait_healthy(WITHIN).await?;
     for (session, before) in &readers {
         assert_eq!(session.value::<String>(WHERE).await?, *before);
@@ -159,14 +159,14 @@ async fn a_refused_switchover_changes_nothing() -> anyhow::Result<()> {
     let begin = "CREATE TABLE kept (id int); BEGIN; INSERT INTO kept VALUES (1)";
     witness.run(begin).await?;
 
-    cluster.member_mut(&other)?.kill(Part::Node)?;
+    cluster.member_mut(&other)?.kill(Component::Node)?;
     until_state(&cluster, &other, "unreachable").await?;
     refused(&cluster, Some(&other), &["does not answer at"]).await?;
     assert_eq!(untouched(&cluster, &primary).await?, before);
-    cluster.restart_fallen()?;
+    cluster.restart_stopped()?;
     cluster.wait_healthy(WITHIN).await?;
 
-    cluster.member(&other)?.freeze(Part::Node)?;
+    cluster.member(&other)?.freeze(Component::Node)?;
     until_state(&cluster, &other, "unreachable").await?;
     refused(&cluster, Some(&other), &["does not answer at"]).await?;
     let receivers = cluster.member(&one)?.backends("walreceiver");
@@ -183,7 +183,7 @@ async fn a_refused_switchover_changes_nothing() -> anyhow::Result<()> {
     let words = ["no replica is fit", one.as_str(), other.as_str()];
     refused(&cluster, None, &words).await?;
     process::signal_all(&receivers, Signal::SIGCONT);
-    cluster.member(&other)?.thaw(Part::Node)?;
+    cluster.member(&other)?.thaw(Component::Node)?;
 
     cluster.wait_healthy(WITHIN).await?;
     assert_eq!(untouched(&cluster, &primary).await?, before);
@@ -199,7 +199,7 @@ async fn refused(cluster: &Cluster, target: Option<&str>, words: &[&str]) -> any
     let order: Vec<&str> = ["switchover", "--yes"].into_iter().chain(named).collect();
     let answer = cluster.ctl().run(&order).await?;
     let words: Vec<&str> = words.iter().copied().chain(target).collect();
-    answer.refused(1, &words)
+    answer.assert_refused(1, &words)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -229,7 +229,7 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     fs::write(&keeper, text)?;
     fs::set_permissions(&keeper, Permissions::from_mode(0o755))?;
     let text = format!("- script: '{}'\n", keeper.display());
-    Account::detect()?.file(&notify, text.as_bytes(), 0o600)?;
+    Account::detect()?.write_file(&notify, text.as_bytes(), 0o600)?;
     let options = ClusterOptions::new(3)
         .flag("--config", &shown(&config))
         .flag("--notify-file", &shown(&notify));
@@ -238,7 +238,7 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     assert_eq!(first, "n1");
 
     let order = ["switchover", "--yes", "--to", "n2"];
-    cluster.ctl().done(&order).await?;
+    cluster.ctl().run_ok(&order).await?;
     let ran = fs::read_to_string(&log)?;
     assert_eq!(ran, "before_stop n1 chaos\npre_promote n2 chaos\n");
     cluster.wait_healthy(WITHIN).await?;

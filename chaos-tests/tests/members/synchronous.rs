@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
-use pgha_harness::member::{Member, Part};
+use pgha_harness::member::{Component, Member};
 use pgha_harness::process::{self, signal};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use tokio::time::timeout;
@@ -31,11 +31,11 @@ async fn a_lost_primary_costs_no_acknowledged_row() -> anyhow::Result<()> {
     cluster.set_synchronous(&["sync.mode=sync"], 2).await?;
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     for _ in 0..2 {
-        load.advance(100, WITHIN).await?;
+        load.wait_for_rows(100, WITHIN).await?;
         let primary = cluster.primary().await?;
         lose(&mut cluster, &primary).await?;
-        load.advance(50, WITHIN).await?;
-        cluster.restart_fallen()?;
+        load.wait_for_rows(50, WITHIN).await?;
+        cluster.restart_stopped()?;
         cluster.wait_healthy(WITHIN).await?;
         cluster.wait_standbys(2).await?;
     }
@@ -50,9 +50,9 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     let session = cluster.direct(&primary)?.connect(WITHIN).await?;
     session.run("CREATE TABLE waits (i int)").await?;
-    let each = |act: fn(&Member, Part) -> anyhow::Result<()>| {
+    let each = |act: fn(&Member, Component) -> anyhow::Result<()>| {
         let mut replicas = others(&cluster, &primary).into_iter();
-        replicas.try_for_each(|name| act(cluster.member(&name)?, Part::Postgres))
+        replicas.try_for_each(|name| act(cluster.member(&name)?, Component::Postgres))
     };
 
     cluster.set_synchronous(&["sync.mode=strict"], 2).await?;
@@ -304,7 +304,7 @@ async fn nothing_is_promised_of_commits_that_do_not_wait() -> anyhow::Result<()>
         doctor.contains("take synchronous_commit = local out"),
         "{doctor}"
     );
-    ctl.done(&["settings", "set", "--yes", "--unset", KEY])
+    ctl.run_ok(&["settings", "set", "--yes", "--unset", KEY])
         .await?;
     until_told(&ctl, &["status"], &["a failover loses none"]).await?;
     cluster.finish();

@@ -49,7 +49,7 @@ async fn install(cluster: &mut Cluster, name: &str, root: &Path) -> anyhow::Resu
     member.stop(WITHIN).await?;
     member.set_flag("--pg-bin-dir", &shown(&copies[0]));
     member.start()?;
-    cluster.wait_support_again(name, WITHIN).await?;
+    cluster.wait_grant_after_restart(name, WITHIN).await?;
     cluster.wait_healthy(WITHIN).await?;
     Ok(copies)
 }
@@ -65,7 +65,7 @@ async fn a_member_that_differs_is_a_problem_and_the_last_choice() -> anyhow::Res
     let (root, mut cluster) = (open_directory()?, Cluster::start(3).await?);
     let [_, lib, share] = install(&mut cluster, "n2", root.path()).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n3")?);
-    ctl.done(&["member", "set", "n2", "priority=200"]).await?;
+    ctl.run_ok(&["member", "set", "n2", "priority=200"]).await?;
     fs::remove_file(share.join("tsearch_data/danish.stop"))?;
     let control = share.join("extension/autoinc.control");
     fs::remove_file(&control)?;
@@ -186,7 +186,7 @@ async fn a_cleanly_stopped_primary_keeps_its_unlogged_tables() -> anyhow::Result
         let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
         port.run(FILL).await?;
         if members > 1 {
-            ctl.done(&["stop", "--all", "--yes"]).await?;
+            ctl.run_ok(&["stop", "--all", "--yes"]).await?;
         }
         for member in &mut cluster.members {
             member.stop(WITHIN).await?;

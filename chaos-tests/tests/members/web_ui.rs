@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::{Cluster, wait};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -125,7 +125,7 @@ async fn the_page_follows_the_cluster_without_a_reload() -> anyhow::Result<()> {
     let is_text = "window.isFirstLoad && document.querySelector('b') === null";
     browser.wait(is_text).await?;
 
-    cluster.member_mut("n1")?.kill(Part::Node)?;
+    cluster.member_mut("n1")?.kill(Component::Node)?;
     let silence = shows("silence", "n1 does not answer");
     browser.wait(&silence).await?;
     cluster.finish();

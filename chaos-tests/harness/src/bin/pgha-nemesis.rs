@@ -25,7 +25,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     if print {
         for kind in &plan.kinds {
             for round in 0..plan.rounds {
-                let schedule = Schedule::draw(*kind, plan.seed, round);
+                let schedule = Schedule::generate(*kind, plan.seed, round);
                 println!("{} {}: {schedule}", kind.name(), round + 1);
             }
         }
@@ -36,6 +36,6 @@ async fn main() -> anyhow::Result<ExitCode> {
         .await
         .context(kept)?;
     println!("{}", results.table());
-    println!("kept in {}", results.keep(&plan.results)?.display());
+    println!("kept in {}", results.save(&plan.results)?.display());
     Ok(ExitCode::from(u8::from(!results.all_passed())))
 }

@@ -5,7 +5,7 @@ mod results;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use results::{Played, Row};
+use results::{RoundResult, Row};
 
 use crate::nemesis::{Kind, Schedule};
 use crate::results::{Machine, timestamp};
@@ -44,33 +44,33 @@ pub struct Plan {
 /// interrupted.
 pub async fn run(plan: &Plan) -> anyhow::Result<Results> {
     let mut results = Results {
-        machine: Machine::look()?,
+        machine: Machine::detect()?,
         begun_at: timestamp(),
         seed: plan.seed,
         finished: false,
         skipped: Vec::new(),
         rows: Vec::new(),
     };
-    if let Some(reason) = netns::obstacle() {
+    if let Some(reason) = netns::unavailable_reason() {
         println!("SKIPPED all faults: {reason}");
         results.skipped.push(reason);
         return Ok(results);
     }
-    let mut stage = Stage::with(plan.settings.clone());
+    let mut runner = RoundRunner::with_settings(plan.settings.clone());
     for kind in &plan.kinds {
-        if let Some(reason) = kind.obstacle() {
+        if let Some(reason) = kind.unavailable_reason() {
             println!("SKIPPED {}: {reason}", kind.name());
             results.skipped.push(format!("{}: {reason}", kind.name()));
             continue;
         }
         let mut played = Vec::new();
         for round in 0..plan.rounds {
-            let schedule = Schedule::draw(*kind, plan.seed, round);
+            let schedule = Schedule::generate(*kind, plan.seed, round);
             eprintln!("{} {}/{}: {schedule}", kind.name(), round + 1, plan.rounds);
-            let outcome = stage.play(&schedule).await;
+            let outcome = runner.run_round(&schedule).await;
             let verdict = outcome.verdict();
             eprintln!("  {verdict:?}: {}", describe(&outcome));
-            played.push(Played {
+            played.push(RoundResult {
                 schedule,
                 verdict,
                 outcome,
@@ -79,11 +79,11 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Results> {
         let row = Row::of(*kind, played);
         println!("{}", row.line());
         results.rows.push(row);
-        if let Err(error) = results.keep(&plan.results) {
+        if let Err(error) = results.save(&plan.results) {
             eprintln!("not kept: {error:#}");
         }
     }
-    stage.finish();
+    runner.finish();
     results.finished = true;
     Ok(results)
 }
@@ -91,16 +91,16 @@ pub async fn run(plan: &Plan) -> anyhow::Result<Results> {
 /// Runs rounds on a reused cluster. The cluster is replaced if a round breaks it, or if it was
 /// prepared for another kind of fault (a setting, a clock, a small disk).
 #[derive(Default)]
-pub struct Stage {
+pub struct RoundRunner {
     settings: Vec<String>,
     cluster: Option<Cluster>,
     last: Option<Kind>,
     rounds: u32,
 }
 
-impl Stage {
+impl RoundRunner {
     /// Creates a runner whose clusters get these settings, each `KEY=VALUE`.
-    pub fn with(settings: Vec<String>) -> Self {
+    pub fn with_settings(settings: Vec<String>) -> Self {
         Self {
             settings,
             ..Self::default()
@@ -108,8 +108,8 @@ impl Stage {
     }
 
     /// Runs one round. The round fails if no cluster forms.
-    pub async fn play(&mut self, schedule: &Schedule) -> Outcome {
-        if !is_fit(self.last, schedule.kind) {
+    pub async fn run_round(&mut self, schedule: &Schedule) -> Outcome {
+        if !can_reuse_cluster(self.last, schedule.kind) {
             self.finish();
         }
         self.last = Some(schedule.kind);
@@ -126,25 +126,25 @@ impl Stage {
                 let usable = outcome.verdict() != Verdict::Fail;
                 (outcome, usable)
             }
-            Err(error) => (Outcome::of_a_broken_harness(&error), false),
+            Err(error) => (Outcome::harness_failure(&error), false),
         };
         if usable {
             self.cluster = Some(cluster);
         } else {
             eprintln!("  logs: {}", cluster.scratch.path().display());
-            cluster.give_up();
+            cluster.abandon();
         }
         outcome
     }
 
     async fn cluster(&self, kind: Kind) -> anyhow::Result<Cluster> {
-        let mut options = round::cluster();
+        let mut options = round::cluster_options();
         options.loop_disks = kind.needs_loop_disks();
         let cluster = Cluster::start_with(options).await?;
         if !self.settings.is_empty() {
             let settings: Vec<&str> = self.settings.iter().map(String::as_str).collect();
             let set = ["settings", "set", "--yes"];
-            cluster.ctl().done(&[&set, &*settings].concat()).await?;
+            cluster.ctl().run_ok(&[&set, &*settings].concat()).await?;
         }
         Ok(cluster)
     }
@@ -158,9 +158,9 @@ impl Stage {
 }
 
 /// Whether a cluster whose last round was of one kind is fit for the next.
-fn is_fit(last: Option<Kind>, next: Kind) -> bool {
-    let as_it_was = last.is_none_or(|last| last == next || !last.is_prepared());
-    as_it_was && !next.is_once()
+fn can_reuse_cluster(last: Option<Kind>, next: Kind) -> bool {
+    let is_unmodified = last.is_none_or(|last| last == next || !last.needs_preparation());
+    is_unmodified && !next.needs_fresh_cluster()
 }
 
 fn without_cluster(error: &anyhow::Error) -> Outcome {
@@ -175,13 +175,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_members_were_made_ready_for_stays_behind() {
-        assert!(is_fit(None, Kind::HostCut));
-        assert!(is_fit(Some(Kind::HostCut), Kind::ShortCut));
-        assert!(is_fit(Some(Kind::ShortCut), Kind::ShortCut));
-        assert!(!is_fit(Some(Kind::ShortCut), Kind::HostCut));
-        assert!(!is_fit(Some(Kind::WallClockStep), Kind::NodeKilled));
-        assert!(!is_fit(Some(Kind::ClockRate), Kind::ClockRate));
+    fn a_prepared_cluster_is_not_reused_for_other_faults() {
+        assert!(can_reuse_cluster(None, Kind::HostCut));
+        assert!(can_reuse_cluster(Some(Kind::HostCut), Kind::ShortCut));
+        assert!(can_reuse_cluster(Some(Kind::ShortCut), Kind::ShortCut));
+        assert!(!can_reuse_cluster(Some(Kind::ShortCut), Kind::HostCut));
+        assert!(!can_reuse_cluster(
+            Some(Kind::WallClockStep),
+            Kind::NodeKilled
+        ));
+        assert!(!can_reuse_cluster(Some(Kind::ClockRate), Kind::ClockRate));
     }
 
     #[test]

@@ -6,13 +6,13 @@ use comfy_table::Table;
 use serde::Serialize;
 
 use crate::nemesis::{Kind, Schedule};
-use crate::results::{Machine, keep, table_of};
+use crate::results::{Machine, save, table_of};
 use crate::round::{Outcome, Switchovers, Verdict};
-use crate::sampler::Pace;
+use crate::sampler::LaneStats;
 
 /// The schedule and outcome of one round.
 #[derive(Debug, Serialize)]
-pub(super) struct Played {
+pub(super) struct RoundResult {
     pub(super) schedule: Schedule,
     pub(super) verdict: Verdict,
     pub(super) outcome: Outcome,
@@ -29,7 +29,7 @@ pub(super) struct Row {
     lost_reported: usize,
     lost_unreported: usize,
     verdict: Verdict,
-    played: Vec<Played>,
+    played: Vec<RoundResult>,
 }
 
 /// The results of a whole campaign.
@@ -45,7 +45,7 @@ pub struct Results {
 }
 
 impl Row {
-    pub(super) fn of(kind: Kind, played: Vec<Played>) -> Self {
+    pub(super) fn of(kind: Kind, played: Vec<RoundResult>) -> Self {
         let sum = |of: fn(&Outcome) -> usize| played.iter().map(|p| of(&p.outcome)).sum();
         Self {
             kind,
@@ -116,8 +116,8 @@ impl Results {
     }
 
     /// Saves the results, replacing this campaign's earlier file, and returns the path.
-    pub fn keep(&self, directory: &Path) -> anyhow::Result<PathBuf> {
-        keep(directory, &format!("chaos-{}", self.begun_at), self)
+    pub fn save(&self, directory: &Path) -> anyhow::Result<PathBuf> {
+        save(directory, &format!("chaos-{}", self.begun_at), self)
     }
 
     /// Returns true if at least one kind ran, all passed, and none was skipped.
@@ -134,10 +134,10 @@ fn changes(changes: &[String]) -> String {
 }
 
 /// Describes the lowest sample count and the longest pause of any lane.
-fn paces(lanes: &[Pace]) -> String {
-    let fewest = lanes.iter().map(|lane| lane.looks).min().unwrap_or(0);
-    let stillest = lanes.iter().max_by_key(|lane| lane.longest_pause_ms);
-    stillest.map_or_else(String::new, |still| {
+fn describe_sampling(lanes: &[LaneStats]) -> String {
+    let fewest = lanes.iter().map(|lane| lane.polls).min().unwrap_or(0);
+    let slowest = lanes.iter().max_by_key(|lane| lane.longest_pause_ms);
+    slowest.map_or_else(String::new, |still| {
         format!(
             "{fewest} looks or more at each of {}, pause {} ms at most ({})",
             lanes.len(),
@@ -149,12 +149,12 @@ fn paces(lanes: &[Pace]) -> String {
 
 fn switchovers(outcome: &Outcome) -> String {
     match outcome.switchovers {
-        Switchovers { ordered: 0, .. } => String::new(),
+        Switchovers { requested: 0, .. } => String::new(),
         Switchovers {
-            ordered,
+            requested,
             meanwhile,
             done,
-        } => format!("{done} of {ordered} switchovers ({meanwhile} meanwhile), "),
+        } => format!("{done} of {requested} switchovers ({meanwhile} meanwhile), "),
     }
 }
 
@@ -178,7 +178,7 @@ pub fn describe(outcome: &Outcome) -> String {
         outcome.samples,
         outcome.excused,
         outcome.evidence.in_epoch,
-        paces(&outcome.lanes),
+        describe_sampling(&outcome.lanes),
         switchovers(outcome),
         outcome.converged_ms
     );
@@ -190,7 +190,7 @@ pub fn describe(outcome: &Outcome) -> String {
         .wrong
         .iter()
         .cloned()
-        .chain(outcome.doubts())
+        .chain(outcome.inconclusive_reasons())
         .chain(uncovered);
     for line in lines.take(10) {
         text.push_str("\n    ");
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_bad_round_spoils_the_row() {
+    fn the_worst_round_decides_the_verdict() {
         use Verdict::{Fail, Pass, Unknown};
         assert_eq!(worst([Pass, Pass].into_iter()), Pass);
         assert_eq!(worst([Pass, Unknown].into_iter()), Unknown);

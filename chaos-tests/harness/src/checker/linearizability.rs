@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use fixedbitset::FixedBitSet;
 
-use crate::registers::{Asked, Told};
+use crate::registers::{Request, Response};
 
 /// Limit on the states explored per piece. An unanswered write that applies late overlaps hundreds
 /// of operations and can be reordered with them; only many such writes at once exceed the limit.
-const TRIED_MAX: usize = 20_000;
+const STATES_MAX: usize = 20_000;
 
 /// An operation that certainly happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Step {
-    pub(super) asked: Asked,
-    pub(super) told: Told,
+pub(super) struct CompletedOperation {
+    pub(super) request: Request,
+    pub(super) response: Response,
     pub(super) sent: Duration,
     /// `None` if there is no upper bound on when it took effect.
     pub(super) ended: Option<Duration>,
@@ -29,21 +29,24 @@ pub(super) struct Step {
 
 /// Why linearizability could not be shown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Objection {
+pub(super) enum LinearizeError {
     /// No ordering of these operations explains the responses, for any of these initial values.
-    NoOrder(Vec<Step>, BTreeSet<i64>),
+    NotLinearizable(Vec<CompletedOperation>, BTreeSet<i64>),
     /// This many overlapping operations have too many orderings to try.
     TooMany(usize),
 }
 
 /// Searches for a linearization of a register that starts at `initial`.
-pub(super) fn explain(initial: i64, mut steps: Vec<Step>) -> Result<(), Objection> {
+pub(super) fn linearize(
+    initial: i64,
+    mut steps: Vec<CompletedOperation>,
+) -> Result<(), LinearizeError> {
     steps.sort_by_key(|step| step.sent);
     let mut values = BTreeSet::from([initial]);
-    for piece in pieces(&steps) {
-        let ends = ends_of(&values, piece).ok_or(Objection::TooMany(piece.len()))?;
+    for piece in split_at_quiescence(&steps) {
+        let ends = final_values(&values, piece).ok_or(LinearizeError::TooMany(piece.len()))?;
         if ends.is_empty() {
-            return Err(Objection::NoOrder(piece.to_vec(), values));
+            return Err(LinearizeError::NotLinearizable(piece.to_vec(), values));
         }
         values = ends;
     }
@@ -51,7 +54,7 @@ pub(super) fn explain(initial: i64, mut steps: Vec<Step>) -> Result<(), Objectio
 }
 
 /// Splits the history at the points where no operation is in flight.
-fn pieces(steps: &[Step]) -> Vec<&[Step]> {
+fn split_at_quiescence(steps: &[CompletedOperation]) -> Vec<&[CompletedOperation]> {
     let mut pieces = Vec::new();
     let mut first = 0;
     let mut until = Some(Duration::ZERO);
@@ -67,7 +70,7 @@ fn pieces(steps: &[Step]) -> Vec<&[Step]> {
 }
 
 /// Returns all possible final values of a piece, or `None` if the search exceeds its limit.
-fn ends_of(before: &BTreeSet<i64>, piece: &[Step]) -> Option<BTreeSet<i64>> {
+fn final_values(before: &BTreeSet<i64>, piece: &[CompletedOperation]) -> Option<BTreeSet<i64>> {
     let mut ends = BTreeSet::new();
     let mut tried: HashSet<(FixedBitSet, i64)> = HashSet::new();
     let none_done = FixedBitSet::with_capacity(piece.len());
@@ -79,7 +82,7 @@ fn ends_of(before: &BTreeSet<i64>, piece: &[Step]) -> Option<BTreeSet<i64>> {
         if tried.contains(&state) {
             continue;
         }
-        if tried.len() == TRIED_MAX {
+        if tried.len() == STATES_MAX {
             return None;
         }
         let (done, value) = &state;
@@ -91,7 +94,7 @@ fn ends_of(before: &BTreeSet<i64>, piece: &[Step]) -> Option<BTreeSet<i64>> {
         for index in done.zeroes() {
             let step = &piece[index];
             if first_end.is_none_or(|end| step.sent <= end)
-                && let Some(value) = after(*value, step)
+                && let Some(value) = apply(*value, step)
             {
                 let mut done = done.clone();
                 done.insert(index);
@@ -104,12 +107,12 @@ fn ends_of(before: &BTreeSet<i64>, piece: &[Step]) -> Option<BTreeSet<i64>> {
 }
 
 /// The value after the step, if the step's answer fits the value before.
-fn after(value: i64, step: &Step) -> Option<i64> {
-    match (step.asked, step.told) {
-        (Asked::Read, Told::Value(seen)) => (seen == value).then_some(value),
-        (Asked::Write(to), Told::Done) => Some(to),
-        (Asked::Swap { from, to }, Told::Done) => (from == value).then_some(to),
-        (Asked::Swap { from, .. }, Told::Differs) => (from != value).then_some(value),
+fn apply(value: i64, step: &CompletedOperation) -> Option<i64> {
+    match (step.request, step.response) {
+        (Request::Read, Response::Value(seen)) => (seen == value).then_some(value),
+        (Request::Write(to), Response::Done) => Some(to),
+        (Request::Swap { from, to }, Response::Done) => (from == value).then_some(to),
+        (Request::Swap { from, .. }, Response::Mismatch) => (from != value).then_some(value),
         _ => None,
     }
 }
@@ -124,25 +127,25 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn step(asked: Asked, told: Told, sent: u64, ended: u64) -> Step {
-        Step {
-            asked,
-            told,
+    fn step(request: Request, response: Response, sent: u64, ended: u64) -> CompletedOperation {
+        CompletedOperation {
+            request,
+            response,
             sent: at(sent),
             ended: Some(at(ended)),
         }
     }
 
-    fn read(value: i64, sent: u64, ended: u64) -> Step {
-        step(Asked::Read, Told::Value(value), sent, ended)
+    fn read(value: i64, sent: u64, ended: u64) -> CompletedOperation {
+        step(Request::Read, Response::Value(value), sent, ended)
     }
 
-    fn write(value: i64, sent: u64, ended: u64) -> Step {
-        step(Asked::Write(value), Told::Done, sent, ended)
+    fn write(value: i64, sent: u64, ended: u64) -> CompletedOperation {
+        step(Request::Write(value), Response::Done, sent, ended)
     }
 
-    fn swap(from: i64, to: i64, told: Told, sent: u64, ended: u64) -> Step {
-        step(Asked::Swap { from, to }, told, sent, ended)
+    fn swap(from: i64, to: i64, response: Response, sent: u64, ended: u64) -> CompletedOperation {
+        step(Request::Swap { from, to }, response, sent, ended)
     }
 
     #[test]
@@ -154,28 +157,31 @@ mod tests {
             vec![write(1, 0, 10), write(2, 0, 10), read(1, 11, 12)],
             vec![write(1, 0, 10), write(2, 0, 10), read(2, 11, 12)],
             vec![
-                swap(0, 1, Told::Done, 0, 5),
-                swap(0, 2, Told::Differs, 1, 6),
+                swap(0, 1, Response::Done, 0, 5),
+                swap(0, 2, Response::Mismatch, 1, 6),
             ],
         ];
         for history in good {
-            assert_eq!(explain(0, history.clone()), Ok(()), "{history:?}");
+            assert_eq!(linearize(0, history.clone()), Ok(()), "{history:?}");
         }
     }
 
     #[test]
-    fn what_no_order_explains_is_refused() {
+    fn non_linearizable_histories_are_rejected() {
         let bad = [
             // A stale read.
             vec![write(1, 0, 1), read(0, 2, 3)],
             // Seen and gone again.
             vec![write(1, 0, 10), read(1, 1, 2), read(0, 3, 4)],
             // Two successful swaps from the same value.
-            vec![swap(0, 1, Told::Done, 0, 5), swap(0, 2, Told::Done, 1, 6)],
+            vec![
+                swap(0, 1, Response::Done, 0, 5),
+                swap(0, 2, Response::Done, 1, 6),
+            ],
             // A value that no client wrote.
             vec![read(7, 0, 1)],
             // A mismatch although the value was as expected.
-            vec![swap(0, 1, Told::Differs, 0, 1)],
+            vec![swap(0, 1, Response::Mismatch, 0, 1)],
             // Both orders of two writes are seen, in later pieces.
             vec![
                 write(1, 0, 10),
@@ -185,29 +191,29 @@ mod tests {
             ],
         ];
         for history in bad {
-            let objection = explain(0, history.clone());
+            let result = linearize(0, history.clone());
             assert!(
-                matches!(objection, Err(Objection::NoOrder(..))),
+                matches!(result, Err(LinearizeError::NotLinearizable(..))),
                 "{history:?}"
             );
         }
     }
 
     #[test]
-    fn an_end_that_nobody_knows_may_come_late() {
-        let open = Step {
+    fn an_operation_without_a_known_end_may_apply_late() {
+        let open = CompletedOperation {
             ended: None,
             ..write(1, 0, 0)
         };
         assert_eq!(
-            explain(0, vec![open, read(0, 100, 101), read(1, 102, 103)]),
+            linearize(0, vec![open, read(0, 100, 101), read(1, 102, 103)]),
             Ok(())
         );
-        assert!(explain(0, vec![open, read(1, 100, 101), read(0, 102, 103)]).is_err());
+        assert!(linearize(0, vec![open, read(1, 100, 101), read(0, 102, 103)]).is_err());
     }
 
     /// Two clients take turns, while a third client's initial write may apply at any time.
-    fn long_overlapped(turns: i64) -> Vec<Step> {
+    fn long_overlapped(turns: i64) -> Vec<CompletedOperation> {
         let mut steps = vec![write(-1, 0, 1_000_000)];
         for value in 1..=turns {
             let t = value.unsigned_abs() * 10;
@@ -220,47 +226,47 @@ mod tests {
     #[test]
     fn a_late_write_may_overlap_hundreds_of_operations() {
         let mut steps = long_overlapped(300);
-        assert_eq!(explain(0, steps.clone()), Ok(()));
+        assert_eq!(linearize(0, steps.clone()), Ok(()));
         // It was seen in the middle, and what it had overwritten is there again later.
         steps.extend([read(-1, 1_506, 1_508), read(150, 1_509, 1_509)]);
-        assert!(explain(0, steps.clone()).is_err());
+        assert!(linearize(0, steps.clone()).is_err());
         steps.truncate(steps.len() - 2);
         steps.push(read(7, 2_506, 2_507));
-        assert!(explain(0, steps).is_err());
+        assert!(linearize(0, steps).is_err());
     }
 
     #[test]
-    fn too_many_orders_are_not_tried() {
-        let together: Vec<Step> = (1..=30).map(|value| write(value, 0, 10)).collect();
-        assert_eq!(explain(0, together), Err(Objection::TooMany(30)));
+    fn the_search_is_bounded() {
+        let together: Vec<CompletedOperation> = (1..=30).map(|value| write(value, 0, 10)).collect();
+        assert_eq!(linearize(0, together), Err(LinearizeError::TooMany(30)));
     }
 
     #[derive(Clone, Debug, PartialEq)]
     struct Register(i64);
 
     impl SequentialSpec for Register {
-        type Op = Asked;
-        type Ret = Told;
+        type Op = Request;
+        type Ret = Response;
 
-        fn invoke(&mut self, asked: &Asked) -> Told {
-            match *asked {
-                Asked::Read => Told::Value(self.0),
-                Asked::Write(to) => {
+        fn invoke(&mut self, request: &Request) -> Response {
+            match *request {
+                Request::Read => Response::Value(self.0),
+                Request::Write(to) => {
                     self.0 = to;
-                    Told::Done
+                    Response::Done
                 }
-                Asked::Swap { from, to } if from == self.0 => {
+                Request::Swap { from, to } if from == self.0 => {
                     self.0 = to;
-                    Told::Done
+                    Response::Done
                 }
-                Asked::Swap { .. } => Told::Differs,
+                Request::Swap { .. } => Response::Mismatch,
             }
         }
     }
 
     /// Returns the reference checker's verdict on a history of sequential clients.
-    fn other_tester(clients: &[Vec<Step>]) -> bool {
-        let mut events: Vec<(Duration, bool, usize, Step)> = Vec::new();
+    fn reference_checker(clients: &[Vec<CompletedOperation>]) -> bool {
+        let mut events: Vec<(Duration, bool, usize, CompletedOperation)> = Vec::new();
         for (client, steps) in clients.iter().enumerate() {
             for step in steps {
                 events.push((step.sent, false, client, *step));
@@ -272,35 +278,39 @@ mod tests {
         let mut tester = LinearizabilityTester::new(Register(0));
         for (_, is_end, client, step) in events {
             let noted = if is_end {
-                tester.on_return(client, step.told)
+                tester.on_return(client, step.response)
             } else {
-                tester.on_invoke(client, step.asked)
+                tester.on_invoke(client, step.request)
             };
             noted.expect("one at a time");
         }
         tester.is_consistent()
     }
 
-    fn any_step() -> impl Strategy<Value = (Asked, Told)> {
+    fn any_step() -> impl Strategy<Value = (Request, Response)> {
         let value = || 0_i64..3;
         prop_oneof![
-            value().prop_map(|seen| (Asked::Read, Told::Value(seen))),
-            value().prop_map(|to| (Asked::Write(to), Told::Done)),
+            value().prop_map(|seen| (Request::Read, Response::Value(seen))),
+            value().prop_map(|to| (Request::Write(to), Response::Done)),
             (value(), value(), any::<bool>()).prop_map(|(from, to, done)| {
-                let told = if done { Told::Done } else { Told::Differs };
-                (Asked::Swap { from, to }, told)
+                let response = if done {
+                    Response::Done
+                } else {
+                    Response::Mismatch
+                };
+                (Request::Swap { from, to }, response)
             }),
         ]
     }
 
     /// Up to three clients, each with up to three operations, pauses and lengths at random.
-    fn any_clients() -> impl Strategy<Value = Vec<Vec<Step>>> {
+    fn any_clients() -> impl Strategy<Value = Vec<Vec<CompletedOperation>>> {
         let one = (any_step(), 1_u64..8, 1_u64..12);
         let client = proptest::collection::vec(one, 0..4).prop_map(|drawn| {
             let mut now = 0;
             let mut steps = Vec::new();
-            for ((asked, told), pause, length) in drawn {
-                steps.push(step(asked, told, now + pause, now + pause + length));
+            for ((request, response), pause, length) in drawn {
+                steps.push(step(request, response, now + pause, now + pause + length));
                 now += pause + length;
             }
             steps
@@ -313,9 +323,9 @@ mod tests {
 
         #[test]
         fn both_testers_agree(clients in any_clients()) {
-            let all: Vec<Step> = clients.iter().flatten().copied().collect();
-            let ours = explain(0, all).is_ok();
-            prop_assert_eq!(ours, other_tester(&clients), "{:?}", clients);
+            let all: Vec<CompletedOperation> = clients.iter().flatten().copied().collect();
+            let ours = linearize(0, all).is_ok();
+            prop_assert_eq!(ours, reference_checker(&clients), "{:?}", clients);
         }
 
         /// A history of a real register always passes, however long the responses took.
@@ -327,7 +337,7 @@ mod tests {
                 let told = register.invoke(asked);
                 step(*asked, told, now - before, now + after)
             });
-            prop_assert_eq!(explain(0, steps.collect()), Ok(()));
+            prop_assert_eq!(linearize(0, steps.collect()), Ok(()));
         }
     }
 }

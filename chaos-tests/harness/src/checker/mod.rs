@@ -46,7 +46,7 @@ pub async fn read_rows(target: &Target) -> anyhow::Result<BTreeSet<(i32, i64)>> 
 }
 
 /// As [`compare`], and fails on a run that proves nothing.
-pub fn judge(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::Result<Verdict> {
+pub fn check(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::Result<Verdict> {
     let verdict = compare(attempts, present)?;
     anyhow::ensure!(
         verdict.acknowledged >= ACKNOWLEDGED_MIN,
@@ -71,11 +71,11 @@ pub fn compare(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::
         .filter(|row| !sent.contains(row))
         .collect();
     anyhow::ensure!(invented.is_empty(), "rows that nobody sent: {invented:?}");
-    let there = |row: &&Attempt| present.contains(&(row.writer, row.number));
+    let is_present = |row: &&Attempt| present.contains(&(row.writer, row.number));
     let mut refused = attempts
         .iter()
         .filter(|row| row.outcome == Outcome::Refused);
-    let kept = refused.find(there);
+    let kept = refused.find(is_present);
     anyhow::ensure!(kept.is_none(), "refused, and there all the same: {kept:?}");
     let acknowledged: Vec<&Attempt> = attempts
         .iter()
@@ -83,24 +83,24 @@ pub fn compare(attempts: &[Attempt], present: &BTreeSet<(i32, i64)>) -> anyhow::
         .collect();
     let lost: Vec<Attempt> = acknowledged
         .iter()
-        .filter(|row| !there(row))
+        .filter(|row| !is_present(row))
         .map(|row| **row)
         .collect();
-    refuse_holes(&acknowledged, &lost, present)?;
+    assert_no_holes(&acknowledged, &lost, present)?;
     Ok(Verdict {
         acknowledged: acknowledged.len(),
         lost,
         unknown_present: attempts
             .iter()
             .filter(|row| row.outcome == Outcome::Unknown)
-            .filter(there)
+            .filter(is_present)
             .count(),
     })
 }
 
 /// On one timeline a later row of a writer is behind an earlier one in the WAL: if it is there, so
 /// is the earlier one.
-fn refuse_holes(
+fn assert_no_holes(
     acknowledged: &[&Attempt],
     lost: &[Attempt],
     present: &BTreeSet<(i32, i64)>,
@@ -122,7 +122,7 @@ fn refuse_holes(
 
 impl Verdict {
     /// Fails unless every acknowledged row is there.
-    pub fn nothing_lost(&self) -> anyhow::Result<()> {
+    pub fn assert_nothing_lost(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.lost.is_empty(),
             "{} acknowledged rows are lost: {:?}",
@@ -134,19 +134,27 @@ impl Verdict {
 
     /// Fails unless every lost row lies inside a range that the journal reports, and the range
     /// inside the bound of P3.
-    pub fn losses_reported(&self, journal: &[HistoryEntry], bytes_max: u64) -> anyhow::Result<()> {
+    pub fn assert_losses_reported(
+        &self,
+        journal: &[HistoryEntry],
+        bytes_max: u64,
+    ) -> anyhow::Result<()> {
         self.lost
             .iter()
-            .try_for_each(|row| reported(row, journal, bytes_max))
+            .try_for_each(|row| assert_loss_reported(row, journal, bytes_max))
     }
 }
 
 /// Fails unless that row lies inside a range that the journal reports, and the range inside the
 /// bound of P3.
-pub fn reported(row: &Attempt, journal: &[HistoryEntry], bytes_max: u64) -> anyhow::Result<()> {
+pub fn assert_loss_reported(
+    row: &Attempt,
+    journal: &[HistoryEntry],
+    bytes_max: u64,
+) -> anyhow::Result<()> {
     let entry = journal
         .iter()
-        .find(|entry| holds(entry, row))
+        .find(|entry| lost_range_contains(entry, row))
         .with_context(|| format!("no lost range of the journal holds {row:?}: {journal:?}"))?;
     // Do not trust the journal's byte count: it must equal the size of the range that held the row.
     let (from, to) = (entry.lost_from_lsn, entry.lost_to_lsn);
@@ -166,7 +174,7 @@ pub fn reported(row: &Attempt, journal: &[HistoryEntry], bytes_max: u64) -> anyh
 /// The commit record lies between the two positions that the client saw, so the row counts as lost
 /// if that interval overlaps the range. If the second position never arrived, only the first
 /// applies.
-fn holds(entry: &HistoryEntry, row: &Attempt) -> bool {
+fn lost_range_contains(entry: &HistoryEntry, row: &Attempt) -> bool {
     let (Some(from), Some(to), Some(before)) =
         (entry.lost_from_lsn, entry.lost_to_lsn, row.before_commit)
     else {
@@ -180,7 +188,7 @@ fn holds(entry: &HistoryEntry, row: &Attempt) -> bool {
 
 /// Returns the most WAL written in any window of the given length, based on the positions that
 /// clients saw.
-pub fn wal_bytes_in_any(attempts: &[Attempt], stretch: Duration) -> u64 {
+pub fn peak_wal_bytes(attempts: &[Attempt], window: Duration) -> u64 {
     let mut seen: Vec<(Duration, Lsn)> = attempts
         .iter()
         .filter(|row| row.is_acknowledged())
@@ -190,7 +198,7 @@ pub fn wal_bytes_in_any(attempts: &[Attempt], stretch: Duration) -> u64 {
     let mut first = 0;
     let mut most = 0;
     for last in 0..seen.len() {
-        while seen[last].0.saturating_sub(seen[first].0) > stretch {
+        while seen[last].0.saturating_sub(seen[first].0) > window {
             first += 1;
         }
         most = most.max(seen[first].1.bytes_behind(seen[last].1));
@@ -201,7 +209,7 @@ pub fn wal_bytes_in_any(attempts: &[Attempt], stretch: Duration) -> u64 {
 /// Returns the journal with each loss of a `destroyed` member widened to the most that P3 permits:
 /// `unheard_bytes` past its last known position. Losses measured from the data itself are
 /// unchanged.
-pub fn at_most(
+pub fn with_worst_case_losses(
     journal: &[HistoryEntry],
     destroyed: &[String],
     unheard_bytes: u64,
@@ -244,65 +252,65 @@ mod tests {
 
     #[test]
     fn a_lost_row_is_seen() -> anyhow::Result<()> {
-        let verdict = judge(&attempts(100), &present(1..=99))?;
+        let verdict = check(&attempts(100), &present(1..=99))?;
         assert_eq!(verdict.lost.len(), 1);
-        assert!(verdict.nothing_lost().is_err());
+        assert!(verdict.assert_nothing_lost().is_err());
         Ok(())
     }
 
     #[test]
-    fn a_row_that_nobody_sent_is_seen() {
-        assert!(judge(&attempts(100), &present(1..=101)).is_err());
+    fn an_unsent_row_is_detected() {
+        assert!(check(&attempts(100), &present(1..=101)).is_err());
     }
 
     #[test]
-    fn a_row_that_was_refused_and_is_there_is_seen() {
+    fn a_refused_but_present_row_is_detected() {
         let mut refused = attempts(100);
         refused[99].outcome = Outcome::Refused;
-        assert!(judge(&refused, &present(1..=99)).is_ok());
-        assert!(judge(&refused, &present(1..=100)).is_err());
+        assert!(check(&refused, &present(1..=99)).is_ok());
+        assert!(check(&refused, &present(1..=100)).is_err());
         refused[99].outcome = Outcome::Unknown;
-        assert!(judge(&refused, &present(1..=100)).is_ok());
+        assert!(check(&refused, &present(1..=100)).is_ok());
     }
 
     #[test]
-    fn a_hole_is_no_cut_tail() {
-        assert!(judge(&attempts(100), &present((1..=100).filter(|n| *n != 60))).is_err());
+    fn a_hole_is_not_a_lost_tail() {
+        assert!(check(&attempts(100), &present((1..=100).filter(|n| *n != 60))).is_err());
     }
 
     #[test]
     fn too_few_rows_prove_nothing() {
-        assert!(judge(&attempts(10), &present(1..=10)).is_err());
+        assert!(check(&attempts(10), &present(1..=10)).is_err());
     }
 
     #[test]
     fn a_loss_must_be_reported_where_it_happened() -> anyhow::Result<()> {
         // Row 100 was inserted up to 10000 and committed before 10050.
-        let verdict = judge(&attempts(100), &present(1..=99))?;
-        let reported = |from, to| verdict.losses_reported(&[lost_range(from, to)], 1000);
+        let verdict = check(&attempts(100), &present(1..=99))?;
+        let reported = |from, to| verdict.assert_losses_reported(&[lost_range(from, to)], 1000);
         reported(10_000, 10_050)?;
-        assert!(verdict.losses_reported(&[], 1000).is_err());
+        assert!(verdict.assert_losses_reported(&[], 1000).is_err());
         assert!(reported(9_000, 9_950).is_err());
         assert!(reported(10_060, 10_100).is_err());
         // The reported range may exceed the bound by one page, but no more.
-        let told_to = |to| verdict.losses_reported(&[lost_range(9_000, to)], 1_050);
-        told_to(10_050 + 8_192)?;
-        assert!(told_to(10_050 + 8_193).is_err());
+        let reported_to = |to| verdict.assert_losses_reported(&[lost_range(9_000, to)], 1_050);
+        reported_to(10_050 + 8_192)?;
+        assert!(reported_to(10_050 + 8_193).is_err());
         Ok(())
     }
 
     #[test]
     fn the_busiest_stretch_is_measured() {
         assert_eq!(
-            wal_bytes_in_any(&attempts(100), Duration::from_millis(50)),
+            peak_wal_bytes(&attempts(100), Duration::from_millis(50)),
             500
         );
     }
 
     #[test]
-    fn only_what_nobody_can_know_is_added() {
+    fn only_unknowable_losses_are_widened() {
         let range_of = |entry: HistoryEntry| {
-            let entry = at_most(&[entry], &["n1".to_owned()], 50).remove(0);
+            let entry = with_worst_case_losses(&[entry], &["n1".to_owned()], 50).remove(0);
             entry.lost_from_lsn.zip(entry.lost_to_lsn)
         };
         let range = |from, to| Some((Lsn(from), Lsn(to)));

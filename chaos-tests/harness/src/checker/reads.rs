@@ -12,7 +12,7 @@ use crate::reader::Read;
 use crate::status::HistoryEntry;
 
 /// Returns descriptions of the violations, at most one per read.
-pub fn judge(
+pub fn check(
     attempts: &[Attempt],
     reads: &[Read],
     present: &BTreeSet<(i32, i64)>,
@@ -25,16 +25,20 @@ pub fn judge(
     reads
         .iter()
         .filter_map(|read| {
-            stale(attempts, read, present)
-                .or_else(|| vanished(&rows, read, present, journal))
-                .or_else(|| too_early(attempts, read))
+            find_stale_read(attempts, read, present)
+                .or_else(|| find_vanished_row(&rows, read, present, journal))
+                .or_else(|| find_future_row(attempts, read))
         })
         .collect()
 }
 
 /// Finds a row that was acknowledged before the read and still exists, but was missing from the
 /// result.
-fn stale(attempts: &[Attempt], read: &Read, present: &BTreeSet<(i32, i64)>) -> Option<String> {
+fn find_stale_read(
+    attempts: &[Attempt],
+    read: &Read,
+    present: &BTreeSet<(i32, i64)>,
+) -> Option<String> {
     let missing = attempts
         .iter()
         .filter(|row| row.is_acknowledged() && row.ended < read.sent)
@@ -47,7 +51,7 @@ fn stale(attempts: &[Attempt], read: &Read, present: &BTreeSet<(i32, i64)>) -> O
 }
 
 /// Finds a row that was read and is now gone, without a matching loss in the journal.
-fn vanished(
+fn find_vanished_row(
     rows: &BTreeMap<(i32, i64), &Attempt>,
     read: &Read,
     present: &BTreeSet<(i32, i64)>,
@@ -58,10 +62,10 @@ fn vanished(
         let row = rows.get(&(*writer, *number));
         let own = row.filter(|row| row.timeline == Some(read.timeline));
         let before = own.and_then(|row| row.after_commit).unwrap_or(read.before);
-        let behind = behind(rows, read, *writer, *number);
-        !journal
-            .iter()
-            .any(|entry| entry.timeline > read.timeline && may_hold(entry, behind, before))
+        let behind = position_lower_bound(rows, read, *writer, *number);
+        !journal.iter().any(|entry| {
+            entry.timeline > read.timeline && lost_range_overlaps(entry, behind, before)
+        })
     })?;
     Some(format!(
         "read once and gone later: row {number} of writer {writer}, seen on timeline {} before {}, \
@@ -72,7 +76,7 @@ fn vanished(
 
 /// Returns a position that certainly precedes the row: the end of WAL at its insert, or at its
 /// writer's previous acknowledged row on the same timeline.
-fn behind(
+fn position_lower_bound(
     rows: &BTreeMap<(i32, i64), &Attempt>,
     read: &Read,
     writer: i32,
@@ -84,7 +88,7 @@ fn behind(
 }
 
 /// Returns true if the lost range overlaps the interval between the two positions.
-fn may_hold(entry: &HistoryEntry, behind: Option<Lsn>, before: Lsn) -> bool {
+fn lost_range_overlaps(entry: &HistoryEntry, behind: Option<Lsn>, before: Lsn) -> bool {
     let (Some(from), Some(to)) = (entry.lost_from_lsn, entry.lost_to_lsn) else {
         return false;
     };
@@ -92,7 +96,7 @@ fn may_hold(entry: &HistoryEntry, behind: Option<Lsn>, before: Lsn) -> bool {
 }
 
 /// Finds a row that was read before it was sent.
-fn too_early(attempts: &[Attempt], read: &Read) -> Option<String> {
+fn find_future_row(attempts: &[Attempt], read: &Read) -> Option<String> {
     let early = attempts
         .iter()
         .filter(|row| row.sent > read.ended)
@@ -128,7 +132,7 @@ mod tests {
     #[test]
     fn a_stale_read_is_seen() {
         let all = attempts(20);
-        let seen = |rows| judge(&all, &[read(100, rows)], &present(1..=20), &[]);
+        let seen = |rows| check(&all, &[read(100, rows)], &present(1..=20), &[]);
         assert!(seen(1..=9).is_empty());
         // Row 10 was in flight, so it may or may not be visible.
         assert!(seen(1..=10).is_empty());
@@ -140,15 +144,15 @@ mod tests {
         let all = attempts(20);
         let reads = [read(150, 1..=14)];
         let left = present((1..=20).filter(|n| *n != 14));
-        assert!(!judge(&all, &reads, &left, &[]).is_empty());
-        assert!(judge(&all, &reads, &left, &[lost(2, 1_400, 1_450)]).is_empty());
+        assert!(!check(&all, &reads, &left, &[]).is_empty());
+        assert!(check(&all, &reads, &left, &[lost(2, 1_400, 1_450)]).is_empty());
         // Another timeline, a range behind what was read, an empty range.
         for entry in [
             lost(1, 1_400, 1_450),
             lost(2, 1_600, 1_650),
             lost(2, 1_400, 1_400),
         ] {
-            assert!(!judge(&all, &reads, &left, &[entry]).is_empty());
+            assert!(!check(&all, &reads, &left, &[entry]).is_empty());
         }
     }
 
@@ -160,7 +164,7 @@ mod tests {
         let journal = [lost(2, 1_150, 1_350)];
         let gone = |rows: &[i64]| {
             let left = present((1..=20).filter(|number| !rows.contains(number)));
-            judge(&all, &[read(150, 1..=14)], &left, &journal).len()
+            check(&all, &[read(150, 1..=14)], &left, &journal).len()
         };
         assert_eq!(gone(&[12]), 0);
         assert_eq!(gone(&[14]), 1);
@@ -169,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_nobody_was_told_of_lies_behind_the_one_before() {
+    fn an_unacknowledged_row_lies_after_its_predecessor() {
         let mut all = attempts(20);
         all[13] = Attempt {
             outcome: Outcome::Unknown,
@@ -179,28 +183,28 @@ mod tests {
             ..all[13]
         };
         let left = present((1..=20).filter(|number| *number != 14));
-        let wrong = |to| judge(&all, &[read(150, 1..=14)], &left, &[lost(2, 1_150, to)]).len();
+        let wrong = |to| check(&all, &[read(150, 1..=14)], &left, &[lost(2, 1_150, to)]).len();
         assert_eq!(wrong(1_301), 0);
         assert_eq!(wrong(1_300), 1);
     }
 
     #[test]
     fn a_row_from_the_future_is_seen() {
-        assert!(!judge(&attempts(20), &[read(100, 1..=15)], &present(1..=20), &[]).is_empty());
+        assert!(!check(&attempts(20), &[read(100, 1..=15)], &present(1..=20), &[]).is_empty());
     }
 
     proptest! {
         /// Reads from a single server always pass, and always fail if an acknowledged row is
         /// removed.
         #[test]
-        fn a_missing_row_is_always_blamed(at in 50_u64..400, gone in 1_i64..40) {
+        fn a_missing_row_is_always_detected(at in 50_u64..400, gone in 1_i64..40) {
             let all = attempts(40);
             let there = |number: &i64| Attempt::example(*number).ended < Duration::from_millis(at);
             let rows: Vec<i64> = (1..=40).filter(there).collect();
-            let whole = judge(&all, &[read(at, rows.clone())], &present(1..=40), &[]);
+            let whole = check(&all, &[read(at, rows.clone())], &present(1..=40), &[]);
             prop_assert_eq!(whole, Vec::<String>::new());
             let holed = rows.iter().copied().filter(|number| *number != gone);
-            let blamed = !judge(&all, &[read(at, holed)], &present(1..=40), &[]).is_empty();
+            let blamed = !check(&all, &[read(at, holed)], &present(1..=40), &[]).is_empty();
             prop_assert_eq!(blamed, rows.contains(&gone));
         }
     }

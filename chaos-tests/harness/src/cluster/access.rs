@@ -13,9 +13,9 @@ use crate::sql::{Target, Tls};
 use crate::status::{HistoryEntry, Status};
 use crate::wait;
 
-const PRIMARY_WITHIN: Duration = Duration::from_secs(30);
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A lost standby may have to be re-cloned first.
-const STANDBYS_WITHIN: Duration = Duration::from_secs(90);
+const STANDBYS_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Cluster {
     /// Fetches the status from any member.
@@ -31,7 +31,7 @@ impl Cluster {
     /// The primary's name. On a busy machine a lease may have lapsed, and the next primary is on
     /// its way.
     pub async fn primary(&self) -> anyhow::Result<String> {
-        wait::until("a primary", PRIMARY_WITHIN, || async {
+        wait::until("a primary", PRIMARY_TIMEOUT, || async {
             self.status().await?.primary.context("none is known")
         })
         .await
@@ -42,9 +42,9 @@ impl Cluster {
         let names = self.names();
         wait::until("a healthy cluster", within, || async {
             let status = self.status().await?;
-            match status.ailment(&names) {
+            match status.unhealthy_reason(&names) {
                 None => Ok(status),
-                Some(ailment) => anyhow::bail!(ailment),
+                Some(reason) => anyhow::bail!(reason),
             }
         })
         .await
@@ -52,8 +52,8 @@ impl Cluster {
 
     /// Changes settings, and waits until commits wait for so many standbys.
     pub async fn set_synchronous(&self, settings: &[&str], standbys: usize) -> anyhow::Result<()> {
-        let order = ["settings", "set", "--yes"];
-        self.ctl().done(&[&order, settings].concat()).await?;
+        let command = ["settings", "set", "--yes"];
+        self.ctl().run_ok(&[&command, settings].concat()).await?;
         self.wait_standbys(standbys).await
     }
 
@@ -61,7 +61,7 @@ impl Cluster {
     pub async fn wait_standbys(&self, standbys: usize) -> anyhow::Result<()> {
         wait::until(
             "the standbys that commits wait for",
-            STANDBYS_WITHIN,
+            STANDBYS_TIMEOUT,
             || async {
                 let sync = self.status().await?.sync;
                 anyhow::ensure!(sync.standbys.len() == standbys, "{sync:?}");
@@ -76,7 +76,11 @@ impl Cluster {
     /// Waits until a restarted member grants the primary's lease again. It grants nothing until its
     /// previous process's grants have expired, and until then the primary depends on the other
     /// voters.
-    pub async fn wait_support_again(&self, name: &str, within: Duration) -> anyhow::Result<()> {
+    pub async fn wait_grant_after_restart(
+        &self,
+        name: &str,
+        within: Duration,
+    ) -> anyhow::Result<()> {
         // Other members briefly show the previous process's report, so only the member's own
         // response proves that it supports the primary.
         let (any, own) = (self.ctl(), self.ctl_of(name)?);
@@ -122,7 +126,7 @@ impl Cluster {
     /// `pgha-ctl` with every member as endpoint, run in the client namespace.
     pub fn ctl(&self) -> Ctl {
         Ctl {
-            program: self.binaries.pgha_ctl.clone(),
+            binary: self.binaries.pgha_ctl.clone(),
             endpoints: self
                 .members
                 .iter()
@@ -137,7 +141,7 @@ impl Cluster {
     pub fn ctl_of(&self, name: &str) -> anyhow::Result<Ctl> {
         Ok(self
             .ctl()
-            .through(&self.member(name)?.addresses.raft.to_string()))
+            .with_endpoint(&self.member(name)?.addresses.raft.to_string()))
     }
 
     fn target(&self, address: std::net::SocketAddr) -> Target {
@@ -150,7 +154,7 @@ impl Cluster {
     }
 
     /// The gRPC port of a member, reached from the client namespace.
-    pub fn orders(&self, name: &str) -> anyhow::Result<Target> {
+    pub fn grpc_target(&self, name: &str) -> anyhow::Result<Target> {
         Ok(self.target(self.member(name)?.addresses.raft))
     }
 

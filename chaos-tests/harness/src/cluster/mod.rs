@@ -12,7 +12,7 @@ use anyhow::Context;
 use crate::account::{Account, Certificate};
 use crate::binaries::Binaries;
 use crate::loop_disk::LoopDisk;
-use crate::member::{Member, Part};
+use crate::member::{Component, Member};
 use crate::netns::{Namespace, Network};
 use crate::options::{Addresses, ClusterOptions, PASSWORD, Ports};
 use crate::process;
@@ -20,7 +20,7 @@ use crate::scratch::{Scratch, SmallDisk};
 
 /// Time limit from empty directories to a healthy cluster, on a machine that is busy with other
 /// tests.
-pub const FORMED_WITHIN: Duration = Duration::from_secs(60);
+pub const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The members of a test cluster and their resources. When dropped, it stops everything that it
 /// started, and prints the logs unless [`Cluster::finish`] was called.
@@ -60,7 +60,7 @@ impl Cluster {
         for member in &mut cluster.members {
             member.start()?;
         }
-        cluster.wait_healthy(FORMED_WITHIN).await?;
+        cluster.wait_healthy(FORMATION_TIMEOUT).await?;
         Ok(cluster)
     }
 
@@ -70,7 +70,7 @@ impl Cluster {
     }
 
     /// Keeps the directory with the logs, and prints nothing.
-    pub fn give_up(mut self) {
+    pub fn abandon(mut self) {
         self.scratch.keep();
         self.finished = true;
     }
@@ -78,7 +78,7 @@ impl Cluster {
     /// Thaws all members: frozen processes must never outlive a test.
     fn thaw_all(&self) {
         for member in &self.members {
-            let _nothing_there = member.thaw(Part::Node);
+            let _nothing_there = member.thaw(Component::Node);
         }
     }
 
@@ -89,7 +89,7 @@ impl Cluster {
                 member.name,
                 member.log.display()
             );
-            eprintln!("{}", member.log_gist());
+            eprintln!("{}", member.log_excerpt());
         }
     }
 }
@@ -111,20 +111,20 @@ impl Cluster {
     pub fn prepare(options: ClusterOptions) -> anyhow::Result<Self> {
         let account = Account::detect()?;
         let scratch = Scratch::new(&account)?;
-        let binaries = Binaries::find()?.reachable(scratch.path())?;
+        let binaries = Binaries::find()?.make_accessible(scratch.path())?;
         let network = options
             .namespaces
             .then(|| Network::new(options.members))
             .transpose()?;
         let certificate = options
             .tls
-            .then(|| Certificate::make(scratch.path(), &account))
+            .then(|| Certificate::generate(scratch.path(), &account))
             .transpose()?;
-        account.file(&scratch.path().join("password"), PASSWORD.as_bytes(), 0o600)?;
+        account.write_file(&scratch.path().join("password"), PASSWORD.as_bytes(), 0o600)?;
         let secret = options.secret.then(|| scratch.path().join("secret"));
         if let Some(file) = &secret {
-            let text = process::done(Command::new(&binaries.pgha).args(["secret", "new"]))?;
-            account.file(file, text.as_bytes(), 0o600)?;
+            let text = process::run_ok(Command::new(&binaries.pgha).args(["secret", "new"]))?;
+            account.write_file(file, text.as_bytes(), 0o600)?;
         }
         let mut cluster = Self {
             members: Vec::new(),
@@ -144,20 +144,20 @@ impl Cluster {
     }
 
     fn add_members(&mut self, options: &ClusterOptions) -> anyhow::Result<()> {
-        let mut places = Vec::new();
+        let mut addresses = Vec::new();
         for index in 0..options.members {
-            places.push(match &self.network {
+            addresses.push(match &self.network {
                 None => Addresses::on_loopback(&mut self.ports)?,
                 Some(_) => Addresses::in_namespace(index),
             });
         }
-        let peers: Vec<String> = places
+        let peers: Vec<String> = addresses
             .iter()
             .enumerate()
             .map(|(i, at)| format!("n{}={}", i + 1, at.raft))
             .collect();
         let peers = peers.join(",");
-        for (index, at) in places.into_iter().enumerate() {
+        for (index, at) in addresses.into_iter().enumerate() {
             let network = self.network.as_ref();
             let namespace = network.map(|network| network.host(index).clone());
             let others = (options.members > 1).then_some(("--peers", &*peers));
@@ -177,7 +177,7 @@ impl Cluster {
     ) -> anyhow::Result<String> {
         let name = format!("n{}", self.members.len() + 1);
         let directory = self.scratch.path().join(&name);
-        self.account.directory(&directory, 0o700)?;
+        self.account.create_dir(&directory, 0o700)?;
         if options.loop_disks {
             let disk = LoopDisk::mount(&directory, &self.account)?;
             self.loop_disks.push(disk);
@@ -234,11 +234,11 @@ impl Cluster {
     /// A new member that joins by the addresses of the others, not started yet. Returns its name.
     pub fn add_member(&mut self, options: &ClusterOptions) -> anyhow::Result<String> {
         let at = Addresses::on_loopback(&mut self.ports)?;
-        let doors = self.members.iter();
-        let doors: Vec<String> = doors
+        let peers = self.members.iter();
+        let peers: Vec<String> = peers
             .map(|member| member.addresses.raft.to_string())
             .collect();
-        self.add(at, options, Some(("--join", &doors.join(","))), None)
+        self.add(at, options, Some(("--join", &peers.join(","))), None)
     }
 }
 
@@ -269,7 +269,7 @@ impl Cluster {
     }
 
     /// Starts every member whose sidecar does not run, as a service manager would.
-    pub fn restart_fallen(&mut self) -> anyhow::Result<()> {
+    pub fn restart_stopped(&mut self) -> anyhow::Result<()> {
         for member in &mut self.members {
             if !member.is_up() {
                 member.start()?;

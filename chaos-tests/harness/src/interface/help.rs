@@ -1,7 +1,7 @@
 //! Extracts commands, flags and variables from the help output, to find those that are not yet
 //! listed.
 
-use super::Programs;
+use super::BinaryRunner;
 use super::accepts;
 
 /// Commands that their parent's help does not list.
@@ -28,17 +28,17 @@ struct Flag {
 }
 
 /// Returns the interface lines for both binaries.
-pub(super) fn lines(programs: &Programs) -> anyhow::Result<Vec<String>> {
+pub(super) fn lines(runner: &BinaryRunner) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for program in ["pgha", "pgha-ctl"] {
-        below(programs, program, &[], &mut found)?;
-        let flags = flags(&programs.help(program)?);
+        collect_subcommands(runner, program, &[], &mut found)?;
+        let flags = flags(&runner.help(program)?);
         let hidden = HIDDEN
             .iter()
             .filter(|name| name.split(' ').next() == Some(program));
         for command in hidden {
             found.push(format!("command {command}"));
-            below(programs, command, &flags, &mut found)?;
+            collect_subcommands(runner, command, &flags, &mut found)?;
         }
         for flag in flags {
             let name = flag.names.last().cloned().unwrap_or_default();
@@ -48,13 +48,13 @@ pub(super) fn lines(programs: &Programs) -> anyhow::Result<Vec<String>> {
             );
         }
     }
-    for flag in flags(&programs.help("pgha run")?) {
+    for flag in flags(&runner.help("pgha run")?) {
         let (Some(variable), Some(kind)) = (flag.variable, flag.kind) else {
             continue;
         };
         // No command line can rely on an argument that takes no value of its kind.
         let kind = kind.trim_start_matches("NONE|");
-        if let Some(key) = accepts::key_of(programs, &variable, kind)? {
+        if let Some(key) = accepts::key_of(runner, &variable, kind)? {
             found.push(format!("variable {variable} {key}"));
             found.push(format!("key {key} {kind}"));
         }
@@ -63,13 +63,13 @@ pub(super) fn lines(programs: &Programs) -> anyhow::Result<Vec<String>> {
 }
 
 /// `known` holds the flags inherited from parent commands.
-fn below(
-    programs: &Programs,
+fn collect_subcommands(
+    runner: &BinaryRunner,
     command: &str,
     known: &[Flag],
     found: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let help = programs.help(command)?;
+    let help = runner.help(command)?;
     let mut all = flags(&help);
     let same = |flag: &Flag| known.iter().any(|other| other.names == flag.names);
     for flag in all.iter().filter(|flag| !same(flag)) {
@@ -91,7 +91,7 @@ fn below(
         } else {
             &all[..]
         };
-        below(programs, &command, known, found)?;
+        collect_subcommands(runner, &command, known, found)?;
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ fn flags(help: &str) -> Vec<Flag> {
     for (depth, line) in section(help, "Options:") {
         if depth <= 6 && line.starts_with('-') {
             text.clear();
-            flags.push(flag(line));
+            flags.push(parse_flag(line));
             continue;
         }
         let Some(flag) = flags.last_mut() else {
@@ -140,7 +140,7 @@ fn flags(help: &str) -> Vec<Flag> {
 }
 
 /// `-o, --output <OUTPUT>`, perhaps with its help two spaces later.
-fn flag(line: &str) -> Flag {
+fn parse_flag(line: &str) -> Flag {
     let definition = line.split("  ").next().unwrap_or(line);
     let (names, kind) = match definition.split_once(['<', '[']) {
         Some((names, kind)) => {

@@ -1,7 +1,7 @@
 //! Compatibility check of this build against `docs/interface.txt`, which lists one guarantee per
 //! line.
 //!
-//! [`Seen`] checks the binaries' output and its types. [`Programs::accept_the_list`] checks the
+//! [`ObservedOutput`] checks the binaries' output and its types. [`BinaryRunner::assert_inputs_accepted`] checks the
 //! input that they accept.
 
 mod accepts;
@@ -17,9 +17,9 @@ use anyhow::Context;
 use parking_lot::Mutex;
 
 use crate::binaries::Binaries;
-use crate::ctl::Answer;
+use crate::ctl::CommandOutput;
 
-pub use observed::Seen;
+pub use observed::ObservedOutput;
 
 /// If set, adds new interface items to the list, for a release. Existing lines never change.
 const UPDATE_VARIABLE: &str = "PGHA_UPDATE_GOLDEN";
@@ -33,7 +33,7 @@ const RELEASE_NOTE: &str = r#"{"cluster_id":"c","generation":1,"epoch":1,"holder
     "seen_to_fenced_us":1,"seen_to_empty_us":1,"cause":"deadline"}"#;
 
 /// The list without its introduction.
-pub fn promises() -> anyhow::Result<Vec<String>> {
+pub fn guarantees() -> anyhow::Result<Vec<String>> {
     let _alone = FILE.lock();
     let text = std::fs::read_to_string(file()).context("docs/interface.txt")?;
     let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -42,7 +42,7 @@ pub fn promises() -> anyhow::Result<Vec<String>> {
 
 /// Splits a line into its subject and the allowed types. Commands, reasons and flags without a
 /// value have no type.
-pub fn parts(line: &str) -> (&str, Vec<&str>) {
+pub fn split_line(line: &str) -> (&str, Vec<&str>) {
     let bare = ["command ", "reason ", "role ", "state "]
         .iter()
         .any(|sort| line.starts_with(sort));
@@ -55,7 +55,7 @@ pub fn parts(line: &str) -> (&str, Vec<&str>) {
 }
 
 /// True for what only a running cluster shows.
-pub fn takes_a_cluster(line: &str) -> bool {
+pub fn needs_cluster(line: &str) -> bool {
     let sorts = [
         "exit pgha-ctl outcome unknown ",
         "exit pgha-ctl refused ",
@@ -74,7 +74,7 @@ pub fn takes_a_cluster(line: &str) -> bool {
 }
 
 /// Fails with the list of broken guarantees.
-pub fn all_kept(broken: &[String]) -> anyhow::Result<()> {
+pub fn assert_none_broken(broken: &[String]) -> anyhow::Result<()> {
     anyhow::ensure!(
         broken.is_empty(),
         "docs/interface.txt: users rely on what is gone or has changed:\n{}",
@@ -83,33 +83,33 @@ pub fn all_kept(broken: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Programs {
+impl BinaryRunner {
     /// Fails where a command, flag, variable, key, setting or reason of the list is gone or takes
     /// something else.
-    pub fn accept_the_list(&self) -> anyhow::Result<()> {
-        add(help::lines(self)?)?;
+    pub fn assert_inputs_accepted(&self) -> anyhow::Result<()> {
+        update_golden(help::lines(self)?)?;
         let mut broken = Vec::new();
-        for line in promises()? {
-            if let Some(why) = accepts::refusal(self, &line)? {
+        for line in guarantees()? {
+            if let Some(why) = accepts::rejection_reason(self, &line)? {
                 broken.push(format!("{line}: {why}"));
             }
         }
-        all_kept(&broken)
+        assert_none_broken(&broken)
     }
 }
 
 /// If an update is requested, adds the `lines` whose subject is not yet in the list.
-fn add(lines: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
+fn update_golden(lines: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     if std::env::var_os(UPDATE_VARIABLE).is_none() {
         return Ok(());
     }
     let _alone = FILE.lock();
     let text = std::fs::read_to_string(file())?;
     let (head, known): (Vec<&str>, Vec<&str>) = text.lines().partition(|l| l.starts_with('#'));
-    let subjects: BTreeSet<&str> = known.iter().map(|line| parts(line).0).collect();
+    let subjects: BTreeSet<&str> = known.iter().map(|line| split_line(line).0).collect();
     let new = lines
         .into_iter()
-        .filter(|line| !subjects.contains(parts(line).0));
+        .filter(|line| !subjects.contains(split_line(line).0));
     let all: BTreeSet<String> = known.iter().map(|l| (*l).to_owned()).chain(new).collect();
     let text = head.into_iter().chain(all.iter().map(String::as_str));
     let text: String = text.flat_map(|line| [line, "\n"]).collect();
@@ -122,25 +122,25 @@ fn file() -> PathBuf {
 
 /// Runs `pgha` and `pgha-ctl`.
 #[derive(Debug)]
-pub struct Programs(Binaries);
+pub struct BinaryRunner(Binaries);
 
-impl Programs {
+impl BinaryRunner {
     /// Finds the binaries of this build.
     pub fn find() -> anyhow::Result<Self> {
         Ok(Self(Binaries::find()?))
     }
 
     /// Runs the command line `words` with only these environment variables.
-    pub fn run(&self, words: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<Answer> {
-        self.told(words, variables, "")
+    pub fn run(&self, words: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<CommandOutput> {
+        self.run_with_input(words, variables, "")
     }
 
-    fn told(
+    fn run_with_input(
         &self,
         words: &[&str],
         variables: &[(&str, &str)],
         input: &str,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<CommandOutput> {
         let (program, arguments) = words.split_first().context("no program")?;
         let path: &Path = match *program {
             "pgha-ctl" => &self.0.pgha_ctl,
@@ -170,7 +170,7 @@ impl Programs {
     }
 
     /// Exit codes, each from its real cause. `closed` is an address without a listener.
-    pub fn exits(&self, seen: &mut Seen, closed: &str) -> anyhow::Result<()> {
+    pub fn record_exit_codes(&self, seen: &mut ObservedOutput, closed: &str) -> anyhow::Result<()> {
         let accepted = [
             "pgha",
             "check-config",
@@ -182,13 +182,13 @@ impl Programs {
         let refused = ["pgha", "check-config", "--listen", "db1"];
         let ask = ["pgha-ctl", "--endpoint", closed];
         let report = self.run(&[&accepted[..], &["--output", "json"]].concat(), &[])?;
-        seen.json("check-config", &report.stdout)?;
+        seen.record_json("check-config", &report.stdout)?;
         for (cause, answer) in [
             ("pgha check-config accepted", report),
             ("pgha check-config refused", self.run(&refused, &[])?),
             (
                 "pgha release not taken",
-                self.told(&["pgha", "release"], &[], RELEASE_NOTE)?,
+                self.run_with_input(&["pgha", "release"], &[], RELEASE_NOTE)?,
             ),
             ("pgha wrong usage", self.run(&["pgha", "rum"], &[])?),
             ("pgha-ctl done", self.run(&["pgha-ctl", "version"], &[])?),
@@ -205,7 +205,7 @@ impl Programs {
                 self.run(&[&ask[..], &["status"]].concat(), &[])?,
             ),
         ] {
-            seen.note(&format!("exit {cause}"), &answer.code.to_string());
+            seen.record(&format!("exit {cause}"), &answer.code.to_string());
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{add, all_kept, parts, promises};
+use super::{assert_none_broken, guarantees, split_line, update_golden};
 use crate::member::Member;
 use crate::netns::Namespace;
 use crate::{Cluster, http};
@@ -19,7 +19,7 @@ const MAPS: [&str; 6] = [
     "values",
 ];
 /// Commands that change nothing.
-const QUESTIONS: [&str; 12] = [
+const READ_ONLY_COMMANDS: [&str; 12] = [
     "status",
     "events",
     "member list",
@@ -36,35 +36,37 @@ const QUESTIONS: [&str; 12] = [
 
 /// Subjects as the list names them, with how often each kind was seen.
 #[derive(Debug, Default)]
-pub struct Seen(BTreeMap<String, BTreeMap<String, usize>>);
+pub struct ObservedOutput(BTreeMap<String, BTreeMap<String, usize>>);
 
-impl Seen {
+impl ObservedOutput {
     /// Records one observation.
-    pub fn note(&mut self, subject: &str, kind: &str) {
+    pub fn record(&mut self, subject: &str, kind: &str) {
         let kinds = self.0.entry(subject.to_owned()).or_default();
         *kinds.entry(kind.to_owned()).or_default() += 1;
     }
 
     /// Records every field of `command`'s output under its jq path.
-    pub fn json(&mut self, command: &str, text: &str) -> anyhow::Result<()> {
-        self.value(command, ".", &serde_json::from_str(text)?);
+    pub fn record_json(&mut self, command: &str, text: &str) -> anyhow::Result<()> {
+        self.record_value(command, ".", &serde_json::from_str(text)?);
         Ok(())
     }
 
     /// Fails where what `command` printed lacks a field that users rely on.
-    pub fn printed(command: &str, text: &str) -> anyhow::Result<()> {
+    pub fn assert_json_compatible(command: &str, text: &str) -> anyhow::Result<()> {
         let mut seen = Self::default();
-        seen.json(command, text)?;
+        seen.record_json(command, text)?;
         let begin = format!("json {command} ");
-        seen.keeps(|line| line.starts_with(&begin))
+        seen.assert_compatible(|line| line.starts_with(&begin))
     }
 
-    fn value(&mut self, command: &str, at: &str, value: &Value) {
-        self.note(&format!("json {command} {at}"), kind(value));
+    fn record_value(&mut self, command: &str, at: &str, value: &Value) {
+        self.record(&format!("json {command} {at}"), kind(value));
         match value {
             Value::Array(items) => {
                 let at = format!("{at}[]");
-                items.iter().for_each(|item| self.value(command, &at, item));
+                items
+                    .iter()
+                    .for_each(|item| self.record_value(command, &at, item));
             }
             Value::Object(fields) => {
                 let is_map = at
@@ -78,7 +80,7 @@ impl Seen {
                     } else {
                         format!("{above}.{name}")
                     };
-                    self.value(command, &at, field);
+                    self.record_value(command, &at, field);
                 }
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
@@ -87,40 +89,40 @@ impl Seen {
 
     /// Fails unless every observed value has a guaranteed type, and every line selected by `due`
     /// was observed.
-    pub fn keeps(&self, due: impl Fn(&str) -> bool) -> anyhow::Result<()> {
+    pub fn assert_compatible(&self, due: impl Fn(&str) -> bool) -> anyhow::Result<()> {
         let new = self.0.iter().map(|(subject, kinds)| {
             let kinds: Vec<&str> = kinds.keys().map(String::as_str).collect();
             format!("{subject} {}", kinds.join("|"))
         });
-        add(new)?;
-        let list = promises()?;
+        update_golden(new)?;
+        let list = guarantees()?;
         let broken = list.iter().filter_map(|line| {
-            let why = self.breaks(line, &due)?;
+            let why = self.violation(line, &due)?;
             Some(format!("{line}: {why}"))
         });
-        all_kept(&broken.collect::<Vec<_>>())
+        assert_none_broken(&broken.collect::<Vec<_>>())
     }
 
-    fn breaks(&self, line: &str, due: &impl Fn(&str) -> bool) -> Option<String> {
-        let (subject, promised) = parts(line);
+    fn violation(&self, line: &str, due: &impl Fn(&str) -> bool) -> Option<String> {
+        let (subject, promised) = split_line(line);
         let Some(kinds) = self.0.get(subject) else {
             // An empty list has no items to check, only the list itself.
             let root = subject.rfind(' ').filter(|_| subject.starts_with("json "));
             let root = root.map(|end| format!("{} .", &subject[..end]));
             let printed = root.is_some_and(|root| self.0.contains_key(&root));
-            let is_gone = self.objects_above(subject) > 0 || (due(line) && !printed);
+            let is_gone = self.parent_object_count(subject) > 0 || (due(line) && !printed);
             return is_gone.then(|| "it is gone".to_owned());
         };
         let other = kinds.keys().find(|kind| !promised.contains(&kind.as_str()));
         if let Some(other) = other {
             return Some(format!("it is {other} now"));
         }
-        let missing = kinds.values().sum::<usize>() < self.objects_above(subject);
+        let missing = kinds.values().sum::<usize>() < self.parent_object_count(subject);
         missing.then(|| "it is gone from some".to_owned())
     }
 
     /// How many objects were seen that should have this field.
-    fn objects_above(&self, subject: &str) -> usize {
+    fn parent_object_count(&self, subject: &str) -> usize {
         let field = subject
             .rsplit_once('.')
             .filter(|(_, name)| !name.ends_with("[]"));
@@ -145,73 +147,83 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-impl Seen {
+impl ObservedOutput {
     /// Runs every read-only `pgha-ctl` command against the first member, and queries each member
     /// over HTTP.
-    pub async fn look(&mut self, cluster: &Cluster, names: &[&str]) -> anyhow::Result<()> {
+    pub async fn inspect(&mut self, cluster: &Cluster, names: &[&str]) -> anyhow::Result<()> {
         let client = cluster.client();
         for name in names {
             let member = cluster.member(name)?;
-            self.health(member, client).await?;
-            self.metrics(member, client).await?;
+            self.record_health(member, client).await?;
+            self.record_metrics(member, client).await?;
         }
         let Some(asked) = names.first() else {
             return Ok(());
         };
         let ctl = cluster.ctl_of(asked)?;
-        for question in QUESTIONS {
-            let words: Vec<&str> = question.split(' ').collect();
+        for command in READ_ONLY_COMMANDS {
+            let words: Vec<&str> = command.split(' ').collect();
             let answer = ctl
                 .run(&[&["--output", "json"], &words[..]].concat())
                 .await?;
             // A command with nothing to report yet returns an error.
             if !answer.stdout.is_empty() {
-                self.json(question, &answer.stdout)?;
+                self.record_json(command, &answer.stdout)?;
             }
         }
         Ok(())
     }
 
     /// Records the output of a settings change and of a rejected operation.
-    pub async fn change(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+    pub async fn record_operations(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         let ctl = cluster.ctl();
         let unknown = ["switchover", "--to", "no-such-member", "--yes"];
         let refused = ctl.run(&unknown).await?.code;
-        self.note("exit pgha-ctl refused", &refused.to_string());
+        self.record("exit pgha-ctl refused", &refused.to_string());
         let set = ["settings", "set", "proxy.hold_ms=9000", "--yes"];
-        for (command, order) in [
+        for (command, arguments) in [
             ("settings set", &set[..]),
             (
                 "settings set --no-wait",
                 &[&set[..], &["--no-wait"]].concat(),
             ),
         ] {
-            let done = ctl.done(&[&["--output", "json"], order].concat()).await?;
-            self.json(command, &done.stdout)?;
+            let done = ctl
+                .run_ok(&[&["--output", "json"], arguments].concat())
+                .await?;
+            self.record_json(command, &done.stdout)?;
         }
         Ok(())
     }
 
     /// Sends every listed HTTP request. A removed path shows up as a different status code.
-    async fn health(&mut self, member: &Member, from: Option<&Namespace>) -> anyhow::Result<()> {
-        for line in promises()? {
-            let (subject, _) = parts(&line);
+    async fn record_health(
+        &mut self,
+        member: &Member,
+        from: Option<&Namespace>,
+    ) -> anyhow::Result<()> {
+        for line in guarantees()? {
+            let (subject, _) = split_line(&line);
             let Some((method, path)) = subject
                 .strip_prefix("http ")
                 .and_then(|s| s.split_once(' '))
             else {
                 continue;
             };
-            let answer = http::ask(method, from, member.addresses.http, path).await?;
-            self.note(subject, &answer.status.to_string());
+            let answer = http::send_request(method, from, member.addresses.http, path).await?;
+            self.record(subject, &answer.status.to_string());
             if (method, path) == ("GET", "/primary") {
-                self.json("GET /primary", &answer.body)?;
+                self.record_json("GET /primary", &answer.body)?;
             }
         }
         Ok(())
     }
 
-    async fn metrics(&mut self, member: &Member, from: Option<&Namespace>) -> anyhow::Result<()> {
+    async fn record_metrics(
+        &mut self,
+        member: &Member,
+        from: Option<&Namespace>,
+    ) -> anyhow::Result<()> {
         let answer = http::get_from(from, member.addresses.http, "/metrics").await?;
         let metrics = http::parse(&answer.body)?.into_iter();
         // The others are PostgreSQL's statistics, and come and go with its versions.
@@ -226,7 +238,7 @@ impl Seen {
                 || metric.kind.clone(),
                 |l| format!("{}{{{l}}}", metric.kind),
             );
-            self.note(&format!("metric {name}"), &kind);
+            self.record(&format!("metric {name}"), &kind);
         }
         Ok(())
     }
@@ -237,10 +249,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_gone_or_of_another_kind_is_told() -> anyhow::Result<()> {
-        let mut seen = Seen::default();
+    fn missing_fields_and_changed_types_are_reported() -> anyhow::Result<()> {
+        let mut seen = ObservedOutput::default();
         let text = r#"{"members": [{"name": "n1", "lag": null}, {"name": "n2"}], "tags": {"a": 1}, "voters": []}"#;
-        seen.json("status", text)?;
+        seen.record_json("status", text)?;
         for (line, why) in [
             ("json status .members[].name string", None),
             ("json status .members[].name null|string", None),
@@ -259,10 +271,14 @@ mod tests {
             ("json history . array", Some("it is gone")),
             ("metric pgha_epoch gauge", Some("it is gone")),
         ] {
-            assert_eq!(seen.breaks(line, &|_: &str| true).as_deref(), why, "{line}");
+            assert_eq!(
+                seen.violation(line, &|_: &str| true).as_deref(),
+                why,
+                "{line}"
+            );
         }
         assert_eq!(
-            seen.breaks("metric pgha_epoch gauge", &|_: &str| false),
+            seen.violation("metric pgha_epoch gauge", &|_: &str| false),
             None
         );
         Ok(())

@@ -8,14 +8,14 @@ use anyhow::Context;
 use pgha_core::Lsn;
 use tokio_postgres::Statement;
 
-use crate::client_group::{Notes, Witnesses, ticks};
+use crate::client_group::{ClientGroup, Recorder, ticks};
 use crate::sql::{ConnectError, END_OF_WAL, Session, Target, end_of_wal};
 use crate::wait;
 
 pub use record::{Attempt, Gap, Outcome, Record};
 
 /// Connect and statement timeout of the client whose gaps are measured.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The table of all loads.
 pub const TABLE: &str = "CREATE TABLE IF NOT EXISTS pgha_load \
@@ -31,12 +31,12 @@ pub struct LoadOptions {
     /// Which client this is.
     pub writer: i32,
     /// Pause between two rows.
-    pub every: Duration,
+    pub interval: Duration,
     /// Connect timeout. The port holds a connection for up to ten seconds, so a client that waits
     /// longer sees no refusal.
-    pub connect_within: Duration,
+    pub connect_timeout: Duration,
     /// Time for a statement to be answered.
-    pub answer_within: Duration,
+    pub statement_timeout: Duration,
     /// Query the end of WAL after each row, so that losses can be checked.
     pub positions: bool,
     /// Keep a session on a standby and try again, instead of reconnecting.
@@ -45,8 +45,8 @@ pub struct LoadOptions {
 
 /// A running client.
 pub struct Load {
-    witness: Witnesses<Record>,
-    answer_within: Duration,
+    group: ClientGroup<Record>,
+    statement_timeout: Duration,
 }
 
 impl LoadOptions {
@@ -55,9 +55,9 @@ impl LoadOptions {
         Self {
             targets,
             writer,
-            every: Duration::from_millis(10),
-            connect_within: PATIENCE,
-            answer_within: PATIENCE,
+            interval: Duration::from_millis(10),
+            connect_timeout: CLIENT_TIMEOUT,
+            statement_timeout: CLIENT_TIMEOUT,
             positions: true,
             awaits_promotion: false,
         }
@@ -74,62 +74,62 @@ impl Load {
 
     /// Starts the client on an existing table.
     pub fn resume(options: LoadOptions) -> Self {
-        Self::begin(options, Instant::now())
+        Self::resume_with_origin(options, Instant::now())
     }
 
     /// Like [`Load::resume`], with times relative to a shared `origin`.
-    pub(crate) fn begin(options: LoadOptions, origin: Instant) -> Self {
-        let answer_within = options.answer_within;
-        let mut witness = Witnesses::new(origin);
+    pub(crate) fn resume_with_origin(options: LoadOptions, origin: Instant) -> Self {
+        let statement_timeout = options.statement_timeout;
+        let mut group = ClientGroup::new(origin);
         let client = Client {
             options,
-            record: witness.notes.clone(),
+            record: group.recorder.clone(),
             number: 0,
         };
-        witness.begin(client.run());
+        group.spawn(client.run());
         Self {
-            witness,
-            answer_within,
+            group,
+            statement_timeout,
         }
     }
 
     /// Time since the start, the clock of the attempts.
     pub fn now(&self) -> Duration {
-        self.witness.notes.now()
+        self.group.recorder.now()
     }
 
     /// The instant from which the attempts count.
     pub const fn origin(&self) -> Instant {
-        self.witness.notes.origin
+        self.group.recorder.origin
     }
 
     /// Rows acknowledged so far.
     pub fn acknowledged(&self) -> usize {
-        self.witness.notes.lock().acknowledged().count()
+        self.group.recorder.lock().acknowledged().count()
     }
 
     /// Rows that were not acknowledged so far.
     pub fn failed(&self) -> usize {
-        let record = self.witness.notes.lock();
+        let record = self.group.recorder.lock();
         record.attempts.len() - record.acknowledged().count()
     }
 
     /// The acknowledged rows so far.
     pub fn rows(&self) -> Vec<Attempt> {
-        self.witness.notes.lock().acknowledged().copied().collect()
+        self.group.recorder.lock().acknowledged().copied().collect()
     }
 
     /// Whether a connection has failed in this way so far.
-    pub fn has_met(&self, failure: &str) -> bool {
-        self.witness
-            .notes
+    pub fn has_connection_failure(&self, failure: &str) -> bool {
+        self.group
+            .recorder
             .lock()
             .failed_connections
             .contains_key(failure)
     }
 
     /// Waits until so many more rows were acknowledged: writes work again.
-    pub async fn advance(&self, rows: usize, within: Duration) -> anyhow::Result<()> {
+    pub async fn wait_for_rows(&self, rows: usize, within: Duration) -> anyhow::Result<()> {
         let target = self.acknowledged() + rows;
         wait::until_true(&format!("{rows} more acknowledged rows"), within, || {
             self.acknowledged() >= target
@@ -139,18 +139,18 @@ impl Load {
 
     /// Stops the client after its current row, and returns its record.
     pub async fn stop(self) -> anyhow::Result<Record> {
-        let patience = PATIENCE * 20 + self.answer_within;
-        self.witness.end("the load", patience).await
+        let timeout = CLIENT_TIMEOUT * 20 + self.statement_timeout;
+        self.group.finish("the load", timeout).await
     }
 }
 
 pub(super) struct Client {
     pub(super) options: LoadOptions,
-    pub(super) record: Notes<Record>,
+    pub(super) record: Recorder<Record>,
     pub(super) number: i64,
 }
 
-struct Prepared {
+struct PreparedSession {
     session: Session,
     insert: Statement,
     position: Statement,
@@ -158,10 +158,10 @@ struct Prepared {
 
 impl Client {
     pub(super) async fn run(mut self) {
-        let mut tick = ticks(self.options.every);
+        let mut tick = ticks(self.options.interval);
         let mut target = 0;
-        let mut prepared: Option<Prepared> = None;
-        while !self.record.is_over() {
+        let mut prepared: Option<PreparedSession> = None;
+        while !self.record.should_stop() {
             tick.tick().await;
             let usable = match prepared.take() {
                 Some(session) => session,
@@ -179,11 +179,11 @@ impl Client {
         }
     }
 
-    async fn connect(&self, target: usize) -> Option<Prepared> {
+    async fn connect(&self, target: usize) -> Option<PreparedSession> {
         let targets = &self.options.targets;
         let target = &targets[target % targets.len()];
-        let failure = match target.connect(self.options.connect_within).await {
-            Ok(session) => match tokio::time::timeout(PATIENCE, prepare(session)).await {
+        let failure = match target.connect(self.options.connect_timeout).await {
+            Ok(session) => match tokio::time::timeout(CLIENT_TIMEOUT, prepare(session)).await {
                 Ok(Ok(prepared)) => return Some(prepared),
                 Ok(Err(error)) => format!("prepare: {}", code(&error)),
                 Err(_) => "prepare: silent".to_owned(),
@@ -191,7 +191,7 @@ impl Client {
             Err(error @ ConnectError::Refused(..)) => error
                 .code()
                 .map_or_else(|| "broken off".to_owned(), str::to_owned),
-            Err(ConnectError::Silent(..)) => "silent".to_owned(),
+            Err(ConnectError::TimedOut(..)) => "silent".to_owned(),
             Err(ConnectError::Socket(_, error)) => error.kind().to_string(),
         };
         let mut record = self.record.lock();
@@ -200,10 +200,10 @@ impl Client {
     }
 
     /// Sends one row; true where the session is still good.
-    async fn insert(&mut self, prepared: &Prepared) -> bool {
+    async fn insert(&mut self, prepared: &PreparedSession) -> bool {
         self.number += 1;
         let sent = self.record.now();
-        let Prepared {
+        let PreparedSession {
             session,
             insert,
             position,
@@ -212,7 +212,7 @@ impl Client {
             [&self.options.writer, &self.number];
         let client = session.client();
         let answer = client.query_one(insert, &values);
-        let row = tokio::time::timeout(self.options.answer_within, answer).await;
+        let row = tokio::time::timeout(self.options.statement_timeout, answer).await;
         let mut attempt = Attempt {
             writer: self.options.writer,
             number: self.number,
@@ -229,7 +229,7 @@ impl Client {
                 attempt.outcome = Outcome::Acknowledged;
                 (attempt.before_commit, attempt.timeline) = end_of_wal(&row, 0);
                 if self.options.positions {
-                    attempt.after_commit = ask_position(session, position).await;
+                    attempt.after_commit = query_position(session, position).await;
                 }
             }
             Ok(Err(error)) => {
@@ -243,20 +243,23 @@ impl Client {
     }
 }
 
-async fn prepare(session: Session) -> Result<Prepared, tokio_postgres::Error> {
+async fn prepare(session: Session) -> Result<PreparedSession, tokio_postgres::Error> {
     let insert = format!("{INSERT} {END_OF_WAL}");
     let insert = session.client().prepare(&insert).await?;
     let position = session.client().prepare(POSITION).await?;
-    Ok(Prepared {
+    Ok(PreparedSession {
         session,
         insert,
         position,
     })
 }
 
-async fn ask_position(session: &Session, position: &Statement) -> Option<Lsn> {
-    let asked = session.client().query_one(position, &[]);
-    let row = tokio::time::timeout(PATIENCE, asked).await.ok()?.ok()?;
+async fn query_position(session: &Session, position: &Statement) -> Option<Lsn> {
+    let query = session.client().query_one(position, &[]);
+    let row = tokio::time::timeout(CLIENT_TIMEOUT, query)
+        .await
+        .ok()?
+        .ok()?;
     row.try_get::<_, &str>(0).ok()?.parse().ok()
 }
 

@@ -8,13 +8,13 @@ use super::Member;
 use crate::process::{self, Process};
 
 /// How PostgreSQL titles a session of the superuser that came over TCP: name, database, address.
-const SESSION: &str = ": postgres postgres 1";
+const BACKEND_TITLE: &str = ": postgres postgres 1";
 /// A process that waits for disk I/O stops only when the I/O completes.
-const FROZEN_WITHIN: Duration = Duration::from_secs(10);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which processes of a member a fault is aimed at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum Component {
     /// The daemon.
     Sidecar,
     /// The postmaster's parent.
@@ -32,15 +32,15 @@ pub enum Part {
 /// A fault found none of the processes that it is aimed at.
 #[derive(Debug, thiserror::Error)]
 #[error("{member} has no running {part:?}")]
-pub struct NothingThere {
+pub struct NoSuchProcess {
     member: String,
-    part: Part,
+    part: Component,
 }
 
 impl Member {
     /// PostgreSQL's processes, also the orphaned ones.
     pub fn postgres_processes(&self) -> Vec<Process> {
-        process::inside(&self.postgres_directory())
+        process::in_directory(&self.postgres_directory())
     }
 
     /// PostgreSQL's processes of a kind, by their title: `walreceiver`, `checkpointer` ...
@@ -90,35 +90,35 @@ impl Member {
             .collect()
     }
 
-    /// Returns the processes of a component. Fails with [`NothingThere`] if there are none, because
+    /// Returns the processes of a component. Fails with [`NoSuchProcess`] if there are none, because
     /// the fault would have no effect.
-    pub fn part(&self, part: Part) -> anyhow::Result<Vec<Process>> {
+    pub fn processes_of(&self, part: Component) -> anyhow::Result<Vec<Process>> {
         // A component that has exited has no pid, or a stale one.
         let one = |pid: anyhow::Result<i32>| pid.ok().and_then(Process::of).into_iter().collect();
         let found: Vec<Process> = match part {
-            Part::Sidecar => one(self.sidecar_pid()),
-            Part::Guard => one(self.guard_pid()),
-            Part::Postmaster => one(self.postmaster_pid()),
-            Part::Postgres => self.postgres_processes(),
-            Part::Backend => self.backends(SESSION).into_iter().take(1).collect(),
-            Part::Node => self.processes(),
+            Component::Sidecar => one(self.sidecar_pid()),
+            Component::Guard => one(self.guard_pid()),
+            Component::Postmaster => one(self.postmaster_pid()),
+            Component::Postgres => self.postgres_processes(),
+            Component::Backend => self.backends(BACKEND_TITLE).into_iter().take(1).collect(),
+            Component::Node => self.processes(),
         };
         let alive: Vec<Process> = found.into_iter().filter(Process::is_running).collect();
         if alive.is_empty() {
             let member = self.name.clone();
-            return Err(NothingThere { member, part }.into());
+            return Err(NoSuchProcess { member, part }.into());
         }
         Ok(alive)
     }
 
     /// Sends SIGKILL to a component. A whole node is frozen first so that, as in a power failure,
     /// no process reacts to the death of another.
-    pub fn kill(&mut self, part: Part) -> anyhow::Result<()> {
-        if part == Part::Node {
+    pub fn kill(&mut self, part: Component) -> anyhow::Result<()> {
+        if part == Component::Node {
             self.freeze(part)?;
         }
-        process::signal_all(&self.part(part)?, Signal::SIGKILL);
-        if matches!(part, Part::Node | Part::Sidecar) {
+        process::signal_all(&self.processes_of(part)?, Signal::SIGKILL);
+        if matches!(part, Component::Node | Component::Sidecar) {
             self.reap();
         }
         Ok(())
@@ -126,15 +126,15 @@ impl Member {
 
     /// Sends SIGSTOP to a component until a scan finds all its processes stopped: one forked
     /// between scan and signal would keep running. On error no process is left stopped.
-    pub fn freeze(&self, part: Part) -> anyhow::Result<()> {
-        let end = Instant::now() + FROZEN_WITHIN;
+    pub fn freeze(&self, part: Component) -> anyhow::Result<()> {
+        let end = Instant::now() + FREEZE_TIMEOUT;
         while Instant::now() < end {
-            let mut moving = self.part(part)?;
-            moving.retain(|process| !process.is_stopped());
-            if moving.is_empty() {
+            let mut running = self.processes_of(part)?;
+            running.retain(|process| !process.is_stopped());
+            if running.is_empty() {
                 return Ok(());
             }
-            process::signal_all(&moving, Signal::SIGSTOP);
+            process::signal_all(&running, Signal::SIGSTOP);
             std::thread::sleep(Duration::from_millis(1));
         }
         let _gone = self.thaw(part);
@@ -143,9 +143,9 @@ impl Member {
 
     /// Sends SIGCONT to a component. PostgreSQL comes first: the guard may suspend it as soon as it
     /// runs, and would kill it for a later SIGCONT.
-    pub fn thaw(&self, part: Part) -> anyhow::Result<()> {
+    pub fn thaw(&self, part: Component) -> anyhow::Result<()> {
         let postgres = self.postgres_processes();
-        let mut processes = self.part(part)?;
+        let mut processes = self.processes_of(part)?;
         processes.sort_by_key(|process| !postgres.iter().any(|own| own.pid == process.pid));
         process::signal_all(&processes, Signal::SIGCONT);
         Ok(())
@@ -153,11 +153,11 @@ impl Member {
 }
 
 #[cfg(test)]
-impl NothingThere {
+impl NoSuchProcess {
     pub(crate) fn example() -> Self {
         Self {
             member: "n1".to_owned(),
-            part: Part::Guard,
+            part: Component::Guard,
         }
     }
 }
@@ -169,30 +169,30 @@ mod tests {
     use crate::options::Addresses;
     use crate::scratch::Scratch;
 
-    const WITHIN: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Forks continuously, like a postmaster with short-lived clients.
     const FORKS: &[u8] = b"#!/bin/sh\nfor n in $(seq 1000); do sleep 30 & done\nwait\n";
 
     #[test]
-    fn who_is_forked_while_a_member_is_frozen_stands_still_too() -> anyhow::Result<()> {
+    fn a_process_forked_during_a_freeze_is_stopped_too() -> anyhow::Result<()> {
         let account = Account::detect()?;
         let scratch = Scratch::new(&account)?;
         let program = scratch.path().join("pgha");
-        account.file(&program, FORKS, 0o755)?;
+        account.write_file(&program, FORKS, 0o755)?;
         for round in 0..5 {
             let directory = scratch.path().join(format!("n{round}"));
             let at = Addresses::in_namespace(0);
             let mut member = Member::new("n1", directory, at, Vec::new(), &program, &account, None);
             member.start()?;
             let sidecar = member.sidecar_pid()?;
-            let born = || process::with_descendants(&[sidecar]).len();
+            let process_count = || process::with_descendants(&[sidecar]).len();
             let begun = Instant::now();
-            while born() < 5 {
-                anyhow::ensure!(begun.elapsed() < WITHIN, "it does not fork");
+            while process_count() < 5 {
+                anyhow::ensure!(begun.elapsed() < TIMEOUT, "it does not fork");
             }
-            member.freeze(Part::Node)?;
-            let frozen = born();
+            member.freeze(Component::Node)?;
+            let frozen = process_count();
             std::thread::sleep(Duration::from_millis(50));
             let all = process::with_descendants(&[sidecar]);
             assert_eq!(all.len(), frozen);

@@ -5,21 +5,21 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use tokio::sync::{mpsc, watch};
 
-use crate::mix::session::{Driver, Failure, Link};
-use crate::mix::{Class, Doing, Stage};
+use crate::mix::session::{Driver, DriverSession, Failure};
+use crate::mix::{Activity, ClientClass, Stage};
 use crate::sql::Target;
 
 /// Longer than the ports hold a connection, so that the port times out first.
-const PATIENCE: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A cancel request that comes too early is lost, so it is repeated.
-const CANCEL_EVERY: Duration = Duration::from_millis(500);
+const CANCEL_INTERVAL: Duration = Duration::from_millis(500);
 const SLEEP: &str = "SELECT pg_sleep(600)";
 /// PostgreSQL manual, appendix A: query canceled.
 const CANCELLED: &str = "57014";
 
 /// The outcome of one client.
 #[derive(Debug, Clone)]
-pub struct Fate {
+pub struct ClientOutcome {
     /// The session opened before the fault still worked after it.
     pub session_kept: bool,
     /// The SQLSTATE that terminated the session, if the server sent one.
@@ -27,7 +27,7 @@ pub struct Fate {
     /// For a client in a transaction: whether it could commit and its row exists.
     pub committed: Option<bool>,
     /// Statements that hung, and long statements that ended without a cancel or a disconnect.
-    pub odd_ends: Vec<String>,
+    pub anomalies: Vec<String>,
     /// The SQLSTATE or message of each failed reconnect attempt.
     pub refusals: Vec<String>,
     /// Time to the new session.
@@ -35,15 +35,15 @@ pub struct Fate {
 }
 
 pub(super) struct MixClient {
-    pub(super) class: Class,
+    pub(super) class: ClientClass,
     pub(super) target: Target,
     pub(super) round: i32,
     pub(super) number: i32,
 }
 
-impl Fate {
+impl ClientOutcome {
     /// Returns `kept`, an SQLSTATE, or `cut` for a disconnect without an error message.
-    pub fn met(&self) -> &str {
+    pub fn session_result(&self) -> &str {
         match &self.session_code {
             _ if self.session_kept => "kept",
             Some(code) => code,
@@ -55,57 +55,58 @@ impl Fate {
 impl MixClient {
     pub(super) async fn run(
         self,
-        mut told: watch::Receiver<Stage>,
+        mut stage_rx: watch::Receiver<Stage>,
         ready: mpsc::UnboundedSender<()>,
-    ) -> anyhow::Result<Fate> {
+    ) -> anyhow::Result<ClientOutcome> {
         let Self {
-            class: Class { driver, .. },
+            class: ClientClass { driver, .. },
             target,
             ..
         } = &self;
-        let opened = Link::open(*driver, target, PATIENCE).await;
+        let opened = DriverSession::open(*driver, target, CONNECT_TIMEOUT).await;
         let mut link =
             opened.map_err(|failure| anyhow::anyhow!("before the fault: {failure:?}"))?;
-        let mut fate = Fate {
+        let mut outcome = ClientOutcome {
             session_kept: false,
             session_code: None,
             committed: None,
-            odd_ends: Vec::new(),
+            anomalies: Vec::new(),
             refusals: Vec::new(),
             reconnected_in: Duration::ZERO,
         };
-        match self.class.doing {
-            Doing::Idle => {
+        match self.class.activity {
+            Activity::Idle => {
                 ready.send(())?;
-                back(&mut told).await?;
-                self.end_session(&mut fate, link.run("SELECT 1").await.map(drop));
+                wait_service_restored(&mut stage_rx).await?;
+                self.record_session_end(&mut outcome, link.run("SELECT 1").await.map(drop));
             }
-            Doing::InTransaction => {
+            Activity::InTransaction => {
                 self.begin(&mut link).await?;
                 ready.send(())?;
-                back(&mut told).await?;
+                wait_service_restored(&mut stage_rx).await?;
                 let end = self.commit(&mut link).await;
-                fate.committed = Some(end.is_ok());
-                self.end_session(&mut fate, end);
+                outcome.committed = Some(end.is_ok());
+                self.record_session_end(&mut outcome, end);
             }
-            Doing::Cancelling => {
+            Activity::Cancelling => {
                 ready.send(())?;
-                self.cancel_until_back(link, &mut told, &mut fate).await;
+                self.cancel_until_restored(link, &mut stage_rx, &mut outcome)
+                    .await;
             }
         }
-        self.come_back(&mut fate).await?;
-        Ok(fate)
+        self.reconnect(&mut outcome).await?;
+        Ok(outcome)
     }
 
-    fn end_session(&self, fate: &mut Fate, end: Result<(), Failure>) {
+    fn record_session_end(&self, outcome: &mut ClientOutcome, end: Result<(), Failure>) {
         match end {
-            Ok(()) => fate.session_kept = true,
-            Err(failure) if failure.hangs() => fate.odd_ends.push(failure.text),
-            Err(failure) => fate.session_code = failure.code,
+            Ok(()) => outcome.session_kept = true,
+            Err(failure) if failure.is_hang() => outcome.anomalies.push(failure.text),
+            Err(failure) => outcome.session_code = failure.code,
         }
     }
 
-    async fn begin(&self, link: &mut Link) -> anyhow::Result<()> {
+    async fn begin(&self, link: &mut DriverSession) -> anyhow::Result<()> {
         let insert = format!(
             "INSERT INTO pgha_mix VALUES ({}, {}, 'in transaction')",
             self.round, self.number
@@ -118,44 +119,44 @@ impl MixClient {
         Ok(())
     }
 
-    async fn commit(&self, link: &mut Link) -> Result<(), Failure> {
+    async fn commit(&self, link: &mut DriverSession) -> Result<(), Failure> {
         link.run("SELECT 1").await?;
         link.run("COMMIT").await.map(drop)
     }
 
     /// Runs long statements and cancels them, on whatever session there is, until service is back.
-    async fn cancel_until_back(
+    async fn cancel_until_restored(
         &self,
-        first: Link,
-        told: &mut watch::Receiver<Stage>,
-        fate: &mut Fate,
+        first: DriverSession,
+        stage_rx: &mut watch::Receiver<Stage>,
+        outcome: &mut ClientOutcome,
     ) {
         let mut link = Some(first);
-        fate.session_kept = true;
-        while *told.borrow() == Stage::Working {
+        outcome.session_kept = true;
+        while *stage_rx.borrow() == Stage::Working {
             let Some(mut open) = link.take() else {
-                link = Link::open(self.class.driver, &self.target, PATIENCE)
+                link = DriverSession::open(self.class.driver, &self.target, CONNECT_TIMEOUT)
                     .await
                     .ok();
                 if link.is_none() {
-                    tokio::time::sleep(CANCEL_EVERY).await;
+                    tokio::time::sleep(CANCEL_INTERVAL).await;
                 }
                 continue;
             };
             let end = sleep_and_cancel(&mut open).await;
             match &end {
                 Err(failure) if failure.code.as_deref() == Some(CANCELLED) => {}
-                Err(failure) if failure.came_too_early() => {}
-                Err(failure) if failure.hangs() => {
-                    fate.odd_ends.push(failure.text.clone());
+                Err(failure) if failure.is_early_cancel() => {}
+                Err(failure) if failure.is_hang() => {
+                    outcome.anomalies.push(failure.text.clone());
                 }
                 Err(failure) => {
-                    fate.session_kept = false;
-                    fate.session_code = failure.code.clone();
+                    outcome.session_kept = false;
+                    outcome.session_code = failure.code.clone();
                     continue;
                 }
-                Ok(_) => fate
-                    .odd_ends
+                Ok(_) => outcome
+                    .anomalies
                     .push("the long statement ended by itself".to_owned()),
             }
             // psql exits on its first error.
@@ -164,19 +165,22 @@ impl MixClient {
     }
 
     /// Opens a new session and verifies that it is on the primary.
-    async fn come_back(&self, fate: &mut Fate) -> anyhow::Result<()> {
+    async fn reconnect(&self, outcome: &mut ClientOutcome) -> anyhow::Result<()> {
         let started = Instant::now();
         let mut link = loop {
-            match Link::open(self.class.driver, &self.target, PATIENCE).await {
+            match DriverSession::open(self.class.driver, &self.target, CONNECT_TIMEOUT).await {
                 Ok(link) => break link,
                 Err(failure) => {
-                    fate.refusals.push(failure.code.unwrap_or(failure.text));
-                    anyhow::ensure!(started.elapsed() < PATIENCE * 2, "no way back: {fate:?}");
+                    outcome.refusals.push(failure.code.unwrap_or(failure.text));
+                    anyhow::ensure!(
+                        started.elapsed() < CONNECT_TIMEOUT * 2,
+                        "no way back: {outcome:?}"
+                    );
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
         };
-        fate.reconnected_in = started.elapsed();
+        outcome.reconnected_in = started.elapsed();
         let insert = format!(
             "INSERT INTO pgha_mix VALUES ({}, {}, 'after') RETURNING pg_is_in_recovery()",
             self.round, self.number
@@ -192,25 +196,25 @@ impl MixClient {
              AND round = {} AND client = {}",
             self.round, self.number
         );
-        let there = link
+        let count = link
             .run(&row)
             .await
             .map_err(|failure| anyhow::anyhow!("{failure:?}"))?;
-        if let Some(committed) = fate.committed {
+        if let Some(committed) = outcome.committed {
             let expected = if committed { "1" } else { "0" };
             anyhow::ensure!(
-                there == [expected],
-                "committed {committed}, but {there:?} rows"
+                count == [expected],
+                "committed {committed}, but {count:?} rows"
             );
         }
-        if self.class.doing == Doing::Cancelling {
-            self.cancel_works(link).await?;
+        if self.class.activity == Activity::Cancelling {
+            self.assert_cancel_works(link).await?;
         }
         Ok(())
     }
 
     /// A few tries: where the machine is busy a request can come before its statement.
-    async fn cancel_works(&self, first: Link) -> anyhow::Result<()> {
+    async fn assert_cancel_works(&self, first: DriverSession) -> anyhow::Result<()> {
         let mut link = first;
         for _ in 0..5 {
             let end = sleep_and_cancel(&mut link).await;
@@ -221,10 +225,11 @@ impl MixClient {
                 return Ok(());
             }
             anyhow::ensure!(
-                failure.came_too_early(),
+                failure.is_early_cancel(),
                 "no cancel after the fault: {failure:?}"
             );
-            let opened = Link::open(self.class.driver, &self.target, PATIENCE).await;
+            let opened =
+                DriverSession::open(self.class.driver, &self.target, CONNECT_TIMEOUT).await;
             link = opened.map_err(|failure| anyhow::anyhow!("a session to cancel: {failure:?}"))?;
         }
         anyhow::bail!("five cancel requests came too early")
@@ -232,13 +237,15 @@ impl MixClient {
 }
 
 /// Runs a long statement and sends cancel requests until it ends.
-async fn sleep_and_cancel(link: &mut Link) -> Result<Vec<String>, Failure> {
+async fn sleep_and_cancel(link: &mut DriverSession) -> Result<Vec<String>, Failure> {
     let canceller = link.canceller();
     let requests = async {
         // Delay the first request: before the statement starts, it cancels nothing and terminates
         // psql.
-        let mut tick =
-            tokio::time::interval_at(tokio::time::Instant::now() + CANCEL_EVERY, CANCEL_EVERY);
+        let mut tick = tokio::time::interval_at(
+            tokio::time::Instant::now() + CANCEL_INTERVAL,
+            CANCEL_INTERVAL,
+        );
         loop {
             tick.tick().await;
             canceller.send().await;
@@ -250,8 +257,9 @@ async fn sleep_and_cancel(link: &mut Link) -> Result<Vec<String>, Failure> {
     }
 }
 
-async fn back(told: &mut watch::Receiver<Stage>) -> anyhow::Result<()> {
-    told.wait_for(|stage| *stage == Stage::ServiceIsBack)
+async fn wait_service_restored(stage_rx: &mut watch::Receiver<Stage>) -> anyhow::Result<()> {
+    stage_rx
+        .wait_for(|stage| *stage == Stage::ServiceRestored)
         .await
         .context("the mix ended")?;
     Ok(())

@@ -11,23 +11,23 @@ use anyhow::Context;
 use tokio::sync::watch;
 
 use crate::sql::{Target, Tls};
-use crate::trial::Companion;
+use crate::trial::ExtraClients;
 use crate::wait;
 
-pub use client::Fate;
+pub use client::ClientOutcome;
 pub use session::Driver;
 
 /// Clients of each class: 12 classes make 48, two insert loads make 50.
 const CLIENTS_PER_CLASS: usize = 4;
 /// Time for all clients to connect and start working, on a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(40);
+const READY_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time to check the old session, and to open and verify a new one. Longer than the ports hold a
 /// connection.
-const TOLD_WITHIN: Duration = Duration::from_secs(60);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a client is doing when the fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Doing {
+pub enum Activity {
     /// Between two statements, outside a transaction.
     Idle,
     /// Inside a transaction that has inserted a row.
@@ -38,13 +38,13 @@ pub enum Doing {
 
 /// A kind of client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Class {
+pub struct ClientClass {
     /// Which library.
     pub driver: Driver,
     /// Encrypted end to end, or plain.
     pub tls: bool,
     /// What it does.
-    pub doing: Doing,
+    pub activity: Activity,
 }
 
 /// The stage of the test, as broadcast to the clients.
@@ -53,28 +53,39 @@ enum Stage {
     /// Connect and begin to work.
     Working,
     /// Writes work again after the fault: report the old session's outcome and reconnect.
-    ServiceIsBack,
+    ServiceRestored,
 }
 
 /// The running clients.
-pub struct Mix {
+pub struct ClientMix {
     stage: watch::Sender<Stage>,
-    clients: Vec<(Class, tokio::task::JoinHandle<anyhow::Result<Fate>>)>,
-    fates: BTreeMap<Class, Vec<Fate>>,
+    clients: Vec<(
+        ClientClass,
+        tokio::task::JoinHandle<anyhow::Result<ClientOutcome>>,
+    )>,
+    outcomes: BTreeMap<ClientClass, Vec<ClientOutcome>>,
 }
 
 /// The classes, in the order of the table.
-pub fn classes() -> Vec<Class> {
+pub fn classes() -> Vec<ClientClass> {
     let mut all = Vec::new();
-    for doing in [Doing::Idle, Doing::InTransaction, Doing::Cancelling] {
+    for activity in [
+        Activity::Idle,
+        Activity::InTransaction,
+        Activity::Cancelling,
+    ] {
         for driver in [Driver::Libpq, Driver::TokioPostgres] {
-            all.extend([false, true].map(|tls| Class { driver, tls, doing }));
+            all.extend([false, true].map(|tls| ClientClass {
+                driver,
+                tls,
+                activity,
+            }));
         }
     }
     all
 }
 
-impl Mix {
+impl ClientMix {
     /// Connects all clients to `targets` in turn and waits until each is working. `round`
     /// distinguishes the rows of different mixes.
     pub async fn start(tls: &Tls, targets: &[Target], round: i32) -> anyhow::Result<Self> {
@@ -84,7 +95,7 @@ impl Mix {
             .context("a mix needs a port")?
             .run(setup)
             .await?;
-        let (stage, told) = watch::channel(Stage::Working);
+        let (stage, stage_rx) = watch::channel(Stage::Working);
         let (ready, mut readiness) = tokio::sync::mpsc::unbounded_channel();
         let mut clients = Vec::new();
         for class in classes() {
@@ -98,7 +109,7 @@ impl Mix {
                     round,
                     number,
                 };
-                let task = tokio::spawn(client.run(told.clone(), ready.clone()));
+                let task = tokio::spawn(client.run(stage_rx.clone(), ready.clone()));
                 clients.push((class, task));
             }
         }
@@ -112,23 +123,23 @@ impl Mix {
             }
             anyhow::Ok(())
         };
-        tokio::time::timeout(READY_WITHIN, all)
+        tokio::time::timeout(READY_TIMEOUT, all)
             .await
             .context("the mix is not ready in time")??;
         let mix = Self {
             stage,
             clients,
-            fates: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
         };
-        mix.await_sleepers(&targets[0]).await?;
+        mix.wait_for_long_statements(&targets[0]).await?;
         Ok(mix)
     }
 
     /// A cancel request that arrives before its statement does nothing, so statements come first.
-    async fn await_sleepers(&self, target: &Target) -> anyhow::Result<()> {
+    async fn wait_for_long_statements(&self, target: &Target) -> anyhow::Result<()> {
         let count = "SELECT count(*) FROM pg_stat_activity \
                      WHERE state = 'active' AND query LIKE 'SELECT pg_sleep%'";
-        wait::until("the long statements to run", READY_WITHIN, || async {
+        wait::until("the long statements to run", READY_TIMEOUT, || async {
             let running: i64 = target.value(count).await?;
             anyhow::ensure!(running > 0, "none runs");
             Ok(())
@@ -137,20 +148,20 @@ impl Mix {
     }
 
     /// The outcome of every client, by class.
-    pub const fn fates(&self) -> &BTreeMap<Class, Vec<Fate>> {
-        &self.fates
+    pub const fn outcomes(&self) -> &BTreeMap<ClientClass, Vec<ClientOutcome>> {
+        &self.outcomes
     }
 }
 
-impl Companion for Mix {
-    async fn service_is_back(&mut self) -> anyhow::Result<()> {
-        self.stage.send_replace(Stage::ServiceIsBack);
+impl ExtraClients for ClientMix {
+    async fn on_service_restored(&mut self) -> anyhow::Result<()> {
+        self.stage.send_replace(Stage::ServiceRestored);
         for (class, task) in self.clients.drain(..) {
-            let fate = tokio::time::timeout(TOLD_WITHIN, task)
+            let outcome = tokio::time::timeout(RESULT_TIMEOUT, task)
                 .await
                 .with_context(|| format!("{class:?} hangs"))??
                 .with_context(|| format!("{class:?}"))?;
-            self.fates.entry(class).or_default().push(fate);
+            self.outcomes.entry(class).or_default().push(outcome);
         }
         Ok(())
     }

@@ -34,37 +34,37 @@ pub(super) struct Failure {
 impl Failure {
     /// Returns true if psql was interrupted before it sent the statement, in which case it exits
     /// silently.
-    pub(super) fn came_too_early(&self) -> bool {
+    pub(super) fn is_early_cancel(&self) -> bool {
         self.code.is_none() && self.text.trim().is_empty()
     }
 
     /// No answer came, and the connection stayed open.
-    pub(super) fn hangs(&self) -> bool {
+    pub(super) fn is_hang(&self) -> bool {
         self.text.starts_with("HANGS")
     }
 }
 
 /// A session.
-pub(super) enum Link {
+pub(super) enum DriverSession {
     Psql(Psql),
     Tokio(Session, Target),
 }
 
 /// A statement that neither completes nor fails within this time counts as hung.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A session that rejects a statement has closed, or is about to.
-const LAST_WORDS_WITHIN: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Link {
+impl DriverSession {
     /// Connects, waiting up to the timeout while the port holds the connection.
     pub(super) async fn open(
         driver: Driver,
         target: &Target,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self, Failure> {
         match driver {
-            Driver::Libpq => Psql::open(target, patience).await.map(Self::Psql),
-            Driver::TokioPostgres => match target.connect(patience).await {
+            Driver::Libpq => Psql::open(target, timeout).await.map(Self::Psql),
+            Driver::TokioPostgres => match target.connect(timeout).await {
                 Ok(session) => Ok(Self::Tokio(session, target.clone())),
                 Err(error) => Err(Failure {
                     code: error.code().map(str::to_owned),
@@ -76,21 +76,21 @@ impl Link {
 
     /// Runs one statement and returns the first column of its rows.
     pub(super) async fn run(&mut self, sql: &str) -> Result<Vec<String>, Failure> {
-        let answer = tokio::time::timeout(ANSWER_WITHIN, self.ask(sql)).await;
+        let answer = tokio::time::timeout(STATEMENT_TIMEOUT, self.execute(sql)).await;
         answer.unwrap_or_else(|_| {
             Err(Failure {
                 code: None,
-                text: format!("HANGS for {ANSWER_WITHIN:?}: {sql}"),
+                text: format!("HANGS for {STATEMENT_TIMEOUT:?}: {sql}"),
             })
         })
     }
 
-    async fn ask(&mut self, sql: &str) -> Result<Vec<String>, Failure> {
+    async fn execute(&mut self, sql: &str) -> Result<Vec<String>, Failure> {
         match self {
             Self::Psql(psql) => psql.run(sql).await,
             Self::Tokio(session, _) => match session.client().simple_query(sql).await {
                 Ok(messages) => Ok(messages.iter().filter_map(first_column).collect()),
-                Err(error) => Err(broken_off(session, &error).await),
+                Err(error) => Err(session_failure(session, &error).await),
             },
         }
     }
@@ -108,15 +108,15 @@ impl Link {
 
 /// Finds the cause of a failure. Errors sent between two statements are received by the connection
 /// task.
-async fn broken_off(session: &mut Session, error: &tokio_postgres::Error) -> Failure {
-    let last_words = match error.code() {
+async fn session_failure(session: &mut Session, error: &tokio_postgres::Error) -> Failure {
+    let final_error = match error.code() {
         Some(_) => None,
-        None => session.ended(LAST_WORDS_WITHIN).await.ok().flatten(),
+        None => session.wait_closed(CLOSE_TIMEOUT).await.ok().flatten(),
     };
-    let said = last_words.as_ref().unwrap_or(error);
+    let cause = final_error.as_ref().unwrap_or(error);
     Failure {
-        code: said.code().map(|state| state.code().to_owned()),
-        text: said.to_string(),
+        code: cause.code().map(|state| state.code().to_owned()),
+        text: cause.to_string(),
     }
 }
 
@@ -160,21 +160,21 @@ pub(super) struct Psql {
 const MARK: &str = "~done~";
 
 impl Psql {
-    async fn open(target: &Target, patience: Duration) -> Result<Self, Failure> {
-        let mut psql = Self::spawn(target, patience).map_err(|error| Failure {
+    async fn open(target: &Target, timeout: Duration) -> Result<Self, Failure> {
+        let mut psql = Self::spawn(target, timeout).map_err(|error| Failure {
             code: None,
             text: format!("psql does not start: {error:#}"),
         })?;
-        match tokio::time::timeout(patience, psql.run("SELECT 1")).await {
+        match tokio::time::timeout(timeout, psql.run("SELECT 1")).await {
             Ok(answer) => answer.map(|_| psql),
             Err(_) => Err(Failure {
                 code: None,
-                text: format!("HANGS for {patience:?}"),
+                text: format!("HANGS for {timeout:?}"),
             }),
         }
     }
 
-    fn spawn(target: &Target, patience: Duration) -> anyhow::Result<Self> {
+    fn spawn(target: &Target, timeout: Duration) -> anyhow::Result<Self> {
         let program = plain::binaries()?.join("psql");
         let command = Namespace::command(target.namespace.as_ref(), program);
         let mut command = tokio::process::Command::from(command);
@@ -188,7 +188,7 @@ impl Psql {
              connect_timeout={}",
             target.address.ip(),
             target.address.port(),
-            patience.as_secs().max(2)
+            timeout.as_secs().max(2)
         );
         command
             .args([

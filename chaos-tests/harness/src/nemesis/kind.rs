@@ -11,36 +11,36 @@ const OUTLASTS_LEASE: Option<Duration> = Some(Duration::from_secs(3));
 /// PostgreSQL counts as hung after 10 s without a response (`primary_hang_ms`). The first probe
 /// takes two seconds to fail and the last one more, and a response still saves it for two thirds of
 /// a lease after that. The rest is margin for a busy machine.
-const OUTLASTS_PATIENCE: Option<Duration> = Some(Duration::from_secs(17));
-const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
+const OUTLASTS_HANG_TIMEOUT: Option<Duration> = Some(Duration::from_secs(17));
+const IMMEDIATELY: Option<Duration> = Some(Duration::ZERO);
 /// On an idle machine a primary serves again within three seconds.
-const SOON: Option<Duration> = Some(Duration::from_secs(10));
-const SERVED_AFTER_HANGING: Option<Duration> = Some(Duration::from_secs(17 + 10));
+const FAILOVER_LIMIT: Option<Duration> = Some(Duration::from_secs(10));
+const HANG_FAILOVER_LIMIT: Option<Duration> = Some(Duration::from_secs(17 + 10));
 
-const NO_TIME: Lasts = Lasts::Between(0, 0);
-const A_MOMENT: Lasts = Lasts::Between(0, 4_000);
-const A_WHILE: Lasts = Lasts::Between(1_000, 8_000);
-const HANGS: Lasts = Lasts::Between(2_000, 14_000);
+const INSTANT: FaultLength = FaultLength::Between(0, 0);
+const SHORT: FaultLength = FaultLength::Between(0, 4_000);
+const MEDIUM: FaultLength = FaultLength::Between(1_000, 8_000);
+const HANG_LENGTH: FaultLength = FaultLength::Between(2_000, 14_000);
 /// Long enough for gradual effects to appear.
-const BY_AND_BY: Lasts = Lasts::Between(4_000, 8_000);
+const SUSTAINED: FaultLength = FaultLength::Between(4_000, 8_000);
 /// The total outages that pgha guarantees to ride out.
-const UP_TO_20_S: Lasts = Lasts::Between(300, 20_000);
+const UP_TO_20_S: FaultLength = FaultLength::Between(300, 20_000);
 
 /// The properties of a kind of fault.
-pub(super) struct Rule {
+pub(super) struct FaultRule {
     /// It may happen to any member.
-    pub(super) is_anywhere: bool,
+    pub(super) targets_any_member: bool,
     /// If it hits the primary for at least this long, the epoch must end.
     fatal_after: Option<Duration>,
     /// Time limit from injection on the primary, with no other fault, until a later epoch serves,
     /// whether or not the fault has been healed. `None` if that depends on other things: free disk
     /// space, an operator's request, or data that no member can compare.
-    served_within: Option<Duration>,
-    pub(super) lasts: Lasts,
+    failover_limit: Option<Duration>,
+    pub(super) length: FaultLength,
 }
 
 /// How long a fault lasts. For a kill, the time until the restart.
-pub(super) enum Lasts {
+pub(super) enum FaultLength {
     /// Milliseconds.
     Between(u64, u64),
     /// A third of them shorter than the lease.
@@ -166,7 +166,7 @@ impl Kind {
     }
 
     /// Returns true if a member must be prepared for it, so that it can hit no other member.
-    pub const fn is_prepared(self) -> bool {
+    pub const fn needs_preparation(self) -> bool {
         matches!(
             self,
             Self::WalDiskFull
@@ -201,7 +201,7 @@ impl Kind {
 
     /// Returns true if it must not change the primary (P11; the wall clock decides nothing),
     /// because it affects neither the primary's lease nor its PostgreSQL.
-    pub const fn changes_no_primary(self) -> bool {
+    pub const fn must_keep_primary(self) -> bool {
         matches!(
             self,
             Self::WallClockStep
@@ -213,12 +213,12 @@ impl Kind {
     }
 
     /// Whether no acknowledged row may be lost for it: only a member with all WAL serves.
-    pub const fn loses_nothing(self) -> bool {
-        self.changes_no_primary() || self.is_ridden_out() || matches!(self, Self::Switchover)
+    pub const fn must_lose_nothing(self) -> bool {
+        self.must_keep_primary() || self.is_ridden_out() || matches!(self, Self::Switchover)
     }
 
     /// Whether it stops processes that go on later, so that their answers come late.
-    pub const fn freezes(self) -> bool {
+    pub const fn is_freeze(self) -> bool {
         matches!(
             self,
             Self::SidecarFrozen
@@ -253,7 +253,7 @@ impl Kind {
     /// Returns true if it needs a fresh cluster: a store that has grown once has free space in its
     /// own files, and a clock would jump if its rate changed again. Loop disks are mounted before a
     /// cluster starts.
-    pub const fn is_once(self) -> bool {
+    pub const fn needs_fresh_cluster(self) -> bool {
         matches!(self, Self::StoreDiskFull | Self::ClockRate) || self.needs_loop_disks()
     }
 
@@ -287,70 +287,86 @@ impl Kind {
     }
 
     /// How soon a later epoch must serve if this fault alone hits the primary.
-    pub const fn served_again_within(self) -> Option<Duration> {
-        self.rule().served_within
+    pub const fn failover_limit(self) -> Option<Duration> {
+        self.rule().failover_limit
     }
 
     /// Returns its properties, which do not depend on the target.
-    pub(super) const fn rule(self) -> Rule {
-        let (is_anywhere, fatal_after, served_within, lasts) = match self {
+    pub(super) const fn rule(self) -> FaultRule {
+        let (targets_any_member, fatal_after, failover_limit, length) = match self {
             // PostgreSQL stops, or the process responsible for stopping it is gone. Each start has
             // its own epoch.
-            Self::SidecarKilled | Self::NodeKilled => (true, AT_ONCE, SOON, A_MOMENT),
-            Self::GuardKilled | Self::PostmasterKilled => (true, AT_ONCE, SOON, NO_TIME),
-            Self::BackendKilled | Self::StoppedByHand => (false, AT_ONCE, SOON, NO_TIME),
-            Self::StoreDamaged | Self::StoreDeleted => (true, AT_ONCE, SOON, A_MOMENT),
-            Self::AllKilled | Self::RewindInterrupted => (false, AT_ONCE, None, A_MOMENT),
-            Self::PostgresFsyncError | Self::StoreFsyncError => (true, AT_ONCE, None, BY_AND_BY),
-            Self::StoreRestored => (true, AT_ONCE, None, BY_AND_BY),
-            Self::DataRemoved => (true, AT_ONCE, None, NO_TIME),
+            Self::SidecarKilled | Self::NodeKilled => (true, IMMEDIATELY, FAILOVER_LIMIT, SHORT),
+            Self::GuardKilled | Self::PostmasterKilled => {
+                (true, IMMEDIATELY, FAILOVER_LIMIT, INSTANT)
+            }
+            Self::BackendKilled | Self::StoppedByHand => {
+                (false, IMMEDIATELY, FAILOVER_LIMIT, INSTANT)
+            }
+            Self::StoreDamaged | Self::StoreDeleted => (true, IMMEDIATELY, FAILOVER_LIMIT, SHORT),
+            Self::AllKilled | Self::RewindInterrupted => (false, IMMEDIATELY, None, SHORT),
+            Self::PostgresFsyncError | Self::StoreFsyncError => {
+                (true, IMMEDIATELY, None, SUSTAINED)
+            }
+            Self::StoreRestored => (true, IMMEDIATELY, None, SUSTAINED),
+            Self::DataRemoved => (true, IMMEDIATELY, None, INSTANT),
             // A refused switchover does not count as successful.
-            Self::Switchover => (false, AT_ONCE, None, NO_TIME),
+            Self::Switchover => (false, IMMEDIATELY, None, INSTANT),
             // Its renewals or their replies do not arrive. A guard that is unresponsive for half a
             // lease is considered dead (decision 0008).
-            Self::SidecarFrozen | Self::GuardFrozen | Self::NodeFrozen => {
-                (true, OUTLASTS_LEASE, SOON, Lasts::AroundLease)
-            }
+            Self::SidecarFrozen | Self::GuardFrozen | Self::NodeFrozen => (
+                true,
+                OUTLASTS_LEASE,
+                FAILOVER_LIMIT,
+                FaultLength::AroundLease,
+            ),
             // No member can replace the primary meanwhile.
-            Self::AllFrozen => (false, None, None, Lasts::AroundLease),
+            Self::AllFrozen => (false, None, None, FaultLength::AroundLease),
             Self::AllPaused | Self::NetworkBlip => (false, None, None, UP_TO_20_S),
-            Self::ShortCut | Self::DiskStalled => (false, None, None, Lasts::Between(500, 5_000)),
+            Self::ShortCut | Self::DiskStalled => {
+                (false, None, None, FaultLength::Between(500, 5_000))
+            }
             Self::AllPacketLoss | Self::AllLatency | Self::AllFsyncSlow => {
-                (false, None, None, Lasts::Between(8_000, 15_000))
+                (false, None, None, FaultLength::Between(8_000, 15_000))
             }
             Self::DiskHung => {
-                let lasts = Lasts::Between(28_000, 30_000);
-                (false, OUTLASTS_PATIENCE, SERVED_AFTER_HANGING, lasts)
+                let length = FaultLength::Between(28_000, 30_000);
+                (false, OUTLASTS_HANG_TIMEOUT, HANG_FAILOVER_LIMIT, length)
             }
             Self::HostCut | Self::SendingCut | Self::ReceivingCut | Self::RaftCut => {
-                (true, OUTLASTS_LEASE, SOON, A_WHILE)
+                (true, OUTLASTS_LEASE, FAILOVER_LIMIT, MEDIUM)
             }
-            Self::PostgresFrozen => (true, OUTLASTS_PATIENCE, SERVED_AFTER_HANGING, HANGS),
+            Self::PostgresFrozen => (
+                true,
+                OUTLASTS_HANG_TIMEOUT,
+                HANG_FAILOVER_LIMIT,
+                HANG_LENGTH,
+            ),
             // Existing sessions continue, and there is no guarantee of how soon pgha notices that
             // logins hang.
-            Self::PostmasterFrozen => (true, None, None, HANGS),
+            Self::PostmasterFrozen => (true, None, None, HANG_LENGTH),
             // It may still reach a quorum.
-            Self::PairCut => (false, None, None, A_WHILE),
-            Self::PacketLoss | Self::Latency => (true, None, None, A_WHILE),
+            Self::PairCut => (false, None, None, MEDIUM),
+            Self::PacketLoss | Self::Latency => (true, None, None, MEDIUM),
             // These do not affect the lease, or do not hit the primary.
-            Self::ReplicationCut | Self::ClientCut => (true, None, None, A_WHILE),
-            Self::PostgresFsyncSlow | Self::StoreFsyncSlow => (true, None, None, BY_AND_BY),
-            Self::StoreDiskFull => (true, None, None, BY_AND_BY),
-            Self::WalDiskFull | Self::DataDiskFull => (false, None, None, BY_AND_BY),
-            Self::WallClockStep | Self::WallClockRate => (true, None, None, BY_AND_BY),
-            Self::CloneInterrupted => (false, None, None, A_MOMENT),
-            Self::PromotedByHand | Self::ClockRate => (false, None, None, NO_TIME),
+            Self::ReplicationCut | Self::ClientCut => (true, None, None, MEDIUM),
+            Self::PostgresFsyncSlow | Self::StoreFsyncSlow => (true, None, None, SUSTAINED),
+            Self::StoreDiskFull => (true, None, None, SUSTAINED),
+            Self::WalDiskFull | Self::DataDiskFull => (false, None, None, SUSTAINED),
+            Self::WallClockStep | Self::WallClockRate => (true, None, None, SUSTAINED),
+            Self::CloneInterrupted => (false, None, None, SHORT),
+            Self::PromotedByHand | Self::ClockRate => (false, None, None, INSTANT),
             // Schedules, not faults.
-            Self::FlappingCut => (true, None, None, NO_TIME),
+            Self::FlappingCut => (true, None, None, INSTANT),
             Self::DistantFailover | Self::SlowDiskFailover | Self::Mixed => {
-                (false, None, None, NO_TIME)
+                (false, None, None, INSTANT)
             }
         };
-        Rule {
-            is_anywhere,
+        FaultRule {
+            targets_any_member,
             fatal_after,
-            served_within,
-            lasts,
+            failover_limit,
+            length,
         }
     }
 }
@@ -361,10 +377,10 @@ mod tests {
     use crate::nemesis::Schedule;
 
     #[test]
-    fn what_changes_no_primary_ends_no_epoch() {
+    fn faults_that_keep_the_primary_end_no_epoch() {
         let long = Duration::from_secs(3600);
         for kind in Kind::value_variants() {
-            let both = (kind.changes_no_primary() || kind.is_ridden_out()) && kind.ends_epoch(long);
+            let both = (kind.must_keep_primary() || kind.is_ridden_out()) && kind.ends_epoch(long);
             assert!(!both, "{kind:?}");
         }
     }
@@ -396,8 +412,8 @@ mod tests {
         ];
         for kind in lasting {
             for seed in 0..20 {
-                let entry = Schedule::draw(kind, seed, 0).entries[0];
-                assert!(Some(entry.length) > kind.served_again_within(), "{entry:?}");
+                let entry = Schedule::generate(kind, seed, 0).entries[0];
+                assert!(Some(entry.length) > kind.failover_limit(), "{entry:?}");
             }
         }
     }
@@ -405,7 +421,7 @@ mod tests {
     #[test]
     fn the_first_round_of_a_frozen_server_lasts_until_its_epoch_ends() {
         for seed in 0..50 {
-            let entries = Schedule::draw(Kind::PostgresFrozen, seed, 0).entries;
+            let entries = Schedule::generate(Kind::PostgresFrozen, seed, 0).entries;
             let ends = |entry: &crate::nemesis::Entry| entry.kind.ends_epoch(entry.length);
             assert!(entries.iter().all(ends), "{entries:?}");
         }

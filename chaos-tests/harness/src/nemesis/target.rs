@@ -12,16 +12,16 @@ use crate::member::Member;
 use crate::sampler::open_epoch;
 use crate::{http, wait};
 
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
-const ASKED_EVERY: Duration = Duration::from_millis(50);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Limit on the polls for whether a member is serving.
-const ASKED_MAX: usize = 10;
-const KNOWN_WITHIN: Duration = Duration::from_secs(20);
+const POLLS_MAX: usize = 10;
+const ROLES_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The role that a member has when the fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Place {
+pub enum FaultTarget {
     /// The current or last known primary.
     Primary,
     /// The replica at this index in name order, or the last if there are fewer.
@@ -36,7 +36,7 @@ pub enum Place {
     All,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FaultTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Primary => f.write_str("the primary"),
@@ -51,7 +51,7 @@ impl fmt::Display for Place {
 
 /// The last known roles of the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lay {
+pub struct Roles {
     /// The names of all members.
     pub names: Vec<String>,
     /// The primary.
@@ -62,10 +62,10 @@ pub struct Lay {
     pub open: Option<(String, u64)>,
 }
 
-impl Lay {
+impl Roles {
     /// Queries a healthy cluster, with retries because the Raft leader may be changing.
     pub async fn of(cluster: &Cluster) -> anyhow::Result<Self> {
-        wait::until("a primary and a raft leader", KNOWN_WITHIN, || async {
+        wait::until("a primary and a raft leader", ROLES_TIMEOUT, || async {
             let status = cluster.status().await?;
             Ok(Self {
                 names: cluster.names().into_iter().collect(),
@@ -81,34 +81,37 @@ impl Lay {
     /// Unreported roles keep their last value, but the open gate must be current, and is polled
     /// again while unknown. Recent victims are expected not to respond. Returns false if it stays
     /// unknown.
-    pub async fn refresh(&mut self, cluster: &Cluster, struck: &[String]) -> bool {
-        for _ in 0..ASKED_MAX {
-            let asked = cluster.members.iter().map(|member| ask(cluster, member));
-            let answers = join_all(asked).await;
-            self.hear(&answers);
-            if knows_who_serves(&answers, struck) {
+    pub async fn refresh(&mut self, cluster: &Cluster, victims: &[String]) -> bool {
+        for _ in 0..POLLS_MAX {
+            let requests = cluster
+                .members
+                .iter()
+                .map(|member| query_role(cluster, member));
+            let answers = join_all(requests).await;
+            self.update(&answers);
+            if is_serving_state_known(&answers, victims) {
                 return true;
             }
-            tokio::time::sleep(ASKED_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
     }
 
-    fn hear(&mut self, answers: &[Answer]) {
+    fn update(&mut self, answers: &[RoleReport]) {
         self.open = None;
         for answer in answers {
             if let Some(epoch) = answer.open {
                 self.primary.clone_from(&answer.name);
                 self.open = Some((answer.name.clone(), epoch));
             }
-            if answer.leads {
+            if answer.is_raft_leader {
                 self.leader.clone_from(&answer.name);
             }
         }
     }
 
     /// Returns the names of the members that have this role.
-    pub fn names_at(&self, place: Place) -> Vec<String> {
+    pub fn resolve(&self, target: FaultTarget) -> Vec<String> {
         let replicas: Vec<&String> = self.names.iter().filter(|n| **n != self.primary).collect();
         let replica = |index: usize| {
             replicas
@@ -118,59 +121,59 @@ impl Lay {
                 .cloned()
         };
         let primary = Some(self.primary.clone());
-        match place {
-            Place::Primary => primary.into_iter().collect(),
-            Place::Replica(index) => replica(index).into_iter().collect(),
-            Place::RaftLeader => vec![self.leader.clone()],
-            Place::PrimaryAndReplica(index) => {
+        match target {
+            FaultTarget::Primary => primary.into_iter().collect(),
+            FaultTarget::Replica(index) => replica(index).into_iter().collect(),
+            FaultTarget::RaftLeader => vec![self.leader.clone()],
+            FaultTarget::PrimaryAndReplica(index) => {
                 [primary, replica(index)].into_iter().flatten().collect()
             }
-            Place::Replicas => replicas.into_iter().cloned().collect(),
-            Place::All => self.names.clone(),
+            FaultTarget::Replicas => replicas.into_iter().cloned().collect(),
+            FaultTarget::All => self.names.clone(),
         }
     }
 }
 
 /// What a member reported about its own role.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Answer {
+struct RoleReport {
     name: String,
     /// It did not respond.
     silent: bool,
     /// The epoch for which its gate is open.
     open: Option<u64>,
     /// It is the Raft leader.
-    leads: bool,
+    is_raft_leader: bool,
 }
 
 /// Returns true if a member is serving, or all members that can respond deny it. A cluster without
 /// a fault must have a primary.
-fn knows_who_serves(answers: &[Answer], struck: &[String]) -> bool {
-    let told = |answer: &Answer| !answer.silent || struck.contains(&answer.name);
+fn is_serving_state_known(answers: &[RoleReport], victims: &[String]) -> bool {
+    let is_accounted_for = |answer: &RoleReport| !answer.silent || victims.contains(&answer.name);
     answers.iter().any(|answer| answer.open.is_some())
-        || !struck.is_empty() && answers.iter().all(told)
+        || !victims.is_empty() && answers.iter().all(is_accounted_for)
 }
 
-async fn ask(cluster: &Cluster, member: &Member) -> Answer {
+async fn query_role(cluster: &Cluster, member: &Member) -> RoleReport {
     let from = cluster.client();
     let at = member.addresses.http;
-    let asked = async {
+    let requests = async {
         let metrics = http::get_from(from, at, "/metrics");
         let primary = http::get_from(from, at, "/primary");
         tokio::try_join!(metrics, primary)
     };
-    let answers = tokio::time::timeout(ANSWER_WITHIN, asked).await;
+    let answers = tokio::time::timeout(RESPONSE_TIMEOUT, requests).await;
     let answers = answers.ok().and_then(Result::ok);
     let open = answers
         .as_ref()
         .filter(|(_, primary)| primary.status == 200)
         .and_then(|(_, primary)| open_epoch(&primary.body));
-    let leads = |metrics: &str| http::metric(metrics, "pgha_raft_is_leader") == Some(1.0);
-    Answer {
+    let is_leader = |metrics: &str| http::metric(metrics, "pgha_raft_is_leader") == Some(1.0);
+    RoleReport {
         name: member.name.clone(),
         silent: answers.is_none(),
         open,
-        leads: answers.is_some_and(|(metrics, _)| leads(&metrics.body)),
+        is_raft_leader: answers.is_some_and(|(metrics, _)| is_leader(&metrics.body)),
     }
 }
 
@@ -179,45 +182,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_silent_may_serve() {
-        let answer = |name: &str, silent, open| Answer {
+    fn an_unresponsive_member_may_be_serving() {
+        let answer = |name: &str, silent, open| RoleReport {
             name: name.to_owned(),
             silent,
             open,
-            leads: false,
+            is_raft_leader: false,
         };
         let closed = || answer("n1", false, None);
         let silent = || answer("n2", true, None);
         let open = || answer("n3", false, Some(4));
         let n1 = ["n1".to_owned()];
         let n2 = ["n2".to_owned()];
-        assert!(knows_who_serves(&[closed(), silent(), open()], &[]));
-        assert!(!knows_who_serves(&[closed(), silent()], &n1));
-        assert!(knows_who_serves(&[closed(), silent()], &n2));
+        assert!(is_serving_state_known(&[closed(), silent(), open()], &[]));
+        assert!(!is_serving_state_known(&[closed(), silent()], &n1));
+        assert!(is_serving_state_known(&[closed(), silent()], &n2));
         // Before any fault, some member must be serving.
-        assert!(!knows_who_serves(&[closed(), closed()], &[]));
-        assert!(knows_who_serves(&[closed(), closed()], &n1));
+        assert!(!is_serving_state_known(&[closed(), closed()], &[]));
+        assert!(is_serving_state_known(&[closed(), closed()], &n1));
     }
 
     #[test]
-    fn places_have_names() {
-        let lay = Lay {
+    fn targets_resolve_to_names() {
+        let roles = Roles {
             names: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),
             primary: "n2".to_owned(),
             leader: "n3".to_owned(),
             open: None,
         };
-        for (place, names) in [
-            (Place::Primary, vec!["n2"]),
-            (Place::Replica(0), vec!["n1"]),
-            (Place::Replica(1), vec!["n3"]),
-            (Place::Replica(9), vec!["n3"]),
-            (Place::RaftLeader, vec!["n3"]),
-            (Place::PrimaryAndReplica(0), vec!["n2", "n1"]),
-            (Place::Replicas, vec!["n1", "n3"]),
-            (Place::All, vec!["n1", "n2", "n3"]),
+        for (target, names) in [
+            (FaultTarget::Primary, vec!["n2"]),
+            (FaultTarget::Replica(0), vec!["n1"]),
+            (FaultTarget::Replica(1), vec!["n3"]),
+            (FaultTarget::Replica(9), vec!["n3"]),
+            (FaultTarget::RaftLeader, vec!["n3"]),
+            (FaultTarget::PrimaryAndReplica(0), vec!["n2", "n1"]),
+            (FaultTarget::Replicas, vec!["n1", "n3"]),
+            (FaultTarget::All, vec!["n1", "n2", "n3"]),
         ] {
-            assert_eq!(lay.names_at(place), names, "{place}");
+            assert_eq!(roles.resolve(target), names, "{target}");
         }
     }
 }

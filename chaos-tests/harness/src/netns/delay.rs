@@ -54,7 +54,7 @@ impl Delay {
         }
         let (socket, ports) = network
             .bridge()
-            .inside(move || open(members))
+            .run_inside(move || open(members))
             .context("cannot open a packet socket on the bridge")?;
         let (socket, stop) = (Arc::new(socket), Arc::<AtomicBool>::default());
         let (queue, queued) = mpsc::channel();
@@ -160,15 +160,15 @@ fn set_tcp_checksum(packet: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::netns::{Cut, RAFT, skipped};
+    use crate::netns::{Cut, RAFT, skip_if_unavailable};
     use std::io::{Read, Write};
     use std::net::SocketAddr;
 
     #[test]
     fn handshakes_and_large_writes_arrive_late_and_intact() -> anyhow::Result<()> {
         const ONE_WAY: Duration = Duration::from_millis(100);
-        const WITHIN: Duration = Duration::from_secs(30);
-        if skipped("handshakes_and_large_writes_arrive_late_and_intact") {
+        const TIMEOUT: Duration = Duration::from_secs(30);
+        if skip_if_unavailable("handshakes_and_large_writes_arrive_late_and_intact") {
             return Ok(());
         }
         let network = Network::new(2)?;
@@ -177,10 +177,10 @@ mod tests {
         let _delay = Delay::start(&network, Some(0), ONE_WAY)?;
         network.cut(Cut::Delayed(Some(0)))?;
         let began = Instant::now();
-        let mut client = network.host(1).connect(at, WITHIN)?;
+        let mut client = network.host(1).connect(at, TIMEOUT)?;
         assert!(began.elapsed() >= ONE_WAY.mul_f64(1.8));
         let (mut server, _) = listener.accept()?;
-        server.set_read_timeout(Some(WITHIN))?;
+        server.set_read_timeout(Some(TIMEOUT))?;
         let sent: Vec<u8> = (0..=250).cycle().take(20_001).collect();
         client.write_all(&sent)?;
         let mut received = vec![0; sent.len()];

@@ -18,7 +18,7 @@ mod delay;
 mod network;
 
 pub use delay::Delay;
-pub use network::{Cut, Network, Way};
+pub use network::{Cut, Direction, Network};
 
 /// PostgreSQL's own port in every namespace.
 pub const POSTGRES: u16 = 5433;
@@ -29,13 +29,13 @@ pub const READ_WRITE: u16 = 5432;
 /// The read-only port in every namespace.
 pub const READ_ONLY: u16 = 7432;
 
-/// Returns why namespaces are unavailable here, if so. Tests print it and return: see [`skipped`].
-pub fn obstacle() -> Option<String> {
+/// Returns why namespaces are unavailable here, if so. Tests print it and return: see [`skip_if_unavailable`].
+pub fn unavailable_reason() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
-    FOUND.get_or_init(look_for_obstacle).clone()
+    FOUND.get_or_init(probe_support).clone()
 }
 
-fn look_for_obstacle() -> Option<String> {
+fn probe_support() -> Option<String> {
     if !nix::unistd::Uid::effective().is_root() {
         return Some("network namespaces need root".to_owned());
     }
@@ -57,11 +57,11 @@ fn look_for_obstacle() -> Option<String> {
 }
 
 /// Returns true, and reports the skip on the terminal, if `test` cannot run here.
-pub fn skipped(test: &str) -> bool {
-    let Some(reason) = obstacle() else {
+pub fn skip_if_unavailable(test: &str) -> bool {
+    let Some(reason) = unavailable_reason() else {
         return false;
     };
-    skip::say(test, reason);
+    skip::report(test, reason);
     true
 }
 
@@ -114,15 +114,15 @@ impl Namespace {
 
     /// Listens inside; the socket stays in the namespace whichever thread uses it later.
     pub fn listen(&self, at: SocketAddr) -> std::io::Result<TcpListener> {
-        self.inside(move || TcpListener::bind(at))
+        self.run_inside(move || TcpListener::bind(at))
     }
 
     /// Connects from inside; the socket stays in the namespace whichever thread uses it later.
     pub fn connect(&self, to: SocketAddr, within: Duration) -> std::io::Result<TcpStream> {
-        self.inside(move || TcpStream::connect_timeout(&to, within))
+        self.run_inside(move || TcpStream::connect_timeout(&to, within))
     }
 
-    fn inside<T: Send + 'static>(
+    fn run_inside<T: Send + 'static>(
         &self,
         act: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> std::io::Result<T> {
@@ -160,5 +160,5 @@ pub async fn stream(
 fn run(line: &str) -> anyhow::Result<String> {
     let mut words = line.split_whitespace();
     let program = words.next().context("an empty command")?;
-    process::done(Command::new(program).args(words))
+    process::run_ok(Command::new(program).args(words))
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::Context;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{Namespace, POSTGRES, obstacle, run};
-use crate::sweep::{self, FILES};
+use super::{Namespace, POSTGRES, run, unavailable_reason};
+use crate::sweep::{self, NETNS_ETC};
 
 static SEQUENCE: AtomicU32 = AtomicU32::new(0);
 /// No server listens there, so a name that is missing from the hosts file fails immediately.
@@ -27,7 +27,7 @@ pub struct Network {
 impl Network {
     /// Makes `hosts` namespaces and one for clients, the last.
     pub fn new(hosts: usize) -> anyhow::Result<Self> {
-        if let Some(reason) = obstacle() {
+        if let Some(reason) = unavailable_reason() {
             anyhow::bail!(reason);
         }
         sweep::once();
@@ -42,7 +42,7 @@ impl Network {
         for index in 0..=hosts {
             let host = Namespace::named(format!("{prefix}h{index}"));
             network.hosts.push(host);
-            network.plug(index)?;
+            network.attach_host(index)?;
         }
         Ok(network)
     }
@@ -59,7 +59,7 @@ impl Network {
         .map(drop)
     }
 
-    fn plug(&self, index: usize) -> anyhow::Result<()> {
+    fn attach_host(&self, index: usize) -> anyhow::Result<()> {
         let (bridge, host) = (&self.bridge.name, &self.hosts[index].name);
         let address = Self::address(index);
         run(&format!("ip netns add {host}"))?;
@@ -107,7 +107,7 @@ impl Network {
     }
 
     /// Removes a cut, and returns how many frames it dropped.
-    pub fn mend(&self, cut: Cut) -> anyhow::Result<u64> {
+    pub fn heal_cut(&self, cut: Cut) -> anyhow::Result<u64> {
         let (_, before) = {
             let mut cuts = self.cuts();
             let known = cuts.iter().position(|(known, _)| *known == cut);
@@ -157,7 +157,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.forget_names();
+        self.remove_dns_files();
         for namespace in self.hosts.iter().chain([&self.bridge]) {
             let _best_effort = run(&format!("ip netns del {}", namespace.name));
         }
@@ -172,8 +172,8 @@ fn counter(cut: Cut) -> String {
 
 impl Namespace {
     /// The directory of its own `/etc/hosts`, where it has one.
-    pub(crate) fn files(&self) -> Option<PathBuf> {
-        let files = Path::new(FILES).join(&self.name);
+    pub(crate) fn etc_directory(&self) -> Option<PathBuf> {
+        let files = Path::new(NETNS_ETC).join(&self.name);
         files.is_dir().then_some(files)
     }
 
@@ -186,8 +186,8 @@ impl Namespace {
 impl Network {
     /// Makes `name`, and no other name, resolve to these addresses on this host. Affects processes
     /// started after the first call.
-    pub fn resolve(&self, host: usize, name: &str, to: &[IpAddr]) -> anyhow::Result<()> {
-        let files = Path::new(FILES).join(self.host(host).name());
+    pub fn set_dns(&self, host: usize, name: &str, to: &[IpAddr]) -> anyhow::Result<()> {
+        let files = Path::new(NETNS_ETC).join(self.host(host).name());
         std::fs::create_dir_all(&files)
             .with_context(|| format!("cannot make {}", files.display()))?;
         let lines = to.iter().map(|address| format!("{address} {name}\n"));
@@ -206,8 +206,8 @@ impl Network {
     }
 
     /// Removes the per-namespace `/etc` files.
-    fn forget_names(&self) {
-        for files in self.hosts.iter().filter_map(Namespace::files) {
+    fn remove_dns_files(&self) {
+        for files in self.hosts.iter().filter_map(Namespace::etc_directory) {
             let _best_effort = std::fs::remove_dir_all(files);
         }
     }
@@ -243,14 +243,14 @@ pub enum Cut {
 
 /// The direction of the frames that a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     /// Those that the host sends.
     Sent(usize),
     /// Those that the host receives.
     Received(usize),
 }
 
-impl Way {
+impl Direction {
     fn matcher(self) -> String {
         match self {
             Self::Sent(host) => format!("iifname p{host}"),
@@ -267,7 +267,9 @@ impl Cut {
     /// Returns the match part of each rule; the caller appends the action.
     fn rules(self, client: usize) -> Vec<String> {
         let members = format!("iifname != p{client} oifname != p{client}");
-        let of_host = |host| Way::both(host).map(|way| format!("{members} {}", way.matcher()));
+        let of_host = |host| {
+            Direction::both(host).map(|direction| format!("{members} {}", direction.matcher()))
+        };
         match self {
             Self::Everything => vec![String::new()],
             Self::Lossy(percent) => vec![format!("numgen random mod 100 < {percent}")],
@@ -276,20 +278,22 @@ impl Cut {
             Self::Delayed(Some(host)) => of_host(host)
                 .map(|rule| format!("{rule} ip protocol tcp"))
                 .to_vec(),
-            Self::Host(host) => Way::both(host).map(Way::matcher).to_vec(),
-            Self::From(host) => vec![Way::Sent(host).matcher()],
-            Self::To(host) => vec![Way::Received(host).matcher()],
+            Self::Host(host) => Direction::both(host).map(Direction::matcher).to_vec(),
+            Self::From(host) => vec![Direction::Sent(host).matcher()],
+            Self::To(host) => vec![Direction::Received(host).matcher()],
             Self::Between(one, other) => between(one, other).to_vec(),
             Self::Replication(one, other) => between(one, other)
                 .into_iter()
                 .flat_map(|hosts| on_port(&hosts, POSTGRES))
                 .collect(),
-            Self::Port(host, port) => Way::both(host)
+            Self::Port(host, port) => Direction::both(host)
                 .into_iter()
-                .flat_map(|way| on_port(&way.matcher(), port))
+                .flat_map(|direction| on_port(&direction.matcher(), port))
                 .collect(),
-            Self::Loss(host, percent) => Way::both(host)
-                .map(|way| format!("{} numgen random mod 100 < {percent}", way.matcher()))
+            Self::Loss(host, percent) => Direction::both(host)
+                .map(|direction| {
+                    format!("{} numgen random mod 100 < {percent}", direction.matcher())
+                })
                 .to_vec(),
         }
     }
@@ -307,13 +311,13 @@ fn on_port(hosts: &str, port: u16) -> [String; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::netns::{POSTGRES, skipped};
+    use crate::netns::{POSTGRES, skip_if_unavailable};
     use std::net::SocketAddr;
     use std::time::Duration;
 
     #[test]
     fn a_cut_host_is_silent_until_healed() -> anyhow::Result<()> {
-        if skipped("a_cut_host_is_silent_until_healed") {
+        if skip_if_unavailable("a_cut_host_is_silent_until_healed") {
             return Ok(());
         }
         let network = Network::new(2)?;
@@ -326,14 +330,14 @@ mod tests {
         assert_eq!(refused.kind(), std::io::ErrorKind::TimedOut);
         // Two simultaneous cuts, healed one after the other.
         network.cut(Cut::Port(0, 7000))?;
-        assert!(network.mend(Cut::Host(0))? > 0, "nothing was dropped");
+        assert!(network.heal_cut(Cut::Host(0))? > 0, "nothing was dropped");
         assert!(reach().is_err(), "the other cut went with the first");
-        assert!(network.mend(Cut::Port(0, 7000))? > 0);
-        assert!(network.mend(Cut::Port(0, 7000)).is_err());
+        assert!(network.heal_cut(Cut::Port(0, 7000))? > 0);
+        assert!(network.heal_cut(Cut::Port(0, 7000)).is_err());
         reach()?;
         network.cut(Cut::Loss(0, 99))?;
         let _lost_mostly = reach();
-        assert!(network.mend(Cut::Loss(0, 99))? > 0);
+        assert!(network.heal_cut(Cut::Loss(0, 99))? > 0);
         reach()?;
         // 7000 is not PostgreSQL's port, and a client is not host 1.
         network.cut(Cut::Replication(0, 1))?;

@@ -7,39 +7,41 @@
 
 use std::time::{Duration, Instant};
 
-use super::Blows;
-use crate::checker::split_brain::Excuse;
+use super::Injections;
+use crate::checker::split_brain::Exemption;
 use crate::load::Attempt;
-use crate::nemesis::{Blow, Kind};
+use crate::nemesis::{Injection, Kind};
 use crate::status::HistoryEntry;
 
 /// Time for a thawed guard to kill PostgreSQL.
-const KILLED_WITHIN: Duration = Duration::from_secs(1);
+const KILL_GRACE: Duration = Duration::from_secs(1);
 /// Time for a running sidecar to fence a manually promoted server.
-const FENCED_WITHIN: Duration = Duration::from_secs(3);
+const FENCE_GRACE: Duration = Duration::from_secs(3);
 
 /// Describes at most one late acknowledgement per freeze. The times of `attempts` are relative to
 /// `origin`.
-pub(super) fn acknowledged(
+pub(super) fn find(
     attempts: &[Attempt],
-    blows: &Blows,
+    injections: &Injections,
     journal: &[HistoryEntry],
     origin: Instant,
 ) -> Vec<String> {
-    let frozen = blows.iter().filter(|blow| blow.entry.kind.freezes());
+    let frozen = injections
+        .iter()
+        .filter(|injection| injection.entry.kind.is_freeze());
     frozen
-        .filter_map(|blow| {
-            let thawing = blow.ending?.saturating_duration_since(origin);
+        .filter_map(|injection| {
+            let thawing = injection.heal_started_at?.saturating_duration_since(origin);
             let waited = |row: &&Attempt| row.sent <= thawing && thawing <= row.ended;
             let (late, newer) = attempts
                 .iter()
                 .filter(waited)
-                .filter(|row| is_of(row, blow, journal))
-                .filter(|row| !is_held_up(row, blow, blows, origin))
-                .find_map(|row| Some((row, served_later(row, attempts)?)))?;
+                .filter(|row| is_from_victim(row, injection, journal))
+                .filter(|row| !is_delayed_by_other_fault(row, injection, injections, origin))
+                .find_map(|row| Some((row, earlier_ack_on_newer_timeline(row, attempts)?)))?;
             Some(format!(
                 "acknowledged after {:?} went on at {thawing:?}, behind a later timeline: {late:?} after {newer:?}",
-                blow.victims
+                injection.victims
             ))
         })
         .collect()
@@ -47,29 +49,38 @@ pub(super) fn acknowledged(
 
 /// Returns true if a victim was the primary for this row, or if the journal no longer shows which
 /// member was.
-fn is_of(row: &Attempt, blow: &Blow, journal: &[HistoryEntry]) -> bool {
+fn is_from_victim(row: &Attempt, injection: &Injection, journal: &[HistoryEntry]) -> bool {
     let served = journal
         .iter()
         .find(|entry| Some(entry.timeline) == row.timeline);
-    served.is_none_or(|entry| blow.victims.contains(&entry.primary))
+    served.is_none_or(|entry| injection.victims.contains(&entry.primary))
 }
 
 /// Returns true if another fault may have delayed a response that had already left the primary:
 /// frames are retransmitted after a cut, and another member's frozen port forwards what it has
 /// buffered.
-fn is_held_up(row: &Attempt, blow: &Blow, blows: &Blows, origin: Instant) -> bool {
+fn is_delayed_by_other_fault(
+    row: &Attempt,
+    injection: &Injection,
+    injections: &Injections,
+    origin: Instant,
+) -> bool {
     let since = |at: Instant| at.saturating_duration_since(origin);
-    blows.iter().any(|other| {
-        let elsewhere = other.victims != blow.victims;
-        let holds_back = other.entry.kind.drops_frames() || other.entry.kind.freezes() && elsewhere;
-        let overlaps = since(other.struck) <= row.ended
-            && other.ended.map_or(Duration::MAX, since) >= row.sent;
+    injections.iter().any(|other| {
+        let elsewhere = other.victims != injection.victims;
+        let holds_back =
+            other.entry.kind.drops_frames() || other.entry.kind.is_freeze() && elsewhere;
+        let overlaps = since(other.injected_at) <= row.ended
+            && other.healed_at.map_or(Duration::MAX, since) >= row.sent;
         holds_back && overlaps
     })
 }
 
 /// Finds an acknowledgement from a later timeline that arrived before this row's.
-fn served_later<'a>(row: &Attempt, attempts: &'a [Attempt]) -> Option<&'a Attempt> {
+fn earlier_ack_on_newer_timeline<'a>(
+    row: &Attempt,
+    attempts: &'a [Attempt],
+) -> Option<&'a Attempt> {
     let timeline = row.timeline.filter(|_| row.is_acknowledged())?;
     attempts.iter().find(|other| {
         other.is_acknowledged()
@@ -80,35 +91,37 @@ fn served_later<'a>(row: &Attempt, attempts: &'a [Attempt]) -> Option<&'a Attemp
 
 /// Returns the periods that no guarantee covers (P1). A frozen guard kills nothing before it is
 /// thawed, and a sidecar that is frozen or down does not fence before it runs again.
-pub(super) fn excuses(blows: &Blows, origin: Instant) -> Vec<Excuse> {
+pub(super) fn exemptions(injections: &Injections, origin: Instant) -> Vec<Exemption> {
     let now = Instant::now();
-    let ended = |blow: &Blow| blow.ended.unwrap_or(now);
-    let mut excuses = Vec::new();
-    for blow in blows {
-        let promoted = match blow.entry.kind {
+    let ended = |injection: &Injection| injection.healed_at.unwrap_or(now);
+    let mut exemptions = Vec::new();
+    for injection in injections {
+        let promoted = match injection.entry.kind {
             Kind::GuardFrozen | Kind::NodeFrozen | Kind::AllFrozen => false,
             Kind::PromotedByHand => true,
             // If another fault got PostgreSQL suspended, this SIGCONT lets it run until the guard
             // kills it.
-            Kind::PostgresFrozen | Kind::PostmasterFrozen if blows.len() > 1 => false,
+            Kind::PostgresFrozen | Kind::PostmasterFrozen if injections.len() > 1 => false,
             // A kind that is missing here is held to every guarantee, so the omission will show.
             _ => continue,
         };
-        for victim in &blow.victims {
+        for victim in &injection.victims {
             let until = if promoted {
-                let on_it = blows.iter().filter(|other| other.victims.contains(victim));
-                on_it.map(ended).max().unwrap_or(now) + FENCED_WITHIN
+                let on_it = injections
+                    .iter()
+                    .filter(|other| other.victims.contains(victim));
+                on_it.map(ended).max().unwrap_or(now) + FENCE_GRACE
             } else {
-                ended(blow) + KILLED_WITHIN
+                ended(injection) + KILL_GRACE
             };
-            excuses.push(Excuse {
+            exemptions.push(Exemption {
                 member: victim.clone(),
-                from: blow.struck.saturating_duration_since(origin),
+                from: injection.injected_at.saturating_duration_since(origin),
                 until: until.saturating_duration_since(origin),
             });
         }
     }
-    excuses
+    exemptions
 }
 
 #[cfg(test)]
@@ -138,16 +151,16 @@ mod tests {
     /// Checks a row of timeline 1, given that timeline 2 acknowledged from 2.5 s on.
     fn late(waited: Attempt, faults: &[(Kind, &str, u64, u64)]) -> usize {
         let origin = Instant::now();
-        let blow = |(kind, victim, struck, ended): &(Kind, &str, u64, u64)| {
-            Blow::example(*kind, victim, origin, *struck, *ended)
+        let injection = |(kind, victim, injected, ended): &(Kind, &str, u64, u64)| {
+            Injection::example(*kind, victim, origin, *injected, *ended)
         };
-        let blows = faults.iter().map(blow).collect();
+        let injections = faults.iter().map(injection).collect();
         let attempts = [row(1, 900, 905), waited, row(2, 2_490, 2_500)];
-        acknowledged(&attempts, &blows, &journal(), origin).len()
+        find(&attempts, &injections, &journal(), origin).len()
     }
 
     #[test]
-    fn what_the_old_primary_acknowledges_after_the_thaw_is_wrong() {
+    fn an_ack_by_the_old_primary_after_the_thaw_is_a_violation() {
         let frozen = (Kind::NodeFrozen, "n1", 1_000, 6_000);
         assert_eq!(late(row(1, 990, 6_004), &[frozen]), 1);
         // The response left before the freeze, or never arrived, which makes the outcome unknown.
@@ -164,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_fault_may_have_held_back_is_not() {
+    fn an_ack_delayed_by_another_fault_is_allowed() {
         let frozen = (Kind::NodeFrozen, "n1", 1_000, 6_000);
         let waited = || row(1, 990, 6_004);
         for other in [
@@ -186,21 +199,29 @@ mod tests {
     }
 
     #[test]
-    fn who_was_promoted_by_hand_is_excused_until_its_sidecar_ran_again() {
+    fn a_manual_promotion_is_exempt_until_the_sidecar_runs_again() {
         let origin = Instant::now();
-        let blow = |kind, victim, struck, ended| Blow::example(kind, victim, origin, struck, ended);
-        let blows = vec![
-            blow(Kind::SidecarFrozen, "n1", 500, 4_000),
-            blow(Kind::SidecarKilled, "n2", 500, 9_000),
-            blow(Kind::PromotedByHand, "n1", 1_000, 1_001),
+        let injection = |kind, victim, injected, ended| {
+            Injection::example(kind, victim, origin, injected, ended)
+        };
+        let injections = vec![
+            injection(Kind::SidecarFrozen, "n1", 500, 4_000),
+            injection(Kind::SidecarKilled, "n2", 500, 9_000),
+            injection(Kind::PromotedByHand, "n1", 1_000, 1_001),
         ];
-        let excuse = |member: &str, from, until| Excuse {
+        let exemption = |member: &str, from, until| Exemption {
             member: member.to_owned(),
             from: Duration::from_millis(from),
             until: Duration::from_millis(until),
         };
-        assert_eq!(excuses(&blows, origin), [excuse("n1", 1_000, 7_000)]);
-        let blows = vec![blow(Kind::GuardFrozen, "n3", 100, 2_000)];
-        assert_eq!(excuses(&blows, origin), [excuse("n3", 100, 3_000)]);
+        assert_eq!(
+            exemptions(&injections, origin),
+            [exemption("n1", 1_000, 7_000)]
+        );
+        let injections = vec![injection(Kind::GuardFrozen, "n3", 100, 2_000)];
+        assert_eq!(
+            exemptions(&injections, origin),
+            [exemption("n3", 100, 3_000)]
+        );
     }
 }

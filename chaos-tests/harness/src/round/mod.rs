@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use pgha_core::Epoch;
 use pgha_core::invariant::{self, Violation};
-use workload::Crew;
+use workload::Workload;
 
 use crate::cluster::Cluster;
 use crate::continuity::Continuity;
-use crate::member::NothingThere;
-use crate::nemesis::{self, Blow, Kind, Lay, NoEffect, Schedule};
+use crate::member::NoSuchProcess;
+use crate::nemesis::{self, Injection, Kind, NoEffect, Roles, Schedule};
 use crate::options::ClusterOptions;
 use crate::wait;
 
@@ -27,20 +27,20 @@ pub use consequences::Switchovers;
 pub use verdict::{Outcome, Verdict};
 
 /// Time limit for writes to work again after the last fault is healed, even on a busy machine.
-const SERVICE_WITHIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for all members to stream again once writes work, including rewind or clone.
-const CONVERGED_WITHIN: Duration = Duration::from_secs(90);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Rows before the first fault, and after the last.
 const ROWS: usize = 60;
 /// The members' `max_lag_on_failover`: close to a few seconds of load, so that the limit matters.
 const LAG_MAX: u64 = 256 << 10;
 /// How long a victim may stay unresponsive after healing, while it restarts.
-const SILENT_AFTER: Duration = Duration::from_secs(5);
+const RESTART_GRACE: Duration = Duration::from_secs(5);
 /// Between two rows of a session that has to survive the round.
-const CONTINUITY_EVERY: Duration = Duration::from_millis(100);
+const CONTINUITY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A cluster for rounds: three members in namespaces.
-pub fn cluster() -> ClusterOptions {
+pub fn cluster_options() -> ClusterOptions {
     ClusterOptions::new(3)
         .in_namespaces()
         .initial("max_lag_on_failover", LAG_MAX)
@@ -56,59 +56,58 @@ pub async fn run(
     let prepared = nemesis::prepare(cluster, schedule)
         .await
         .context("before the round")?;
-    let keeps_all = commits_wait(cluster).await?;
+    let keeps_all = wait_if_synchronous(cluster).await?;
     let journal = cluster.history().await?;
     let known = journal.iter().map(|entry| entry.epoch).max();
-    let freezes = schedule.entries.iter().any(|entry| entry.kind.freezes());
-    let before = self_checks::Before::look(cluster);
-    let crew = Crew::begin(cluster, number, freezes).await?;
-    crew.advance(ROWS, SERVICE_WITHIN).await?;
+    let freezes = schedule.entries.iter().any(|entry| entry.kind.is_freeze());
+    let before = self_checks::CrashBaseline::capture(cluster);
+    let workload = Workload::start(cluster, number, freezes).await?;
+    workload.wait_for_rows(ROWS, RECOVERY_TIMEOUT).await?;
     let continuity = match schedule.kind.is_ridden_out() {
-        true => Some(Continuity::begin(cluster, number, CONTINUITY_EVERY).await?),
+        true => Some(Continuity::begin(cluster, number, CONTINUITY_INTERVAL).await?),
         false => None,
     };
     let began = Instant::now();
-    let played = play(cluster, schedule, &prepared).await;
+    let played = run_schedule(cluster, schedule, &prepared).await;
     let healed = Instant::now();
-    let mut ending = come_together(cluster, &crew).await;
-    let told = crew.end().await?;
+    let mut recovery = heal_and_converge(cluster, &workload).await;
+    let history = workload.stop().await?;
     if let Some(continuity) = continuity
         && let Err(error) = continuity.end(cluster).await
     {
-        ending.wrong.push(format!("not ridden out: {error:#}"));
+        recovery.wrong.push(format!("not ridden out: {error:#}"));
     }
-    if ending == Ending::default()
-        && let Err(error) = cluster
-            .ends_in_one_primary_and_all_streaming(CONVERGED_WITHIN)
-            .await
+    if recovery == Recovery::default()
+        && let Err(error) = cluster.wait_converged(CONVERGE_TIMEOUT).await
     {
-        ending.wrong.push(format!("no convergence: {error:#}"));
+        recovery.wrong.push(format!("no convergence: {error:#}"));
     }
-    if ending == Ending::default() {
-        match self_checks::broken(cluster).await {
-            Ok(broken) => ending.wrong.extend(broken),
-            Err(error) => ending.missed.push(format!("{error:#}")),
+    if recovery == Recovery::default() {
+        match self_checks::doctor_violations(cluster).await {
+            Ok(broken) => recovery.wrong.extend(broken),
+            Err(error) => recovery.missed.push(format!("{error:#}")),
         }
     }
-    let mut outcome = check::judge(cluster, &told, &played.blows, known, began).await?;
-    outcome.wrong.splice(0..0, ending.wrong);
+    let mut outcome =
+        check::check_round(cluster, &history, &played.injections, known, began).await?;
+    outcome.wrong.splice(0..0, recovery.wrong);
     outcome.wrong.extend(before.crashes(cluster));
-    if schedule.kind.changes_no_primary() {
+    if schedule.kind.must_keep_primary() {
         let begun = outcome.epochs.iter().copied().map(Epoch);
         outcome
             .wrong
-            .extend(in_words(invariant::check_primary_stable(begun)));
+            .extend(describe_violation(invariant::check_primary_stable(begun)));
     }
-    let may_lose = !keeps_all && !schedule.kind.loses_nothing();
+    let may_lose = !keeps_all && !schedule.kind.must_lose_nothing();
     if !may_lose && outcome.lost_reported > 0 {
         let rows = outcome.lost_reported;
         let what = format!("{rows} acknowledged rows were lost for a fault that may cost none");
         outcome.wrong.push(what);
     }
-    outcome.missed.extend(ending.missed);
+    outcome.missed.extend(recovery.missed);
     outcome.missed.extend(played.missed);
     if schedule.kind == Kind::Mixed {
-        let unmixed = consequences::unmixed(&played.blows);
+        let unmixed = consequences::not_mixed_reason(&played.injections);
         outcome.missed.extend(unmixed.map(str::to_owned));
         // A target that an earlier fault has killed or cut off cannot be hit again.
         outcome.idle = played.idle;
@@ -121,11 +120,11 @@ pub async fn run(
 
 /// Returns true if replication is synchronous, so that no acknowledged row may be lost. If so,
 /// waits until commits wait for the replicas.
-async fn commits_wait(cluster: &Cluster) -> anyhow::Result<bool> {
+async fn wait_if_synchronous(cluster: &Cluster) -> anyhow::Result<bool> {
     if cluster.status().await?.sync.mode == "async" {
         return Ok(false);
     }
-    wait::until("commits to wait for replicas", CONVERGED_WITHIN, || async {
+    wait::until("commits to wait for replicas", CONVERGE_TIMEOUT, || async {
         let sync = cluster.status().await?.sync;
         anyhow::ensure!(sync.standbys.len() == 2 && sync.keeps_commits, "{sync:?}");
         Ok(true)
@@ -135,14 +134,14 @@ async fn commits_wait(cluster: &Cluster) -> anyhow::Result<bool> {
 
 /// How the cluster recovered at the end of a round.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Ending {
+struct Recovery {
     /// What the cluster did not do.
     wrong: Vec<String>,
     /// What the harness could not do.
     missed: Vec<String>,
 }
 
-impl Ending {
+impl Recovery {
     fn wrong(what: String) -> Self {
         Self {
             wrong: vec![what],
@@ -159,30 +158,30 @@ impl Ending {
 }
 
 /// Heals everything, then waits for writes to work and for all members to be healthy.
-async fn come_together(cluster: &mut Cluster, crew: &Crew) -> Ending {
+async fn heal_and_converge(cluster: &mut Cluster, workload: &Workload) -> Recovery {
     if let Some(network) = &cluster.network
         && let Err(error) = network.heal()
     {
-        return Ending::missed(format!("the network cannot be healed: {error:#}"));
+        return Recovery::missed(format!("the network cannot be healed: {error:#}"));
     }
-    if let Err(error) = cluster.restart_fallen() {
-        return Ending::missed(format!("a member cannot be started: {error:#}"));
+    if let Err(error) = cluster.restart_stopped() {
+        return Recovery::missed(format!("a member cannot be started: {error:#}"));
     }
-    if let Err(error) = crew.advance(ROWS, SERVICE_WITHIN).await {
-        return Ending::wrong(format!("no service: {error:#}"));
+    if let Err(error) = workload.wait_for_rows(ROWS, RECOVERY_TIMEOUT).await {
+        return Recovery::wrong(format!("no service: {error:#}"));
     }
     let served = Instant::now();
     loop {
         // Restart a member that exited on its own, as a service manager would.
-        let _next_time = cluster.restart_fallen();
+        let _next_time = cluster.restart_stopped();
         match cluster.wait_healthy(Duration::from_secs(2)).await {
-            Ok(_) => return Ending::default(),
+            Ok(_) => return Recovery::default(),
             Err(error) => {
                 let what = format!("not together: {error:#}");
                 let waited =
-                    invariant::check_wait_bounded(Some(&what), served.elapsed(), CONVERGED_WITHIN);
-                if let Some(broken) = in_words(waited) {
-                    return Ending::wrong(broken);
+                    invariant::check_wait_bounded(Some(&what), served.elapsed(), CONVERGE_TIMEOUT);
+                if let Some(broken) = describe_violation(waited) {
+                    return Recovery::wrong(broken);
                 }
             }
         }
@@ -190,8 +189,8 @@ async fn come_together(cluster: &mut Cluster, crew: &Crew) -> Ending {
 }
 
 /// Describes an invariant violation, if there is one.
-fn in_words(judged: Result<(), Violation>) -> Option<String> {
-    judged.err().map(|broken| broken.to_string())
+fn describe_violation(result: Result<(), Violation>) -> Option<String> {
+    result.err().map(|broken| broken.to_string())
 }
 
 fn ms(length: Duration) -> u64 {
@@ -199,13 +198,13 @@ fn ms(length: Duration) -> u64 {
 }
 
 /// The injected faults, which determine what the checkers permit.
-type Blows = Vec<Blow>;
+type Injections = Vec<Injection>;
 
 /// The result of running a schedule.
 #[derive(Default)]
-pub(super) struct Played {
+pub(super) struct ScheduleRun {
     /// The injected faults.
-    pub blows: Blows,
+    pub injections: Injections,
     /// Faults that found no target or had no effect, with the reason.
     pub idle: Vec<String>,
     /// Faults that could not be injected or healed properly, with the reason.
@@ -214,75 +213,81 @@ pub(super) struct Played {
 
 /// Injects and heals each fault on schedule. A member that was prepared for a fault remains its
 /// target, even if its role has changed.
-pub(super) async fn play(cluster: &mut Cluster, schedule: &Schedule, prepared: &Lay) -> Played {
+pub(super) async fn run_schedule(
+    cluster: &mut Cluster,
+    schedule: &Schedule,
+    prepared: &Roles,
+) -> ScheduleRun {
     let began = Instant::now();
-    let mut lay = prepared.clone();
-    let mut played = Played::default();
+    let mut roles = prepared.clone();
+    let mut played = ScheduleRun::default();
     let alone = schedule.entries.len() == 1;
     for entry in &schedule.entries {
-        played.end_due(cluster, alone, began + entry.at).await;
+        played.heal_due(cluster, alone, began + entry.at).await;
         sleep_until(began + entry.at).await;
-        let struck = played.struck_lately();
-        if !lay.refresh(cluster, &struck).await {
+        let victims = played.recent_victims();
+        if !roles.refresh(cluster, &victims).await {
             let kind = entry.kind.name();
             let what = format!("nobody knows who served when {kind} struck");
             played.missed.push(what);
         }
-        let at = if entry.kind.is_prepared() {
+        let at = if entry.kind.needs_preparation() {
             prepared
         } else {
-            &lay
+            &roles
         };
-        match Blow::strike(cluster, *entry, at, &lay).await {
-            Ok(blow) => {
+        match Injection::inject(cluster, *entry, at, &roles).await {
+            Ok(injection) => {
                 eprintln!(
                     "  {:.1} s: {} of {:?}",
                     began.elapsed().as_secs_f64(),
                     entry.kind.name(),
-                    blow.victims
+                    injection.victims
                 );
-                played.blows.push(blow);
+                played.injections.push(injection);
             }
-            Err(error) => played.sort(&error),
+            Err(error) => played.record_error(&error),
         }
     }
     let last = Instant::now() + Duration::from_secs(3600);
-    played.end_due(cluster, alone, last).await;
-    for index in 0..played.blows.len() {
-        played.end(cluster, alone, index).await;
+    played.heal_due(cluster, alone, last).await;
+    for index in 0..played.injections.len() {
+        played.heal(cluster, alone, index).await;
     }
     played
 }
 
-impl Played {
+impl ScheduleRun {
     /// Heals the faults that are due before `until`, earliest first. Self-healing ones are awaited
     /// last, so that they do not prolong the others.
-    async fn end_due(&mut self, cluster: &mut Cluster, alone: bool, until: Instant) {
+    async fn heal_due(&mut self, cluster: &mut Cluster, alone: bool, until: Instant) {
         loop {
-            let lasting = self.blows.iter().enumerate();
-            let lasting = lasting.filter(|(_, blow)| blow.ended.is_none() && !blow.ends_itself());
-            let next = lasting.min_by_key(|(_, blow)| blow.due());
+            let active = self.injections.iter().enumerate();
+            let active = active.filter(|(_, injection)| {
+                injection.healed_at.is_none() && !injection.is_self_healing()
+            });
+            let next = active.min_by_key(|(_, injection)| injection.due());
             let Some((index, due)) = next
-                .map(|(index, blow)| (index, blow.due()))
+                .map(|(index, injection)| (index, injection.due()))
                 .filter(|(_, due)| *due < until)
             else {
                 return;
             };
             sleep_until(due).await;
-            self.end(cluster, alone, index).await;
+            self.heal(cluster, alone, index).await;
         }
     }
 
-    async fn end(&mut self, cluster: &mut Cluster, alone: bool, index: usize) {
-        if let Err(error) = self.blows[index].end(cluster, alone).await {
-            self.sort(&error);
+    async fn heal(&mut self, cluster: &mut Cluster, alone: bool, index: usize) {
+        if let Err(error) = self.injections[index].heal(cluster, alone).await {
+            self.record_error(&error);
         }
     }
 
     /// Records an error as an ineffective fault if there was nothing to hit, and otherwise as a
     /// harness failure.
-    fn sort(&mut self, error: &anyhow::Error) {
-        let is_idle = error.is::<NoEffect>() || error.is::<NothingThere>();
+    fn record_error(&mut self, error: &anyhow::Error) {
+        let is_idle = error.is::<NoEffect>() || error.is::<NoSuchProcess>();
         let list = if is_idle {
             &mut self.idle
         } else {
@@ -292,10 +297,16 @@ impl Played {
     }
 
     /// Returns the members that may be unresponsive because of a recent fault.
-    fn struck_lately(&self) -> Vec<String> {
-        let lately = |blow: &&Blow| blow.ended.is_none_or(|end| end.elapsed() < SILENT_AFTER);
-        let blows = self.blows.iter().filter(lately);
-        blows.flat_map(|blow| blow.victims.clone()).collect()
+    fn recent_victims(&self) -> Vec<String> {
+        let lately = |injection: &&Injection| {
+            injection
+                .healed_at
+                .is_none_or(|end| end.elapsed() < RESTART_GRACE)
+        };
+        let injections = self.injections.iter().filter(lately);
+        injections
+            .flat_map(|injection| injection.victims.clone())
+            .collect()
     }
 }
 
@@ -309,12 +320,12 @@ mod tests {
 
     #[test]
     fn only_a_fault_that_found_nothing_is_idle() {
-        let mut played = Played::default();
-        let nothing: anyhow::Result<()> = Err(NothingThere::example().into());
+        let mut played = ScheduleRun::default();
+        let nothing: anyhow::Result<()> = Err(NoSuchProcess::example().into());
         let nothing = nothing.context("guard-killed of n1").context("a round");
-        played.sort(&nothing.unwrap_err());
+        played.record_error(&nothing.unwrap_err());
         assert_eq!((played.idle.len(), played.missed.len()), (1, 0));
-        played.sort(&anyhow::anyhow!("nft: permission denied"));
+        played.record_error(&anyhow::anyhow!("nft: permission denied"));
         assert_eq!((played.idle.len(), played.missed.len()), (1, 1));
     }
 }

@@ -12,27 +12,28 @@ use serde::Deserialize;
 use crate::cluster::Cluster;
 
 /// What Rust prints when a thread panics or overflows its stack.
-const LAST_WORDS: [&str; 2] = ["panicked at", "has overflowed its stack"];
+const PANIC_MESSAGES: [&str; 2] = ["panicked at", "has overflowed its stack"];
 /// What a sidecar logs, along with the signal, when its guard dies.
 const GUARD_GONE: &str = "the guard is gone";
 /// Signals that indicate a crash. Injected faults use other signals.
-const OWN_FAULT: [Signal; 4] = [
+const CRASH_SIGNALS: [Signal; 4] = [
     Signal::SIGABRT,
     Signal::SIGSEGV,
     Signal::SIGBUS,
     Signal::SIGILL,
 ];
 /// The invariants that every member's doctor checks while there is a primary.
-const JUDGED: [&str; 4] = ["P1", "P4", "P5", "P9"];
+const CHECKED_INVARIANTS: [&str; 4] = ["P1", "P4", "P5", "P9"];
 
 /// Each member's log length and exit count before the round.
-pub(super) struct Before(Vec<(usize, usize)>);
+pub(super) struct CrashBaseline(Vec<(usize, usize)>);
 
-impl Before {
-    pub(super) fn look(cluster: &Cluster) -> Self {
+impl CrashBaseline {
+    pub(super) fn capture(cluster: &Cluster) -> Self {
         let members = cluster.members.iter();
-        let far = members.map(|member| (member.log_text().len(), member.ended.len()));
-        Self(far.collect())
+        let lengths =
+            members.map(|member| (member.log_text().len(), member.unexpected_exits.len()));
+        Self(lengths.collect())
     }
 
     /// Describes the crashes since the baseline.
@@ -40,29 +41,29 @@ impl Before {
         let mut crashes = Vec::new();
         for (member, (log, ended)) in cluster.members.iter().zip(&self.0) {
             let text = member.log_text();
-            let told = in_log(text.get(*log..).unwrap_or(&text));
-            let ends = member.ended.iter().skip(*ended);
-            let ends = ends.filter(|status| is_own_fault(**status));
-            let ends = ends.map(|status| format!("the sidecar ended with {status}"));
-            let all = told.chain(ends);
+            let logged = crashes_in_log(text.get(*log..).unwrap_or(&text));
+            let exits = member.unexpected_exits.iter().skip(*ended);
+            let exits = exits.filter(|status| is_crash_status(**status));
+            let exits = exits.map(|status| format!("the sidecar ended with {status}"));
+            let all = logged.chain(exits);
             crashes.extend(all.map(|what| format!("a crash of {}: {what}", member.name)));
         }
         crashes
     }
 }
 
-fn in_log(text: &str) -> impl Iterator<Item = String> {
+fn crashes_in_log(text: &str) -> impl Iterator<Item = String> {
     let guard_crashed = |line: &str| {
-        line.contains(GUARD_GONE) && OWN_FAULT.iter().any(|s| line.contains(s.as_str()))
+        line.contains(GUARD_GONE) && CRASH_SIGNALS.iter().any(|s| line.contains(s.as_str()))
     };
     let is_crash =
-        move |line: &&str| LAST_WORDS.iter().any(|w| line.contains(w)) || guard_crashed(line);
+        move |line: &&str| PANIC_MESSAGES.iter().any(|w| line.contains(w)) || guard_crashed(line);
     text.lines().filter(is_crash).map(str::to_owned)
 }
 
-fn is_own_fault(status: ExitStatus) -> bool {
+fn is_crash_status(status: ExitStatus) -> bool {
     let signal = status.signal();
-    OWN_FAULT.iter().any(|own| signal == Some(*own as i32))
+    CRASH_SIGNALS.iter().any(|own| signal == Some(*own as i32))
 }
 
 #[derive(Debug, Deserialize)]
@@ -73,7 +74,7 @@ struct Finding {
 }
 
 /// Describes the invariants that a member finds violated. Fails if a member does not check one.
-pub(super) async fn broken(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+pub(super) async fn doctor_violations(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let mut broken = Vec::new();
     for name in cluster.names() {
         let ctl = cluster.ctl_of(&name)?;
@@ -81,14 +82,14 @@ pub(super) async fn broken(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
         let answer = ctl.run(&["--output", "json", "doctor"]).await?;
         let findings: Vec<Finding> = serde_json::from_str(&answer.stdout)
             .with_context(|| format!("the doctor of {name}: {answer:?}"))?;
-        broken.extend(judge(&name, &findings)?);
+        broken.extend(check_findings(&name, &findings)?);
     }
     Ok(broken)
 }
 
-fn judge(name: &str, findings: &[Finding]) -> anyhow::Result<Vec<String>> {
+fn check_findings(name: &str, findings: &[Finding]) -> anyhow::Result<Vec<String>> {
     let mut broken = Vec::new();
-    for check in JUDGED {
+    for check in CHECKED_INVARIANTS {
         let found = findings.iter().find(|finding| finding.check == check);
         let found =
             found.with_context(|| format!("the doctor of {name} does not judge {check}"))?;
@@ -109,18 +110,18 @@ mod tests {
              thread 'lease' panicked at crates/pgha/src/lease.rs:7:5:\n\
              ERROR the guard is gone: its tree is killed status=\"signal: 11 (SIGSEGV)\"\n\
              ERROR the guard is gone: its tree is killed status=\"signal: 9 (SIGKILL)\"\n";
-        let found: Vec<String> = in_log(log).collect();
+        let found: Vec<String> = crashes_in_log(log).collect();
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].contains("panicked") && found[1].contains("SIGSEGV"));
     }
 
     #[test]
-    fn only_a_signal_of_its_own_fault_is_a_crash() {
+    fn only_crash_signals_count_as_a_crash() {
         let by = |signal: Signal| ExitStatus::from_raw(signal as i32);
-        assert!(is_own_fault(by(Signal::SIGABRT)) && is_own_fault(by(Signal::SIGSEGV)));
-        assert!(!is_own_fault(by(Signal::SIGKILL)) && !is_own_fault(by(Signal::SIGTERM)));
+        assert!(is_crash_status(by(Signal::SIGABRT)) && is_crash_status(by(Signal::SIGSEGV)));
+        assert!(!is_crash_status(by(Signal::SIGKILL)) && !is_crash_status(by(Signal::SIGTERM)));
         // Exit code 6.
-        assert!(!is_own_fault(ExitStatus::from_raw(6 << 8)));
+        assert!(!is_crash_status(ExitStatus::from_raw(6 << 8)));
     }
 
     fn finding(check: &str, level: &str) -> Finding {
@@ -132,14 +133,15 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_is_told_and_one_that_is_not_judged_is_an_error() {
-        let mut findings: Vec<Finding> = JUDGED.map(|check| finding(check, "ok")).into();
+    fn a_violation_is_reported_and_a_missing_check_is_an_error() {
+        let mut findings: Vec<Finding> =
+            CHECKED_INVARIANTS.map(|check| finding(check, "ok")).into();
         findings.push(finding("disk", "problem"));
-        assert!(judge("n1", &findings).unwrap().is_empty());
+        assert!(check_findings("n1", &findings).unwrap().is_empty());
         findings[0] = finding("P1", "problem");
-        let broken = judge("n1", &findings).unwrap();
+        let broken = check_findings("n1", &findings).unwrap();
         assert_eq!(broken, ["P1, by the doctor of n1: two gates"]);
         findings.remove(0);
-        assert!(judge("n1", &findings).is_err());
+        assert!(check_findings("n1", &findings).is_err());
     }
 }

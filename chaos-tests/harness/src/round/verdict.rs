@@ -3,12 +3,12 @@
 use serde::Serialize;
 
 use super::Switchovers;
-use crate::sampler::Pace;
+use crate::sampler::LaneStats;
 
 /// Fewer acknowledgements prove nothing.
 const ACKNOWLEDGED_MIN: usize = 100;
 /// With fewer register operations, a history is likely to be linearizable despite bugs.
-const JUDGED_MIN: usize = 100;
+const CHECKED_OPERATIONS_MIN: usize = 100;
 
 /// The verdict on a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -75,7 +75,7 @@ pub struct Outcome {
     /// The observations since the first fault.
     pub evidence: Evidence,
     /// How regularly the sampler polled each port and server since the first fault.
-    pub lanes: Vec<Pace>,
+    pub lanes: Vec<LaneStats>,
     /// Register operations that were checked.
     pub operations: usize,
     /// Answers of registers that were left out: they may have seen what was rolled back.
@@ -99,7 +99,7 @@ impl Outcome {
         if !self.wrong.is_empty() {
             return Verdict::Fail;
         }
-        if self.doubts().is_empty() {
+        if self.inconclusive_reasons().is_empty() {
             Verdict::Pass
         } else {
             Verdict::Unknown
@@ -107,7 +107,7 @@ impl Outcome {
     }
 
     /// The outcome of a round in which the harness failed, which proves nothing about the cluster.
-    pub fn of_a_broken_harness(error: &anyhow::Error) -> Self {
+    pub fn harness_failure(error: &anyhow::Error) -> Self {
         Self {
             missed: vec![format!("the harness failed: {error:#}")],
             ..Self::default()
@@ -115,26 +115,26 @@ impl Outcome {
     }
 
     /// Returns the reasons why the round is inconclusive, if any.
-    pub fn doubts(&self) -> Vec<String> {
-        let mut doubts = [self.missed.as_slice(), &self.unjudged].concat();
+    pub fn inconclusive_reasons(&self) -> Vec<String> {
+        let mut reasons = [self.missed.as_slice(), &self.unjudged].concat();
         if self.struck == 0 {
-            doubts.push("nothing struck".to_owned());
+            reasons.push("nothing struck".to_owned());
         }
         let seen = &self.evidence;
         if seen.acknowledged < ACKNOWLEDGED_MIN {
-            doubts.push(format!(
+            reasons.push(format!(
                 "only {} rows were acknowledged after the first fault",
                 seen.acknowledged
             ));
         }
         if seen.reads == 0 || seen.operations == 0 {
-            doubts.push(format!(
+            reasons.push(format!(
                 "{} reads, {} operations on registers after the first fault",
                 seen.reads, seen.operations
             ));
         }
-        if self.operations < JUDGED_MIN || self.left_out > self.operations {
-            doubts.push(format!(
+        if self.operations < CHECKED_OPERATIONS_MIN || self.left_out > self.operations {
+            reasons.push(format!(
                 "only {} operations on registers could be judged, {} were left out",
                 self.operations, self.left_out
             ));
@@ -148,13 +148,13 @@ impl Outcome {
         ]
         .contains(&0)
         {
-            doubts.push(format!(
+            reasons.push(format!(
                 "{} samples, {} of them direct, {} with a known epoch, {} open gates after the first fault",
                 seen.samples, seen.direct, seen.in_epoch, seen.gates
             ));
         }
-        doubts.extend(self.lanes.iter().filter_map(Pace::doubt));
-        doubts
+        reasons.extend(self.lanes.iter().filter_map(LaneStats::inconclusive_reason));
+        reasons
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_proves_nothing_does_not_pass() {
+    fn an_inconclusive_round_does_not_pass() {
         assert_eq!(good().verdict(), Verdict::Pass);
         let doubtful: [fn(&mut Outcome); 13] = [
             |o| o.struck = 0,
@@ -191,7 +191,7 @@ mod tests {
             |o| o.evidence.direct = 0,
             |o| o.evidence.in_epoch = 0,
             |o| o.evidence.gates = 0,
-            |o| o.lanes = vec![Pace::default()],
+            |o| o.lanes = vec![LaneStats::default()],
             |o| o.evidence.operations = 0,
             |o| o.operations = 99,
             |o| o.left_out = 1001,

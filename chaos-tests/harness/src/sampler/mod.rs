@@ -15,18 +15,18 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::client_group::{Notes, Witnesses, ticks};
+use crate::client_group::{ClientGroup, Recorder, ticks};
 use crate::cluster::Cluster;
 use crate::http;
 use crate::netns::Namespace;
 
-pub use writes::{Lane, Pace, TABLE, two_starts};
+pub use writes::{Lane, LaneStats, TABLE, two_starts};
 
 /// Interval between two polls of one lane.
-const EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Longer than any poll may take.
-const END_WITHIN: Duration = Duration::from_secs(20);
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The route of a write.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ pub struct Write {
 
 /// A health check that answered 200 to `/primary`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Open {
+pub struct OpenGate {
     /// Who answered.
     pub member: String,
     /// For which epoch.
@@ -88,11 +88,11 @@ pub struct Open {
 
 /// Everything that the sampler recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct Samples {
     /// Acknowledged writes.
     pub writes: Vec<Write>,
     /// Health checks that reported an open gate.
-    pub open: Vec<Open>,
+    pub open: Vec<OpenGate>,
     /// When each port and server was polled.
     pub lanes: BTreeMap<Via, Lane>,
     /// When sampling stopped, on the sampler's clock.
@@ -101,7 +101,7 @@ pub struct Seen {
 
 /// A running sampler.
 pub struct Sampler {
-    looks: Witnesses<Seen>,
+    pollers: ClientGroup<Samples>,
     members: Arc<BTreeMap<String, String>>,
 }
 
@@ -116,15 +116,15 @@ struct Gate {
 
 /// State shared by all lanes.
 #[derive(Clone)]
-struct Desk {
-    seen: Notes<Seen>,
+struct SamplerState {
+    recorder: Recorder<Samples>,
     /// The latest gate state of each member.
     gates: Arc<Mutex<BTreeMap<String, Gate>>>,
     /// Members by the address of their server.
     members: Arc<BTreeMap<String, String>>,
 }
 
-impl Desk {
+impl SamplerState {
     fn gates(&self) -> MutexGuard<'_, BTreeMap<String, Gate>> {
         self.gates.lock()
     }
@@ -132,10 +132,10 @@ impl Desk {
 
 impl Sampler {
     /// Starts sampling every member. The table must exist. Times are relative to `origin`.
-    pub fn begin(cluster: &Cluster, origin: Instant) -> anyhow::Result<Self> {
-        let mut looks = Witnesses::new(origin);
-        let desk = Desk {
-            seen: looks.notes.clone(),
+    pub fn start(cluster: &Cluster, origin: Instant) -> anyhow::Result<Self> {
+        let mut pollers = ClientGroup::new(origin);
+        let state = SamplerState {
+            recorder: pollers.recorder.clone(),
             gates: Arc::default(),
             members: Arc::new(members(cluster)),
         };
@@ -145,25 +145,28 @@ impl Sampler {
                 (Via::Port(name.clone()), cluster.read_write(name)?),
                 (Via::Direct(name.clone()), cluster.direct(name)?),
             ] {
-                looks.begin(writes::look(desk.clone(), via, target));
+                pollers.spawn(writes::run_lane(state.clone(), via, target));
             }
             let from = cluster.client().cloned();
             let at = member.addresses.http;
-            looks.begin(look(desk.clone(), name.clone(), from, at));
+            pollers.spawn(poll_gate(state.clone(), name.clone(), from, at));
         }
         Ok(Self {
-            looks,
-            members: desk.members,
+            pollers,
+            members: state.members,
         })
     }
 
     /// Stops sampling and returns the samples.
-    pub async fn end(self) -> anyhow::Result<Seen> {
-        let ended = self.looks.notes.now();
-        let mut seen = self.looks.end("a look of the sampler", END_WITHIN).await?;
-        seen.ended = ended;
-        confirm(&mut seen, &self.members);
-        Ok(seen)
+    pub async fn stop(self) -> anyhow::Result<Samples> {
+        let ended = self.pollers.recorder.now();
+        let mut samples = self
+            .pollers
+            .finish("a look of the sampler", STOP_TIMEOUT)
+            .await?;
+        samples.ended = ended;
+        confirm_epochs(&mut samples, &self.members);
+        Ok(samples)
     }
 }
 
@@ -173,26 +176,35 @@ fn members(cluster: &Cluster) -> BTreeMap<String, String> {
         .collect()
 }
 
-async fn look(desk: Desk, member: String, namespace: Option<Namespace>, address: SocketAddr) {
-    let mut tick = ticks(EVERY);
-    while !desk.seen.is_over() {
+async fn poll_gate(
+    state: SamplerState,
+    member: String,
+    namespace: Option<Namespace>,
+    address: SocketAddr,
+) {
+    let mut tick = ticks(POLL_INTERVAL);
+    while !state.recorder.should_stop() {
         tick.tick().await;
-        let sent = desk.seen.now();
-        let asked = http::get_from(namespace.as_ref(), address, "/primary");
-        let answer = tokio::time::timeout(ANSWER_WITHIN, asked).await;
-        let ended = desk.seen.now();
+        let sent = state.recorder.now();
+        let request = http::get_from(namespace.as_ref(), address, "/primary");
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
+        let ended = state.recorder.now();
         let epoch = match answer {
             Ok(Ok(answer)) if answer.status == 200 => open_epoch(&answer.body),
             Ok(_) | Err(_) => None,
         };
         // Without a response the epoch is unknown: a row must not get a stale one.
-        desk.gates().insert(member.clone(), Gate { epoch, sent });
-        desk.seen.lock().open.extend(epoch.map(|epoch| Open {
-            member: member.clone(),
-            epoch,
-            sent,
-            ended,
-        }));
+        state.gates().insert(member.clone(), Gate { epoch, sent });
+        state
+            .recorder
+            .lock()
+            .open
+            .extend(epoch.map(|epoch| OpenGate {
+                member: member.clone(),
+                epoch,
+                sent,
+                ended,
+            }));
     }
 }
 
@@ -209,23 +221,23 @@ pub(crate) fn open_epoch(body: &str) -> Option<u64> {
 ///
 /// Through the port of another member a write reaches the primary's gate, so the member that counts
 /// is the one whose server took it.
-fn confirm(seen: &mut Seen, members: &BTreeMap<String, String>) {
-    let mut by_member: BTreeMap<&str, Vec<&Open>> = BTreeMap::new();
-    for open in &seen.open {
+fn confirm_epochs(samples: &mut Samples, members: &BTreeMap<String, String>) {
+    let mut by_member: BTreeMap<&str, Vec<&OpenGate>> = BTreeMap::new();
+    for open in &samples.open {
         by_member.entry(&open.member).or_default().push(open);
     }
-    for write in &mut seen.writes {
+    for write in &mut samples.writes {
         let member = members.get(&write.server.address);
-        let looks = member.and_then(|name| by_member.get(name.as_str()));
-        let after = looks.and_then(|looks| next(looks, write.ended));
+        let polls = member.and_then(|name| by_member.get(name.as_str()));
+        let after = polls.and_then(|polls| next_epoch(polls, write.ended));
         write.epoch = write.epoch.filter(|epoch| after == Some(*epoch));
     }
 }
 
 /// Returns the epoch of the first poll at or after `from`. One member's polls are sequential.
-fn next(looks: &[&Open], from: Duration) -> Option<u64> {
-    let at = looks.partition_point(|open| open.sent < from);
-    looks.get(at).map(|open| open.epoch)
+fn next_epoch(polls: &[&OpenGate], from: Duration) -> Option<u64> {
+    let at = polls.partition_point(|open| open.sent < from);
+    polls.get(at).map(|open| open.epoch)
 }
 
 #[cfg(test)]
@@ -249,13 +261,13 @@ mod tests {
             },
             epoch,
         };
-        let open = |member: &str, epoch, sent| Open {
+        let open = |member: &str, epoch, sent| OpenGate {
             member: member.to_owned(),
             epoch,
             sent: ms(sent),
             ended: ms(sent + 1),
         };
-        let mut seen = Seen {
+        let mut samples = Samples {
             writes: vec![
                 write("one", 10, Some(4)),
                 write("one", 30, Some(4)),
@@ -265,12 +277,12 @@ mod tests {
                 write("nobody's", 10, Some(4)),
             ],
             open: vec![open("n1", 4, 20), open("n2", 6, 20), open("n1", 5, 50)],
-            ..Seen::default()
+            ..Samples::default()
         };
         let members = [("one", "n1"), ("two", "n2")];
         let members = members.map(|(at, name)| (at.to_owned(), name.to_owned()));
-        confirm(&mut seen, &members.into());
-        let epochs: Vec<Option<u64>> = seen.writes.iter().map(|write| write.epoch).collect();
+        confirm_epochs(&mut samples, &members.into());
+        let epochs: Vec<Option<u64>> = samples.writes.iter().map(|write| write.epoch).collect();
         assert_eq!(epochs, [Some(4), None, None, None, None, None]);
     }
 }

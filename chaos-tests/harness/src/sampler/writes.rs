@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
 use tokio::time::{sleep_until, timeout_at};
 
-use super::{Desk, EVERY, Seen, Server, Via, Write};
+use super::{POLL_INTERVAL, SamplerState, Samples, Server, Via, Write};
 use crate::client_group::ticks;
 use crate::sql::{ConnectError, Session, Target};
 
@@ -29,26 +29,26 @@ const TWO_STARTS: &str = "SELECT format('epoch %s: %s', epoch, string_agg(DISTIN
      WHERE epoch IS NOT NULL GROUP BY epoch HAVING count(DISTINCT (address, port, started)) > 1";
 /// A port holds clients while there is no primary, and a hung server accepts none. A lane that
 /// waited long for them would not be sampling.
-const LOGIN_WITHIN: Duration = Duration::from_millis(500);
+const LOGIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// One login of each lane waits this long. On a busy machine every login takes more than
-/// [`LOGIN_WITHIN`], and a lane that gave up each of them would keep the machine busy and never
+/// [`LOGIN_TIMEOUT`], and a lane that gave up each of them would keep the machine busy and never
 /// write.
-const PATIENT_LOGIN_WITHIN: Duration = Duration::from_secs(3);
+const LONG_LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between logins to a target that is listening, because constant logins would saturate
 /// the machine. A slower login continues alongside the next.
-const LOGIN_EVERY: Duration = Duration::from_millis(200);
+const LOGIN_INTERVAL: Duration = Duration::from_millis(200);
 /// A write that takes longer continues in the background, and the lane moves on.
-const HELD_UP: Duration = Duration::from_millis(300);
+const DETACH_DELAY: Duration = Duration::from_millis(300);
 /// A later response reveals little about when the write happened.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest permitted pause between two polls of a lane. A longer one could miss a second
 /// writer, which may serve for less than a lease. A blocked poll delays the next by at most 300 ms,
 /// which leaves twice that as margin for two cores that are busy with members, clients and other
 /// tests.
-const STILL_MAX: Duration = Duration::from_millis(1_000);
+const PAUSE_MAX: Duration = Duration::from_millis(1_000);
 
 /// A session and the member that it is connected to.
-struct Line {
+struct LaneSession {
     session: Session,
     /// The member, identified by the address that the server reports.
     member: Option<String>,
@@ -56,75 +56,79 @@ struct Line {
     opened: Duration,
 }
 
-struct Looker {
-    desk: Desk,
+struct Poller {
+    state: SamplerState,
     via: Via,
     target: Target,
     /// Logins in progress. The first to succeed is used.
-    logins: JoinSet<Result<Line, NoLogin>>,
-    /// The login among them that has [`PATIENT_LOGIN_WITHIN`].
-    patient: Option<AbortHandle>,
+    logins: JoinSet<Result<LaneSession, LoginError>>,
+    /// The login among them that has [`LONG_LOGIN_TIMEOUT`].
+    long_login: Option<AbortHandle>,
     /// Writes that were not waited for.
-    late: Vec<JoinHandle<Option<Line>>>,
+    late: Vec<JoinHandle<Option<LaneSession>>>,
 }
 
 /// Why there is no session.
-enum NoLogin {
+enum LoginError {
     /// The host itself refused the connection, which costs nothing.
-    NobodyListens,
+    NoListener,
     /// The login was rejected or timed out.
     Failed,
 }
 
-pub(super) async fn look(desk: Desk, via: Via, target: Target) {
-    let mut looker = Looker {
-        desk,
+pub(super) async fn run_lane(state: SamplerState, via: Via, target: Target) {
+    let mut poller = Poller {
+        state,
         via,
         target,
         logins: JoinSet::new(),
-        patient: None,
+        long_login: None,
         late: Vec::new(),
     };
-    let mut tick = ticks(EVERY);
-    let mut line = None;
-    while !looker.desk.seen.is_over() {
+    let mut tick = ticks(POLL_INTERVAL);
+    let mut connection = None;
+    while !poller.state.recorder.should_stop() {
         tick.tick().await;
-        line = match line.take() {
-            Some(line) => looker.write(line).await,
-            None => looker.log_in().await,
+        connection = match connection.take() {
+            Some(connection) => poller.write(connection).await,
+            None => poller.log_in().await,
         };
     }
-    for late in looker.late {
+    for late in poller.late {
         joined(late.await);
     }
 }
 
-impl Looker {
-    fn begin(&mut self) {
-        let at = self.desk.seen.now();
-        let mut seen = self.desk.seen.lock();
-        let lane = seen.lanes.entry(self.via.clone()).or_default();
-        lane.looks.push(at);
+impl Poller {
+    fn record_poll(&mut self) {
+        let at = self.state.recorder.now();
+        let mut samples = self.state.recorder.lock();
+        let lane = samples.lanes.entry(self.via.clone()).or_default();
+        lane.polls.push(at);
     }
 
-    async fn log_in(&mut self) -> Option<Line> {
-        let next = tokio::time::Instant::now() + LOGIN_EVERY;
-        self.begin();
-        let (desk, via, target) = (self.desk.clone(), self.via.clone(), self.target.clone());
-        if self.patient.as_ref().is_none_or(AbortHandle::is_finished) {
-            let login = log_in(desk, via, target, PATIENT_LOGIN_WITHIN);
-            self.patient = Some(self.logins.spawn(login));
+    async fn log_in(&mut self) -> Option<LaneSession> {
+        let next = tokio::time::Instant::now() + LOGIN_INTERVAL;
+        self.record_poll();
+        let (state, via, target) = (self.state.clone(), self.via.clone(), self.target.clone());
+        if self
+            .long_login
+            .as_ref()
+            .is_none_or(AbortHandle::is_finished)
+        {
+            let login = log_in(state, via, target, LONG_LOGIN_TIMEOUT);
+            self.long_login = Some(self.logins.spawn(login));
         } else {
-            self.logins.spawn(log_in(desk, via, target, LOGIN_WITHIN));
+            self.logins.spawn(log_in(state, via, target, LOGIN_TIMEOUT));
         }
         while let Some(ended) = timeout_at(next, self.logins.join_next()).await.ok()? {
             match joined(ended) {
-                Some(Ok(line)) => {
+                Some(Ok(connection)) => {
                     self.logins = JoinSet::new();
-                    return Some(line);
+                    return Some(connection);
                 }
-                Some(Err(NoLogin::NobodyListens)) => return None,
-                Some(Err(NoLogin::Failed)) | None => {}
+                Some(Err(LoginError::NoListener)) => return None,
+                Some(Err(LoginError::Failed)) | None => {}
             }
         }
         sleep_until(next).await;
@@ -133,11 +137,11 @@ impl Looker {
 
     /// Writes a sample. Returns the session if it is reusable at once: the write was acknowledged,
     /// or refused in recovery.
-    async fn write(&mut self, line: Line) -> Option<Line> {
-        self.begin();
+    async fn write(&mut self, connection: LaneSession) -> Option<LaneSession> {
+        self.record_poll();
         self.late.retain(|late| !late.is_finished());
-        let mut task = tokio::spawn(write(self.desk.clone(), self.via.clone(), line));
-        match tokio::time::timeout(HELD_UP, &mut task).await {
+        let mut task = tokio::spawn(write(self.state.clone(), self.via.clone(), connection));
+        match tokio::time::timeout(DETACH_DELAY, &mut task).await {
             Ok(outcome) => joined(outcome).flatten(),
             Err(_) => {
                 self.late.push(task);
@@ -147,31 +151,36 @@ impl Looker {
     }
 }
 
-async fn log_in(desk: Desk, via: Via, target: Target, within: Duration) -> Result<Line, NoLogin> {
+async fn log_in(
+    state: SamplerState,
+    via: Via,
+    target: Target,
+    within: Duration,
+) -> Result<LaneSession, LoginError> {
     let login = async {
         let session = target.connect(within).await?;
         let answer = session.client().query_one(ADDRESS, &[]).await;
         let address: Option<String> = answer.ok().and_then(|row| row.try_get(0).ok());
-        Ok(Line {
-            member: address.and_then(|address| desk.members.get(&address).cloned()),
+        Ok(LaneSession {
+            member: address.and_then(|address| state.members.get(&address).cloned()),
             session,
-            opened: desk.seen.now(),
+            opened: state.recorder.now(),
         })
     };
     let failure = match tokio::time::timeout(within, login).await {
-        Ok(Ok(line)) => return Ok(line),
+        Ok(Ok(connection)) => return Ok(connection),
         Ok(Err(failure)) => failure,
-        Err(_) => return Err(NoLogin::Failed),
+        Err(_) => return Err(LoginError::Failed),
     };
-    let nobody_listens = matches!(&failure, ConnectError::Socket(_, why)
+    let no_listener = matches!(&failure, ConnectError::Socket(_, why)
         if why.kind() == std::io::ErrorKind::ConnectionRefused);
-    if nobody_listens || failure.code().is_some() {
-        answered(&desk, &via);
+    if no_listener || failure.code().is_some() {
+        record_response(&state, &via);
     }
-    Err(if nobody_listens {
-        NoLogin::NobodyListens
+    Err(if no_listener {
+        LoginError::NoListener
     } else {
-        NoLogin::Failed
+        LoginError::Failed
     })
 }
 
@@ -184,45 +193,45 @@ fn joined<T>(ended: Result<T, JoinError>) -> Option<T> {
     }
 }
 
-fn answered(desk: &Desk, via: &Via) {
-    let at = desk.seen.now();
-    let mut seen = desk.seen.lock();
-    let lane = seen.lanes.entry(via.clone()).or_default();
+fn record_response(state: &SamplerState, via: &Via) {
+    let at = state.recorder.now();
+    let mut samples = state.recorder.lock();
+    let lane = samples.lanes.entry(via.clone()).or_default();
     lane.answers.push(at);
 }
 
 /// Returns the epoch for which the gate of the session's member is open. A poll from before the
 /// session is ignored, because it may describe the previous server.
-fn epoch(desk: &Desk, line: &Line) -> Option<u64> {
-    let gate = *desk.gates().get(line.member.as_ref()?)?;
-    gate.epoch.filter(|_| gate.sent >= line.opened)
+fn epoch(state: &SamplerState, connection: &LaneSession) -> Option<u64> {
+    let gate = *state.gates().get(connection.member.as_ref()?)?;
+    gate.epoch.filter(|_| gate.sent >= connection.opened)
 }
 
-async fn write(desk: Desk, via: Via, line: Line) -> Option<Line> {
-    let epoch = epoch(&desk, &line);
+async fn write(state: SamplerState, via: Via, connection: LaneSession) -> Option<LaneSession> {
+    let epoch = epoch(&state, &connection);
     let stored = epoch.and_then(|epoch| i64::try_from(epoch).ok());
     let label = via.to_string();
     let values: [&(dyn tokio_postgres::types::ToSql + Sync); 2] = [&label, &stored];
-    let sent = desk.seen.now();
-    let answer = line.session.client().query_one(INSERT, &values);
-    match tokio::time::timeout(ANSWER_WITHIN, answer).await {
+    let sent = state.recorder.now();
+    let answer = connection.session.client().query_one(INSERT, &values);
+    match tokio::time::timeout(WRITE_TIMEOUT, answer).await {
         Ok(Ok(row)) => {
-            let ended = desk.seen.now();
-            answered(&desk, &via);
+            let ended = state.recorder.now();
+            record_response(&state, &via);
             let server = server(&row)?;
-            desk.seen.lock().writes.push(Write {
+            state.recorder.lock().writes.push(Write {
                 via,
                 sent,
                 ended,
                 server,
                 epoch,
             });
-            Some(line)
+            Some(connection)
         }
         Ok(Err(error)) => {
             let code = error.code()?;
-            answered(&desk, &via);
-            (code.code() == "25006").then_some(line)
+            record_response(&state, &via);
+            (code.code() == "25006").then_some(connection)
         }
         Err(_) => None,
     }
@@ -240,7 +249,7 @@ fn server(row: &tokio_postgres::Row) -> Option<Server> {
 /// Describes the epochs whose stored rows come from two server starts, including rows that were
 /// never acknowledged. The gate was open for that epoch while the row's server was running.
 pub async fn two_starts(primary: &Target) -> anyhow::Result<Vec<String>> {
-    let session = primary.connect(ANSWER_WITHIN).await?;
+    let session = primary.connect(WRITE_TIMEOUT).await?;
     let rows = session.rows(TWO_STARTS).await?;
     rows.iter()
         .map(|row| {
@@ -256,18 +265,19 @@ pub async fn two_starts(primary: &Target) -> anyhow::Result<Vec<String>> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lane {
     /// The start time of each poll, which is a login or a write.
-    pub looks: Vec<Duration>,
+    pub polls: Vec<Duration>,
     /// When the server or its host responded, with success or refusal.
     pub answers: Vec<Duration>,
 }
 
 /// The summary of a lane.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Pace {
+pub struct LaneStats {
     /// Which port or server.
     pub lane: String,
     /// Polls started.
-    pub looks: usize,
+    #[serde(rename = "looks")]
+    pub polls: usize,
     /// Responses received.
     pub answers: usize,
     /// The longest time without a new poll, in milliseconds.
@@ -279,7 +289,7 @@ impl Lane {
     fn longest_pause(&self, since: Duration, ended: Duration) -> Duration {
         let mut last = Duration::ZERO;
         let mut longest = Duration::ZERO;
-        for at in self.looks.iter().copied().chain([ended]) {
+        for at in self.polls.iter().copied().chain([ended]) {
             if at > since {
                 longest = longest.max(at.saturating_sub(last));
             }
@@ -289,25 +299,25 @@ impl Lane {
     }
 }
 
-impl Pace {
+impl LaneStats {
     /// Summarises every lane from `since` on.
-    pub(crate) fn of(seen: &Seen, since: Duration) -> Vec<Self> {
-        let pace = |(via, lane): (&Via, &Lane)| {
+    pub(crate) fn of(samples: &Samples, since: Duration) -> Vec<Self> {
+        let stats = |(via, lane): (&Via, &Lane)| {
             let after = |times: &[Duration]| times.iter().filter(|at| **at >= since).count();
-            let pause = lane.longest_pause(since, seen.ended).as_millis();
+            let pause = lane.longest_pause(since, samples.ended).as_millis();
             Self {
                 lane: via.to_string(),
-                looks: after(&lane.looks),
+                polls: after(&lane.polls),
                 answers: after(&lane.answers),
                 longest_pause_ms: u64::try_from(pause).unwrap_or(u64::MAX),
             }
         };
-        BTreeMap::iter(&seen.lanes).map(pace).collect()
+        BTreeMap::iter(&samples.lanes).map(stats).collect()
     }
 
     /// Returns why the lane's samples are inconclusive, if they are.
-    pub fn doubt(&self) -> Option<String> {
-        if Duration::from_millis(self.longest_pause_ms) > STILL_MAX {
+    pub fn inconclusive_reason(&self) -> Option<String> {
+        if Duration::from_millis(self.longest_pause_ms) > PAUSE_MAX {
             let ms = self.longest_pause_ms;
             return Some(format!("nobody looked at the {} for {ms} ms", self.lane));
         }
@@ -319,22 +329,22 @@ impl Pace {
 mod tests {
     use super::*;
 
-    fn paces(looks: &[u64], since: u64, ended: u64) -> Vec<Pace> {
+    fn paces(polls: &[u64], since: u64, ended: u64) -> Vec<LaneStats> {
         let lane = Lane {
-            looks: looks.iter().copied().map(Duration::from_millis).collect(),
+            polls: polls.iter().copied().map(Duration::from_millis).collect(),
             answers: vec![Duration::from_millis(since)],
         };
-        let seen = Seen {
+        let samples = Samples {
             lanes: [(Via::Port("n1".to_owned()), lane)].into(),
             ended: Duration::from_millis(ended),
-            ..Seen::default()
+            ..Samples::default()
         };
-        Pace::of(&seen, Duration::from_millis(since))
+        LaneStats::of(&samples, Duration::from_millis(since))
     }
 
     #[test]
     fn the_longest_pause_counts_up_to_the_end_and_not_before_the_first_fault() {
-        let pause = |looks, since, ended| paces(looks, since, ended)[0].longest_pause_ms;
+        let pause = |polls, since, ended| paces(polls, since, ended)[0].longest_pause_ms;
         assert_eq!(pause(&[100, 150, 900, 950], 0, 1000), 750);
         assert_eq!(pause(&[100, 900, 950, 1300], 910, 1400), 350);
         assert_eq!(pause(&[100, 900, 950], 500, 1000), 800);
@@ -343,20 +353,20 @@ mod tests {
     }
 
     #[test]
-    fn who_stands_still_or_never_hears_anything_proves_nothing() {
-        let steady: Vec<u64> = (0..40).map(|look| look * 50).collect();
-        let pace = &paces(&steady, 500, 2000)[0];
-        assert_eq!((pace.looks, pace.doubt()), (30, None));
+    fn a_stalled_or_unanswered_lane_is_inconclusive() {
+        let steady: Vec<u64> = (0..40).map(|poll| poll * 50).collect();
+        let stats = &paces(&steady, 500, 2000)[0];
+        assert_eq!((stats.polls, stats.inconclusive_reason()), (30, None));
         let still = &paces(&steady, 500, 2960)[0];
         assert!(
             still
-                .doubt()
+                .inconclusive_reason()
                 .is_some_and(|doubt| doubt.contains("port of n1 for 1010 ms"))
         );
-        let deaf = Pace {
+        let deaf = LaneStats {
             answers: 0,
-            ..pace.clone()
+            ..stats.clone()
         };
-        assert!(deaf.doubt().is_some());
+        assert!(deaf.inconclusive_reason().is_some());
     }
 }

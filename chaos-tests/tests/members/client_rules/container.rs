@@ -53,9 +53,9 @@ impl Container {
         if !entry.exists() {
             cluster
                 .account
-                .file(&entry, b"#!/bin/bash\neval \"$ENTRY\"\n", 0o755)?;
+                .write_file(&entry, b"#!/bin/bash\neval \"$ENTRY\"\n", 0o755)?;
         }
-        member.set_program(&entry);
+        member.set_binary(&entry);
         member.start()
     }
 

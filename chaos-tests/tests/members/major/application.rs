@@ -109,7 +109,7 @@ async fn statements_that_change_no_schema_pass() -> anyhow::Result<()> {
             port.value::<String>(STATE).await?,
             port.value::<i64>(XID).await?,
         );
-        ctl.done(command).await?;
+        ctl.run_ok(command).await?;
         until_stage(&ctl, stage).await?;
         cluster.wait_healthy(WITHIN).await?;
         until_value(&port, STATE, &before).await?;

@@ -62,7 +62,7 @@ fn plant(cluster: &Cluster, sql: &str) -> anyhow::Result<()> {
         "host={} port=1 user=postgres options=-cdefault_transaction_read_only=off",
         shown(&socket)
     );
-    plain::program(
+    plain::run_binary(
         &cluster.account,
         "psql",
         &["-X", "-d", &conninfo, "-c", sql],
@@ -104,7 +104,7 @@ async fn each_kind_of_difference_stops_the_cutover() -> anyhow::Result<()> {
     let partly = |method| ["compare", "--large-from", "0", "--large-tables", method];
     expect(&ctl, &partly("count"), 0, &["table public.t (counted)"]).await?;
     expect(&ctl, &partly("sample"), 1, &["1% sampled"]).await?;
-    ctl.done(&["resume"]).await?;
+    ctl.run_ok(&["resume"]).await?;
     let ended = until_stage(&ctl, "none").await?;
     ensure!(
         ended["major"] == 14 && ended.to_string().contains("table public.t differs"),
@@ -152,7 +152,7 @@ async fn a_late_change_and_a_loss_in_place_stop_the_cutover() -> anyhow::Result<
     session
         .run("BEGIN; ALTER EVENT TRIGGER audit DISABLE")
         .await?;
-    ctl.done(&["resume"]).await?;
+    ctl.run_ok(&["resume"]).await?;
     until_told(
         &ctl,
         &["upgrade", "postgres"],

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use anyhow::{Context, ensure};
-use pgha_harness::plain::Plain;
+use pgha_harness::plain::PlainPostgres;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, wait};
 use rand::rngs::StdRng;
@@ -162,7 +162,7 @@ impl Trial<'_> {
         self.change(ORDINARY, 150).await?;
         let unguarded = self.rng.random_range(0..=self.unguarded_max);
         self.may_refuse |= self.change(UNGUARDED, unguarded).await?;
-        ctl.done(command).await?;
+        ctl.run_ok(command).await?;
         let end = wait::until("the cutover or its refusal", WITHIN * 2, || async {
             let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
             ensure!(
@@ -237,7 +237,7 @@ async fn random_changes_end_equal_or_refused() -> anyhow::Result<()> {
         else {
             return Ok(());
         };
-        let mut plain = Plain::init(
+        let mut plain = PlainPostgres::init(
             &cluster.account,
             &cluster.scratch.path().join("plain"),
             cluster.ports.take()?,

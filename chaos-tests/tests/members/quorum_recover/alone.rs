@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::Context;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::process::Process;
 use pgha_harness::{Cluster, checker, wait};
 
@@ -17,13 +17,13 @@ async fn refusals(cluster: &Cluster, survivor: &str, id: &str) -> anyhow::Result
     let ctl = cluster.ctl_of(survivor)?;
     let wrong = ["quorum", "recover", "--confirm", "no-such-cluster", "--yes"];
     let answer = ctl.run(&wrong).await?;
-    answer.refused(2, &["no-such-cluster", id])?;
+    answer.assert_refused(2, &["no-such-cluster", id])?;
     let unasked = ["quorum", "recover", "--confirm", id];
     let answer = ctl.run(&unasked).await?;
-    answer.refused(2, &["terminal", "--yes"])?;
+    answer.assert_refused(2, &["terminal", "--yes"])?;
     let everybody = ["quorum", "recover", "--confirm", id, "--yes"];
     let answer = cluster.ctl().run(&everybody).await?;
-    answer.refused(2, &["3 endpoints", "--endpoint"])?;
+    answer.assert_refused(2, &["3 endpoints", "--endpoint"])?;
     let bare = ctl.run(&["quorum", "recover", "--yes"]).await?;
     let names_it = bare.code == 2 && bare.stderr.contains("--confirm");
     anyhow::ensure!(names_it, "{bare:?}");
@@ -55,15 +55,17 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     // With a quorum there is nothing to recover.
     let order = ["quorum", "recover", "--confirm", &id, "--yes"];
     let ctl = cluster.ctl_of(survivor)?;
-    ctl.run(&order).await?.refused(1, &["a quorum answers"])?;
+    ctl.run(&order)
+        .await?
+        .assert_refused(1, &["a quorum answers"])?;
 
     for name in lost {
-        cluster.member_mut(name)?.kill(Part::Node)?;
+        cluster.member_mut(name)?.kill(Component::Node)?;
     }
     if lost_power {
         // After the restart it has had no contact with other members, and knows only what is on its
         // disk.
-        cluster.member_mut(survivor)?.kill(Part::Node)?;
+        cluster.member_mut(survivor)?.kill(Component::Node)?;
         cluster.member_mut(survivor)?.start()?;
     }
     let record = load.stop().await?;
@@ -85,7 +87,7 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     let shown: serde_json::Value = ctl.json(&["quorum", "show"]).await?;
     assert_eq!(shown["obstacle"], serde_json::Value::Null, "{shown}");
     assert_eq!(shown["last_primary"], primary.as_str(), "{shown}");
-    eprintln!("{}", ctl.done(&["quorum", "show"]).await?.stdout);
+    eprintln!("{}", ctl.run_ok(&["quorum", "show"]).await?.stdout);
 
     let pid = cluster.member(survivor)?.sidecar_pid()?;
     let guard = cluster.member(survivor)?.guard_pid()?;
@@ -112,7 +114,9 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
         Process::of(guard).is_none_or(|p| p.parent != pid || p.is_running())
     })
     .await?;
-    ctl.run(&order).await?.refused(1, &["a quorum answers"])?;
+    ctl.run(&order)
+        .await?
+        .assert_refused(1, &["a quorum answers"])?;
 
     for name in lost {
         cluster.member_mut(name)?.start()?;
@@ -123,12 +127,12 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     let causes: Vec<&str> = history.iter().map(|entry| entry.cause.as_str()).collect();
     assert_eq!(causes, ["formation", "quorum_recovered"], "{history:#?}");
     let present = checker::read_rows(&direct).await?;
-    let verdict = checker::judge(&record.attempts, &present)?;
+    let verdict = checker::check(&record.attempts, &present)?;
     if was == Survivor::Primary {
-        verdict.nothing_lost()?;
+        verdict.assert_nothing_lost()?;
     } else {
         // A replica may lack up to all the WAL of this connection's rows.
-        verdict.losses_reported(&history, 16 << 20)?;
+        verdict.assert_losses_reported(&history, 16 << 20)?;
     }
     // The new votes count: two of them are a quorum without the survivor.
     let next = lose(&mut cluster, survivor).await?;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use pgha_core::Lsn;
-use pgha_harness::member::Part;
+use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
@@ -20,7 +20,7 @@ const FENCED_WITHIN: Duration = Duration::from_secs(10);
 /// quorum of the old generation and keep serving until they learn of the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<()> {
-    if netns::skipped("two_that_were_not_lost_fence_as_soon_as_they_hear") {
+    if netns::skip_if_unavailable("two_that_were_not_lost_fence_as_soon_as_they_hear") {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
@@ -31,7 +31,7 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     let id = cluster.status().await?.cluster_id.context("formed")?;
     until_rows(&cluster, "side", 0).await?;
     for name in &lost {
-        cluster.member_mut(name)?.kill(Part::Node)?;
+        cluster.member_mut(name)?.kill(Component::Node)?;
     }
     until_fenced(&cluster, &survivor).await?;
     recover(&cluster, &survivor, &id).await?;
@@ -105,7 +105,7 @@ async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Resu
     port.run("CREATE TABLE pgha_load (writer int, number bigint)")
         .await?;
     for name in &lost {
-        cluster.member_mut(name)?.kill(Part::Node)?;
+        cluster.member_mut(name)?.kill(Component::Node)?;
     }
     let mut ends: Vec<Lsn> = Vec::new();
     for name in &left {

@@ -2,7 +2,7 @@
 //! `sync.mode`.
 
 use anyhow::ensure;
-use pgha_harness::plain::Plain;
+use pgha_harness::plain::PlainPostgres;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
@@ -48,7 +48,7 @@ async fn a_commit_counts_once_the_synchronous_replica_has_it() -> anyhow::Result
     port.run(&format!("SET ROLE app; {released}")).await?;
     let old: String = port.value("SELECT pgha_commits.token()").await?;
     until_doctor(&cluster, "outdated pgha_commits", true).await?;
-    let current = cluster.ctl().done(&["commit-status-sql"]).await?.stdout;
+    let current = cluster.ctl().run_ok(&["commit-status-sql"]).await?.stdout;
     port.run(&format!("SET ROLE app; {current}")).await?;
     until_doctor(&cluster, "outdated pgha_commits", false).await?;
     let status = |token: &str| format!("SELECT pgha_commits.status('{token}')");
@@ -97,7 +97,7 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
     let [primary, replica] = primary_first(&cluster).await?;
     let port = cluster.read_write(&replica)?;
     let directory = cluster.scratch.path().join("publisher");
-    let mut publisher = Plain::init(&cluster.account, &directory, cluster.ports.take()?)?;
+    let mut publisher = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     publisher.set("wal_level", "logical");
     publisher.start(None).await?;
     let source = publisher.target();

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
 
-use super::Held;
+use super::ActiveFault;
 use crate::cluster::Cluster;
-use crate::nemesis::Dose;
+use crate::nemesis::Intensity;
 use crate::plain;
 
-const WITHIN: Duration = Duration::from_secs(60);
-const TRUE: &str = "+0";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const NO_OFFSET: &str = "+0";
 
 /// A clock that was set.
-pub(in crate::nemesis) struct Wrong {
+pub(in crate::nemesis) struct SkewedClock {
     name: String,
-    dose: Dose,
+    intensity: Intensity,
     since: Instant,
 }
 
@@ -32,7 +32,7 @@ fn library() -> anyhow::Result<PathBuf> {
 }
 
 /// Why no clock can be set here, if so.
-pub(super) fn obstacle() -> Option<String> {
+pub(super) fn unavailable_reason() -> Option<String> {
     library().err().map(|error| error.to_string())
 }
 
@@ -43,7 +43,9 @@ fn file(cluster: &Cluster, name: &str) -> PathBuf {
 fn write(cluster: &Cluster, name: &str, setting: &str) -> anyhow::Result<()> {
     let file = file(cluster, name);
     let next = file.with_extension("next");
-    cluster.account.file(&next, setting.as_bytes(), 0o644)?;
+    cluster
+        .account
+        .write_file(&next, setting.as_bytes(), 0o644)?;
     // Atomically, so that no process reads a partial file.
     std::fs::rename(&next, &file).with_context(|| file.display().to_string())
 }
@@ -54,8 +56,8 @@ pub(super) async fn prepare(cluster: &mut Cluster, name: &str) -> anyhow::Result
     if file.exists() {
         return Ok(());
     }
-    super::processes::stop_member(cluster, name, WITHIN).await?;
-    write(cluster, name, TRUE)?;
+    super::processes::stop_member(cluster, name, TIMEOUT).await?;
+    write(cluster, name, NO_OFFSET)?;
     let environment: Vec<(String, String)> = [
         ("LD_PRELOAD", library()?.display().to_string()),
         ("FAKETIME_TIMESTAMP_FILE", file.display().to_string()),
@@ -65,13 +67,13 @@ pub(super) async fn prepare(cluster: &mut Cluster, name: &str) -> anyhow::Result
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value))
     .collect();
-    let programs = cluster.scratch.path().join(format!("{name}-programs"));
-    wrap_postgres(&programs, &environment)?;
+    let bin_dir = cluster.scratch.path().join(format!("{name}-programs"));
+    wrap_postgres(&bin_dir, &environment)?;
     let member = cluster.member_mut(name)?;
     member.environment = environment;
-    member.set_flag("--pg-bin-dir", &programs.display().to_string());
+    member.set_flag("--pg-bin-dir", &bin_dir.display().to_string());
     member.start()?;
-    cluster.wait_healthy(WITHIN).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 /// The guard starts PostgreSQL with its own environment, so a wrapper script adds the clock
@@ -97,51 +99,58 @@ fn wrap_postgres(directory: &Path, environment: &[(String, String)]) -> anyhow::
 }
 
 /// Skews a member's clock.
-pub(super) fn set(cluster: &Cluster, name: &str, dose: Dose) -> anyhow::Result<Held> {
-    let setting = match dose {
-        Dose::Seconds(seconds) => format!("{seconds:+}"),
-        Dose::RatePpm(rate) => format!("+0 x{}", f64::from(rate) / 1e6),
-        Dose::None | Dose::Percent(_) | Dose::Delay(_) => {
+pub(super) fn set(
+    cluster: &Cluster,
+    name: &str,
+    intensity: Intensity,
+) -> anyhow::Result<ActiveFault> {
+    let setting = match intensity {
+        Intensity::Seconds(seconds) => format!("{seconds:+}"),
+        Intensity::RatePpm(rate) => format!("+0 x{}", f64::from(rate) / 1e6),
+        Intensity::None | Intensity::Percent(_) | Intensity::Delay(_) => {
             anyhow::bail!("a clock without a measure")
         }
     };
     write(cluster, name, &setting)?;
-    Ok(Held::Clock(Wrong {
+    Ok(ActiveFault::Clock(SkewedClock {
         name: name.to_owned(),
-        dose,
+        intensity,
         since: Instant::now(),
     }))
 }
 
 /// Restores the clock. Fails if it was not skewed.
-pub(super) async fn reset(cluster: &Cluster, wrong: Wrong) -> anyhow::Result<()> {
-    let seen = ahead(cluster, &wrong.name).await;
-    write(cluster, &wrong.name, TRUE)?;
-    let elapsed = wrong.since.elapsed().as_secs_f64();
+pub(super) async fn reset(cluster: &Cluster, skewed: SkewedClock) -> anyhow::Result<()> {
+    let seen = offset_seconds(cluster, &skewed.name).await;
+    write(cluster, &skewed.name, NO_OFFSET)?;
+    let elapsed = skewed.since.elapsed().as_secs_f64();
     let seen = seen?;
-    let plausible = match wrong.dose {
+    let plausible = match skewed.intensity {
         // The library rereads its file once a second.
-        Dose::Seconds(seconds) => (seen - seconds as f64).abs() < 5.0,
+        Intensity::Seconds(seconds) => (seen - seconds as f64).abs() < 5.0,
         // It counts the rate from the start of each process.
-        Dose::RatePpm(rate) => {
+        Intensity::RatePpm(rate) => {
             let gained = (f64::from(rate) / 1e6 - 1.0) * elapsed;
             seen / gained > 0.5
         }
-        Dose::None | Dose::Percent(_) | Dose::Delay(_) => false,
+        Intensity::None | Intensity::Percent(_) | Intensity::Delay(_) => false,
     };
     anyhow::ensure!(
         plausible,
         "{:?}: the clock was {seen:.2} s ahead",
-        wrong.dose
+        skewed.intensity
     );
-    let maps = format!("/proc/{}/maps", cluster.member(&wrong.name)?.sidecar_pid()?);
+    let maps = format!(
+        "/proc/{}/maps",
+        cluster.member(&skewed.name)?.sidecar_pid()?
+    );
     let wrapped = std::fs::read_to_string(maps)?.contains("libfaketime");
     anyhow::ensure!(wrapped, "the sidecar has the true clock");
     Ok(())
 }
 
 /// How far PostgreSQL's wall clock is ahead, in seconds.
-async fn ahead(cluster: &Cluster, name: &str) -> anyhow::Result<f64> {
+async fn offset_seconds(cluster: &Cluster, name: &str) -> anyhow::Result<f64> {
     let sql = "SELECT extract(epoch FROM clock_timestamp())::float8";
     let there: f64 = cluster.direct(name)?.value(sql).await?;
     let here = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;

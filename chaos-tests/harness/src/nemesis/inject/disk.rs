@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::Held;
+use super::ActiveFault;
 use crate::cluster::Cluster;
 use crate::member::Member;
 use crate::scratch::SmallDisk;
@@ -24,13 +24,13 @@ pub(super) enum Volume {
     Store,
 }
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The ENOSPC message.
 const NO_SPACE: &str = "No space left on device";
 /// Enough for whatever the tests write before the disk is filled. Only the used part takes memory.
 const MEBIBYTES: u32 = 8_000;
 /// On a busy machine it takes a while until a process needs more space.
-const MISSED_WITHIN: Duration = Duration::from_secs(30);
+const ENOSPC_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Volume {
     fn disk(self, name: &str) -> String {
@@ -53,15 +53,15 @@ pub(super) async fn prepare(
     let has_disk = cluster.disks.iter().any(|(known, _)| *known == label);
     let wal = cluster.member(name)?.postgres_directory().join("pg_wal");
     // After a re-clone the WAL is inside the data directory again.
-    let is_there = volume != Volume::Wal || leads_into(&wal, &mount);
+    let is_there = volume != Volume::Wal || links_into(&wal, &mount);
     if has_disk && is_there {
         return Ok(());
     }
-    super::processes::stop_member(cluster, name, WITHIN).await?;
+    super::processes::stop_member(cluster, name, TIMEOUT).await?;
     if !has_disk {
-        cluster.account.directory(&mount, 0o700)?;
-        let disk = SmallDisk::over(&mount, MEBIBYTES)?;
-        cluster.account.own(&mount)?;
+        cluster.account.create_dir(&mount, 0o700)?;
+        let disk = SmallDisk::mount_tmpfs(&mount, MEBIBYTES)?;
+        cluster.account.chown(&mount)?;
         cluster.disks.push((label, disk));
     }
     let member = cluster.member_mut(name)?;
@@ -78,51 +78,53 @@ pub(super) async fn prepare(
         Volume::Wal => {
             // A data directory that was moved aside may still link to the previous location.
             let mut places = (0..).map(|number| mount.join(format!("pg_wal.{number}")));
-            let there = places.find(|place| !place.exists()).context("no name")?;
-            relocate(&wal, &there)?;
-            std::os::unix::fs::symlink(there, &wal)?;
+            let destination = places.find(|place| !place.exists()).context("no name")?;
+            relocate(&wal, &destination)?;
+            std::os::unix::fs::symlink(destination, &wal)?;
         }
         Volume::Data => {
-            let there = mount.join("postgres");
-            relocate(&postgres, &there)?;
-            member.set_flag("--pg-data-dir", &there.display().to_string());
+            let destination = mount.join("postgres");
+            relocate(&postgres, &destination)?;
+            member.set_flag("--pg-data-dir", &destination.display().to_string());
         }
         Volume::Store => {
-            let there = mount.join(name);
+            let destination = mount.join(name);
             member.set_flag("--pg-data-dir", &postgres.display().to_string());
             if postgres.starts_with(&member.directory) {
                 let aside = member.directory.with_extension("postgres");
                 std::fs::rename(&postgres, &aside)?;
-                relocate(&member.directory, &there)?;
+                relocate(&member.directory, &destination)?;
                 std::fs::create_dir(&member.directory)?;
                 std::fs::rename(&aside, &postgres)?;
             } else {
-                relocate(&member.directory, &there)?;
+                relocate(&member.directory, &destination)?;
             }
-            member.set_flag("--data-dir", &there.display().to_string());
-            member.directory = there;
+            member.set_flag("--data-dir", &destination.display().to_string());
+            member.directory = destination;
         }
     }
     let emptied = cluster.member(name)?.postgres_directory();
-    cluster.account.own(emptied.parent().unwrap_or(&emptied))?;
+    cluster
+        .account
+        .chown(emptied.parent().unwrap_or(&emptied))?;
     cluster.member_mut(name)?.start()?;
-    cluster.wait_healthy(WITHIN).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
-fn leads_into(link: &Path, directory: &Path) -> bool {
+fn links_into(link: &Path, directory: &Path) -> bool {
     std::fs::read_link(link).is_ok_and(|to| to.starts_with(directory))
 }
 
 /// `mv` across file systems, owners kept.
 fn relocate(from: &Path, to: &Path) -> anyhow::Result<()> {
-    process::done(Command::new("mv").args([from, to])).map(drop)
+    process::run_ok(Command::new("mv").args([from, to])).map(drop)
 }
 
 /// A full disk, and a writer that needs space on it.
-pub(in crate::nemesis) struct Ballast {
+pub(in crate::nemesis) struct FullDisk {
     label: String,
     volume: Volume,
-    need: tokio::task::JoinHandle<anyhow::Result<()>>,
+    writer: tokio::task::JoinHandle<anyhow::Result<()>>,
     name: String,
     /// Lengths of the logs of the sidecar and of PostgreSQL before.
     logged: [usize; 2],
@@ -140,26 +142,28 @@ fn disk<'a>(cluster: &'a Cluster, label: &str) -> anyhow::Result<&'a SmallDisk> 
 }
 
 /// Uses up all free space.
-pub(super) fn fill(cluster: &Cluster, name: &str, volume: Volume) -> anyhow::Result<Held> {
+pub(super) fn fill(cluster: &Cluster, name: &str, volume: Volume) -> anyhow::Result<ActiveFault> {
     let label = volume.disk(name);
     let logged = logs(cluster.member(name)?).map(|log| log.len());
     disk(cluster, &label)?.fill()?;
-    let need = match volume {
-        Volume::Wal | Volume::Data => tokio::spawn(write_much(cluster.direct(name)?)),
-        Volume::Store => tokio::spawn(super::store::write_much(cluster.orders(name)?)),
+    let writer = match volume {
+        Volume::Wal | Volume::Data => tokio::spawn(write_until_error(cluster.direct(name)?)),
+        Volume::Store => tokio::spawn(super::store::append_until_aborted(
+            cluster.grpc_target(name)?,
+        )),
     };
-    Ok(Held::Ballast(Ballast {
+    Ok(ActiveFault::FullDisk(FullDisk {
         label,
         volume,
-        need,
+        writer,
         name: name.to_owned(),
         logged,
     }))
 }
 
 /// Writes until that fails, for the load alone would not need a new segment or page for long.
-async fn write_much(target: Target) -> anyhow::Result<()> {
-    let session = target.connect(WITHIN).await?;
+async fn write_until_error(target: Target) -> anyhow::Result<()> {
+    let session = target.connect(TIMEOUT).await?;
     let table = "CREATE TABLE IF NOT EXISTS pgha_much (text text)";
     let rows =
         "INSERT INTO pgha_much SELECT repeat(n::text, 100) FROM generate_series(1, 10000) AS n";
@@ -169,37 +173,40 @@ async fn write_much(target: Target) -> anyhow::Result<()> {
     }
 }
 
-impl Ballast {
+impl FullDisk {
     /// Frees the space once a process has run out of it. Fails if none did.
-    pub(super) async fn end(self, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let missed = wait::until_true("somebody who misses the room", MISSED_WITHIN, || match self
-            .volume
-        {
-            Volume::Wal | Volume::Data => self.need.is_finished(),
-            Volume::Store => self.complained(cluster),
-        })
-        .await;
-        let complained = self.complained(cluster);
+    pub(super) async fn heal(self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let hit_enospc =
+            wait::until_true(
+                "somebody who misses the room",
+                ENOSPC_TIMEOUT,
+                || match self.volume {
+                    Volume::Wal | Volume::Data => self.writer.is_finished(),
+                    Volume::Store => self.has_logged_enospc(cluster),
+                },
+            )
+            .await;
+        let complained = self.has_logged_enospc(cluster);
         disk(cluster, &self.label)?.free()?;
         disk(cluster, &self.label)?.grow(MEBIBYTES)?;
         super::processes::start(cluster, &[self.name])?;
-        self.need.abort();
-        let wrote = match self.need.await {
+        self.writer.abort();
+        let wrote = match self.writer.await {
             Ok(Err(error)) => format!("{error:#}"),
             Ok(Ok(())) | Err(_) => "every write was taken".to_owned(),
         };
         // The writer can also fail for other reasons.
         anyhow::ensure!(
-            missed.is_err() || complained || wrote.contains(NO_SPACE),
+            hit_enospc.is_err() || complained || wrote.contains(NO_SPACE),
             "nobody says `{NO_SPACE}`; the writer: {wrote}"
         );
-        missed.context(wrote)
+        hit_enospc.context(wrote)
     }
 
-    fn complained(&self, cluster: &Cluster) -> bool {
+    fn has_logged_enospc(&self, cluster: &Cluster) -> bool {
         let texts = cluster.member(&self.name).map(logs).unwrap_or_default();
-        let mut told = texts.iter().zip(self.logged);
-        told.any(|(text, logged)| {
+        let mut with_offsets = texts.iter().zip(self.logged);
+        with_offsets.any(|(text, logged)| {
             text.get(logged..)
                 .is_some_and(|news| news.contains(NO_SPACE))
         })

@@ -12,9 +12,9 @@ use anyhow::Context;
 
 use super::{Entry, Kind};
 use crate::cluster::Cluster;
-use crate::ctl::Answer;
-use crate::hiccup::{Active, Hiccup, Hosts};
-use crate::member::Part;
+use crate::ctl::CommandOutput;
+use crate::hiccup::{ActiveHiccup, Hiccup, Hosts};
+use crate::member::Component;
 use crate::netns::{Cut, Network, POSTGRES, RAFT, READ_ONLY, READ_WRITE};
 use crate::scratch;
 use crate::tracer::{self, Tracer};
@@ -22,7 +22,7 @@ use crate::tracer::{self, Tracer};
 pub(super) use processes::switch_to;
 
 /// Outlasts a [`Kind::ShortCut`] and the retransmissions after it.
-const PATIENT_FAILOVER: &str = "failover_delay_ms=20000";
+const DELAYED_FAILOVER: &str = "failover_delay_ms=20000";
 
 /// A fault that was injected and healed normally but had no effect, possibly because of another
 /// fault.
@@ -38,47 +38,49 @@ impl std::fmt::Display for NoEffect {
 impl std::error::Error for NoEffect {}
 
 /// The state of an active fault that healing must undo.
-pub(super) enum Held {
+pub(super) enum ActiveFault {
     /// Nothing.
     Nothing,
     /// Members whose sidecar a service manager would start again.
     Down(Vec<String>),
     /// Processes that were stopped.
-    Frozen(Vec<(String, Part)>),
+    Frozen(Vec<(String, Component)>),
     /// Frames that are dropped.
     Cuts(Vec<Cut>),
     /// A fault of the network, the hosts or their disks.
-    Hiccup(Active),
+    Hiccup(ActiveHiccup),
     /// Flushes that are traced, and whose they are.
     Flushes(Tracer, String),
     /// A full disk, and a writer that needs space on it.
-    Ballast(disk::Ballast),
+    FullDisk(disk::FullDisk),
     /// A Raft store that was corrupted while the member was down, which it must detect.
-    Damage(store::Damage),
+    CorruptStore(store::CorruptStore),
     /// An old copy of a store, to be put in place.
-    OldStore(store::OldStore),
+    StaleStore(store::StaleStore),
     /// A member whose wall clock is wrong.
-    Clock(clock::Wrong),
+    Clock(clock::SkewedClock),
     /// A switchover under way.
-    Switchover(tokio::task::JoinHandle<anyhow::Result<Answer>>),
+    Switchover(tokio::task::JoinHandle<anyhow::Result<CommandOutput>>),
 }
 
 impl Kind {
     /// Returns why it cannot be injected here, if so. Namespaces, which all faults need, are
     /// checked separately.
-    pub fn obstacle(self) -> Option<String> {
+    pub fn unavailable_reason(self) -> Option<String> {
         match self {
             Self::PostgresFsyncError
             | Self::PostgresFsyncSlow
             | Self::StoreFsyncError
             | Self::StoreFsyncSlow
             | Self::AllFsyncSlow
-            | Self::SlowDiskFailover => tracer::obstacle(),
-            Self::AllPaused => Hiccup::Pause.obstacle(),
-            Self::DiskStalled | Self::DiskHung => Hiccup::HungDisk(None).obstacle(),
-            Self::WallClockStep | Self::WallClockRate => clock::obstacle(),
-            Self::ClockRate => rate::obstacle(),
-            Self::WalDiskFull | Self::DataDiskFull | Self::StoreDiskFull => scratch::obstacle(),
+            | Self::SlowDiskFailover => tracer::unavailable_reason(),
+            Self::AllPaused => Hiccup::Pause.unavailable_reason(),
+            Self::DiskStalled | Self::DiskHung => Hiccup::HungDisk(None).unavailable_reason(),
+            Self::WallClockStep | Self::WallClockRate => clock::unavailable_reason(),
+            Self::ClockRate => rate::unavailable_reason(),
+            Self::WalDiskFull | Self::DataDiskFull | Self::StoreDiskFull => {
+                scratch::mount_unavailable_reason()
+            }
             _ => None,
         }
     }
@@ -101,34 +103,34 @@ pub(super) async fn prepare(
         Kind::WallClockStep | Kind::WallClockRate => clock::prepare(cluster, victim).await,
         Kind::ClockRate => rate::prepare(cluster, victims, entry.dose).await,
         Kind::ShortCut => {
-            let set = ["settings", "set", "--yes", PATIENT_FAILOVER];
-            cluster.ctl().done(&set).await.map(drop)
+            let set = ["settings", "set", "--yes", DELAYED_FAILOVER];
+            cluster.ctl().run_ok(&set).await.map(drop)
         }
         _ => Ok(()),
     }
 }
 
 /// Injects a fault. Fails if its target does not exist.
-pub(super) async fn begin(
+pub(super) async fn start(
     cluster: &mut Cluster,
     entry: Entry,
     victims: &[String],
-) -> anyhow::Result<Held> {
+) -> anyhow::Result<ActiveFault> {
     let victim = victims.first().context("nobody is there")?;
     let kill = |cluster: &mut Cluster, part| processes::kill(cluster, victims, part);
     let freeze = |cluster: &Cluster, part| processes::freeze(cluster, victims, part);
     let host = cluster.index(victim)?;
     match entry.kind {
-        Kind::SidecarKilled => kill(cluster, Part::Sidecar),
-        Kind::GuardKilled => kill(cluster, Part::Guard),
-        Kind::PostmasterKilled => kill(cluster, Part::Postmaster),
-        Kind::BackendKilled => kill(cluster, Part::Backend),
-        Kind::NodeKilled | Kind::AllKilled => kill(cluster, Part::Node),
-        Kind::SidecarFrozen => freeze(cluster, Part::Sidecar),
-        Kind::GuardFrozen => freeze(cluster, Part::Guard),
-        Kind::PostmasterFrozen => freeze(cluster, Part::Postmaster),
-        Kind::PostgresFrozen => freeze(cluster, Part::Postgres),
-        Kind::NodeFrozen | Kind::AllFrozen => freeze(cluster, Part::Node),
+        Kind::SidecarKilled => kill(cluster, Component::Sidecar),
+        Kind::GuardKilled => kill(cluster, Component::Guard),
+        Kind::PostmasterKilled => kill(cluster, Component::Postmaster),
+        Kind::BackendKilled => kill(cluster, Component::Backend),
+        Kind::NodeKilled | Kind::AllKilled => kill(cluster, Component::Node),
+        Kind::SidecarFrozen => freeze(cluster, Component::Sidecar),
+        Kind::GuardFrozen => freeze(cluster, Component::Guard),
+        Kind::PostmasterFrozen => freeze(cluster, Component::Postmaster),
+        Kind::PostgresFrozen => freeze(cluster, Component::Postgres),
+        Kind::NodeFrozen | Kind::AllFrozen => freeze(cluster, Component::Node),
         Kind::HostCut => cut(cluster, vec![Cut::Host(host)]),
         Kind::SendingCut => cut(cluster, vec![Cut::From(host)]),
         Kind::ReceivingCut => cut(cluster, vec![Cut::To(host)]),
@@ -152,22 +154,26 @@ pub(super) async fn begin(
         Kind::AllFsyncSlow => hiccup(cluster, Hiccup::SlowFsync(entry.dose.delay()?)).await,
         Kind::AllLatency => hiccup(cluster, Hiccup::Latency(None, entry.dose.delay()?)).await,
         Kind::AllPacketLoss => hiccup(cluster, Hiccup::PacketLoss(entry.dose.percent()?)).await,
-        Kind::PostgresFsyncError => flush::of_postgres(cluster, victim, tracer::FAILS).await,
-        Kind::PostgresFsyncSlow => {
-            flush::of_postgres(cluster, victim, &tracer::delay(entry.dose.delay()?)).await
+        Kind::PostgresFsyncError => {
+            flush::inject_into_postgres(cluster, victim, tracer::INJECT_EIO).await
         }
-        Kind::StoreFsyncError => flush::of_store(cluster, victim, tracer::FAILS).await,
+        Kind::PostgresFsyncSlow => {
+            flush::inject_into_postgres(cluster, victim, &tracer::delay(entry.dose.delay()?)).await
+        }
+        Kind::StoreFsyncError => {
+            flush::inject_into_store(cluster, victim, tracer::INJECT_EIO).await
+        }
         Kind::StoreFsyncSlow => {
-            flush::of_store(cluster, victim, &tracer::delay(entry.dose.delay()?)).await
+            flush::inject_into_store(cluster, victim, &tracer::delay(entry.dose.delay()?)).await
         }
         Kind::WalDiskFull => disk::fill(cluster, victim, disk::Volume::Wal),
         Kind::DataDiskFull => disk::fill(cluster, victim, disk::Volume::Data),
         Kind::StoreDiskFull => disk::fill(cluster, victim, disk::Volume::Store),
-        Kind::StoreDamaged => store::damage(cluster, victim, entry.dose),
+        Kind::StoreDamaged => store::corrupt(cluster, victim, entry.dose),
         Kind::StoreDeleted => store::delete(cluster, victim),
         Kind::StoreRestored => store::copy(cluster, victim),
         Kind::WallClockStep | Kind::WallClockRate => clock::set(cluster, victim, entry.dose),
-        Kind::ClockRate => rate::begin(cluster, victims),
+        Kind::ClockRate => rate::assert_preloaded(cluster, victims),
         Kind::CloneInterrupted => processes::interrupt_clone(cluster, victim).await,
         Kind::RewindInterrupted => processes::interrupt_rewind(cluster, victim).await,
         Kind::Switchover => Ok(processes::switchover(cluster)),
@@ -181,22 +187,26 @@ pub(super) async fn begin(
 }
 
 /// Heals a fault. Fails if that is impossible, or if the fault had no effect.
-pub(super) async fn end(cluster: &mut Cluster, held: Held, alone: bool) -> anyhow::Result<()> {
-    match held {
-        Held::Nothing => Ok(()),
-        Held::Down(names) => processes::start(cluster, &names),
-        Held::Frozen(parts) => processes::thaw(cluster, &parts),
-        Held::Cuts(cuts) => mend(cluster, &cuts),
-        Held::Hiccup(active) => active.end(Hosts::of(cluster)?),
-        Held::Flushes(tracer, name) => {
-            let flushed = tracer.end();
+pub(super) async fn heal(
+    cluster: &mut Cluster,
+    fault: ActiveFault,
+    alone: bool,
+) -> anyhow::Result<()> {
+    match fault {
+        ActiveFault::Nothing => Ok(()),
+        ActiveFault::Down(names) => processes::start(cluster, &names),
+        ActiveFault::Frozen(parts) => processes::thaw(cluster, &parts),
+        ActiveFault::Cuts(cuts) => heal_cuts(cluster, &cuts),
+        ActiveFault::Hiccup(active) => active.end(Hosts::of(cluster)?),
+        ActiveFault::Flushes(tracer, name) => {
+            let flushed = tracer.detach();
             processes::start(cluster, &[name]).and(flushed)
         }
-        Held::Ballast(ballast) => ballast.end(cluster).await,
-        Held::Damage(damage) => damage.found_out(cluster).await,
-        Held::OldStore(old) => old.put_back(cluster).await,
-        Held::Clock(wrong) => clock::reset(cluster, wrong).await,
-        Held::Switchover(task) => processes::outcome(task, alone).await,
+        ActiveFault::FullDisk(full_disk) => full_disk.heal(cluster).await,
+        ActiveFault::CorruptStore(corrupt) => corrupt.wait_detected(cluster).await,
+        ActiveFault::StaleStore(old) => old.restore(cluster).await,
+        ActiveFault::Clock(skewed) => clock::reset(cluster, skewed).await,
+        ActiveFault::Switchover(task) => processes::await_switchover(task, alone).await,
     }
 }
 
@@ -205,18 +215,18 @@ fn network(cluster: &Cluster) -> anyhow::Result<&Network> {
 }
 
 /// Starts dropping frames.
-pub(super) fn cut(cluster: &Cluster, cuts: Vec<Cut>) -> anyhow::Result<Held> {
+pub(super) fn cut(cluster: &Cluster, cuts: Vec<Cut>) -> anyhow::Result<ActiveFault> {
     for cut in &cuts {
         network(cluster)?.cut(*cut)?;
     }
-    Ok(Held::Cuts(cuts))
+    Ok(ActiveFault::Cuts(cuts))
 }
 
 /// Heals the cuts. Fails with `NoEffect` if they dropped no frame.
-pub(super) fn mend(cluster: &Cluster, cuts: &[Cut]) -> anyhow::Result<()> {
+pub(super) fn heal_cuts(cluster: &Cluster, cuts: &[Cut]) -> anyhow::Result<()> {
     let mut dropped = 0;
     for cut in cuts {
-        dropped += network(cluster)?.mend(*cut)?;
+        dropped += network(cluster)?.heal_cut(*cut)?;
     }
     if dropped == 0 {
         return Err(NoEffect(format!("{cuts:?} dropped nothing")).into());
@@ -224,6 +234,9 @@ pub(super) fn mend(cluster: &Cluster, cuts: &[Cut]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn hiccup(cluster: &Cluster, hiccup: Hiccup) -> anyhow::Result<Held> {
-    hiccup.begin(Hosts::of(cluster)?).await.map(Held::Hiccup)
+async fn hiccup(cluster: &Cluster, hiccup: Hiccup) -> anyhow::Result<ActiveFault> {
+    hiccup
+        .begin(Hosts::of(cluster)?)
+        .await
+        .map(ActiveFault::Hiccup)
 }

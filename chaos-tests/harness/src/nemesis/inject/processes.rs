@@ -6,36 +6,40 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use tokio::task::JoinHandle;
 
-use super::{Held, NoEffect};
+use super::{ActiveFault, NoEffect};
 use crate::cluster::Cluster;
-use crate::ctl::Answer;
-use crate::member::Part;
+use crate::ctl::CommandOutput;
+use crate::member::Component;
 use crate::netns::{Cut, POSTGRES};
 use crate::process::{self, Process};
 use crate::{trial, wait};
 
-const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
-const PROMOTED_WITHIN: Duration = Duration::from_secs(20);
-const SEEN_WITHIN: Duration = Duration::from_secs(40);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time for a process to stop or exit after SIGSTOP.
-const STOPPED_WITHIN: Duration = Duration::from_secs(10);
+const SUSPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between progress checks.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A process that has written this much has started its work but not finished it.
-const BEGUN_BYTES: u64 = 64 << 10;
+const IN_PROGRESS_BYTES: u64 = 64 << 10;
 /// A tail that no replica receives.
 const TAIL_BYTES: i64 = 16 << 10;
 
 /// Sends SIGKILL. Whole nodes are all frozen first, so that they die simultaneously as in a power
 /// failure. Unflushed writes survive in the kernel's page cache.
-pub(super) fn kill(cluster: &mut Cluster, names: &[String], part: Part) -> anyhow::Result<Held> {
-    if part == Part::Node {
-        stop_all(cluster, names, part)?;
+pub(super) fn kill(
+    cluster: &mut Cluster,
+    names: &[String],
+    part: Component,
+) -> anyhow::Result<ActiveFault> {
+    if part == Component::Node {
+        freeze_all(cluster, names, part)?;
     }
     for name in names {
         cluster.member_mut(name)?.kill(part)?;
     }
-    Ok(Held::Down(names.to_vec()))
+    Ok(ActiveFault::Down(names.to_vec()))
 }
 
 /// Starts the members that are down, as a service manager or a reboot would.
@@ -50,15 +54,19 @@ pub(super) fn start(cluster: &mut Cluster, names: &[String]) -> anyhow::Result<(
 }
 
 /// SIGSTOP.
-pub(super) fn freeze(cluster: &Cluster, names: &[String], part: Part) -> anyhow::Result<Held> {
-    stop_all(cluster, names, part)?;
-    Ok(Held::Frozen(
+pub(super) fn freeze(
+    cluster: &Cluster,
+    names: &[String],
+    part: Component,
+) -> anyhow::Result<ActiveFault> {
+    freeze_all(cluster, names, part)?;
+    Ok(ActiveFault::Frozen(
         names.iter().map(|name| (name.clone(), part)).collect(),
     ))
 }
 
-/// Freezes all or none, because only a [`Held`] thaws them.
-fn stop_all(cluster: &Cluster, names: &[String], part: Part) -> anyhow::Result<()> {
+/// Freezes all or none, because only a [`ActiveFault`] thaws them.
+fn freeze_all(cluster: &Cluster, names: &[String], part: Component) -> anyhow::Result<()> {
     let members = names.iter().map(|name| cluster.member(name));
     let members = members.collect::<anyhow::Result<Vec<_>>>()?;
     for (index, member) in members.iter().enumerate() {
@@ -73,7 +81,7 @@ fn stop_all(cluster: &Cluster, names: &[String], part: Part) -> anyhow::Result<(
 }
 
 /// SIGCONT of what is still there: a stopped process may have been killed and replaced meanwhile.
-pub(super) fn thaw(cluster: &mut Cluster, parts: &[(String, Part)]) -> anyhow::Result<()> {
+pub(super) fn thaw(cluster: &mut Cluster, parts: &[(String, Component)]) -> anyhow::Result<()> {
     for (name, part) in parts {
         let _killed_meanwhile = cluster.member(name)?.thaw(*part);
     }
@@ -82,16 +90,16 @@ pub(super) fn thaw(cluster: &mut Cluster, parts: &[(String, Part)]) -> anyhow::R
 }
 
 /// Asks for another primary; clients and faults go on meanwhile.
-pub(super) fn switchover(cluster: &Cluster) -> Held {
+pub(super) fn switchover(cluster: &Cluster) -> ActiveFault {
     let ctl = cluster.ctl();
-    Held::Switchover(tokio::spawn(async move {
+    ActiveFault::Switchover(tokio::spawn(async move {
         ctl.run(&["switchover", "--yes", "--timeout", "20"]).await
     }))
 }
 
 /// Waits for a switchover to finish. During another fault it may be refused or time out.
-pub(super) async fn outcome(
-    task: JoinHandle<anyhow::Result<Answer>>,
+pub(super) async fn await_switchover(
+    task: JoinHandle<anyhow::Result<CommandOutput>>,
     alone: bool,
 ) -> anyhow::Result<()> {
     let answer = task.await??;
@@ -104,12 +112,14 @@ pub(super) async fn outcome(
 
 /// Runs `pg_ctl promote` without pgha's knowledge, and waits until the server accepts writes or has
 /// been fenced.
-pub(super) async fn promote(cluster: &Cluster, victim: &str) -> anyhow::Result<Held> {
-    let postmaster = cluster.member(victim)?.part(Part::Postmaster)?;
+pub(super) async fn promote(cluster: &Cluster, victim: &str) -> anyhow::Result<ActiveFault> {
+    let postmaster = cluster
+        .member(victim)?
+        .processes_of(Component::Postmaster)?;
     trial::pg_ctl(cluster, victim, &["promote"])?;
     let direct = cluster.direct(victim)?;
     let sql = "SELECT pg_is_in_recovery()";
-    wait::until("a server promoted by hand", PROMOTED_WITHIN, || async {
+    wait::until("a server promoted by hand", PROMOTE_TIMEOUT, || async {
         if postmaster.iter().any(Process::is_running) {
             let recovers: bool = direct.value(sql).await?;
             anyhow::ensure!(!recovers, "it is in recovery");
@@ -117,21 +127,21 @@ pub(super) async fn promote(cluster: &Cluster, victim: &str) -> anyhow::Result<H
         Ok(())
     })
     .await?;
-    Ok(Held::Nothing)
+    Ok(ActiveFault::Nothing)
 }
 
 /// `pg_ctl stop`.
-pub(super) fn stop(cluster: &Cluster, victim: &str) -> anyhow::Result<Held> {
+pub(super) fn stop(cluster: &Cluster, victim: &str) -> anyhow::Result<ActiveFault> {
     trial::pg_ctl(cluster, victim, &["stop", "-m", "fast"])?;
-    Ok(Held::Nothing)
+    Ok(ActiveFault::Nothing)
 }
 
 /// Removes the data directory, and kills its processes unless the sidecar has already done so.
-pub(super) fn remove_data(cluster: &Cluster, victim: &str) -> anyhow::Result<Held> {
+pub(super) fn remove_data(cluster: &Cluster, victim: &str) -> anyhow::Result<ActiveFault> {
     let member = cluster.member(victim)?;
     member.remove_postgres_directory()?;
     process::signal_all(&member.postgres_processes(), Signal::SIGKILL);
-    Ok(Held::Nothing)
+    Ok(ActiveFault::Nothing)
 }
 
 /// SIGTERM; a primary hands over first.
@@ -150,42 +160,48 @@ pub(in crate::nemesis) async fn switch_to(cluster: &Cluster, name: &str) -> anyh
     if cluster.primary().await? != name {
         cluster
             .ctl()
-            .done(&["switchover", "--to", name, "--yes"])
+            .run_ok(&["switchover", "--to", name, "--yes"])
             .await?;
-        cluster.wait_healthy(HEALTHY_WITHIN).await?;
+        cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// Removes a replica's data, and kills the node during the re-clone.
-pub(super) async fn interrupt_clone(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
+pub(super) async fn interrupt_clone(
+    cluster: &mut Cluster,
+    name: &str,
+) -> anyhow::Result<ActiveFault> {
     // Start before the removal, because the clone may be done by the time that returns.
-    let looking = Looking::begin(cluster, name, "pg_basebackup")?;
+    let catcher = ProcessCatcher::begin(cluster, name, "pg_basebackup")?;
     remove_data(cluster, name)?;
-    interrupt(cluster, name, looking).await
+    interrupt(cluster, name, catcher).await
 }
 
 /// Makes the primary write unreplicated WAL, fails over, and kills the node during its `pg_rewind`.
-pub(super) async fn interrupt_rewind(cluster: &mut Cluster, name: &str) -> anyhow::Result<Held> {
+pub(super) async fn interrupt_rewind(
+    cluster: &mut Cluster,
+    name: &str,
+) -> anyhow::Result<ActiveFault> {
     let cut = vec![Cut::Port(cluster.index(name)?, POSTGRES)];
     super::cut(cluster, cut.clone())?;
-    write_alone(cluster, name).await?;
-    cluster.member_mut(name)?.kill(Part::Node)?;
+    wait_for_unreplicated_wal(cluster, name).await?;
+    cluster.member_mut(name)?.kill(Component::Node)?;
     // Heal only after the failover: the dead node's kernel would still send its buffered data.
-    cluster.wait_primary_other_than(name, SEEN_WITHIN).await?;
-    super::mend(cluster, &cut)?;
-    let looking = Looking::begin(cluster, name, "pg_rewind")?;
+    cluster.wait_primary_other_than(name, WAIT_TIMEOUT).await?;
+    super::heal_cuts(cluster, &cut)?;
+    let catcher = ProcessCatcher::begin(cluster, name, "pg_rewind")?;
     cluster.member_mut(name)?.start()?;
-    interrupt(cluster, name, looking).await
+    interrupt(cluster, name, catcher).await
 }
 
 /// Waits until the clients have made the primary write unreplicated WAL.
-async fn write_alone(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+async fn wait_for_unreplicated_wal(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let direct = cluster.direct(name)?;
     let sql = "SELECT pg_wal_lsn_diff(pg_current_wal_flush_lsn(), '0/0')::bigint";
     let first = || async { direct.value::<i64>(sql).await };
-    let cut_at = wait::until("the end of its WAL", SEEN_WITHIN, first).await?;
-    wait::until("a tail that nobody has", SEEN_WITHIN, || async {
+    let cut_at = wait::until("the end of its WAL", WAIT_TIMEOUT, first).await?;
+    wait::until("a tail that nobody has", WAIT_TIMEOUT, || async {
         let tail = direct.value::<i64>(sql).await? - cut_at;
         anyhow::ensure!(tail >= TAIL_BYTES, "{tail} bytes");
         Ok(())
@@ -193,27 +209,31 @@ async fn write_alone(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     .await
 }
 
-async fn interrupt(cluster: &mut Cluster, name: &str, looking: Looking) -> anyhow::Result<Held> {
-    looking.stop_in_the_middle().await?;
-    cluster.member_mut(name)?.kill(Part::Node)?;
-    Ok(Held::Down(vec![name.to_owned()]))
+async fn interrupt(
+    cluster: &mut Cluster,
+    name: &str,
+    catcher: ProcessCatcher,
+) -> anyhow::Result<ActiveFault> {
+    catcher.suspend_midway().await?;
+    cluster.member_mut(name)?.kill(Component::Node)?;
+    Ok(ActiveFault::Down(vec![name.to_owned()]))
 }
 
 /// Waits for a member to run a given binary, and suspends it. It has its own thread, because on a
 /// busy machine the process could finish before a task is scheduled.
-struct Looking {
+struct ProcessCatcher {
     program: &'static str,
     directory: String,
     deadline: Instant,
     found: JoinHandle<Vec<Process>>,
 }
 
-impl Looking {
+impl ProcessCatcher {
     fn begin(cluster: &Cluster, name: &str, program: &'static str) -> anyhow::Result<Self> {
         let directory = format!("{}/", cluster.member(name)?.directory.display());
-        let deadline = Instant::now() + SEEN_WITHIN;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         Ok(Self {
-            found: look(program, directory.clone(), deadline),
+            found: find_and_suspend(program, directory.clone(), deadline),
             program,
             directory,
             deadline,
@@ -222,31 +242,35 @@ impl Looking {
 
     /// Leaves the processes suspended once they have started to write. Until then they run in short
     /// steps.
-    async fn stop_in_the_middle(mut self) -> anyhow::Result<()> {
+    async fn suspend_midway(mut self) -> anyhow::Result<()> {
         let program = self.program;
         while Instant::now() < self.deadline {
             let found = self.found.await?;
             while found.iter().any(Process::is_running) {
                 process::signal_all(&found, Signal::SIGSTOP);
                 let settled = || found.iter().all(|p| p.is_stopped() || !p.is_running());
-                wait::until_true(&format!("{program} to stop"), STOPPED_WITHIN, settled).await?;
+                wait::until_true(&format!("{program} to stop"), SUSPEND_TIMEOUT, settled).await?;
                 let mut stopped = found.iter().filter(|process| process.is_stopped());
-                if stopped.any(|process| process.written_bytes() >= BEGUN_BYTES) {
+                if stopped.any(|process| process.written_bytes() >= IN_PROGRESS_BYTES) {
                     return Ok(());
                 }
                 process::signal_all(&found, Signal::SIGCONT);
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             // It exited before it started writing, so there will be another attempt.
-            self.found = look(program, self.directory.clone(), self.deadline);
+            self.found = find_and_suspend(program, self.directory.clone(), self.deadline);
         }
-        anyhow::bail!("{program} was not seen at work within {SEEN_WITHIN:?}")
+        anyhow::bail!("{program} was not seen at work within {WAIT_TIMEOUT:?}")
     }
 }
 
 /// Finds and suspends the processes of a binary that works in `directory`. Returns none after the
 /// deadline.
-fn look(program: &'static str, directory: String, deadline: Instant) -> JoinHandle<Vec<Process>> {
+fn find_and_suspend(
+    program: &'static str,
+    directory: String,
+    deadline: Instant,
+) -> JoinHandle<Vec<Process>> {
     tokio::task::spawn_blocking(move || {
         while Instant::now() < deadline {
             let mut found = process::running();
@@ -257,7 +281,7 @@ fn look(program: &'static str, directory: String, deadline: Instant) -> JoinHand
             if !found.is_empty() {
                 return found;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Vec::new()
     })
@@ -269,14 +293,14 @@ mod tests {
     use crate::options::ClusterOptions;
 
     #[test]
-    fn who_was_frozen_with_somebody_who_is_not_there_goes_on() -> anyhow::Result<()> {
+    fn a_failed_freeze_thaws_the_other_members() -> anyhow::Result<()> {
         let mut cluster = Cluster::prepare(ClusterOptions::new(2))?;
         cluster.member_mut("n1")?.start()?;
         let sidecar = Process::of(cluster.member("n1")?.sidecar_pid()?).expect("it was started");
         let names = ["n1", "n2"].map(str::to_owned);
-        assert!(freeze(&cluster, &names, Part::Sidecar).is_err());
+        assert!(freeze(&cluster, &names, Component::Sidecar).is_err());
         assert!(sidecar.is_running() && !sidecar.is_stopped());
-        freeze(&cluster, &names[..1], Part::Sidecar)?;
+        freeze(&cluster, &names[..1], Component::Sidecar)?;
         assert!(sidecar.is_stopped());
         cluster.finish();
         Ok(())

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-use super::Held;
+use super::ActiveFault;
 use crate::cluster::Cluster;
-use crate::nemesis::Dose;
+use crate::nemesis::Intensity;
 use crate::process;
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SOURCE: &str = include_str!("clock_rate.c");
 const LIBRARY: &str = "clock_rate.so";
 
 /// Why no clock can run at another rate here, if so.
-pub(super) fn obstacle() -> Option<String> {
+pub(super) fn unavailable_reason() -> Option<String> {
     let compiler = Command::new("cc").arg("--version").output();
     compiler
         .err()
@@ -32,7 +32,7 @@ fn library(directory: &Path) -> anyhow::Result<PathBuf> {
     let source = directory.join("clock_rate.c");
     std::fs::write(&source, SOURCE)?;
     let flags = ["-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"];
-    process::done(Command::new("cc").args(flags).args([&library, &source]))?;
+    process::run_ok(Command::new("cc").args(flags).args([&library, &source]))?;
     Ok(library)
 }
 
@@ -55,25 +55,25 @@ fn environment(directory: &Path, rate_ppm: u32) -> anyhow::Result<Vec<(String, S
 pub(super) async fn prepare(
     cluster: &mut Cluster,
     names: &[String],
-    dose: Dose,
+    intensity: Intensity,
 ) -> anyhow::Result<()> {
-    let Dose::RatePpm(rate_ppm) = dose else {
+    let Intensity::RatePpm(rate_ppm) = intensity else {
         anyhow::bail!("a clock without a rate");
     };
     for name in names {
-        super::processes::stop_member(cluster, name, WITHIN).await?;
+        super::processes::stop_member(cluster, name, TIMEOUT).await?;
         let environment = environment(cluster.scratch.path(), rate_ppm)?;
         let member = cluster.member_mut(name)?;
         anyhow::ensure!(member.environment.is_empty(), "{name} has another clock");
         member.environment = environment;
         member.start()?;
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// Fails if a process has the real clock. The drift has been active since `prepare`.
-pub(super) fn begin(cluster: &Cluster, names: &[String]) -> anyhow::Result<Held> {
+pub(super) fn assert_preloaded(cluster: &Cluster, names: &[String]) -> anyhow::Result<ActiveFault> {
     for name in names {
         let member = cluster.member(name)?;
         for pid in [member.sidecar_pid()?, member.guard_pid()?] {
@@ -81,7 +81,7 @@ pub(super) fn begin(cluster: &Cluster, names: &[String]) -> anyhow::Result<Held>
             anyhow::ensure!(maps.contains(LIBRARY), "{pid} of {name} has the true clock");
         }
     }
-    Ok(Held::Nothing)
+    Ok(ActiveFault::Nothing)
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
         Ok(())
     }
 
-    fn told(text: &str, what: &str) -> anyhow::Result<u64> {
+    fn parse_number_after(text: &str, what: &str) -> anyhow::Result<u64> {
         let mut lines = text.lines();
         let line = lines.find_map(|line| line.split_once(what)?.1.split_whitespace().next());
         Ok(line
@@ -147,11 +147,11 @@ mod tests {
             let after = now()?;
             let text = String::from_utf8_lossy(&program.stdout);
             assert!(program.status.success(), "{text}");
-            let clock = Duration::from_nanos(told(&text, "clock ")?);
+            let clock = Duration::from_nanos(parse_number_after(&text, "clock ")?);
             // This holds regardless of the start time, which is later for the second process.
             assert!(clock >= slowed(before, earliest), "{clock:?}");
             assert!(clock <= slowed(after, latest), "{clock:?}");
-            assert!(told(&text, "waited ")? >= 399, "{text}");
+            assert!(parse_number_after(&text, "waited ")? >= 399, "{text}");
         }
         Ok(())
     }

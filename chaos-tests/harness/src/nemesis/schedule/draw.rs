@@ -6,16 +6,16 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{Dose, Entry};
-use crate::nemesis::kind::Lasts;
-use crate::nemesis::{Kind, Place};
+use super::{Entry, Intensity};
+use crate::nemesis::kind::FaultLength;
+use crate::nemesis::{FaultTarget, Kind};
 
 /// Faults of a mixed round.
-const MIXED: std::ops::RangeInclusive<usize> = 3..=5;
+const MIXED_FAULTS: std::ops::RangeInclusive<usize> = 3..=5;
 /// A fault of a mixed round that lasts this long leaves time to request a switchover during it.
-const LASTS_MIN: Duration = Duration::from_secs(1);
+const OVERLAP_LENGTH_MIN: Duration = Duration::from_secs(1);
 /// The window in which the faults of a mixed round are injected.
-const MIXED_WITHIN_MS: u64 = 8_000;
+const MIXED_WINDOW_MS: u64 = 8_000;
 /// The drift of each clock; leases tolerate 1000 (`rho`).
 const CLOCK_ERROR_PPM: u32 = 500;
 
@@ -23,44 +23,44 @@ pub(super) fn entry(kind: Kind, rng: &mut StdRng) -> Entry {
     Entry {
         at: ms(rng, 300, 1_500),
         kind,
-        place: place(kind, rng),
+        place: target(kind, rng),
         length: length(kind, rng),
-        dose: dose(kind, rng),
+        dose: intensity(kind, rng),
     }
 }
 
 /// Mostly the primary: there is more to lose.
-fn place(kind: Kind, rng: &mut StdRng) -> Place {
+fn target(kind: Kind, rng: &mut StdRng) -> FaultTarget {
     let replica = rng.random_range(0..2);
     let any = match rng.random_range(0..10) {
-        0..=5 => Place::Primary,
-        6..=7 => Place::RaftLeader,
-        _ => Place::Replica(replica),
+        0..=5 => FaultTarget::Primary,
+        6..=7 => FaultTarget::RaftLeader,
+        _ => FaultTarget::Replica(replica),
     };
     match kind {
-        _ if kind.rule().is_anywhere => any,
+        _ if kind.rule().targets_any_member => any,
         Kind::AllKilled
         | Kind::AllFrozen
         | Kind::AllPaused
         | Kind::NetworkBlip
         | Kind::AllFsyncSlow
         | Kind::AllLatency
-        | Kind::AllPacketLoss => Place::All,
-        Kind::PairCut if rng.random_bool(0.7) => Place::PrimaryAndReplica(replica),
-        Kind::PairCut => Place::Replicas,
-        Kind::PromotedByHand | Kind::CloneInterrupted => Place::Replica(replica),
+        | Kind::AllPacketLoss => FaultTarget::All,
+        Kind::PairCut if rng.random_bool(0.7) => FaultTarget::PrimaryAndReplica(replica),
+        Kind::PairCut => FaultTarget::Replicas,
+        Kind::PromotedByHand | Kind::CloneInterrupted => FaultTarget::Replica(replica),
         // The primary has the sessions, needs space to write, and rewinds after a failover.
-        _ => Place::Primary,
+        _ => FaultTarget::Primary,
     }
 }
 
 fn length(kind: Kind, rng: &mut StdRng) -> Duration {
-    match kind.rule().lasts {
+    match kind.rule().length {
         // Draw no number, or the rest of the schedule would change.
-        Lasts::Between(_, 0) => Duration::ZERO,
-        Lasts::Between(from, to) => ms(rng, from, to),
-        Lasts::AroundLease if rng.random_bool(0.3) => ms(rng, 200, 1_500),
-        Lasts::AroundLease => ms(rng, 1_500, 8_000),
+        FaultLength::Between(_, 0) => Duration::ZERO,
+        FaultLength::Between(from, to) => ms(rng, from, to),
+        FaultLength::AroundLease if rng.random_bool(0.3) => ms(rng, 200, 1_500),
+        FaultLength::AroundLease => ms(rng, 1_500, 8_000),
     }
 }
 
@@ -85,18 +85,18 @@ pub(super) fn first_length(kind: Kind, rng: &mut StdRng) -> Option<Duration> {
     }
 }
 
-fn dose(kind: Kind, rng: &mut StdRng) -> Dose {
+fn intensity(kind: Kind, rng: &mut StdRng) -> Intensity {
     match kind {
-        Kind::PacketLoss => Dose::Percent(rng.random_range(10..=30)),
-        Kind::AllPacketLoss => Dose::Percent(rng.random_range(1..=5)),
-        Kind::Latency => Dose::Delay(ms(rng, 40, 2_000)),
-        Kind::AllLatency => Dose::Delay(ms(rng, 150, 300)),
-        Kind::AllFsyncSlow => Dose::Delay(ms(rng, 200, 1_000)),
-        Kind::StoreDamaged => Dose::Percent(rng.random_range(0..100)),
-        Kind::PostgresFsyncSlow | Kind::StoreFsyncSlow => Dose::Delay(ms(rng, 200, 2_000)),
+        Kind::PacketLoss => Intensity::Percent(rng.random_range(10..=30)),
+        Kind::AllPacketLoss => Intensity::Percent(rng.random_range(1..=5)),
+        Kind::Latency => Intensity::Delay(ms(rng, 40, 2_000)),
+        Kind::AllLatency => Intensity::Delay(ms(rng, 150, 300)),
+        Kind::AllFsyncSlow => Intensity::Delay(ms(rng, 200, 1_000)),
+        Kind::StoreDamaged => Intensity::Percent(rng.random_range(0..100)),
+        Kind::PostgresFsyncSlow | Kind::StoreFsyncSlow => Intensity::Delay(ms(rng, 200, 2_000)),
         Kind::WallClockStep => {
             let seconds = rng.random_range(60..=7_200);
-            Dose::Seconds(if rng.random_bool(0.5) {
+            Intensity::Seconds(if rng.random_bool(0.5) {
                 seconds
             } else {
                 -seconds
@@ -104,9 +104,9 @@ fn dose(kind: Kind, rng: &mut StdRng) -> Dose {
         }
         // Large enough to stand out from the noise of a busy machine.
         Kind::WallClockRate => {
-            Dose::RatePpm(*[500_000, 2_000_000].choose(rng).unwrap_or(&2_000_000))
+            Intensity::RatePpm(*[500_000, 2_000_000].choose(rng).unwrap_or(&2_000_000))
         }
-        _ => Dose::None,
+        _ => Intensity::None,
     }
 }
 
@@ -125,7 +125,7 @@ pub(super) fn clock_rates(rng: &mut StdRng) -> Vec<Entry> {
         kind: Kind::ClockRate,
         place,
         length: Duration::ZERO,
-        dose: Dose::RatePpm(rate),
+        dose: Intensity::RatePpm(rate),
     };
     let lost = [
         Kind::HostCut,
@@ -135,14 +135,14 @@ pub(super) fn clock_rates(rng: &mut StdRng) -> Vec<Entry> {
     ];
     let lost = *lost.choose(rng).unwrap_or(&Kind::HostCut);
     vec![
-        clock(Place::Primary, primary),
-        clock(Place::Replicas, replicas),
+        clock(FaultTarget::Primary, primary),
+        clock(FaultTarget::Replicas, replicas),
         Entry {
             at: at + ms(rng, 200, 1_000),
             kind: lost,
-            place: Place::Primary,
+            place: FaultTarget::Primary,
             length: ms(rng, 2_500, 8_000),
-            dose: Dose::None,
+            dose: Intensity::None,
         },
     ]
 }
@@ -155,22 +155,22 @@ pub(super) fn failover_during(condition: Kind, rng: &mut StdRng) -> Vec<Entry> {
         ..entry(condition, rng)
     };
     // Election and promotion wait for some 50 flushes, which have to fit into the time allowed.
-    if let Dose::Delay(delay) = &mut condition.dose {
+    if let Intensity::Delay(delay) = &mut condition.dose {
         *delay = (*delay).min(Duration::from_millis(400));
     }
     let lost = Entry {
         at: condition.at + ms(rng, 3_000, 5_000),
         kind: Kind::NodeKilled,
-        place: Place::Primary,
+        place: FaultTarget::Primary,
         length: Duration::from_secs(41),
-        dose: Dose::None,
+        dose: Intensity::None,
     };
     vec![condition, lost]
 }
 
 /// Cuts and heals the network at about the period of leases and elections.
 pub(super) fn flapping(rng: &mut StdRng) -> Vec<Entry> {
-    let place = place(Kind::FlappingCut, rng);
+    let place = target(Kind::FlappingCut, rng);
     let mut at = ms(rng, 300, 1_000);
     (0..rng.random_range(4..=7))
         .map(|_| {
@@ -180,7 +180,7 @@ pub(super) fn flapping(rng: &mut StdRng) -> Vec<Entry> {
                 kind: Kind::HostCut,
                 place,
                 length,
-                dose: Dose::None,
+                dose: Intensity::None,
             };
             at += length + ms(rng, 100, 900);
             entry
@@ -190,16 +190,16 @@ pub(super) fn flapping(rng: &mut StdRng) -> Vec<Entry> {
 
 /// Several faults, and a switchover while one of them lasts.
 pub(super) fn mixed(rng: &mut StdRng) -> Vec<Entry> {
-    let mut entries: Vec<Entry> = (0..rng.random_range(MIXED))
+    let mut entries: Vec<Entry> = (0..rng.random_range(MIXED_FAULTS))
         .filter_map(|_| Kind::MIXABLE.choose(rng).copied())
         .collect::<Vec<_>>()
         .into_iter()
         .map(|kind| Entry {
-            at: ms(rng, 200, MIXED_WITHIN_MS),
+            at: ms(rng, 200, MIXED_WINDOW_MS),
             ..entry(kind, rng)
         })
         .collect();
-    let lasts = |entry: &&Entry| entry.length >= LASTS_MIN;
+    let lasts = |entry: &&Entry| entry.length >= OVERLAP_LENGTH_MIN;
     let lasting: Vec<Entry> = entries.iter().filter(lasts).copied().collect();
     let during = lasting.choose(rng).copied().unwrap_or_else(|| {
         // None of the drawn faults lasts long enough.

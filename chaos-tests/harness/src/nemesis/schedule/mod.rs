@@ -9,12 +9,12 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde::Serialize;
 
-use super::{Kind, Place};
+use super::{FaultTarget, Kind};
 
 /// The intensity of a fault, for kinds that have one.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Dose {
+pub enum Intensity {
     /// The kind has no intensity.
     None,
     /// A percentage: the share of frames, or the position in the store.
@@ -27,7 +27,7 @@ pub enum Dose {
     RatePpm(u32),
 }
 
-impl Dose {
+impl Intensity {
     pub(super) fn delay(self) -> anyhow::Result<Duration> {
         match self {
             Self::Delay(delay) => Ok(delay),
@@ -51,11 +51,11 @@ pub struct Entry {
     /// The kind of fault.
     pub kind: Kind,
     /// The members that it targets.
-    pub place: Place,
+    pub place: FaultTarget,
     /// How long it lasts. For a kill, the time until the restart.
     pub length: Duration,
     /// Its intensity.
-    pub dose: Dose,
+    pub dose: Intensity,
 }
 
 /// What happens in one round.
@@ -71,7 +71,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// Generates the schedule for a kind, seed and round, deterministically.
-    pub fn draw(kind: Kind, seed: u64, round: u64) -> Self {
+    pub fn generate(kind: Kind, seed: u64, round: u64) -> Self {
         // Each kind and round has its own random stream, so adding a kind changes no other
         // schedule.
         let name = kind
@@ -87,10 +87,10 @@ impl Schedule {
             Kind::Mixed => draw::mixed(&mut rng),
             _ => vec![draw::entry(kind, &mut rng)],
         };
-        if round == 0 && kind.rule().is_anywhere {
+        if round == 0 && kind.rule().targets_any_member {
             // However few rounds there are, one of them hits the primary.
             for entry in &mut entries {
-                entry.place = Place::Primary;
+                entry.place = FaultTarget::Primary;
                 entry.length = draw::first_length(kind, &mut rng).unwrap_or(entry.length);
             }
         }
@@ -111,11 +111,11 @@ impl fmt::Display for Schedule {
             let (kind, place) = (entry.kind.name(), entry.place);
             write!(f, " [{at:.2} s {kind}, {place}, {length:.2} s")?;
             match entry.dose {
-                Dose::None => {}
-                Dose::Percent(percent) => write!(f, ", {percent} %")?,
-                Dose::Delay(delay) => write!(f, ", {delay:?} more")?,
-                Dose::Seconds(seconds) => write!(f, ", {seconds:+} s")?,
-                Dose::RatePpm(rate) => write!(f, ", rate {}", f64::from(rate) / 1e6)?,
+                Intensity::None => {}
+                Intensity::Percent(percent) => write!(f, ", {percent} %")?,
+                Intensity::Delay(delay) => write!(f, ", {delay:?} more")?,
+                Intensity::Seconds(seconds) => write!(f, ", {seconds:+} s")?,
+                Intensity::RatePpm(rate) => write!(f, ", rate {}", f64::from(rate) / 1e6)?,
             }
             f.write_str("]")?;
         }
@@ -135,34 +135,34 @@ mod tests {
     use clap::ValueEnum;
 
     #[test]
-    fn a_seed_is_a_schedule() {
+    fn a_seed_determines_the_schedule() {
         for kind in Kind::value_variants() {
             for round in 0..50 {
-                let drawn = Schedule::draw(*kind, 7, round);
-                assert_eq!(drawn, Schedule::draw(*kind, 7, round));
+                let drawn = Schedule::generate(*kind, 7, round);
+                assert_eq!(drawn, Schedule::generate(*kind, 7, round));
                 assert!(!drawn.entries.is_empty(), "{kind:?}");
                 assert!(drawn.entries.is_sorted_by_key(|entry| entry.at));
             }
         }
         let texts: std::collections::BTreeSet<String> = (0..50)
-            .map(|round| Schedule::draw(Kind::Mixed, 7, round).to_string())
+            .map(|round| Schedule::generate(Kind::Mixed, 7, round).to_string())
             .collect();
         assert_eq!(texts.len(), 50, "rounds repeat each other");
     }
 
     #[test]
-    fn every_place_and_mixable_kind_is_drawn() {
+    fn every_target_and_mixable_kind_is_drawn() {
         let drawn: Vec<Entry> = (0..500)
-            .flat_map(|round| Schedule::draw(Kind::Mixed, 1, round).entries)
+            .flat_map(|round| Schedule::generate(Kind::Mixed, 1, round).entries)
             .collect();
         for kind in Kind::MIXABLE {
             assert!(drawn.iter().any(|entry| entry.kind == kind), "{kind:?}");
         }
         for place in [
-            Place::Primary,
-            Place::Replica(1),
-            Place::RaftLeader,
-            Place::Replicas,
+            FaultTarget::Primary,
+            FaultTarget::Replica(1),
+            FaultTarget::RaftLeader,
+            FaultTarget::Replicas,
         ] {
             assert!(drawn.iter().any(|entry| entry.place == place), "{place}");
         }
@@ -172,7 +172,7 @@ mod tests {
     fn every_mixed_round_has_a_switchover_while_another_fault_lasts() {
         for seed in 0..300 {
             for round in 0..3 {
-                let schedule = Schedule::draw(Kind::Mixed, seed, round);
+                let schedule = Schedule::generate(Kind::Mixed, seed, round);
                 let (switchovers, faults): (Vec<&Entry>, Vec<&Entry>) = schedule
                     .entries
                     .iter()
@@ -186,20 +186,23 @@ mod tests {
     #[test]
     fn the_first_round_hits_the_primary() {
         for kind in Kind::value_variants() {
-            let places: Vec<Place> = (0..5)
-                .flat_map(|seed| Schedule::draw(*kind, seed, 0).entries)
+            let places: Vec<FaultTarget> = (0..5)
+                .flat_map(|seed| Schedule::generate(*kind, seed, 0).entries)
                 .map(|entry| entry.place)
                 .collect();
-            let primary = places.iter().all(|place| *place == Place::Primary);
-            assert!(primary || !kind.rule().is_anywhere, "{kind:?}: {places:?}");
+            let primary = places.iter().all(|place| *place == FaultTarget::Primary);
+            assert!(
+                primary || !kind.rule().targets_any_member,
+                "{kind:?}: {places:?}"
+            );
         }
     }
 
     #[test]
-    fn the_first_round_outlasts_what_a_hung_server_is_given() {
+    fn the_first_round_outlasts_the_hang_timeout() {
         for kind in [Kind::PostmasterFrozen, Kind::PostgresFrozen] {
             for seed in 0..20 {
-                let [entry] = Schedule::draw(kind, seed, 0).entries[..] else {
+                let [entry] = Schedule::generate(kind, seed, 0).entries[..] else {
                     panic!("one fault");
                 };
                 assert!(entry.length > Duration::from_secs(11), "{entry:?}");
