@@ -18,17 +18,17 @@ use pgha_data::shadow_directory::{copy_config_files, is_postgres_entry};
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, EntryType, Header};
 
-/// The first entry, with the [`Stop`].
-const FIRST: &str = "pgha-first";
+/// The first entry, with the [`StopPosition`].
+const FIRST_ENTRY: &str = "pgha-first";
 /// The last entry. Without it, a tar archive truncated between two entries would appear complete.
-const LAST: &str = "pgha-last";
+const LAST_ENTRY: &str = "pgha-last";
 /// Longer than the coarsest modification time granularity of any file system.
-const TICK: Duration = Duration::from_secs(5);
+const MTIME_MARGIN: Duration = Duration::from_secs(5);
 
 /// The WAL position at which a standby stopped. Standbys stopped at the same position have the same
 /// rows at the same physical locations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stop {
+pub(crate) struct StopPosition {
     /// The timeline of `checkpoint`.
     pub timeline: TimelineId,
     /// The checkpoint up to which its files are written.
@@ -38,25 +38,25 @@ pub(crate) struct Stop {
 }
 
 /// A standby's files at its stop position, keyed by device and inode.
-pub(crate) struct Before {
-    stop: Stop,
+pub(crate) struct FileInventory {
+    stop: StopPosition,
     files: HashMap<(u64, u64), (PathBuf, SystemTime)>,
 }
 
-impl Before {
+impl FileInventory {
     /// Records the standby's relation files. `pg_upgrade` requires a promotion, after which vacuum
     /// may write; a file changed in that way is archived in full.
-    pub(crate) fn note(copy: &Path, stop: Stop) -> Result<Self, FileError> {
-        let (mut files, latest) = (HashMap::new(), SystemTime::now() - TICK);
-        walk(copy, &mut |name, found| {
+    pub(crate) fn scan(standby_dir: &Path, stop: StopPosition) -> Result<Self, FileError> {
+        let (mut files, latest) = (HashMap::new(), SystemTime::now() - MTIME_MARGIN);
+        walk(standby_dir, &mut |name, found| {
             // PostgreSQL renames other files at any time, and `pg_upgrade` links only these.
             let own = name.file_name().unwrap_or_default().to_string_lossy();
             let is_relation = own.starts_with(|first: char| first.is_ascii_digit());
             if found.is_file() && is_relation && !name.starts_with("pg_wal") {
                 if found.modified()? > latest {
-                    File::open(copy.join(name))?.set_modified(latest)?;
+                    File::open(standby_dir.join(name))?.set_modified(latest)?;
                 }
-                let changed = fs::metadata(copy.join(name))?.modified()?;
+                let changed = fs::metadata(standby_dir.join(name))?.modified()?;
                 files.insert((found.dev(), found.ino()), (name.to_owned(), changed));
             }
             Ok(())
@@ -64,80 +64,85 @@ impl Before {
         Ok(Self { stop, files })
     }
 
-    fn name_of(&self, file: &Metadata) -> Option<&Path> {
+    fn original_name(&self, file: &Metadata) -> Option<&Path> {
         let (name, changed) = self.files.get(&(file.dev(), file.ino()))?;
         (file.modified().ok() == Some(*changed)).then_some(name)
     }
 
     /// Writes the catalog archive of the data directory that `pg_upgrade` created from these files.
     /// PostgreSQL must not have run on it since.
-    pub(crate) fn pack(&self, converted: &Path, parcel: &Path) -> Result<(), FileError> {
-        let mut tar = Builder::new(BufWriter::new(begin(parcel)?));
+    pub(crate) fn pack(&self, converted: &Path, archive: &Path) -> Result<(), FileError> {
+        let mut tar = Builder::new(BufWriter::new(create_empty(archive)?));
         let stop = serde_json::to_vec(&self.stop).map_err(io::Error::from);
-        append(&mut tar, FIRST, &stop.at("write", parcel)?).at("write", parcel)?;
-        walk(converted, &mut |name, found| match self.name_of(found) {
-            Some(former) => tar.append_link(&mut header(EntryType::Link, 0), name, former),
-            None => tar.append_path_with_name(converted.join(name), name),
-        })?;
-        append(&mut tar, LAST, &[]).at("write", parcel)?;
+        append(&mut tar, FIRST_ENTRY, &stop.at("write", archive)?).at("write", archive)?;
+        walk(
+            converted,
+            &mut |name, found| match self.original_name(found) {
+                Some(former) => tar.append_link(&mut header(EntryType::Link, 0), name, former),
+                None => tar.append_path_with_name(converted.join(name), name),
+            },
+        )?;
+        append(&mut tar, LAST_ENTRY, &[]).at("write", archive)?;
         let written = tar.into_inner().and_then(|file| Ok(file.into_inner()?));
-        written.map(drop).at("write", parcel)
+        written.map(drop).at("write", archive)
     }
 }
 
 /// Reads the stop position of the converted standby from the archive.
-pub(crate) fn stop_of(parcel: &Path) -> Result<Stop, FileError> {
+pub(crate) fn read_stop_position(archive: &Path) -> Result<StopPosition, FileError> {
     let read = || {
-        let mut tar = Archive::new(File::open(parcel)?);
-        let first = tar.entries()?.next().ok_or_else(cut)??;
+        let mut tar = Archive::new(File::open(archive)?);
+        let first = tar.entries()?.next().ok_or_else(truncated_error)??;
         Ok::<_, io::Error>(serde_json::from_reader(first)?)
     };
-    read().at("read", parcel)
+    read().at("read", archive)
 }
 
 /// Builds the converted data directory in `new` from the catalog archive and a clone that stopped
 /// at `stop`. `wal` is an empty directory for the WAL, if that is on another disk.
 pub(crate) fn unpack(
-    parcel: &Path,
-    (copy, stop): (&Path, Stop),
+    archive: &Path,
+    (standby_dir, stop): (&Path, StopPosition),
     new: &Path,
     wal: Option<&Path>,
 ) -> Result<(), FileError> {
-    let converted = stop_of(parcel)?;
+    let converted = read_stop_position(archive)?;
     if converted != stop {
         let why = format!(
             "it is of a copy that stopped at {}, and this one stopped at {}",
             converted.end, stop.end
         );
-        return Err(io::Error::other(why)).at("use", parcel);
+        return Err(io::Error::other(why)).at("use", archive);
     }
-    let mut tar = Archive::new(BufReader::new(File::open(parcel).at("open", parcel)?));
+    let mut tar = Archive::new(BufReader::new(File::open(archive).at("open", archive)?));
     let mut directories = vec![new.to_owned()];
     make_directory(new, None).at("create", new)?;
-    for entry in tar.entries().at("read", parcel)?.skip(1) {
-        let mut entry = entry.at("read", parcel)?;
-        let name = inside(&entry.path().at("read", parcel)?).at("read", parcel)?;
-        if name == Path::new(LAST) {
+    for entry in tar.entries().at("read", archive)?.skip(1) {
+        let mut entry = entry.at("read", archive)?;
+        let name =
+            validate_relative_path(&entry.path().at("read", archive)?).at("read", archive)?;
+        if name == Path::new(LAST_ENTRY) {
             directories.iter().try_for_each(|it| sync_directory(it))?;
-            return copy_config_files(copy, new);
+            return copy_config_files(standby_dir, new);
         }
         let path = new.join(&name);
-        let made = match entry.link_name().at("read", parcel)? {
-            Some(former) => inside(&former).and_then(|former| link(&copy.join(former), &path)),
+        let made = match entry.link_name().at("read", archive)? {
+            Some(former) => validate_relative_path(&former)
+                .and_then(|former| link(&standby_dir.join(former), &path)),
             None if entry.header().entry_type().is_dir() => {
                 directories.push(path.clone());
                 // A tablespace keeps the files of both versions in one location.
-                let elsewhere = match name == Path::new("pg_wal") {
+                let link_target = match name == Path::new("pg_wal") {
                     true => wal.map(Path::to_owned),
-                    false => fs::read_link(copy.join(&name)).ok(),
+                    false => fs::read_link(standby_dir.join(&name)).ok(),
                 };
-                make_directory(&path, elsewhere)
+                make_directory(&path, link_target)
             }
             None => write(&mut entry, &path),
         };
         made.at("create", &path)?;
     }
-    Err(cut()).at("read", parcel)
+    Err(truncated_error()).at("read", archive)
 }
 
 /// Visits PostgreSQL's own files in a data directory, each directory before its entries. Follows
@@ -148,11 +153,11 @@ fn walk(
 ) -> Result<(), FileError> {
     let names = names_in(data)?.into_iter();
     let own = names.filter(|name| name != "log" && is_postgres_entry(&name.to_string_lossy()));
-    let mut due: Vec<PathBuf> = own.map(PathBuf::from).collect();
+    let mut pending: Vec<PathBuf> = own.map(PathBuf::from).collect();
     // Visit `PG_VERSION` first: handling the tablespaces of an incomplete data directory depends on
     // it.
-    due.sort_by(|one, other| other.cmp(one));
-    while let Some(name) = due.pop() {
+    pending.sort_by(|one, other| other.cmp(one));
+    while let Some(name) = pending.pop() {
         let path = data.join(&name);
         let found = match fs::metadata(&path) {
             // A running standby renames WAL and statistics files.
@@ -161,7 +166,7 @@ fn walk(
         };
         visit(&name, &found).at("read", &path)?;
         if found.is_dir() {
-            due.extend(names_in(&path)?.iter().map(|entry| name.join(entry)));
+            pending.extend(names_in(&path)?.iter().map(|entry| name.join(entry)));
         }
     }
     Ok(())
@@ -179,11 +184,11 @@ fn append(tar: &mut Builder<impl io::Write>, name: &str, content: &[u8]) -> io::
     tar.append_data(&mut header, name, content)
 }
 
-fn cut() -> io::Error {
+fn truncated_error() -> io::Error {
     io::Error::other("its end is missing")
 }
 
-fn inside(name: &Path) -> io::Result<PathBuf> {
+fn validate_relative_path(name: &Path) -> io::Result<PathBuf> {
     match name
         .components()
         .all(|it| matches!(it, Component::Normal(_)))
@@ -193,17 +198,17 @@ fn inside(name: &Path) -> io::Result<PathBuf> {
     }
 }
 
-fn make_directory(path: &Path, elsewhere: Option<PathBuf>) -> io::Result<()> {
-    match elsewhere {
+fn make_directory(path: &Path, link_target: Option<PathBuf>) -> io::Result<()> {
+    match link_target {
         Some(target) => symlink(target, path),
         None => DirBuilder::new().mode(0o700).create(path),
     }
 }
 
 /// Creates an empty catalog archive file and its parent directory.
-pub(crate) fn begin(parcel: &Path) -> Result<File, FileError> {
-    let made = parcel.parent().map_or(Ok(()), fs::create_dir_all);
-    made.and_then(|()| create(parcel)).at("create", parcel)
+pub(crate) fn create_empty(archive: &Path) -> Result<File, FileError> {
+    let made = archive.parent().map_or(Ok(()), fs::create_dir_all);
+    made.and_then(|()| create(archive)).at("create", archive)
 }
 
 fn create(path: &Path) -> io::Result<File> {
@@ -232,7 +237,7 @@ fn link(former: &Path, path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const STOP: Stop = Stop {
+    const STOP: StopPosition = StopPosition {
         timeline: TimelineId(1),
         checkpoint: Lsn(100),
         end: Lsn(200),
@@ -245,21 +250,21 @@ mod tests {
 
     /// Creates a standby with a tablespace. Each file contains the member's name.
     fn standby(disk: &Path, member: &str) -> PathBuf {
-        let (copy, location) = (disk.join(member), disk.join(format!("fast-{member}")));
+        let (standby_dir, location) = (disk.join(member), disk.join(format!("fast-{member}")));
         for file in ["base/1/10", "base/1/11", "postgresql.conf"] {
-            put(copy.join(file), member);
+            put(standby_dir.join(file), member);
         }
         put(location.join("PG_14/1/12"), member);
-        fs::create_dir(copy.join("pg_tblspc")).unwrap();
-        symlink(location, copy.join("pg_tblspc/7")).unwrap();
-        copy
+        fs::create_dir(standby_dir.join("pg_tblspc")).unwrap();
+        symlink(location, standby_dir.join("pg_tblspc/7")).unwrap();
+        standby_dir
     }
 
     fn packed(disk: &Path) -> PathBuf {
-        let (lead, new) = (standby(disk, "lead"), disk.join("converted"));
-        put(lead.join("base/1/10_fsm"), "lead");
-        let before = Before::note(&lead, STOP).unwrap();
-        put(lead.join("base/1/11"), "vacuumed");
+        let (subscriber, new) = (standby(disk, "lead"), disk.join("converted"));
+        put(subscriber.join("base/1/10_fsm"), "lead");
+        let before = FileInventory::scan(&subscriber, STOP).unwrap();
+        put(subscriber.join("base/1/11"), "vacuumed");
         for file in ["PG_VERSION", "base/5/1259", "pg_wal/1", "postgresql.conf"] {
             put(new.join(file), "new");
         }
@@ -272,7 +277,7 @@ mod tests {
             ("base/1/11", "base/5/21"),
             ("pg_tblspc/7/PG_14/1/12", "pg_tblspc/7/PG_17/5/22"),
         ] {
-            fs::hard_link(lead.join(former), new.join(name)).unwrap();
+            fs::hard_link(subscriber.join(former), new.join(name)).unwrap();
         }
         fs::remove_dir_all(disk.join("fast-lead/PG_14")).unwrap();
         before.pack(&new, &disk.join("parcel")).unwrap();
@@ -280,12 +285,12 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_keeps_its_own_files_but_for_those_that_changed_on_the_lead() {
+    fn standby_reuses_own_files_unless_changed_on_subscriber() {
         let disk = tempfile::tempdir().unwrap();
         let (disk, read) = (disk.path(), |path| fs::read_to_string(path).unwrap());
-        let (parcel, own, new) = (packed(disk), standby(disk, "own"), disk.join("new"));
+        let (archive, own, new) = (packed(disk), standby(disk, "own"), disk.join("new"));
         fs::create_dir(disk.join("wal")).unwrap();
-        unpack(&parcel, (&own, STOP), &new, Some(&disk.join("wal"))).unwrap();
+        unpack(&archive, (&own, STOP), &new, Some(&disk.join("wal"))).unwrap();
         for (file, text) in [
             ("new/base/5/20", "own"),
             ("new/base/5/21", "vacuumed"),
@@ -299,22 +304,24 @@ mod tests {
     }
 
     #[test]
-    fn another_stop_a_missing_table_and_a_cut_parcel_are_refused() {
+    fn rejects_wrong_stop_position_missing_table_and_truncated_archive() {
         let disk = tempfile::tempdir().unwrap();
         let disk = disk.path();
-        let parcel = packed(disk);
-        let refusal = |member: &str, stop, spoil: &dyn Fn(&Path)| {
+        let archive = packed(disk);
+        let refusal = |member: &str, stop, tamper: &dyn Fn(&Path)| {
             let (own, new) = (standby(disk, member), disk.join(format!("new-{member}")));
-            spoil(&own);
-            let refused = unpack(&parcel, (&own, stop), &new, None).unwrap_err();
+            tamper(&own);
+            let refused = unpack(&archive, (&own, stop), &new, None).unwrap_err();
             format!("{refused} {:?}", std::error::Error::source(&refused))
         };
         let end = Lsn(199);
-        assert!(refusal("a", Stop { end, ..STOP }, &|_| ()).contains("this one stopped at"));
+        assert!(
+            refusal("a", StopPosition { end, ..STOP }, &|_| ()).contains("this one stopped at")
+        );
         let lose = |own: &Path| fs::remove_file(own.join("base/1/10")).unwrap();
         assert!(refusal("b", STOP, &lose).contains("base/5/20"));
-        let bytes = fs::read(&parcel).unwrap();
-        let cut = |_: &Path| fs::write(&parcel, &bytes[..bytes.len() - 3 * 512]).unwrap();
+        let bytes = fs::read(&archive).unwrap();
+        let cut = |_: &Path| fs::write(&archive, &bytes[..bytes.len() - 3 * 512]).unwrap();
         assert!(refusal("c", STOP, &cut).contains("its end is missing"));
     }
 }

@@ -6,12 +6,12 @@ use pgha_core::Lsn;
 use pgha_postgres::session::logical::Database;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session, SessionOptions};
 
-use crate::consumers::{Marks, Seen};
-use crate::shadow::Twin;
+use crate::consumers::{ConsumerCache, LsnMap};
+use crate::shadow::Shadow;
 use crate::sql::compare::{Report, SchemaComparison};
-use crate::sql::{self, Consumer, Pairing, RoleNames, Sequences};
-use crate::work_dir::ANSWER_MAX;
-use crate::worker::{Duty, Lasting};
+use crate::sql::{self, Consumer, RoleNames, Sequences, ServerPair};
+use crate::work_dir::QUERY_TIMEOUT;
+use crate::worker::{Fatal, Worker};
 
 /// Limits the load and the memory of a comparison of many databases.
 const DATABASES_AT_ONCE: usize = 4;
@@ -19,40 +19,43 @@ const DATABASES_AT_ONCE: usize = 4;
 /// Copies what logical replication does not from this member's own PostgreSQL to the shadow
 /// instance. That PostgreSQL has the primary's WAL and still answers after the primary has stopped.
 /// The sessions stay open so that clients do not wait for new ones during cutover.
-pub(crate) struct Carrier {
-    pairs: Vec<Pair>,
-    pairing: Pairing,
+pub(crate) struct CatalogSync {
+    pairs: Vec<SessionPair>,
+    pairing: ServerPair,
     /// The last seen role names of this member and of the shadow instance.
     roles: (RoleNames, RoleNames),
 }
 
 /// The sessions with one database on both instances.
-pub(crate) struct Pair {
+pub(crate) struct SessionPair {
     pub(crate) own: Session,
-    pub(crate) twin: Session,
+    pub(crate) shadow: Session,
     database: Database,
     schema: SchemaComparison,
     sequences: Sequences,
 }
 
-impl Carrier {
+impl CatalogSync {
     pub(crate) async fn open(
-        duty: &Duty<'_>,
-        (twin, primary): (&Twin, &SessionOptions),
+        worker: &Worker<'_>,
+        (shadow, primary): (&Shadow, &SessionOptions),
         databases: &[Database],
     ) -> anyhow::Result<Self> {
-        let (own, twin) = (duty.site.own_session().await?, twin.session().await?);
-        let (mut pairs, pairing) = (Vec::new(), duty.site.pairing(duty.upgrade.other));
+        let (own, shadow) = (
+            worker.work_dir.own_session().await?,
+            shadow.session().await?,
+        );
+        let (mut pairs, pairing) = (Vec::new(), worker.work_dir.pairing(worker.upgrade.other));
         let newer = Some(primary).filter(|it| it.major == pairing.newest);
         for database @ Database { name, .. } in databases {
-            let twin = twin.visit(name, ANSWER_MAX).await?;
+            let shadow = shadow.visit(name, QUERY_TIMEOUT).await?;
             // The shadow's publication serves the rollback path, and may need other options under
             // this version.
-            sql::publish::publish_all(&twin, &drop).await?;
-            pairs.push(Pair {
-                own: own.visit(name, ANSWER_MAX).await?,
-                sequences: Sequences::of(&twin).await?,
-                twin,
+            sql::publish::publish_all(&shadow, &drop).await?;
+            pairs.push(SessionPair {
+                own: own.visit(name, QUERY_TIMEOUT).await?,
+                sequences: Sequences::list(&shadow).await?,
+                shadow,
                 database: database.clone(),
                 schema: SchemaComparison::new(pairing.dialect).with_newer_source(newer.cloned()),
             });
@@ -64,11 +67,11 @@ impl Carrier {
         })
     }
 
-    pub(crate) async fn take_changes(&self, takes: bool) -> anyhow::Result<()> {
+    pub(crate) async fn set_subscriptions_enabled(&self, enabled: bool) -> anyhow::Result<()> {
         try_join_all(
             self.pairs
                 .iter()
-                .map(|pair| sql::subscribe::take_changes(&pair.twin, takes)),
+                .map(|pair| sql::subscribe::set_subscription_enabled(&pair.shadow, enabled)),
         )
         .await?;
         Ok(())
@@ -81,87 +84,87 @@ impl Carrier {
             .collect()
     }
 
-    pub(crate) async fn visit_twin(&self, database: &str) -> anyhow::Result<Session> {
-        Ok(self.first()?.twin.visit(database, ANSWER_MAX).await?)
+    pub(crate) async fn connect_shadow(&self, database: &str) -> anyhow::Result<Session> {
+        Ok(self.first()?.shadow.visit(database, QUERY_TIMEOUT).await?)
     }
 
-    pub(crate) fn first(&self) -> anyhow::Result<&Pair> {
+    pub(crate) fn first(&self) -> anyhow::Result<&SessionPair> {
         self.pairs.first().context("no database admits sessions")
     }
 
     /// Reopens the sessions that a restart or a recovery conflict has terminated.
-    pub(crate) async fn reopen(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
+    pub(crate) async fn reopen(&mut self, worker: &Worker<'_>) -> anyhow::Result<()> {
         if self.pairs.iter().any(|pair| pair.own.is_closed()) {
-            let own = duty.site.own_session().await?;
+            let own = worker.work_dir.own_session().await?;
             let closed = self.pairs.iter_mut().filter(|pair| pair.own.is_closed());
             let reopened = try_join_all(closed.map(|pair| pair.reopen(&own))).await;
             if reopened.is_err() {
                 // Report a dropped database as a fatal error rather than as a failed session.
-                self.carry_globals(duty, &own).await?;
+                self.sync_globals(worker, &own).await?;
             }
             reopened?;
         }
         Ok(())
     }
 
-    async fn carry_globals(&self, duty: &Duty<'_>, own: &Session) -> anyhow::Result<Report> {
-        let (twin, pairing) = (&self.first()?.twin, &self.pairing);
+    async fn sync_globals(&self, worker: &Worker<'_>, own: &Session) -> anyhow::Result<Report> {
+        let (shadow, pairing) = (&self.first()?.shadow, &self.pairing);
         let (wanted, found) = tokio::try_join!(
             sql::globals::globals(own, pairing),
-            sql::globals::globals(twin, pairing)
+            sql::globals::globals(shadow, pairing)
         )?;
         if let Some(what) = wanted.structural_change(&found) {
-            bail!(Lasting(format!(
+            bail!(Fatal(format!(
                 "{what}: PostgreSQL {} cannot follow that",
-                duty.upgrade.other
+                worker.upgrade.other
             )));
         }
-        Ok(sql::globals::sync_globals(twin, (&wanted, found), pairing).await?)
+        Ok(sql::globals::sync_globals(shadow, (&wanted, found), pairing).await?)
     }
 
     /// Syncs roles, and reports those that still differ. Fails if the shadow instance lacks
     /// something permanently.
-    pub(crate) async fn carry_shared(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
-        self.reopen(duty).await?;
-        let uncarried = try_join_all(
+    pub(crate) async fn sync_roles(&mut self, worker: &Worker<'_>) -> anyhow::Result<Report> {
+        self.reopen(worker).await?;
+        let unsupported = try_join_all(
             self.pairs
                 .iter()
-                .map(|pair| sql::obstacles::uncarried(&pair.own)),
+                .map(|pair| sql::obstacles::unreplicated_objects(&pair.own)),
         )
         .await?;
-        if let Some(what) = uncarried.into_iter().flatten().next() {
-            bail!(Lasting(what));
+        if let Some(what) = unsupported.into_iter().flatten().next() {
+            bail!(Fatal(what));
         }
         let own = sql::globals::role_names(&self.first()?.own).await?;
-        let twin = sql::globals::rename_roles(&self.first()?.twin, &own).await?;
+        let shadow = sql::globals::rename_roles(&self.first()?.shadow, &own).await?;
         // A rename changes the names of owners without changing any row in a database's catalogs.
         if own
             .renamed(&self.roles.0)
-            .chain(twin.renamed(&self.roles.1))
+            .chain(shadow.renamed(&self.roles.1))
             .next()
             .is_some()
         {
             self.pairs.iter_mut().for_each(|pair| pair.schema.reset());
         }
-        self.roles = (own, twin);
-        self.carry_globals(duty, &self.first()?.own).await
+        self.roles = (own, shadow);
+        self.sync_globals(worker, &self.first()?.own).await
     }
 
     /// Syncs roles, and compares the catalogs of the replicated databases.
-    pub(crate) async fn compare_catalogs(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
-        match self.compare_once(duty).await? {
+    pub(crate) async fn compare_catalogs(&mut self, worker: &Worker<'_>) -> anyhow::Result<Report> {
+        match self.compare_once(worker).await? {
             report if report.is_equal() => Ok(report),
             // A role may have been renamed meanwhile.
-            _ => self.compare_once(duty).await,
+            _ => self.compare_once(worker).await,
         }
     }
 
-    async fn compare_once(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
-        let mut report = self.carry_shared(duty).await?;
+    async fn compare_once(&mut self, worker: &Worker<'_>) -> anyhow::Result<Report> {
+        let mut report = self.sync_roles(worker).await?;
         for pairs in self.pairs.chunks_mut(DATABASES_AT_ONCE) {
             let each = pairs
                 .iter_mut()
-                .map(|pair| pair.schema.run(&pair.own, &pair.twin));
+                .map(|pair| pair.schema.run(&pair.own, &pair.shadow));
             for (differences, pair) in try_join_all(each).await?.iter().zip(pairs) {
                 report.add_schema(&pair.database.name, pair.schema.objects(), differences);
             }
@@ -178,8 +181,8 @@ impl Carrier {
             let mut schema = SchemaComparison::new(self.pairing.dialect);
             let differences = schema
                 .run(
-                    &own.visit(&name, ANSWER_MAX).await?,
-                    &self.visit_twin(&name).await?,
+                    &own.visit(&name, QUERY_TIMEOUT).await?,
+                    &self.connect_shadow(&name).await?,
                 )
                 .await?;
             report.add_schema(&name, schema.objects(), &differences);
@@ -188,47 +191,50 @@ impl Carrier {
     }
 
     /// Syncs roles and sequences for a cutover. A difference in the catalogs revokes the verdict.
-    pub(crate) async fn carry_all(&mut self, duty: &Duty<'_>) -> anyhow::Result<Report> {
-        let report = self.compare_catalogs(duty).await?;
+    pub(crate) async fn sync_for_cutover(&mut self, worker: &Worker<'_>) -> anyhow::Result<Report> {
+        let report = self.compare_catalogs(worker).await?;
         if report.is_equal() {
             let each = self
                 .pairs
                 .iter()
-                .map(|pair| pair.sequences.carry(&pair.own, &pair.twin));
+                .map(|pair| pair.sequences.copy_values(&pair.own, &pair.shadow));
             try_join_all(each).await?;
-        } else if let Some(request) = duty.site.state().upgrade.and_then(|it| it.comparison) {
-            duty.set_verdict(request, false, &report.summary());
+        } else if let Some(request) = worker.work_dir.state().upgrade.and_then(|it| it.comparison) {
+            worker.set_verdict(request, false, &report.summary());
         }
         Ok(report)
     }
 
     /// Advances the users' slots on the shadow instance. Returns a slot whose consumer still needs
     /// changes that the shadow cannot provide.
-    pub(crate) async fn carry_consumers(
+    pub(crate) async fn sync_consumer_slots(
         &self,
-        marks: &mut Marks,
-        seen: &Seen,
+        lsn_map: &mut LsnMap,
+        consumers: &ConsumerCache,
         primary: &Session,
     ) -> anyhow::Result<Option<String>> {
         let mut awaited = None;
-        for (consumer, to) in marks.note(seen, primary, &self.first()?.twin).await? {
+        for (consumer, to) in lsn_map
+            .sample(consumers, primary, &self.first()?.shadow)
+            .await?
+        {
             match to {
-                Some(to) => self.move_slot(&consumer, to).await?,
+                Some(to) => self.advance_slot(&consumer, to).await?,
                 None => awaited = Some(consumer.slot),
             }
         }
         Ok(awaited)
     }
 
-    pub(crate) async fn move_slot(&self, consumer: &Consumer, to: Lsn) -> anyhow::Result<()> {
+    pub(crate) async fn advance_slot(&self, consumer: &Consumer, to: Lsn) -> anyhow::Result<()> {
         let pair = self
             .pairs
             .iter()
-            .find(|pair| pair.twin.database() == consumer.database());
-        Ok(sql::consumers::move_slot(
+            .find(|pair| pair.shadow.database() == consumer.database());
+        Ok(sql::consumers::advance_consumer_slot(
             &pair
                 .context("a slot is in a database that is not replicated")?
-                .twin,
+                .shadow,
             consumer,
             to,
         )
@@ -236,19 +242,28 @@ impl Carrier {
     }
 
     /// Does in advance the work that would keep clients waiting during cutover.
-    pub(crate) async fn prepare(&mut self, duty: &Duty<'_>) -> anyhow::Result<()> {
-        self.carry_all(duty).await?;
+    pub(crate) async fn prepare_cutover(&mut self, worker: &Worker<'_>) -> anyhow::Result<()> {
+        self.sync_for_cutover(worker).await?;
         // The rollback path has to be complete before the first client writes.
-        for pair in self.pairs.iter().filter(|_| duty.upgrade.former.is_none()) {
-            sql::publish::make_feed(&pair.twin, &pair.database, duty.upgrade.serves).await?;
+        for pair in self
+            .pairs
+            .iter()
+            .filter(|_| worker.upgrade.former.is_none())
+        {
+            sql::publish::ensure_publisher_slot(
+                &pair.shadow,
+                &pair.database,
+                worker.upgrade.serves,
+            )
+            .await?;
         }
-        Ok(self.first()?.twin.checkpoint(CHECKPOINT_TIMEOUT).await?)
+        Ok(self.first()?.shadow.checkpoint(CHECKPOINT_TIMEOUT).await?)
     }
 }
 
-impl Pair {
+impl SessionPair {
     async fn reopen(&mut self, own: &Session) -> anyhow::Result<()> {
-        self.own = own.visit(&self.database.name, ANSWER_MAX).await?;
+        self.own = own.visit(&self.database.name, QUERY_TIMEOUT).await?;
         Ok(())
     }
 }

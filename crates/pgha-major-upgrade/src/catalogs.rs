@@ -3,21 +3,21 @@
 use pgha_postgres::Session;
 
 use crate::sql::compare::{Report, Schema, SchemaComparison};
-use crate::sql::{self, Globals, Pairing};
-use crate::work_dir::ANSWER_MAX;
+use crate::sql::{self, Globals, ServerPair};
+use crate::work_dir::QUERY_TIMEOUT;
 
 pub(crate) struct SavedCatalogs {
-    pairing: Pairing,
+    pairing: ServerPair,
     globals: Globals,
     schemas: Vec<(String, Schema)>,
 }
 
 impl SavedCatalogs {
-    pub(crate) async fn read(copy: &Session, pairing: Pairing) -> anyhow::Result<Self> {
+    pub(crate) async fn read(copy: &Session, pairing: ServerPair) -> anyhow::Result<Self> {
         let (comparison, mut schemas) = (SchemaComparison::new(pairing.dialect), Vec::new());
         for database in copy.databases().await? {
             let schema = comparison
-                .read(&copy.visit(&database.name, ANSWER_MAX).await?)
+                .read(&copy.visit(&database.name, QUERY_TIMEOUT).await?)
                 .await?;
             schemas.push((database.name, schema));
         }
@@ -30,16 +30,16 @@ impl SavedCatalogs {
 
     /// Compares the catalogs, after restoring the global objects that `pg_upgrade` has changed,
     /// such as the spelling of a `search_path`.
-    pub(crate) async fn compare(&self, twin: &Session) -> anyhow::Result<Report> {
+    pub(crate) async fn compare(&self, shadow: &Session) -> anyhow::Result<Report> {
         let (comparison, found) = (
             SchemaComparison::new(self.pairing.dialect),
-            sql::globals::globals(twin, &self.pairing).await?,
+            sql::globals::globals(shadow, &self.pairing).await?,
         );
         let mut report =
-            sql::globals::sync_globals(twin, (&self.globals, found), &self.pairing).await?;
+            sql::globals::sync_globals(shadow, (&self.globals, found), &self.pairing).await?;
         for (name, schema) in &self.schemas {
             let (objects, differences) = comparison
-                .run_against(schema, &twin.visit(name, ANSWER_MAX).await?)
+                .run_against(schema, &shadow.visit(name, QUERY_TIMEOUT).await?)
                 .await?;
             report.add_schema(name, objects, &differences);
         }

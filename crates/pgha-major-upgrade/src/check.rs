@@ -17,11 +17,11 @@ use tokio::time::Instant;
 use crate::policy::{backrest_obstacle, needed_parameters};
 use crate::shadow;
 use crate::sql::{self, Prevents, STATISTICS_DELAY};
-use crate::work_dir::{ANSWER_MAX, Site, place, task};
+use crate::work_dir::{QUERY_TIMEOUT, WorkDir, shadow_location, task};
 
 /// Locks the shadow instance's directories, unless they are in use or may hold data that is still
 /// needed.
-pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
+pub(crate) async fn acquire_work_dir(node: &Arc<Node>) -> anyhow::Result<WorkDir<'_>> {
     ensure!(node.server.is_some(), "a witness has no data");
     let joined = node.joined().context("it is no member yet")?;
     let state = || joined.raft.state().borrow().state.clone();
@@ -31,57 +31,63 @@ pub(crate) async fn free_site(node: &Arc<Node>) -> anyhow::Result<Site<'_>> {
     );
     // Wait briefly, in case the member is only restarting.
     let is_ready = || task(joined, &state()) == ShadowTask::Remove && node.is_serving();
-    let until = Instant::now() + ANSWER_MAX;
-    let site = loop {
+    let until = Instant::now() + QUERY_TIMEOUT;
+    let work_dir = loop {
         let is_late = Instant::now() > until;
         ensure!(
             !is_late || is_ready(),
             "it neither serves nor streams: see `pgha-ctl status`"
         );
-        match Site::reserve(node).filter(|_| is_ready()) {
-            Some(site) => break site,
+        match WorkDir::try_lock(node).filter(|_| is_ready()) {
+            Some(work_dir) => break work_dir,
             None => ensure!(
                 !is_late,
                 "another check or rehearsal runs there: wait for its end"
             ),
         }
-        tokio::time::sleep(crate::SOON).await;
+        tokio::time::sleep(crate::ACTIVE_POLL_INTERVAL).await;
     };
-    site.clear().await?;
-    Ok(site)
+    work_dir.clear().await?;
+    Ok(work_dir)
 }
 
 /// The binaries of the new version.
-pub(crate) fn programs(site: &Site<'_>, major: u32) -> anyhow::Result<Installation> {
-    let own = site.server.installation().version.major;
+pub(crate) fn target_binaries(work_dir: &WorkDir<'_>, major: u32) -> anyhow::Result<Installation> {
+    let own = work_dir.server.installation().version.major;
     ensure!(
         major > own,
         "it runs PostgreSQL {own}: name a later version by --to"
     );
-    let programs = site.programs(major)?;
+    let binaries = work_dir.binaries(major)?;
     for name in ["pg_upgrade", "pg_dump", "pg_restore"] {
-        let (directory, is_there) = (programs.bin_dir.display(), programs.binary(name).exists());
+        let (directory, exists) = (binaries.bin_dir.display(), binaries.binary(name).exists());
         ensure!(
-            is_there,
+            exists,
             "{directory} lacks {name}: install all programs of PostgreSQL {major}"
         );
     }
-    Ok(programs)
+    Ok(binaries)
 }
 
 /// Fails unless there is free space for a clone of the data, plus 10% for its WAL. Returns the size
 /// of the data.
-pub(crate) async fn fits(site: &Site<'_>, own: &Session) -> anyhow::Result<u64> {
-    let bytes = own.data_bytes(ANSWER_MAX * 6).await?;
-    let (needed, around) = (
+pub(crate) async fn ensure_space_for_clone(
+    work_dir: &WorkDir<'_>,
+    own: &Session,
+) -> anyhow::Result<u64> {
+    let bytes = own.data_bytes(QUERY_TIMEOUT * 6).await?;
+    let (needed, parent) = (
         bytes + bytes / 10,
-        site.data_dir().parent().unwrap_or_else(|| site.data_dir()),
+        work_dir
+            .data_dir()
+            .parent()
+            .unwrap_or_else(|| work_dir.data_dir()),
     );
-    if let Some(left) = room(around).filter(|left| *left < needed) {
+    if let Some(left) = room(parent).filter(|left| *left < needed) {
         let (left, needed) = (human_bytes(left), human_bytes(needed));
         bail!(
             "the data is copied, which takes {needed}, and {left} are free in {}: make room",
-            around.display()
+            parent.display()
         );
     }
     Ok(bytes)
@@ -97,10 +103,10 @@ pub(crate) async fn check(node: &Arc<Node>, major: u32) -> v1::VersionCheck {
             .map_or(0, |server| server.installation().version.major),
         ..v1::VersionCheck::default()
     };
-    let checked = match free_site(node).await {
-        Ok(site) => {
-            let checked = examine(&site, major, &mut found).await;
-            checked.and(site.clear().await)
+    let checked = match acquire_work_dir(node).await {
+        Ok(work_dir) => {
+            let checked = examine(&work_dir, major, &mut found).await;
+            checked.and(work_dir.clear().await)
         }
         Err(error) => Err(error),
     };
@@ -110,20 +116,24 @@ pub(crate) async fn check(node: &Arc<Node>, major: u32) -> v1::VersionCheck {
     found
 }
 
-async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> anyhow::Result<()> {
-    let (server, state) = (site.server, site.state());
-    let own = site.own_session().await?;
+async fn examine(
+    work_dir: &WorkDir<'_>,
+    major: u32,
+    found: &mut v1::VersionCheck,
+) -> anyhow::Result<()> {
+    let (server, state) = (work_dir.server, work_dir.state());
+    let own = work_dir.own_session().await?;
     if state
         .primary()
         .is_some_and(|record| record.node == server.config.name)
     {
-        of_primary(site, &own, found).await?;
+        check_primary(work_dir, &own, found).await?;
     }
-    let to = programs(site, major)?;
-    if site.node.access.is_open() && state.data_members().count() > 1 {
+    let to = target_binaries(work_dir, major)?;
+    if work_dir.node.access.is_open() && state.data_members().count() > 1 {
         found.obstacles.push("members reach each other's twins only where the cluster has a secret: see docs/security.md".to_owned());
     }
-    let data_dir = site.data_dir();
+    let data_dir = work_dir.data_dir();
     let is_mounted = is_mount_point(data_dir);
     ensure!(
         !is_mounted,
@@ -134,20 +144,20 @@ async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> a
         "its file system cannot exchange two directories, as ext4, XFS, Btrfs and ZFS 2.2 can",
     )?;
     found.obstacles.extend(
-        fits(site, &own)
+        ensure_space_for_clone(work_dir, &own)
             .await
             .err()
             .map(|error| format!("{error:#}")),
     );
     if server.config.backup.is_some() {
-        found.obstacles.extend(of_backups(major).await);
+        found.obstacles.extend(backup_obstacle(major).await);
     }
-    let (from, place, origin) = (
+    let (from, location, origin) = (
         server.installation(),
-        place(server),
-        shadow::convert::origin(&own).await?,
+        shadow_location(server),
+        shadow::convert::initdb_params(&own).await?,
     );
-    let conversion = site.conversion((&from, &to), &place, &origin);
+    let conversion = work_dir.conversion((&from, &to), &location, &origin);
     found.obstacles.extend(
         conversion
             .check(server.config.postgres.listen.port())
@@ -156,8 +166,8 @@ async fn examine(site: &Site<'_>, major: u32, found: &mut v1::VersionCheck) -> a
     Ok(())
 }
 
-pub(crate) async fn of_primary(
-    site: &Site<'_>,
+pub(crate) async fn check_primary(
+    work_dir: &WorkDir<'_>,
     own: &Session,
     found: &mut v1::VersionCheck,
 ) -> anyhow::Result<()> {
@@ -170,16 +180,16 @@ pub(crate) async fn of_primary(
     }
     let deadline = Instant::now() + STATISTICS_DELAY;
     for database in own.databases().await? {
-        let there = own.visit(&database.name, ANSWER_MAX).await?;
+        let session = own.visit(&database.name, QUERY_TIMEOUT).await?;
         found
             .obstacles_of_replication
-            .extend(sql::identity::keyless_without_statistics(&there, deadline).await?);
+            .extend(sql::identity::keyless_without_statistics(&session, deadline).await?);
         found
             .warnings_of_replication
-            .extend(sql::obstacles::warnings_here(&there).await?);
+            .extend(sql::obstacles::database_warnings(&session).await?);
         found
             .warnings
-            .extend(sql::obstacles::losses_here(&there).await?);
+            .extend(sql::obstacles::database_losses(&session).await?);
     }
     for consumer in sql::consumers::consumers(own).await? {
         let slot = consumer.slot;
@@ -188,26 +198,27 @@ pub(crate) async fn of_primary(
         ));
     }
     found.warnings.extend(
-        sql::obstacles::foreign_standbys(own, &site.server.config.postgres.replication_user)
+        sql::obstacles::foreign_standbys(own, &work_dir.server.config.postgres.replication_user)
             .await?,
     );
-    found.needs = needed_settings(site, own).await?;
+    found.needs = needed_settings(work_dir, own).await?;
     Ok(())
 }
 
 async fn needed_settings(
-    site: &Site<'_>,
+    work_dir: &WorkDir<'_>,
     primary: &Session,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    let (level, slots) = sql::limits::level_and_slots(primary).await?;
+    let (level, slots) = sql::limits::wal_level_and_slot_count(primary).await?;
     // One slot for each database, and two for the comparison. The next primary briefly also has the
     // slots of the other shadow instances.
-    let more =
-        sql::replicated_databases(primary).await?.len() + site.state().data_members().count() + 1;
+    let more = sql::replicated_databases(primary).await?.len()
+        + work_dir.state().data_members().count()
+        + 1;
     let needed = needed_parameters(
         &level,
         slots + u32::try_from(more)?,
-        &sql::limits::limits_in_force(primary).await?,
+        &sql::limits::current_limits(primary).await?,
     );
     let settings = needed
         .into_iter()
@@ -215,7 +226,7 @@ async fn needed_settings(
     Ok(settings.collect())
 }
 
-async fn of_backups(major: u32) -> Option<String> {
+async fn backup_obstacle(major: u32) -> Option<String> {
     let mut command = tokio::process::Command::new(pgha_pgbackrest::find_program()?);
     let output = command.arg("version").output().await.ok()?;
     backrest_obstacle(&String::from_utf8_lossy(&output.stdout), major)

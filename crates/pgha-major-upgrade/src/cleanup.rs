@@ -11,47 +11,49 @@ use pgha_postgres::session::logical::is_own_slot;
 use tokio::time::sleep;
 
 use crate::sql;
-use crate::work_dir::Site;
+use crate::work_dir::WorkDir;
 
 /// The cleanup state. PostgreSQL is also checked once per epoch, because a failover or restore may
 /// revive removed objects.
 #[derive(Default)]
-pub(crate) struct Tidy {
+pub(crate) struct Cleanup {
     /// The epoch and the ending upgrade for which cleanup is complete.
     done: Option<(Epoch, Option<u64>)>,
     /// The epoch in which cleanup has already yielded to held clients.
     waited: Option<Epoch>,
     /// The last error, so that it is logged only once.
-    said: String,
+    last_error: String,
 }
 
-impl Tidy {
+impl Cleanup {
     /// Runs the cleanup. Returns true if nothing is left to do.
-    pub(crate) async fn run(&mut self, site: &Site<'_>, state: &ClusterState) -> bool {
-        let say = |state_of_twin, text: String| {
+    pub(crate) async fn run(&mut self, work_dir: &WorkDir<'_>, state: &ClusterState) -> bool {
+        let send_report = |state_of_shadow, text: String| {
             let report = state.upgrade.as_ref().map(|upgrade| ShadowReport {
                 index: upgrade.index,
-                state: state_of_twin,
+                state: state_of_shadow,
                 system_identifier: None,
                 verdict: None,
                 text: single_line(&text),
             });
-            site.node.send(Event::Twin(report));
+            work_dir.node.send(Event::Twin(report));
         };
         match self
-            .remove(site, state, &|text| say(ShadowState::Building, text))
+            .remove(work_dir, state, &|text| {
+                send_report(ShadowState::Building, text)
+            })
             .await
         {
             Ok(is_done) => is_done
-                .then(|| say(ShadowState::Gone, String::new()))
+                .then(|| send_report(ShadowState::Gone, String::new()))
                 .is_some(),
             Err(error) => {
                 let text = format!("it cannot tidy up: {error:#}");
-                if state.upgrade.is_some() && text != self.said {
+                if state.upgrade.is_some() && text != self.last_error {
                     tracing::warn!("what a change of version has left stays: {error:#}");
                 }
-                self.said.clone_from(&text);
-                say(ShadowState::Building, text);
+                self.last_error.clone_from(&text);
+                send_report(ShadowState::Building, text);
                 false
             }
         }
@@ -59,42 +61,44 @@ impl Tidy {
 
     async fn remove(
         &mut self,
-        site: &Site<'_>,
+        work_dir: &WorkDir<'_>,
         state: &ClusterState,
-        say: &(dyn Fn(String) + Sync),
+        on_progress: &(dyn Fn(String) + Sync),
     ) -> anyhow::Result<bool> {
         // Free disk space first: a primary with a full disk could not do the writes below.
-        site.clear().await?;
-        let ends = state.upgrade.as_ref();
+        work_dir.clear().await?;
+        let ending = state.upgrade.as_ref();
         // The Raft leader has yet to end an upgrade that keeps no rollback path.
-        if ends.is_some_and(|upgrade| upgrade.is_live()) {
+        if ending.is_some_and(|upgrade| upgrade.is_live()) {
             return Ok(false);
         }
-        let now = Some((state.epoch, ends.map(|upgrade| upgrade.index)));
-        let report = site.joined.published.borrow().report.clone();
+        let now = Some((state.epoch, ending.map(|upgrade| upgrade.index)));
+        let report = work_dir.joined.published.borrow().report.clone();
         match report.map(|report| (report.gate_open, report.state)) {
             _ if self.done == now => {}
             Some((Some(epoch), _)) if epoch == state.epoch => {
                 if self.waited.replace(epoch) != Some(epoch) {
                     sleep(CLIENTS_FIRST).await;
                 }
-                let newest = site.state();
+                let newest = work_dir.state();
                 if newest.epoch != epoch || newest.upgrade != state.upgrade {
                     return Ok(false);
                 }
-                let session = site.own_session().await?;
-                if ends.is_some() || sql::publish::is_fed(&session).await? {
-                    sql::publish::remove_feeds(&session, say).await?;
+                let session = work_dir.own_session().await?;
+                if ending.is_some() || sql::publish::has_schema_guard(&session).await? {
+                    sql::publish::remove_upgrade_objects(&session, on_progress).await?;
                 }
                 // An in-place upgrade had time for rough statistics only.
-                if ends.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other) {
-                    say("it gathers statistics for the planner".to_owned());
+                if ending.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other)
+                {
+                    on_progress("it gathers statistics for the planner".to_owned());
                     sql::subscribe::analyze_all(&session, None).await?;
                 }
             }
             // This member may have been the primary, and its slots would retain WAL permanently.
             Some((_, MemberState::Streaming)) => {
-                sql::publish::drop_slots_that(&site.own_session().await?, is_own_slot).await?;
+                sql::publish::drop_slots_matching(&work_dir.own_session().await?, is_own_slot)
+                    .await?;
             }
             _ => return Ok(false),
         }

@@ -14,74 +14,80 @@ use pgha_core::major_upgrade::ShadowState;
 use pgha_postgres::Session;
 
 use crate::sql::{self, Consumer};
-use crate::tunnel::Door;
-use crate::worker::{Duty, Lasting};
+use crate::tunnel::Tunnel;
+use crate::worker::{Fatal, Worker};
 
 /// If a consumer lags by more samples, its slot advances in larger steps.
-const MARKS_MAX: usize = 10_000;
+const LSN_PAIRS_MAX: usize = 10_000;
 /// The primary waits longer than this between the consumers' last confirmation and its shutdown.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The consumers as last read from the primary.
 #[derive(Default)]
-pub(crate) struct Seen(Mutex<Vec<Consumer>>);
+pub(crate) struct ConsumerCache(Mutex<Vec<Consumer>>);
 
-impl Seen {
+impl ConsumerCache {
     pub(crate) fn get(&self) -> Vec<Consumer> {
         self.0.lock().clone()
     }
 
-    async fn look(&self, primary: &Session) -> anyhow::Result<Vec<Consumer>> {
+    async fn refresh(&self, primary: &Session) -> anyhow::Result<Vec<Consumer>> {
         let found = sql::consumers::consumers(primary).await?;
         self.0.lock().clone_from(&found);
         Ok(found)
     }
 
     /// Polls frequently while the primary may stop, because its slots cannot be read afterwards.
-    pub(crate) async fn keep_looking(
+    pub(crate) async fn poll_during_cutover(
         &self,
-        duty: &Duty<'_>,
-        door: &Door,
+        worker: &Worker<'_>,
+        tunnel: &Tunnel,
     ) -> std::convert::Infallible {
         loop {
-            duty.until(|state| state.cutover_in_progress().map(drop))
+            worker
+                .wait_for(|state| state.cutover_in_progress().map(drop))
                 .await;
-            if let Ok(primary) = door.session().await {
-                while duty.site.state().cutover_in_progress().is_some() {
-                    let is_due = matches!(duty.state(), ShadowState::Ready(_));
+            if let Ok(primary) = tunnel.session().await {
+                while worker.work_dir.state().cutover_in_progress().is_some() {
+                    let is_due = matches!(worker.state(), ShadowState::Ready(_));
                     let none = self.get().is_empty();
-                    if is_due && self.look(&primary).await.is_err() {
+                    if is_due && self.refresh(&primary).await.is_err() {
                         break;
                     }
-                    tokio::time::sleep(if none { LOOK * 20 } else { LOOK }).await;
+                    tokio::time::sleep(if none {
+                        POLL_INTERVAL * 20
+                    } else {
+                        POLL_INTERVAL
+                    })
+                    .await;
                 }
             }
-            tokio::time::sleep(LOOK * 20).await;
+            tokio::time::sleep(POLL_INTERVAL * 20).await;
         }
     }
 }
 
 /// Maps WAL positions of the primary to those of the shadow instance.
 #[derive(Default)]
-pub(crate) struct Marks {
+pub(crate) struct LsnMap {
     /// Every commit before the second LSN on the shadow is before the first LSN on the primary.
     pairs: VecDeque<(Lsn, Lsn)>,
     /// The position to which each slot of the shadow may advance.
     reached: BTreeMap<String, Lsn>,
 }
 
-impl Marks {
+impl LsnMap {
     /// Records a new pair of positions. Returns each consumer with the target for its slot on the
     /// shadow, or `None` until it has confirmed the changes that predate the shadow.
-    pub(crate) async fn note(
+    pub(crate) async fn sample(
         &mut self,
-        seen: &Seen,
+        cache: &ConsumerCache,
         primary: &Session,
-        twin: &Session,
+        shadow: &Session,
     ) -> anyhow::Result<Vec<(Consumer, Option<Lsn>)>> {
-        let found = seen.look(primary).await?;
-        has_slots(&found, twin).await?;
-        let own = twin.position().await?;
+        let found = cache.refresh(primary).await?;
+        reconcile_slots(&found, shadow).await?;
+        let own = shadow.position().await?;
         let pair = (primary.position().await?, own);
         let confirmed: Vec<_> = found
             .iter()
@@ -94,7 +100,7 @@ impl Marks {
     /// Adds a pair. Returns each slot's position on the shadow, based on what its consumer has
     /// confirmed to the primary.
     fn advance(&mut self, pair: (Lsn, Lsn), confirmed: &[(&str, Lsn)]) -> Vec<Option<Lsn>> {
-        if self.pairs.len() >= MARKS_MAX {
+        if self.pairs.len() >= LSN_PAIRS_MAX {
             self.pairs.pop_back();
         }
         self.pairs.push_back(pair);
@@ -114,17 +120,20 @@ impl Marks {
 
 /// Fails if the shadow lacks a slot of these consumers, and drops slots that the primary no longer
 /// has.
-pub(crate) async fn has_slots(consumers: &[Consumer], twin: &Session) -> anyhow::Result<()> {
-    let own = sql::consumers::consumers(twin).await?;
+pub(crate) async fn reconcile_slots(
+    consumers: &[Consumer],
+    shadow: &Session,
+) -> anyhow::Result<()> {
+    let own = sql::consumers::consumers(shadow).await?;
     let has = |all: &[Consumer], slot: &str| all.iter().any(|it| it.slot == slot);
     if let Some(new) = consumers.iter().find(|it| !has(&own, &it.slot)) {
-        bail!(Lasting(format!(
+        bail!(Fatal(format!(
             "the logical slot {} was made meanwhile, and its consumer would miss changes",
             new.slot
         )));
     }
     if own.len() > consumers.len() {
-        sql::publish::drop_slots_that(twin, |name| has(&own, name) && !has(consumers, name))
+        sql::publish::drop_slots_matching(shadow, |name| has(&own, name) && !has(consumers, name))
             .await?;
     }
     Ok(())
@@ -136,9 +145,9 @@ mod tests {
 
     #[test]
     fn a_slot_moves_only_past_what_its_consumer_has_confirmed() {
-        let mut marks = Marks::default();
+        let mut lsn_map = LsnMap::default();
         let mut advance = |primary, fast, slow| {
-            marks.advance(
+            lsn_map.advance(
                 (Lsn(primary), Lsn(primary + 100)),
                 &[("fast", Lsn(fast)), ("slow", Lsn(slow))],
             )

@@ -10,35 +10,38 @@ use pgha_data::{Installation, commits_between};
 use pgha_postgres::Session;
 use tokio::time::sleep;
 
-use crate::catalog_sync::Carrier;
-use crate::consumers::has_slots;
-use crate::shadow::Twin;
+use crate::catalog_sync::CatalogSync;
+use crate::consumers::reconcile_slots;
+use crate::shadow::Shadow;
 use crate::sql::{self, Consumer};
-use crate::work_dir::ANSWER_MAX;
-use crate::worker::Duty;
+use crate::work_dir::QUERY_TIMEOUT;
+use crate::worker::Worker;
 
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Short because clients wait while the WAL of a lagging consumer is read.
-const UNREAD_MAX: Duration = Duration::from_millis(200);
+const CONSUMER_SCAN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Verifies that the shadow has every commit of the primary, and stops it. Its subscriptions have
 /// confirmed the commits before `confirmed`.
-pub(crate) async fn seal(
-    duty: &Duty<'_>,
-    (twin, programs): (&mut Twin, &Installation),
-    carrier: &mut Carrier,
+pub(crate) async fn prove_cutover(
+    worker: &Worker<'_>,
+    (shadow, binaries): (&mut Shadow, &Installation),
+    catalog_sync: &mut CatalogSync,
     revoke: u64,
     (confirmed, consumers): (Lsn, &[Consumer]),
 ) -> anyhow::Result<CutoverProof> {
-    let (timeline, end) = own_end(duty, revoke).await?;
-    carrier.reopen(duty).await?;
-    replays(&carrier.first()?.own, end).await?;
-    let (own, data_dir) = (duty.site.server.installation(), duty.site.data_dir());
-    let (missing, carried) = tokio::join!(
-        commits_between(&own, data_dir, timeline, (confirmed, end), ANSWER_MAX),
-        carrier.carry_all(duty),
+    let (timeline, end) = local_wal_end(worker, revoke).await?;
+    catalog_sync.reopen(worker).await?;
+    wait_for_replay(&catalog_sync.first()?.own, end).await?;
+    let (own, data_dir) = (
+        worker.work_dir.server.installation(),
+        worker.work_dir.data_dir(),
     );
-    let report = carried?;
+    let (missing, synced) = tokio::join!(
+        commits_between(&own, data_dir, timeline, (confirmed, end), QUERY_TIMEOUT),
+        catalog_sync.sync_for_cutover(worker),
+    );
+    let report = synced?;
     ensure!(report.is_equal(), "{}", report.summary());
     let missing = missing
         .with_context(|| format!("pg_waldump could not read the WAL from {confirmed} to {end}"))?;
@@ -46,9 +49,9 @@ pub(crate) async fn seal(
         missing == 0,
         "it has the changes up to {confirmed}, and the primary stopped at {end}: its connection was lost in that moment"
     );
-    let first = &carrier.first()?.twin;
+    let first = &catalog_sync.first()?.shadow;
     let ids = (
-        sql::snapshot::next_transaction_id(&carrier.first()?.own).await?,
+        sql::snapshot::next_transaction_id(&catalog_sync.first()?.own).await?,
         sql::snapshot::next_transaction_id(first).await?,
     );
     ensure!(
@@ -57,17 +60,19 @@ pub(crate) async fn seal(
         ids.0,
         ids.1
     );
-    has_slots(consumers, first).await?;
+    reconcile_slots(consumers, first).await?;
     for consumer in consumers {
         let unread = commits_between(
             &own,
             data_dir,
             timeline,
             (consumer.confirmed, end),
-            UNREAD_MAX,
+            CONSUMER_SCAN_TIMEOUT,
         );
         if unread.await == Some(0) {
-            carrier.move_slot(consumer, first.position().await?).await?;
+            catalog_sync
+                .advance_slot(consumer, first.position().await?)
+                .await?;
         } else {
             tracing::warn!(
                 slot = consumer.slot,
@@ -75,51 +80,54 @@ pub(crate) async fn seal(
             );
         }
     }
-    carrier.take_changes(false).await?;
-    twin.stop().await?;
-    sealed(duty, programs, revoke, (timeline, end))
+    catalog_sync.set_subscriptions_enabled(false).await?;
+    shadow.stop().await?;
+    cutover_proof(worker, binaries, revoke, (timeline, end))
 }
 
 /// Where the WAL of this member's standby ends, now that it receives no more.
-pub(crate) async fn own_end(duty: &Duty<'_>, revoke: u64) -> anyhow::Result<(TimelineId, Lsn)> {
-    let mut published = duty.site.joined.published.clone();
+pub(crate) async fn local_wal_end(
+    worker: &Worker<'_>,
+    revoke: u64,
+) -> anyhow::Result<(TimelineId, Lsn)> {
+    let mut published = worker.work_dir.joined.published.clone();
     loop {
-        let standing = published
+        let position = published
             .borrow_and_update()
             .report
             .as_ref()
             .and_then(|report| report.wal_position.clone());
-        if let Some(standing) =
-            standing.filter(|standing| standing.index == revoke && !standing.former_primary)
+        if let Some(position) =
+            position.filter(|position| position.index == revoke && !position.former_primary)
         {
-            return Ok((standing.position.timeline, standing.position.end));
+            return Ok((position.position.timeline, position.position.end));
         }
         published.changed().await?;
     }
 }
 
 /// Waits until a standby has replayed its WAL to `end`. Fails if a prepared transaction remains.
-pub(crate) async fn replays(standby: &Session, end: Lsn) -> anyhow::Result<()> {
+pub(crate) async fn wait_for_replay(standby: &Session, end: Lsn) -> anyhow::Result<()> {
     while standby.position().await? < end {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     ensure!(
-        !sql::obstacles::has_undecided(standby).await?,
+        !sql::obstacles::has_open_write_transaction(standby).await?,
         "a transaction was prepared and not committed, which only the version that has prepared it can do: see pg_prepared_xacts"
     );
     Ok(())
 }
 
 /// The cutover proof of a shadow instance that has stopped cleanly.
-pub(crate) fn sealed(
-    duty: &Duty<'_>,
-    programs: &Installation,
+pub(crate) fn cutover_proof(
+    worker: &Worker<'_>,
+    binaries: &Installation,
     revoke: u64,
-    has: (TimelineId, Lsn),
+    applied: (TimelineId, Lsn),
 ) -> anyhow::Result<CutoverProof> {
-    let control = duty
-        .site
-        .control(programs)
+    let control = worker
+        .work_dir
+        .control(binaries)
         .context("its control file cannot be read")?;
     ensure!(
         control.state == pgha_data::control::ClusterState::ShutDown,
@@ -127,7 +135,7 @@ pub(crate) fn sealed(
     );
     Ok(CutoverProof {
         revoke,
-        has,
+        has: applied,
         system_identifier: control.system_identifier,
         end: (control.timeline, control.checkpoint),
     })

@@ -14,60 +14,60 @@ use pgha_data::{ControlData, Installation};
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::catalog_archive::{self, Before, Stop};
+use crate::catalog_archive::{self, FileInventory, StopPosition};
 use crate::catalogs::SavedCatalogs;
-use crate::cutover::{own_end, replays, sealed};
-use crate::shadow::{Role, Twin};
+use crate::cutover::{cutover_proof, local_wal_end, wait_for_replay};
+use crate::shadow::{Shadow, ShadowRole};
 use crate::sql::{self, Prevents};
 use crate::standby;
-use crate::subscriber::pass_primary;
-use crate::tunnel::{self, Behind, Door};
-use crate::work_dir::{ANSWER_MAX, Site, parcel_of};
-use crate::worker::{Duty, Lasting, lasting};
+use crate::subscriber::catch_up_with_primary;
+use crate::tunnel::{self, Tunnel, TunnelTarget};
+use crate::work_dir::{QUERY_TIMEOUT, WorkDir, catalog_archive_path};
+use crate::worker::{Fatal, Worker, fatal};
 
 /// Rows of each table that are read for its first statistics, in units of 300.
-const ROUGH: u32 = 5;
-const LOOK: Duration = Duration::from_millis(10);
+const INITIAL_STATISTICS_TARGET: u32 = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Clients wait for another member as long as the conversion took, and at least this long. A member
 /// that is late re-clones afterwards.
-const REPEAT_MIN: Duration = Duration::from_secs(30);
+const STANDBY_CONVERSION_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(
-    duty: &Duty<'_>,
+    worker: &Worker<'_>,
     task: ShadowTask,
-    running: &mut Option<Twin>,
+    running: &mut Option<Shadow>,
 ) -> anyhow::Result<()> {
-    let (site, upgrade) = (duty.site, &duty.upgrade);
-    let programs = site.programs(upgrade.other).map_err(lasting)?;
-    let (door, mut primary) = duty.enter(Behind::Data).await?;
-    let mut obstacles = sql::obstacles::obstacles_of_server(&primary)
+    let (work_dir, upgrade) = (worker.work_dir, &worker.upgrade);
+    let binaries = work_dir.binaries(upgrade.other).map_err(fatal)?;
+    let (tunnel, mut primary) = worker.open_tunnel(TunnelTarget::Data).await?;
+    let mut obstacles = sql::obstacles::server_obstacles(&primary)
         .await?
         .into_iter();
     if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::Replication) {
-        return Err(Lasting(obstacle.text).into());
+        return Err(Fatal(obstacle.text).into());
     }
-    site.clear().await?;
-    let role = standby::role(duty, &door, &primary).await?;
-    let copy = running.insert(copy(duty, (&door, &primary), &role).await?);
-    let session = copy.session().await?;
+    work_dir.clear().await?;
+    let role = standby::create_slot(worker, &tunnel, &primary).await?;
+    let clone = running.insert(clone_data(worker, (&tunnel, &primary), &role).await?);
+    let session = clone.session().await?;
     let revoke = tokio::select! {
-        revoke = duty.primary_stops() => revoke,
-        Err(error) = standby::watch(duty, (&door, &mut primary), copy, &session) => return Err(error),
+        revoke = worker.wait_for_primary_stop() => revoke,
+        Err(error) = standby::watch(worker, (&tunnel, &mut primary), clone, &session) => return Err(error),
     };
-    drop(door);
+    drop(tunnel);
     if task == ShadowTask::Follow {
-        let Err(error) = follow(duty, (copy, session), &programs).await;
-        return Err(lasting(error));
+        let Err(error) = follow(worker, (clone, session), &binaries).await;
+        return Err(fatal(error));
     }
-    duty.say(format!(
+    worker.set_progress(format!(
         "pg_upgrade converts the copy to PostgreSQL {}, and clients wait",
         upgrade.other
     ));
-    let seal = seal(duty, (copy, session), &programs, revoke)
+    let proof = convert_and_prove(worker, (clone, session), &binaries, revoke)
         .await
-        .map_err(lasting)?;
-    duty.is(
-        ShadowState::Proven(seal),
+        .map_err(fatal)?;
+    worker.set_state(
+        ShadowState::Proven(proof),
         "it is converted, and waits for the exchange".to_owned(),
     );
     std::future::pending().await
@@ -75,138 +75,174 @@ pub(crate) async fn run(
 
 /// Clones this member's own data, or the primary's if this member is delayed or stopped and would
 /// keep all others waiting.
-async fn copy(
-    duty: &Duty<'_>,
-    (door, primary): (&Door, &Session),
-    role: &Role,
-) -> anyhow::Result<Twin> {
-    let (site, say) = (duty.site, |text| duty.say(text));
-    let own = site.state().members.remove(&site.node.config.name);
+async fn clone_data(
+    worker: &Worker<'_>,
+    (tunnel, primary): (&Tunnel, &Session),
+    role: &ShadowRole,
+) -> anyhow::Result<Shadow> {
+    let (work_dir, on_progress) = (worker.work_dir, |text| worker.set_progress(text));
+    let own = work_dir.state().members.remove(&work_dir.node.config.name);
     if own.is_some_and(|own| own.tags.apply_delay_ms > 0 || own.tags.stopped) {
-        let programs = site.server.installation();
-        standby::copy_through(duty, door, &programs, &site.copy_directory()).await?;
-        return site.start_copy(role, &say).await;
+        let binaries = work_dir.server.installation();
+        standby::clone_through_tunnel(worker, tunnel, &binaries, &work_dir.clone_directory())
+            .await?;
+        return work_dir.start_clone(role, &on_progress).await;
     }
-    pass_primary(duty, primary).await?;
-    site.copy_own(role, &say).await
+    catch_up_with_primary(worker, primary).await?;
+    work_dir.clone_local(role, &on_progress).await
 }
 
 /// Lets the clone replay the primary's WAL to `end`, and flush its pages.
-async fn stop_at(site: &Site<'_>, copy: &Session, end: Lsn) -> anyhow::Result<Stop> {
+async fn stop_at(
+    work_dir: &WorkDir<'_>,
+    clone: &Session,
+    end: Lsn,
+) -> anyhow::Result<StopPosition> {
     // A clone that lacks the last WAL would keep waiting for it, and so would the clients.
-    let replayed = timeout(ANSWER_MAX, replays(copy, end)).await;
+    let replayed = timeout(QUERY_TIMEOUT, wait_for_replay(clone, end)).await;
     replayed.context("the copy lacks the last WAL of the primary")??;
-    let end = copy.position().await?;
-    copy.checkpoint(CHECKPOINT_TIMEOUT).await?;
-    let programs = site.server.installation();
-    let control = blocking_io(|| ControlData::read(&programs, &site.copy_directory()))?;
-    Ok(Stop {
+    let end = clone.position().await?;
+    clone.checkpoint(CHECKPOINT_TIMEOUT).await?;
+    let binaries = work_dir.server.installation();
+    let control = blocking_io(|| ControlData::read(&binaries, &work_dir.clone_directory()))?;
+    Ok(StopPosition {
         timeline: control.timeline,
         checkpoint: control.checkpoint,
         end,
     })
 }
 
-async fn seal(
-    duty: &Duty<'_>,
-    (twin, session): (&mut Twin, Session),
-    programs: &Installation,
+async fn convert_and_prove(
+    worker: &Worker<'_>,
+    (shadow, session): (&mut Shadow, Session),
+    binaries: &Installation,
     revoke: u64,
 ) -> anyhow::Result<CutoverProof> {
-    let site = duty.site;
-    let (timeline, end) = own_end(duty, revoke).await?;
-    let stop = stop_at(site, &session, end).await?;
-    let before = blocking_io(|| Before::note(&site.copy_directory(), stop))?;
-    let has = twin.promote().await?;
-    let catalogs =
-        SavedCatalogs::read(&twin.session().await?, site.pairing(programs.version.major)).await?;
-    site.convert(twin, programs).await?;
-    site.remove_copy().await?;
-    blocking_io(|| before.pack(&site.directory(), &parcel_of(site.server)))?;
-    let own = site.own_session().await?;
-    *twin = site.start(programs, &Role::Subscriber(0), &own).await?;
-    duty.has(site.identifier(programs));
-    analyze_roughly(&twin.session().await?, programs).await?;
-    duty.say("comparing the catalogs".to_owned());
-    let report = catalogs.compare(&twin.session().await?).await?;
+    let work_dir = worker.work_dir;
+    let (timeline, end) = local_wal_end(worker, revoke).await?;
+    let stop = stop_at(work_dir, &session, end).await?;
+    let before = blocking_io(|| FileInventory::scan(&work_dir.clone_directory(), stop))?;
+    let applied = shadow.promote().await?;
+    let catalogs = SavedCatalogs::read(
+        &shadow.session().await?,
+        work_dir.pairing(binaries.version.major),
+    )
+    .await?;
+    work_dir.convert(shadow, binaries).await?;
+    work_dir.remove_clone().await?;
+    blocking_io(|| {
+        before.pack(
+            &work_dir.directory(),
+            &catalog_archive_path(work_dir.server),
+        )
+    })?;
+    let own = work_dir.own_session().await?;
+    *shadow = work_dir
+        .start(binaries, &ShadowRole::Subscriber(0), &own)
+        .await?;
+    worker.set_system_identifier(work_dir.identifier(binaries));
+    analyze_roughly(&shadow.session().await?, binaries).await?;
+    worker.set_progress("comparing the catalogs".to_owned());
+    let report = catalogs.compare(&shadow.session().await?).await?;
     ensure!(report.is_equal(), "{}", report.summary());
     tracing::info!(text = report.summary(), "compared both versions");
-    duty.say("it is converted, and clients wait for its replicas".to_owned());
-    while duty.awaits_standby() {
-        sleep(LOOK).await;
+    worker.set_progress("it is converted, and clients wait for its replicas".to_owned());
+    while worker.awaits_standby() {
+        sleep(POLL_INTERVAL).await;
     }
-    twin.stop().await?;
-    sealed(duty, programs, revoke, (timeline, has))
+    shadow.stop().await?;
+    cutover_proof(worker, binaries, revoke, (timeline, applied))
 }
 
 /// Gathers rough statistics while clients wait. PostgreSQL 18 keeps those of the former version.
-pub(crate) async fn analyze_roughly(twin: &Session, programs: &Installation) -> anyhow::Result<()> {
-    if programs.version.major < 18 {
-        sql::subscribe::analyze_all(twin, Some(ROUGH)).await?;
+pub(crate) async fn analyze_roughly(
+    shadow: &Session,
+    binaries: &Installation,
+) -> anyhow::Result<()> {
+    if binaries.version.major < 18 {
+        sql::subscribe::analyze_all(shadow, Some(INITIAL_STATISTICS_TARGET)).await?;
     }
     Ok(())
 }
 
 /// Turns the clone into a standby of the subscriber's shadow instance, and reports its progress.
 async fn follow(
-    duty: &Duty<'_>,
-    (twin, session): (&mut Twin, Session),
-    programs: &Installation,
+    worker: &Worker<'_>,
+    (shadow, session): (&mut Shadow, Session),
+    binaries: &Installation,
 ) -> anyhow::Result<Infallible> {
-    let (lead, began) = (&duty.upgrade.subscriber, Instant::now());
-    duty.say(format!("it waits for pg_upgrade on {lead}"));
-    while duty.lead().and_then(|it| it.system_identifier).is_none() {
-        sleep(LOOK).await;
+    let (subscriber, began) = (&worker.upgrade.subscriber, Instant::now());
+    worker.set_progress(format!("it waits for pg_upgrade on {subscriber}"));
+    while worker
+        .subscriber_report()
+        .and_then(|it| it.system_identifier)
+        .is_none()
+    {
+        sleep(POLL_INTERVAL).await;
     }
-    duty.say(format!("it links its files as {lead} has"));
-    let limit = began.elapsed().max(REPEAT_MIN);
-    let repeated = timeout(limit, repeat(duty, (twin, session), programs)).await;
-    let late = || format!("it did not follow {lead} within {} s", limit.as_secs());
-    let (_door, session) = repeated.with_context(late)??;
+    worker.set_progress(format!("it links its files as {subscriber} has"));
+    let limit = began.elapsed().max(STANDBY_CONVERSION_TIMEOUT_MIN);
+    let repeated = timeout(
+        limit,
+        convert_from_archive(worker, (shadow, session), binaries),
+    )
+    .await;
+    let late = || {
+        format!(
+            "it did not follow {subscriber} within {} s",
+            limit.as_secs()
+        )
+    };
+    let (_tunnel, session) = repeated.with_context(late)??;
     // The subscriber stops its shadow on this report, and sends its last WAL only to standbys that
     // are streaming.
-    duty.has(duty.site.identifier(programs));
+    worker.set_system_identifier(worker.work_dir.identifier(binaries));
     tokio::select! {
-        held = standby::holds(duty, &session) => held,
-        error = stays_behind(duty) => Err(error),
+        held = standby::report_final_position(worker, &session) => held,
+        error = detect_missing_wal(worker) => Err(error),
     }
 }
 
 /// Returns an error if this standby has missed the subscriber's last WAL. That shadow does not
 /// start again, so clients would wait in vain.
-async fn stays_behind(duty: &Duty<'_>) -> anyhow::Error {
+async fn detect_missing_wal(worker: &Worker<'_>) -> anyhow::Error {
     loop {
-        let lead = duty.lead().map(|lead| lead.state);
-        sleep(ANSWER_MAX).await;
-        if let Some(ShadowState::Proven(seal)) = lead
-            && !matches!(duty.state(), ShadowState::Holds(end) if end >= seal.end.1)
+        let subscriber = worker
+            .subscriber_report()
+            .map(|subscriber| subscriber.state);
+        sleep(QUERY_TIMEOUT).await;
+        if let Some(ShadowState::Proven(proof)) = subscriber
+            && !matches!(worker.state(), ShadowState::Holds(end) if end >= proof.end.1)
         {
-            return anyhow::anyhow!("it lacks the last WAL of {}", duty.upgrade.subscriber);
+            return anyhow::anyhow!("it lacks the last WAL of {}", worker.upgrade.subscriber);
         }
     }
 }
 
-async fn repeat(
-    duty: &Duty<'_>,
-    (twin, session): (&mut Twin, Session),
-    programs: &Installation,
-) -> anyhow::Result<(Door, Session)> {
-    let (site, parcel) = (duty.site, parcel_of(duty.site.server));
-    tunnel::fetch_parcel(site.node, &duty.upgrade.subscriber, &parcel).await?;
+async fn convert_from_archive(
+    worker: &Worker<'_>,
+    (shadow, session): (&mut Shadow, Session),
+    binaries: &Installation,
+) -> anyhow::Result<(Tunnel, Session)> {
+    let (work_dir, archive) = (
+        worker.work_dir,
+        catalog_archive_path(worker.work_dir.server),
+    );
+    tunnel::fetch_catalog_archive(work_dir.node, &worker.upgrade.subscriber, &archive).await?;
     let stop = stop_at(
-        site,
+        work_dir,
         &session,
-        blocking_io(|| catalog_archive::stop_of(&parcel))?.end,
+        blocking_io(|| catalog_archive::read_stop_position(&archive))?.end,
     )
     .await?;
-    twin.stop().await?;
-    site.unpack(stop).await?;
-    let (door, source) = duty.enter(Behind::Twin).await?;
-    let role = standby::role(duty, &door, &source).await?;
-    *twin = site.start(programs, &role, &source).await?;
-    let session = twin.session().await?;
-    while !sql::limits::streams(&session).await? {
-        sleep(LOOK).await;
+    shadow.stop().await?;
+    work_dir.unpack(stop).await?;
+    let (tunnel, source) = worker.open_tunnel(TunnelTarget::Shadow).await?;
+    let role = standby::create_slot(worker, &tunnel, &source).await?;
+    *shadow = work_dir.start(binaries, &role, &source).await?;
+    let session = shadow.session().await?;
+    while !sql::limits::is_streaming(&session).await? {
+        sleep(POLL_INTERVAL).await;
     }
-    Ok((door, session))
+    Ok((tunnel, session))
 }

@@ -45,28 +45,28 @@ use pgha_node::context::Node;
 use pgha_postgres::shadow_processes::end_processes;
 use tokio::time::{sleep, timeout};
 
-use cleanup::Tidy;
-use shadow::Twin;
-use work_dir::Site;
-use worker::{Duty, Lasting, UPGRADE, is_lasting};
+use cleanup::Cleanup;
+use shadow::Shadow;
+use work_dir::WorkDir;
+use worker::{Fatal, UPGRADE, Worker, is_fatal};
 
 pub use service::UpgradeService;
 
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// After a clean stop the next start need not flush every file.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The subscriber's head start at cutover. If it fails just then, the next primary is delayed by
 /// this much.
 const HEAD_START: Duration = Duration::from_millis(500);
-const SOON: Duration = Duration::from_millis(100);
+const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts this member's major upgrade task.
 pub fn start(node: &Arc<Node>) {
-    tokio::spawn(keep(Arc::clone(node)));
+    tokio::spawn(supervise(Arc::clone(node)));
 }
 
 /// Stops the shadow instance with the sidecar. The next sidecar resumes it.
-pub async fn end(node: &Node) {
+pub async fn stop(node: &Node) {
     if let Some(server) = &node.server
         && let Err(error) = end_processes(&server.layout.data_dir).await
     {
@@ -74,26 +74,26 @@ pub async fn end(node: &Node) {
     }
 }
 
-async fn keep(node: Arc<Node>) {
+async fn supervise(node: Arc<Node>) {
     let (Some(server), Some(joined)) = (&node.server, node.joined()) else {
         return;
     };
     // An earlier sidecar may have been killed.
-    end(&node).await;
+    stop(&node).await;
     let mut states = joined.raft.state();
-    let mut tidy = Tidy::default();
+    let mut cleanup = Cleanup::default();
     loop {
         let state = states.borrow_and_update().state.clone();
         node.troubles
             .note("rollback", status::lost_rollback(&state, &node.config.name));
         let task = work_dir::task(joined, &state);
-        let site = Site::reserve(&node).filter(|_| task != ShadowTask::Wait);
-        let is_done = match (site, state.upgrade.clone()) {
-            (Some(site), Some(upgrade)) if task != ShadowTask::Remove => {
-                work(Duty::new(&site, upgrade), task).await;
+        let work_dir = WorkDir::try_lock(&node).filter(|_| task != ShadowTask::Wait);
+        let is_done = match (work_dir, state.upgrade.clone()) {
+            (Some(work_dir), Some(upgrade)) if task != ShadowTask::Remove => {
+                run_worker(Worker::new(&work_dir, upgrade), task).await;
                 continue;
             }
-            (Some(site), _) => tidy.run(&site, &state).await,
+            (Some(work_dir), _) => cleanup.run(&work_dir, &state).await,
             (None, _) => false,
         };
         // A standby cluster never has a primary to wait for.
@@ -102,82 +102,90 @@ async fn keep(node: Arc<Node>) {
             is_done && shadow_directory::directories(&server.layout.data_dir).is_empty();
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
-            () = sleep(if state.upgrade.is_some() { SOON } else { AGAIN }), if !is_at_rest => {}
+            () = sleep(if state.upgrade.is_some() { ACTIVE_POLL_INTERVAL } else { RETRY_DELAY }), if !is_at_rest => {}
         }
     }
 }
 
 /// Runs the shadow instance until the cluster no longer needs it or cuts over to it.
-async fn work(duty: Duty<'_>, task: ShadowTask) {
-    let mut twin = None;
+async fn run_worker(worker: Worker<'_>, task: ShadowTask) {
+    let mut shadow = None;
     let is_over = |state: &ClusterState| {
-        let lasts =
-            |upgrade: &Upgrade| upgrade.index == duty.upgrade.index && upgrade.has_shadows();
-        (!state.upgrade.as_ref().is_some_and(lasts)).then_some(())
+        let is_active =
+            |upgrade: &Upgrade| upgrade.index == worker.upgrade.index && upgrade.has_shadows();
+        (!state.upgrade.as_ref().is_some_and(is_active)).then_some(())
     };
     if task == ShadowTask::Subscriber {
-        duty.warn();
+        worker.set_warning();
     }
     tokio::select! {
         biased;
-        () = duty.until(is_over) => {}
-        () = run(&duty, task, &mut twin) => {}
+        () = worker.wait_for(is_over) => {}
+        () = run(&worker, task, &mut shadow) => {}
     }
-    duty.site.node.troubles.warn(UPGRADE, None);
-    duty.site.node.troubles.note(verify::ROLLBACK_BLOCKED, None);
+    worker.work_dir.node.troubles.warn(UPGRADE, None);
+    worker
+        .work_dir
+        .node
+        .troubles
+        .note(verify::ROLLBACK_BLOCKED, None);
     if task == ShadowTask::Follow {
-        lets_the_lead_go_first(&duty).await;
+        yield_to_subscriber(&worker).await;
     }
-    if let Some(twin) = &mut twin {
-        let _stopped = timeout(STOP_MAX, twin.stop()).await;
+    if let Some(shadow) = &mut shadow {
+        let _stopped = timeout(STOP_TIMEOUT, shadow.stop()).await;
     }
-    end(duty.site.node).await;
+    stop(worker.work_dir.node).await;
 }
 
 /// Lets the subscriber cut over first. Clients wait only for it, unless commits wait for replicas,
 /// and on a shared host the restart of another PostgreSQL would compete for CPU and disk.
-async fn lets_the_lead_go_first(duty: &Duty<'_>) {
+async fn yield_to_subscriber(worker: &Worker<'_>) {
     let is_awaited = |state: &ClusterState| {
         let is_open = state.primary().is_some_and(|record| record.opened);
         (is_open || state.settings.sync_mode != SyncMode::Async).then_some(())
     };
-    let _late = timeout(HEAD_START, duty.until(is_awaited)).await;
+    let _late = timeout(HEAD_START, worker.wait_for(is_awaited)).await;
 }
 
 /// Never returns: a failure stays in the report until the Raft leader acts on it.
-async fn run(duty: &Duty<'_>, task: ShadowTask, twin: &mut Option<Twin>) {
+async fn run(worker: &Worker<'_>, task: ShadowTask, shadow: &mut Option<Shadow>) {
     let mut attempts = policy::Attempts::default();
     let why = loop {
         let outcome = match task {
             // The request that ran the rehearsal has released the directories.
-            _ if duty.upgrade.rehearsal => break rehearse::OVER.to_owned(),
-            _ if duty.upgrade.in_place => in_place::run(duty, task, twin).await,
-            ShadowTask::Subscriber => subscriber::run(duty, twin).await,
-            _ => standby::run(duty, twin).await,
+            _ if worker.upgrade.rehearsal => break rehearse::OVER.to_owned(),
+            _ if worker.upgrade.in_place => in_place::run(worker, task, shadow).await,
+            ShadowTask::Subscriber => subscriber::run(worker, shadow).await,
+            _ => standby::run(worker, shadow).await,
         };
         if let Err(error) = outcome {
-            if is_lasting(&error) || !attempts.retry(duty.state(), duty.site.take_copied()) {
+            if is_fatal(&error) || !attempts.retry(worker.state(), worker.work_dir.take_cloned()) {
                 break format!("{error:#}");
             }
             tracing::info!("the twin begins anew: {error:#}");
-            duty.is(ShadowState::Building, format!("it tries again: {error:#}"));
-            sleep(AGAIN).await;
-            if let Err(Lasting(why)) = duty.has_room() {
+            worker.set_state(ShadowState::Building, format!("it tries again: {error:#}"));
+            sleep(RETRY_DELAY).await;
+            if let Err(Fatal(why)) = worker.ensure_free_space() {
                 break why;
             }
         }
-        *twin = None;
-        end(duty.site.node).await;
+        *shadow = None;
+        stop(worker.work_dir.node).await;
         // The cutover entry may be about to be applied.
-        duty.primary_goes_on().await;
+        worker.wait_for_primary_resume().await;
     };
-    tracing::warn!(why, "PostgreSQL {} cannot follow here", duty.upgrade.other);
-    duty.is(ShadowState::Failed, why);
-    *twin = None;
-    end(duty.site.node).await;
+    tracing::warn!(
+        why,
+        "PostgreSQL {} cannot follow here",
+        worker.upgrade.other
+    );
+    worker.set_state(ShadowState::Failed, why);
+    *shadow = None;
+    stop(worker.work_dir.node).await;
     if task == ShadowTask::Follow {
-        duty.primary_goes_on().await;
-        let _stays = duty.site.clear().await;
+        worker.wait_for_primary_resume().await;
+        let _ignored = worker.work_dir.clear().await;
     }
     std::future::pending::<()>().await;
 }

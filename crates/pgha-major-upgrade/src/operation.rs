@@ -54,9 +54,9 @@ pub fn resolve(
             let why = format!("PostgreSQL {serves} was accepted");
             Ok(UpgradeStep::End { index, why })
         }
-        (Wanted::Cancel(_), Stage::Preparing | Stage::Switching, is_back) => {
+        (Wanted::Cancel(_), Stage::Preparing | Stage::Switching, is_rollback) => {
             let why = format!("it was cancelled, and PostgreSQL {serves} goes on");
-            Ok(if is_back { UpgradeStep::Stay { index, why } } else { UpgradeStep::End { index, why } })
+            Ok(if is_rollback { UpgradeStep::Stay { index, why } } else { UpgradeStep::End { index, why } })
         }
         (_, Stage::Switched, true) => Err(format!(
             "PostgreSQL {serves} has taken over already: `pgha-ctl upgrade postgres back` returns to {other}, and `accept` gives that up"
@@ -112,10 +112,10 @@ fn begin(
     let primary = &record
         .ok_or("no member serves writes: see `pgha-ctl status`")?
         .node;
-    let seen = joined.latest();
+    let reports = joined.latest();
     let targets = Targets {
         state,
-        seen: &seen,
+        seen: &reports,
         primary: Some(primary),
     };
     // Prefer a replica, because the subscriber's shadow instance does most of the work.

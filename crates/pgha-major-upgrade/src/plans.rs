@@ -12,14 +12,14 @@ pub(crate) struct Plans(Vec<(Statement, Plan)>);
 impl Plans {
     /// Plans the statements on the old version. Skips those that cannot be planned without their
     /// values or temporary tables.
-    pub(crate) async fn of(statements: Vec<Statement>, old: &SessionOptions) -> Self {
+    pub(crate) async fn collect(statements: Vec<Statement>, old: &SessionOptions) -> Self {
         let mut plans = Vec::new();
         for statement in statements {
             let plan = statement
                 .plan(old)
                 .await
                 .ok()
-                .filter(|plan| !plan.is_of_catalogs);
+                .filter(|plan| !plan.is_catalog_only);
             plans.extend(plan.map(|plan| (statement, plan)));
         }
         Self(plans)

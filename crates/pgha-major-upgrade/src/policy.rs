@@ -9,7 +9,7 @@ use pgha_core::major_upgrade::{ComparisonRequest, ShadowState, Stage, Upgrade};
 /// primary causes fewer.
 const FAILURES_MAX: u32 = 60;
 /// The limit for consecutive failed attempts that have cloned the data.
-const COPIES_MAX: u32 = 3;
+const CLONES_MAX: u32 = 3;
 
 /// A consumer skips everything before its own position, so the shadow's WAL has to stay ahead of
 /// the primary's: initially by 256 TiB.
@@ -34,33 +34,33 @@ const WORSE_MIN: f64 = 10.0;
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
     failures: u32,
-    copies: u32,
+    clones: u32,
 }
 
 impl Attempts {
     /// Records a failure in this state. Returns true if another attempt is allowed.
-    pub(crate) fn retry(&mut self, state: ShadowState, has_copied: bool) -> bool {
+    pub(crate) fn retry(&mut self, state: ShadowState, has_cloned: bool) -> bool {
         if state != ShadowState::Building {
             *self = Self::default();
         }
         self.failures += 1;
-        self.copies += u32::from(has_copied);
-        self.failures < FAILURES_MAX && self.copies < COPIES_MAX
+        self.clones += u32::from(has_cloned);
+        self.failures < FAILURES_MAX && self.clones < CLONES_MAX
     }
 }
 
 /// The state of a running shadow instance. `handover` and `prepared` are the Raft indexes of the
 /// current handover and of the one that the shadow is prepared for. While the primary stops, a
 /// lagging subscriber still attempts the cutover proof.
-pub(crate) fn twin_state(
+pub(crate) fn shadow_state(
     lags: bool,
-    is_switching: bool,
+    is_cutover: bool,
     handover: Option<u64>,
     prepared: Option<u64>,
 ) -> ShadowState {
     match handover {
         Some(index) if !lags && prepared == handover => ShadowState::Ready(index),
-        _ if lags && !is_switching => ShadowState::Building,
+        _ if lags && !is_cutover => ShadowState::Building,
         _ => ShadowState::Following,
     }
 }
@@ -80,14 +80,14 @@ pub(crate) fn open_request(
 }
 
 /// Returns true if the shadow's next transaction ID is safely above the primary's.
-pub(crate) const fn ids_are_ahead(twin: u64, primary: u64) -> bool {
-    twin.saturating_sub(primary) >= IDS_AHEAD_MIN
+pub(crate) const fn ids_are_ahead(shadow: u64, primary: u64) -> bool {
+    shadow.saturating_sub(primary) >= IDS_AHEAD_MIN
 }
 
 /// The WAL position and epoch with which a shadow continues, given the position and next
 /// transaction ID of both servers.
-pub(crate) fn head_start(twin: (Lsn, u64), primary: (Lsn, u64)) -> (Lsn, u64) {
-    let (position, id) = (twin.0.max(primary.0), twin.1.max(primary.1));
+pub(crate) fn head_start(shadow: (Lsn, u64), primary: (Lsn, u64)) -> (Lsn, u64) {
+    let (position, id) = (shadow.0.max(primary.0), shadow.1.max(primary.1));
     (
         Lsn(position.0.saturating_add(WAL_AHEAD)),
         (id >> 32) + EPOCHS_AHEAD,
@@ -142,10 +142,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_data_is_copied_at_most_three_times_in_a_row() {
-        let attempts = |has_copied| {
+    fn the_data_is_cloned_at_most_three_times_in_a_row() {
+        let attempts = |has_cloned| {
             let mut attempts = Attempts::default();
-            (1..100).find(|_| !attempts.retry(ShadowState::Building, has_copied))
+            (1..100).find(|_| !attempts.retry(ShadowState::Building, has_cloned))
         };
         assert_eq!([attempts(true), attempts(false)], [Some(3), Some(60)]);
         let mut attempts = Attempts::default();
@@ -153,21 +153,24 @@ mod tests {
     }
 
     #[test]
-    fn a_twin_is_ready_only_for_the_handover_that_it_has_prepared() {
+    fn a_shadow_is_ready_only_for_the_handover_that_it_has_prepared() {
         assert_eq!(
-            twin_state(false, true, Some(7), Some(7)),
+            shadow_state(false, true, Some(7), Some(7)),
             ShadowState::Ready(7)
         );
         assert_eq!(
-            twin_state(false, true, Some(7), Some(6)),
+            shadow_state(false, true, Some(7), Some(6)),
             ShadowState::Following
         );
         assert_eq!(
-            twin_state(true, true, Some(7), Some(7)),
+            shadow_state(true, true, Some(7), Some(7)),
             ShadowState::Following
         );
-        assert_eq!(twin_state(true, false, None, None), ShadowState::Building);
-        assert_eq!(twin_state(false, false, None, None), ShadowState::Following);
+        assert_eq!(shadow_state(true, false, None, None), ShadowState::Building);
+        assert_eq!(
+            shadow_state(false, false, None, None),
+            ShadowState::Following
+        );
     }
 
     #[test]
@@ -198,10 +201,10 @@ mod tests {
 
     #[test]
     fn the_head_start_is_ahead_of_both_servers_whatever_the_32_bit_counter_is() {
-        for (twin, primary) in [(3, u64::from(u32::MAX)), (3, 40 << 32), (40 << 32, 3)] {
-            let (position, epoch) = head_start((Lsn(twin), twin), (Lsn(primary), primary));
-            assert!(ids_are_ahead(epoch << 32, twin.max(primary)));
-            assert!(position.0 >= twin.max(primary) + WAL_AHEAD);
+        for (shadow, primary) in [(3, u64::from(u32::MAX)), (3, 40 << 32), (40 << 32, 3)] {
+            let (position, epoch) = head_start((Lsn(shadow), shadow), (Lsn(primary), primary));
+            assert!(ids_are_ahead(epoch << 32, shadow.max(primary)));
+            assert!(position.0 >= shadow.max(primary) + WAL_AHEAD);
         }
         assert!(!ids_are_ahead(1000, 900) && !ids_are_ahead(900, 1000));
     }

@@ -19,15 +19,15 @@ use pgha_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalogs::SavedCatalogs;
-use crate::check::{fits, free_site, of_primary, programs};
+use crate::check::{acquire_work_dir, check_primary, ensure_space_for_clone, target_binaries};
 use crate::in_place::analyze_roughly;
 use crate::plans::Plans;
 use crate::replies::{comparison, millis};
-use crate::shadow::{self, Role, Statement, Twin};
-use crate::subscriber::Lead;
-use crate::tunnel::{Behind, Door};
-use crate::work_dir::{ANSWER_MAX, Site};
-use crate::worker::Duty;
+use crate::shadow::{self, Shadow, ShadowRole, Statement};
+use crate::subscriber::Subscriber;
+use crate::tunnel::{Tunnel, TunnelTarget};
+use crate::work_dir::{QUERY_TIMEOUT, WorkDir};
+use crate::worker::Worker;
 use crate::{policy, rollback_trial, sql};
 
 /// What the subscriber reports to end a rehearsal.
@@ -47,16 +47,16 @@ pub(crate) struct RehearsalOptions {
 pub(crate) async fn rehearse(
     node: &Arc<Node>,
     options: RehearsalOptions,
-    say: &ProgressFn<'_>,
+    on_progress: &ProgressFn<'_>,
     register: impl Future<Output = anyhow::Result<()>>,
-    unwanted: impl Future<Output = ()>,
+    cancelled: impl Future<Output = ()>,
 ) -> anyhow::Result<v1::Rehearsal> {
-    let site = free_site(node).await?;
+    let work_dir = acquire_work_dir(node).await?;
     let mut rehearsal = Rehearsal {
-        site: &site,
-        to: programs(&site, options.major)?,
+        work_dir: &work_dir,
+        to: target_binaries(&work_dir, options.major)?,
         options,
-        say,
+        on_progress,
         report: v1::Rehearsal::default(),
         step_began: Instant::now(),
         statements: None,
@@ -64,12 +64,16 @@ pub(crate) async fn rehearse(
     };
     let outcome = tokio::select! {
         outcome = Box::pin(rehearsal.run(register)) => outcome,
-        () = unwanted => Err(anyhow!("it was cancelled")),
+        () = cancelled => Err(anyhow!("it was cancelled")),
     };
-    let outcome = site.clear().await.and(outcome).map(|()| rehearsal.report);
-    let mut states = site.joined.raft.state();
-    drop(site);
-    say("cleaning up".to_owned());
+    let outcome = work_dir
+        .clear()
+        .await
+        .and(outcome)
+        .map(|()| rehearsal.report);
+    let mut states = work_dir.joined.raft.state();
+    drop(work_dir);
+    on_progress("cleaning up".to_owned());
     let is_own = |it: &Upgrade| it.rehearsal && it.subscriber == node.config.name;
     states
         .wait_for(|view| !view.state.upgrade.as_ref().is_some_and(is_own))
@@ -78,10 +82,10 @@ pub(crate) async fn rehearse(
 }
 
 struct Rehearsal<'a> {
-    site: &'a Site<'a>,
+    work_dir: &'a WorkDir<'a>,
     to: Installation,
     options: RehearsalOptions,
-    say: &'a ProgressFn<'a>,
+    on_progress: &'a ProgressFn<'a>,
     report: v1::Rehearsal,
     step_began: Instant,
     /// None without `pg_stat_statements`.
@@ -103,28 +107,30 @@ impl Rehearsal<'_> {
         &mut self,
         register: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
-        let site = self.site;
-        self.report.member = site.server.config.name.to_string();
-        self.report.data_bytes = fits(site, &site.own_session().await?).await?;
-        let twin = if self.ask_primary().await? {
+        let work_dir = self.work_dir;
+        self.report.member = work_dir.server.config.name.to_string();
+        self.report.data_bytes =
+            ensure_space_for_clone(work_dir, &work_dir.own_session().await?).await?;
+        let shadow = if self.inspect_primary().await? {
             register.await?;
             self.run_online().await?
         } else {
             self.build().await?.0
         };
         if let Some(plans) = self.plans.take() {
-            plans.compare(twin.options(), &mut self.report).await;
+            plans.compare(shadow.options(), &mut self.report).await;
         }
         self.end_step("plans after");
-        (self.say)("it checks the indexes".to_owned());
-        let session = twin.session().await?;
-        if let Some((count, damaged)) = shadow::examine::check_indexes(&session).await? {
+        (self.on_progress)("it checks the indexes".to_owned());
+        let session = shadow.session().await?;
+        if let Some((count, corrupt)) = shadow::examine::check_indexes(&session).await? {
             (self.report.indexes, self.report.damaged_indexes) =
-                (Some(u32::try_from(count)?), damaged);
+                (Some(u32::try_from(count)?), corrupt);
         }
         self.end_step("indexes");
         if !self.options.follow.is_zero() {
-            self.report.rollback = Some(rollback_trial::run(site, &session, self.say).await?);
+            self.report.rollback =
+                Some(rollback_trial::run(work_dir, &session, self.on_progress).await?);
             self.end_step("rollback");
         }
         Ok(())
@@ -132,24 +138,29 @@ impl Rehearsal<'_> {
 
     /// Fetches the costliest statements from the primary, which has most of them. Returns true if
     /// the rehearsal can follow the primary.
-    async fn ask_primary(&mut self) -> anyhow::Result<bool> {
-        let (site, state) = (self.site, self.site.state());
+    async fn inspect_primary(&mut self) -> anyhow::Result<bool> {
+        let (work_dir, state) = (self.work_dir, self.work_dir.state());
         let primary = &state.primary().context("there is no primary")?.node;
-        let major = site.server.installation().version.major;
-        let door = Door::open(site.node, site.server, (primary, Behind::Data), major)?;
-        let (primary, mut check) = (door.session().await?, v1::VersionCheck::default());
+        let major = work_dir.server.installation().version.major;
+        let tunnel = Tunnel::open(
+            work_dir.node,
+            work_dir.server,
+            (primary, TunnelTarget::Data),
+            major,
+        )?;
+        let (primary, mut check) = (tunnel.session().await?, v1::VersionCheck::default());
         self.statements = shadow::examine::costly_statements(&primary).await?;
         if self.options.follow.is_zero() || state.level < Level::FOURTH {
             return Ok(false);
         }
-        let own = state.members.get(&site.node.config.name);
+        let own = state.members.get(&work_dir.node.config.name);
         ensure!(
             own.is_none_or(|it| it.tags.apply_delay_ms == 0),
             "it has an apply_delay, and cannot follow the primary: choose another member with --on"
         );
-        of_primary(site, &primary, &mut check).await?;
+        check_primary(work_dir, &primary, &mut check).await?;
         for obstacle in &check.obstacles_of_replication {
-            (self.say)(format!("cannot follow the primary: {obstacle}"));
+            (self.on_progress)(format!("cannot follow the primary: {obstacle}"));
         }
         self.step_began = Instant::now();
         Ok(check.obstacles_of_replication.is_empty() && check.needs.is_empty())
@@ -157,58 +168,65 @@ impl Rehearsal<'_> {
 
     /// Clones and converts the data. Also returns the position before which the shadow has every
     /// commit.
-    async fn build(&mut self) -> anyhow::Result<(Twin, Lsn)> {
-        let (site, say, major) = (self.site, self.say, self.options.major);
-        let mut copy = site.copy_own(&Role::Standby(None), say).await?;
+    async fn build(&mut self) -> anyhow::Result<(Shadow, Lsn)> {
+        let (work_dir, on_progress, major) = (self.work_dir, self.on_progress, self.options.major);
+        let mut clone = work_dir
+            .clone_local(&ShadowRole::Standby(None), on_progress)
+            .await?;
         self.end_step("copy");
         if let Some(statements) = self.statements.take() {
-            say(format!("it plans {} statements", statements.len()));
-            self.plans = Some(Plans::of(statements, copy.options()).await);
+            on_progress(format!("it plans {} statements", statements.len()));
+            self.plans = Some(Plans::collect(statements, clone.options()).await);
         }
         self.end_step("plans before");
-        say(format!(
+        on_progress(format!(
             "pg_upgrade converts the copy to PostgreSQL {major}"
         ));
-        let end = copy.promote().await?;
+        let end = clone.promote().await?;
         // The rollback trial starts this clone with an apply worker, which would consume the
         // changes of a user's subscription.
-        if let Some(obstacle) = sql::obstacles::obstacles_of_server(&copy.session().await?)
+        if let Some(obstacle) = sql::obstacles::server_obstacles(&clone.session().await?)
             .await?
             .pop()
         {
             bail!(obstacle.text);
         }
-        let catalogs = SavedCatalogs::read(&copy.session().await?, site.pairing(major)).await?;
-        site.convert(&mut copy, &self.to).await?;
-        let twin = site
-            .start(&self.to, &Role::Subscriber(0), &site.own_session().await?)
+        let catalogs =
+            SavedCatalogs::read(&clone.session().await?, work_dir.pairing(major)).await?;
+        work_dir.convert(&mut clone, &self.to).await?;
+        let shadow = work_dir
+            .start(
+                &self.to,
+                &ShadowRole::Subscriber(0),
+                &work_dir.own_session().await?,
+            )
             .await?;
-        let session = twin.session().await?;
+        let session = shadow.session().await?;
         analyze_roughly(&session, &self.to).await?;
         let converting = self.end_step("pg_upgrade");
-        say("comparing the catalogs".to_owned());
+        on_progress("comparing the catalogs".to_owned());
         let (report, comparing) = (catalogs.compare(&session).await?, self.end_step("catalogs"));
         self.report.comparison = Some(comparison(report, comparing));
         self.report.in_place_ms = millis(converting + comparing);
-        say("it gathers statistics for the planner".to_owned());
+        on_progress("it gathers statistics for the planner".to_owned());
         sql::subscribe::analyze_all(&session, None).await?;
         self.end_step("statistics");
-        Ok((twin, end))
+        Ok((shadow, end))
     }
 
     /// The part during which the primary's schema is frozen.
-    async fn run_online(&mut self) -> anyhow::Result<Twin> {
-        let mut states = self.site.joined.raft.state();
+    async fn run_online(&mut self) -> anyhow::Result<Shadow> {
+        let mut states = self.work_dir.joined.raft.state();
         let applied = timeout(
-            ANSWER_MAX,
+            QUERY_TIMEOUT,
             states.wait_for(|view| view.state.upgrade.is_some()),
         )
         .await;
         let upgrade = applied
             .ok()
             .and_then(|view| view.ok()?.state.upgrade.clone());
-        let duty = Duty::new(
-            self.site,
+        let worker = Worker::new(
+            self.work_dir,
             upgrade.context("this member lags behind the Raft leader")?,
         );
         let why_ended = |state: &ClusterState| match state.upgrade.as_ref().map(|it| &it.stage) {
@@ -216,59 +234,62 @@ impl Rehearsal<'_> {
             Some(Stage::Ending { why }) => Some(why.clone()),
             _ => Some(OVER.to_owned()),
         };
-        let twin = tokio::select! {
-            twin = self.build_and_follow(&duty) => twin,
-            why = duty.until(why_ended) => Err(anyhow!(why)),
+        let shadow = tokio::select! {
+            shadow = self.build_and_follow(&worker) => shadow,
+            why = worker.wait_for(why_ended) => Err(anyhow!(why)),
         };
-        duty.is(ShadowState::Failed, OVER.to_owned());
-        twin
+        worker.set_state(ShadowState::Failed, OVER.to_owned());
+        shadow
     }
 
-    async fn build_and_follow(&mut self, duty: &Duty<'_>) -> anyhow::Result<Twin> {
-        let (lead, primary) = Lead::open(duty).await?;
-        let slots_begin = lead.publish(&primary, self.say).await?;
+    async fn build_and_follow(&mut self, worker: &Worker<'_>) -> anyhow::Result<Shadow> {
+        let (subscriber, primary) = Subscriber::open(worker).await?;
+        let slots_begin = subscriber.publish(&primary, self.on_progress).await?;
         self.end_step("publish");
-        let (twin, from) = self.build().await?;
+        let (shadow, from) = self.build().await?;
         ensure!(
             from >= slots_begin,
             "the copy ends at {from}, before the slots begin at {slots_begin}"
         );
-        let mut twin = lead.subscribe(twin, &primary, from).await?;
-        let carrier = lead.follow(&twin).await?;
-        let watcher = primary.visit(primary.database(), ANSWER_MAX).await?;
+        let mut shadow = subscriber.subscribe(shadow, &primary, from).await?;
+        let catalog_sync = subscriber.follow(&shadow).await?;
+        let watcher = primary.visit(primary.database(), QUERY_TIMEOUT).await?;
         let examine = async {
-            self.report.following = Some(self.measure(&lead, &primary, from).await?);
+            self.report.following = Some(self.measure(&subscriber, &primary, from).await?);
             self.end_step("follow");
-            let report = lead
-                .verifier(&carrier)
-                .compare(self.options.rows, self.say)
+            let report = subscriber
+                .verifier(&catalog_sync)
+                .compare(self.options.rows, self.on_progress)
                 .await?;
             self.report.comparison = Some(comparison(report, self.end_step("compare")));
             anyhow::Ok(())
         };
         tokio::select! {
             examined = examine => examined?,
-            Err(error) = lead.watch(watcher, &mut twin, &carrier) => return Err(error),
+            Err(error) = subscriber.watch(watcher, &mut shadow, &catalog_sync) => return Err(error),
         }
-        carrier.into_inner().take_changes(false).await?;
-        Ok(twin)
+        catalog_sync
+            .into_inner()
+            .set_subscriptions_enabled(false)
+            .await?;
+        Ok(shadow)
     }
 
     /// Compares the rate at which the primary writes WAL with the rate at which the shadow applies
     /// it.
     async fn measure(
         &self,
-        lead: &Lead<'_>,
+        subscriber: &Subscriber<'_>,
         primary: &Session,
         from: Lsn,
     ) -> anyhow::Result<v1::Following> {
         // The WAL senders first read the WAL that the clone already has.
         let backlog_end = primary.position().await?;
-        while lead.confirmed() <= from && lead.confirmed() < backlog_end {
-            (self.say)("following the primary: waiting for the first change".to_owned());
+        while subscriber.confirmed() <= from && subscriber.confirmed() < backlog_end {
+            (self.on_progress)("following the primary: waiting for the first change".to_owned());
             sleep(POLL_INTERVAL / 10).await;
         }
-        let (from, mut least_lag) = (lead.confirmed(), u64::MAX);
+        let (from, mut least_lag) = (subscriber.confirmed(), u64::MAX);
         let (began, first, limit) = (
             Instant::now(),
             primary.position().await?,
@@ -277,7 +298,10 @@ impl Rehearsal<'_> {
         loop {
             let end = primary.position().await?;
             sleep(POLL_INTERVAL).await;
-            let (confirmed, time) = (lead.confirmed().clamp(from.min(end), end), began.elapsed());
+            let (confirmed, time) = (
+                subscriber.confirmed().clamp(from.min(end), end),
+                began.elapsed(),
+            );
             let (written, applied, lag) = (
                 first.bytes_behind(end),
                 from.bytes_behind(confirmed),
@@ -296,7 +320,7 @@ impl Rehearsal<'_> {
                     keeps_up: policy::keeps_up(time.as_secs(), written, applied, least_lag),
                 });
             }
-            (self.say)(format!(
+            (self.on_progress)(format!(
                 "following the primary: {} of {} s, lag {}",
                 time.as_secs(),
                 limit.as_secs(),

@@ -32,7 +32,7 @@ struct Stream {
 pub(crate) struct Hold(watch::Sender<Option<Lsn>>);
 
 impl Hold {
-    pub(crate) fn pass_commits_before(&self, position: Lsn) {
+    pub(crate) fn forward_commits_before(&self, position: Lsn) {
         self.0.send_replace(Some(position));
     }
 }
@@ -61,7 +61,7 @@ impl Streams {
 
     pub(crate) fn hold(&self, slot: &str) -> Hold {
         let hold = Hold(self.with(slot, |it| it.limit.clone()));
-        hold.pass_commits_before(Lsn::ZERO);
+        hold.forward_commits_before(Lsn::ZERO);
         hold
     }
 
@@ -86,7 +86,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Forwards the client's messages.
-    pub(crate) async fn requests(
+    pub(crate) async fn forward_requests(
         &self,
         from: impl AsyncRead + Unpin,
         to: mpsc::Sender<v1::RemoteBytes>,
@@ -113,7 +113,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Forwards the server's messages.
-    pub(crate) async fn replies(
+    pub(crate) async fn forward_replies(
         &self,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
@@ -185,7 +185,7 @@ mod tests {
         let (relay, hold) = (Relay::new(&streams), streams.hold("s"));
         relay.slot.get_or_init(|| "s".to_owned());
         let (to, mut subscriber) = tokio::io::duplex(CHUNK_BYTES);
-        let mut relaying = pin!(relay.replies(sent[..7].chain(&sent[7..]), to));
+        let mut relaying = pin!(relay.forward_replies(sent[..7].chain(&sent[7..]), to));
         let mut received = || {
             let mut all = Vec::new();
             let _pending = (
@@ -195,7 +195,7 @@ mod tests {
             all
         };
         assert_eq!(received(), keepalive(Lsn::ZERO));
-        hold.pass_commits_before(Lsn(20));
+        hold.forward_commits_before(Lsn(20));
         assert_eq!(received(), [transaction(19), keepalive(Lsn(20))].concat());
         drop(hold);
         assert_eq!(received(), transaction(20));

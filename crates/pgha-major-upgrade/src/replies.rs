@@ -37,7 +37,7 @@ pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn limited(mut list: Vec<String>) -> Vec<String> {
+pub(crate) fn truncated(mut list: Vec<String>) -> Vec<String> {
     if list.len() > ENTRIES_MAX {
         let more = list.drain(ENTRIES_MAX - 1..).count();
         list.push(format!("and {more} more"));
@@ -49,9 +49,9 @@ pub(crate) fn comparison(report: Report, time: Duration) -> v1::VersionCompariso
     v1::VersionComparison {
         equal: report.is_equal(),
         text: report.summary(),
-        differences: limited(report.differences),
-        not_compared: limited(report.not_compared),
-        partly_compared: limited(report.partly_compared),
+        differences: truncated(report.differences),
+        not_compared: truncated(report.not_compared),
+        partly_compared: truncated(report.partly_compared),
         objects: report.objects,
         tables: report.tables,
         rows: report.rows,

@@ -84,11 +84,11 @@ impl Upgrade for UpgradeService {
         tokio::spawn(async move {
             let mut last = v1::ExamineVersionReply::default();
             if request.rehearse {
-                let (say, register) = (
+                let (on_progress, register) = (
                     |text| send_progress(&sender, text),
                     register_rehearsal(&node, submit, options.major),
                 );
-                match rehearse(&node, options, &say, register, sender.closed()).await {
+                match rehearse(&node, options, &on_progress, register, sender.closed()).await {
                     Ok(rehearsal) => last.rehearsal = Some(rehearsal),
                     Err(error) => return send_result(&sender, Err(error.context(name))).await,
                 }
@@ -112,21 +112,27 @@ impl Upgrade for UpgradeService {
             .upgrade
             .clone();
         let upgrade = upgrade.filter(|it| it.has_shadows() && !it.in_place && !it.rehearsal);
-        let lead = upgrade.map(|it| it.subscriber).ok_or_else(|| {
+        let subscriber = upgrade.map(|it| it.subscriber).ok_or_else(|| {
             Status::failed_precondition("no online upgrade is under way, so there is nothing to compare: see `pgha-ctl upgrade postgres`")
         })?;
-        if lead != self.node.config.name && request.passed_on_by.is_none() {
-            return self.node.require_joined()?.relay(&lead, request).await;
+        if subscriber != self.node.config.name && request.passed_on_by.is_none() {
+            return self
+                .node
+                .require_joined()?
+                .relay(&subscriber, request)
+                .await;
         }
         let ((sender, receiver), rows) = (mpsc::channel(PROGRESS_MAX), row_check(request.rows)?);
         let queue = COMPARISONS.borrow().clone();
         match queue.map(|queue| queue.try_send((rows, sender))) {
             Some(Ok(())) => Ok(Response::new(Box::pin(ReceiverStream::new(receiver)))),
-            Some(Err(mpsc::error::TrySendError::Full(_))) => Err(Status::failed_precondition(
-                format!("another comparison is waiting on {lead}: try again when it has finished"),
-            )),
+            Some(Err(mpsc::error::TrySendError::Full(_))) => {
+                Err(Status::failed_precondition(format!(
+                    "another comparison is waiting on {subscriber}: try again when it has finished"
+                )))
+            }
             _ => Err(Status::failed_precondition(format!(
-                "the other version does not follow on {lead} yet: see `pgha-ctl upgrade postgres`"
+                "the other version does not follow on {subscriber} yet: see `pgha-ctl upgrade postgres`"
             ))),
         }
     }

@@ -25,7 +25,7 @@ pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
             |event| describe::change(&event.operation.change),
         ),
         index: last.map_or(0, |event| event.index),
-        compared: compared(state),
+        compared: last_comparison(state),
         ..v1::UpgradeState::default()
     };
     let Some(upgrade) = &state.upgrade else {
@@ -49,14 +49,14 @@ pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
         } else {
             text
         },
-        twins: twins(joined, state, upgrade),
+        twins: shadow_statuses(joined, state, upgrade),
         index: none.index,
         compared: none.compared,
     }
 }
 
 /// What was compared since an operator last asked for a cutover.
-fn compared(state: &ClusterState) -> Option<String> {
+fn last_comparison(state: &ClusterState) -> Option<String> {
     let mut changes = state
         .events
         .iter()
@@ -94,8 +94,12 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
                 "PostgreSQL {serves} serves, and {subscriber} rehearses the upgrade to PostgreSQL {other}"
             ),
         ),
-        (Stage::Preparing, is_back) => (
-            if is_back { "returning" } else { "preparing" },
+        (Stage::Preparing, is_rollback) => (
+            if is_rollback {
+                "returning"
+            } else {
+                "preparing"
+            },
             format!(
                 "PostgreSQL {serves} serves, and PostgreSQL {other} takes over on {subscriber} once it is ready"
             ),
@@ -115,16 +119,20 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
     }
 }
 
-fn twins(joined: &Joined, state: &ClusterState, upgrade: &Upgrade) -> Vec<v1::TwinStatus> {
-    let seen = joined.latest();
+fn shadow_statuses(
+    joined: &Joined,
+    state: &ClusterState,
+    upgrade: &Upgrade,
+) -> Vec<v1::TwinStatus> {
+    let reports = joined.latest();
     let members = state.data_members().map(|(name, _)| name);
     let members = members.filter(|name| !upgrade.rehearsal || **name == upgrade.subscriber);
     let of = |name| {
-        let report = seen.report(name);
-        let twin = report
+        let report = reports.report(name);
+        let shadow = report
             .and_then(|report| report.shadow.as_ref())
-            .filter(|twin| twin.index == upgrade.index);
-        let state = match twin.map(|twin| twin.state) {
+            .filter(|shadow| shadow.index == upgrade.index);
+        let state = match shadow.map(|shadow| shadow.state) {
             _ if report.is_none() => "unreachable",
             None | Some(ShadowState::Building) => "building",
             Some(ShadowState::Following | ShadowState::Unproven(_)) => "following",
@@ -137,7 +145,7 @@ fn twins(joined: &Joined, state: &ClusterState, upgrade: &Upgrade) -> Vec<v1::Tw
         v1::TwinStatus {
             member: name.to_string(),
             state: state.to_owned(),
-            text: twin.map(|twin| twin.text.clone()).unwrap_or_default(),
+            text: shadow.map(|shadow| shadow.text.clone()).unwrap_or_default(),
         }
     };
     members.map(of).collect()

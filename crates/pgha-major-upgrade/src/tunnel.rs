@@ -24,25 +24,25 @@ use tonic::{Response, Status, Streaming};
 
 use crate::relay::{Relay, Streams};
 use crate::sql::sender_options;
-use crate::work_dir::{ANSWER_MAX, parcel_of, place};
+use crate::work_dir::{QUERY_TIMEOUT, catalog_archive_path, shadow_location};
 use crate::{catalog_archive, shadow};
 
 /// The port in the name of the tunnel's socket, which is next to the shadow instance's.
 pub(crate) const PORT: u16 = 3;
-const PARCEL: &str = "parcel";
+const CATALOG_ARCHIVE: &str = "parcel";
 
 /// Which of a member's PostgreSQL instances a tunnel leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Behind {
+pub(crate) enum TunnelTarget {
     Data,
-    Twin,
+    Shadow,
 }
 
-impl Behind {
-    const fn word(self) -> &'static str {
+impl TunnelTarget {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Data => "data",
-            Self::Twin => "twin",
+            Self::Shadow => "twin",
         }
     }
 
@@ -52,49 +52,56 @@ impl Behind {
                 server.layout.socket_dir.clone(),
                 server.config.postgres.listen.port(),
             ),
-            Self::Twin => (place(server).run_dir, shadow::PORT),
+            Self::Shadow => (shadow_location(server).run_dir, shadow::PORT),
         };
         directory.join(format!(".s.PGSQL.{port}"))
     }
 }
 
 /// A tunnel to a member's PostgreSQL socket. Dropping it closes all its connections.
-pub(crate) struct Door {
+pub(crate) struct Tunnel {
     pub(crate) options: SessionOptions,
     pub(crate) streams: Arc<Streams>,
     _task: JoinSet<()>,
 }
 
-impl Door {
+impl Tunnel {
     /// Opens a tunnel. `major` is the version of the PostgreSQL at its far end.
     pub(crate) fn open(
         node: &Arc<Node>,
         server: &LocalPostgres,
-        (member, behind): (&MemberName, Behind),
+        (member, target): (&MemberName, TunnelTarget),
         major: u32,
     ) -> anyhow::Result<Self> {
-        let place = place(server);
-        place.make()?;
-        let path = place.run_dir.join(format!(".s.PGSQL.{PORT}"));
+        let location = shadow_location(server);
+        location.create()?;
+        let path = location.run_dir.join(format!(".s.PGSQL.{PORT}"));
         let _absent = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
         let streams = Arc::<Streams>::default();
-        let (node, member, noted) = (Arc::clone(node), member.clone(), Arc::clone(&streams));
+        let (node, member, shared_streams) =
+            (Arc::clone(node), member.clone(), Arc::clone(&streams));
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
-                let (node, member, noted) = (Arc::clone(&node), member.clone(), Arc::clone(&noted));
+                let (node, member, shared_streams) = (
+                    Arc::clone(&node),
+                    member.clone(),
+                    Arc::clone(&shared_streams),
+                );
                 connections.spawn(async move {
-                    if let Err(error) = pass(&node, (&member, behind), stream, &noted).await {
+                    if let Err(error) =
+                        forward_connection(&node, (&member, target), stream, &shared_streams).await
+                    {
                         tracing::debug!(%member, "a connection of the twin ends: {error:#}");
                     }
                 });
             }
         });
         let options = SessionOptions {
-            socket_dir: place.run_dir,
+            socket_dir: location.run_dir,
             port: PORT,
             major,
             ..server.session_options()
@@ -107,7 +114,7 @@ impl Door {
     }
 
     pub(crate) async fn session(&self) -> anyhow::Result<Session> {
-        Ok(Session::connect(&self.options, ANSWER_MAX).await?)
+        Ok(Session::connect(&self.options, QUERY_TIMEOUT).await?)
     }
 
     /// The connection string for a standby that streams through the tunnel.
@@ -116,7 +123,7 @@ impl Door {
     }
 
     /// The connection string for a subscription through the tunnel.
-    pub(crate) fn subscription(&self, database: &str) -> anyhow::Result<Conninfo> {
+    pub(crate) fn subscription_conninfo(&self, database: &str) -> anyhow::Result<Conninfo> {
         let options = sender_options(self.options.major, true);
         Ok(self.conninfo(&options)?.with("dbname", database)?)
     }
@@ -131,58 +138,62 @@ impl Door {
     }
 }
 
-async fn pass(
+async fn forward_connection(
     node: &Node,
-    (member, behind): (&MemberName, Behind),
+    (member, target): (&MemberName, TunnelTarget),
     stream: UnixStream,
     streams: &Streams,
 ) -> anyhow::Result<()> {
     let ((read, write), relay) = (stream.into_split(), Relay::new(streams));
     let (sender, mut receiver) = mpsc::channel(CHUNKS);
-    let asks = async {
-        let _ended = relay.requests(read, sender.clone()).await;
+    let relay_requests = async {
+        let _ended = relay.forward_requests(read, sender.clone()).await;
     };
     if *member == node.config.name {
         let server = node.server.as_ref().context("a witness has no data")?;
-        let (answers, mut requests) = UnixStream::connect(behind.socket(server))
+        let (answers, mut requests) = UnixStream::connect(target.socket(server))
             .await?
             .into_split();
-        let passes = async {
+        let write_requests = async {
             while let Some(v1::RemoteBytes { data, .. }) = receiver.recv().await {
                 requests.write_all(&data).await?;
             }
             Ok::<_, std::io::Error>(())
         };
         tokio::select! {
-            () = asks => {}
-            _ = passes => {}
-            _ = relay.replies(answers, write) => {}
+            () = relay_requests => {}
+            _ = write_requests => {}
+            _ = relay.forward_replies(answers, write) => {}
         }
         return Ok(());
     }
-    let answers = reach(node, (member, behind.word()), &sender, receiver).await?;
+    let answers = open_stream(node, (member, target.as_str()), &sender, receiver).await?;
     let (received, replies) = tokio::io::duplex(CHUNK_BYTES);
     tokio::select! {
-        () = asks => {}
-        _ = async { tokio::join!(receive(answers, received), relay.replies(replies, write)) } => {}
+        () = relay_requests => {}
+        _ = async { tokio::join!(receive(answers, received), relay.forward_replies(replies, write)) } => {}
     }
     Ok(())
 }
 
 /// Downloads the subscriber's catalog archive. Truncation is detected when the archive is read.
-pub(crate) async fn fetch_parcel(node: &Node, lead: &MemberName, to: &Path) -> anyhow::Result<()> {
-    let file = tokio::fs::File::from_std(catalog_archive::begin(to)?);
+pub(crate) async fn fetch_catalog_archive(
+    node: &Node,
+    subscriber: &MemberName,
+    to: &Path,
+) -> anyhow::Result<()> {
+    let file = tokio::fs::File::from_std(catalog_archive::create_empty(to)?);
     let (sender, receiver) = mpsc::channel(1);
-    let answers = reach(node, (lead, PARCEL), &sender, receiver).await?;
+    let answers = open_stream(node, (subscriber, CATALOG_ARCHIVE), &sender, receiver).await?;
     receive(answers, file).await;
     Ok(())
 }
 
 /// Opens a stream to the named resource on another member, which then receives everything sent on
 /// `sender`.
-async fn reach(
+async fn open_stream(
     node: &Node,
-    (member, word): (&MemberName, &str),
+    (member, resource): (&MemberName, &str),
     sender: &mpsc::Sender<v1::RemoteBytes>,
     receiver: mpsc::Receiver<v1::RemoteBytes>,
 ) -> anyhow::Result<Streaming<v1::RemoteBytes>> {
@@ -190,7 +201,7 @@ async fn reach(
     let other = joined.reach(member).await?;
     let first = v1::RemoteBytes {
         identity: Some(other.identity),
-        arguments: vec![word.to_owned()],
+        arguments: vec![resource.to_owned()],
         data: Vec::new(),
     };
     sender.send(first).await?;
@@ -208,24 +219,26 @@ pub(crate) async fn serve(
     requests: Streaming<v1::RemoteBytes>,
 ) -> Result<Response<RemoteStream>, Status> {
     let unavailable = |error: std::io::Error| Status::unavailable(error.to_string());
-    if arguments == [PARCEL] {
-        let file = tokio::fs::File::open(parcel_of(server)).await;
-        return Ok(join(
+    if arguments == [CATALOG_ARCHIVE] {
+        let file = tokio::fs::File::open(catalog_archive_path(server)).await;
+        return Ok(bridge(
             requests,
             file.map_err(unavailable)?,
             tokio::io::sink(),
         ));
     }
-    let is_meant = |behind: &Behind| arguments == [behind.word()];
-    let behind = [Behind::Data, Behind::Twin].into_iter().find(is_meant);
-    let behind =
-        behind.ok_or_else(|| Status::invalid_argument("expected `data`, `twin` or `parcel`"))?;
-    let stream = UnixStream::connect(behind.socket(server)).await;
+    let is_requested = |target: &TunnelTarget| arguments == [target.as_str()];
+    let target = [TunnelTarget::Data, TunnelTarget::Shadow]
+        .into_iter()
+        .find(is_requested);
+    let target =
+        target.ok_or_else(|| Status::invalid_argument("expected `data`, `twin` or `parcel`"))?;
+    let stream = UnixStream::connect(target.socket(server)).await;
     let (read, write) = stream.map_err(unavailable)?.into_split();
-    Ok(join(requests, read, write))
+    Ok(bridge(requests, read, write))
 }
 
-fn join(
+fn bridge(
     requests: Streaming<v1::RemoteBytes>,
     read: impl AsyncRead + Unpin + Send + 'static,
     write: impl AsyncWrite + Unpin + Send + 'static,

@@ -13,13 +13,13 @@ use pgha_proto::v1;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep};
 
-use crate::catalog_sync::Carrier;
+use crate::catalog_sync::CatalogSync;
 use crate::replies::{COMPARISONS, UpgradeReplies, comparison, send_progress, send_result};
 use crate::sql::compare::{Report, RowComparison};
 use crate::sql::{self, Prevents};
-use crate::tunnel::Door;
-use crate::work_dir::ANSWER_MAX;
-use crate::worker::{Duty, Lasting, is_lasting};
+use crate::tunnel::Tunnel;
+use crate::work_dir::QUERY_TIMEOUT;
+use crate::worker::{Fatal, Worker, is_fatal};
 
 /// The name of the problem while a rollback would be refused.
 pub(crate) const ROLLBACK_BLOCKED: &str = "rollback path";
@@ -31,31 +31,31 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RETRIES_MAX: u32 = 200;
 
 pub(crate) struct Verifier<'a> {
-    pub(crate) duty: &'a Duty<'a>,
+    pub(crate) worker: &'a Worker<'a>,
     /// The tunnel to the primary.
-    pub(crate) door: &'a Door,
-    pub(crate) carrier: &'a Mutex<Carrier>,
+    pub(crate) tunnel: &'a Tunnel,
+    pub(crate) catalog_sync: &'a Mutex<CatalogSync>,
 }
 
 impl Verifier<'_> {
     /// Runs one comparison at a time, for as long as the shadow follows.
     pub(crate) async fn serve(&self) -> Infallible {
-        let (duty, (sender, mut commands)) = (self.duty, mpsc::channel(1));
+        let (worker, (sender, mut commands)) = (self.worker, mpsc::channel(1));
         COMPARISONS.send_replace(Some(sender));
         loop {
-            duty.set_activity(None);
+            worker.set_activity(None);
             tokio::select! {
                 request = self.due_request() => tokio::select! {
-                    () = self.answer(request) => {}
-                    () = duty.until(|state| (duty.open_request(state) != Some(request)).then_some(())) => {}
+                    () = self.compare_for_cutover(request) => {}
+                    () = worker.wait_for(|state| (worker.open_request(state) != Some(request)).then_some(())) => {}
                 },
                 Some((rows, replies)) = commands.recv() => tokio::select! {
-                    () = self.reply(rows, &replies) => {}
+                    () = self.compare_on_demand(rows, &replies) => {}
                     () = replies.closed() => {}
                     // A rollback does not wait for this.
                     _ = self.due_request() => send_result(&replies, Err(anyhow::anyhow!("the comparison for the cutover has begun"))).await,
                 },
-                () = sleep(MONITOR_INTERVAL), if duty.upgrade.former.is_some() => self.monitor().await,
+                () = sleep(MONITOR_INTERVAL), if worker.upgrade.former.is_some() => self.monitor().await,
             }
         }
     }
@@ -63,11 +63,11 @@ impl Verifier<'_> {
     /// Waits for a request, and until only the comparison is missing for the cutover: later changes
     /// of rows are not compared.
     async fn due_request(&self) -> ComparisonRequest {
-        let duty = self.duty;
+        let worker = self.worker;
         loop {
-            let request = duty.until(|state| duty.open_request(state)).await;
+            let request = worker.wait_for(|state| worker.open_request(state)).await;
             if request.rows == RowCheck::SKIP
-                || duty.state().is_caught_up() && !duty.has_unfinished_standby()
+                || worker.state().is_caught_up() && !worker.has_unfinished_standby()
             {
                 return request;
             }
@@ -75,8 +75,8 @@ impl Verifier<'_> {
         }
     }
 
-    async fn answer(&self, request: ComparisonRequest) {
-        let (began, progress) = (Instant::now(), |text| self.duty.set_activity(Some(text)));
+    async fn compare_for_cutover(&self, request: ComparisonRequest) {
+        let (began, progress) = (Instant::now(), |text| self.worker.set_activity(Some(text)));
         let (equal, text) = match self.compare(request.rows, &progress).await {
             Ok(report) => (report.is_equal(), report.summary()),
             Err(error) => (false, format!("the comparison failed: {error:#}")),
@@ -87,10 +87,10 @@ impl Verifier<'_> {
             "compared both versions in {:.1} s",
             began.elapsed().as_secs_f32()
         );
-        self.duty.set_verdict(request, equal, &text);
+        self.worker.set_verdict(request, equal, &text);
     }
 
-    async fn reply(&self, rows: RowCheck, replies: &UpgradeReplies) {
+    async fn compare_on_demand(&self, rows: RowCheck, replies: &UpgradeReplies) {
         let began = Instant::now();
         let report = self
             .compare(rows, &|text| send_progress(replies, text))
@@ -104,21 +104,31 @@ impl Verifier<'_> {
 
     /// Reports a change that got past the schema guard, before an operator needs the rollback.
     async fn monitor(&self) {
-        let why = match self.carrier.lock().await.compare_catalogs(self.duty).await {
+        let why = match self
+            .catalog_sync
+            .lock()
+            .await
+            .compare_catalogs(self.worker)
+            .await
+        {
             Ok(report) => (!report.is_equal()).then(|| report.summary()),
-            Err(error) if is_lasting(&error) => Some(format!("{error:#}")),
+            Err(error) if is_fatal(&error) => Some(format!("{error:#}")),
             Err(_) => return,
         };
         let problem = why.map(|why| Finding {
             text: format!(
                 "a rollback to PostgreSQL {} would be refused: {why}",
-                self.duty.upgrade.other
+                self.worker.upgrade.other
             ),
             hint:
                 "undo that change, or give up the rollback with `pgha-ctl upgrade postgres accept`"
                     .to_owned(),
         });
-        self.duty.site.node.troubles.note(ROLLBACK_BLOCKED, problem);
+        self.worker
+            .work_dir
+            .node
+            .troubles
+            .note(ROLLBACK_BLOCKED, problem);
     }
 
     /// Compares the catalogs and, if those are equal, the rows.
@@ -139,9 +149,9 @@ impl Verifier<'_> {
             report.skip_rows();
             return Ok(report);
         }
-        let databases = self.carrier.lock().await.databases();
+        let databases = self.catalog_sync.lock().await.databases();
         for database in databases {
-            let (slot, mut tables) = (database.slot_for(self.duty.upgrade.other), None);
+            let (slot, mut tables) = (database.slot_for(self.worker.upgrade.other), None);
             while let Err(error) = self
                 .compare_rows(
                     (&database.name, &slot),
@@ -159,15 +169,15 @@ impl Verifier<'_> {
 
     async fn compare_catalogs(&self) -> anyhow::Result<Report> {
         let (end, own) = (
-            self.door.session().await?.position().await?,
-            self.duty.site.own_session().await?,
+            self.tunnel.session().await?.position().await?,
+            self.worker.work_dir.own_session().await?,
         );
         while own.position().await? < end {
             sleep(POLL_INTERVAL).await;
         }
-        let mut carrier = self.carrier.lock().await;
-        let mut report = carrier.compare_catalogs(self.duty).await?;
-        carrier.compare_template(&mut report).await?;
+        let mut catalog_sync = self.catalog_sync.lock().await;
+        let mut report = catalog_sync.compare_catalogs(self.worker).await?;
+        catalog_sync.compare_template(&mut report).await?;
         Ok(report)
     }
 
@@ -179,31 +189,36 @@ impl Verifier<'_> {
         report: &mut Report,
         progress: &ProgressFn<'_>,
     ) -> anyhow::Result<()> {
-        let primary = self.door.session().await?;
+        let primary = self.tunnel.session().await?;
         sql::snapshot::abandon_snapshots(&primary).await?;
-        let source = primary.visit(database, ANSWER_MAX).await?;
-        let twin = self.carrier.lock().await.visit_twin(database).await?;
+        let source = primary.visit(database, QUERY_TIMEOUT).await?;
+        let shadow = self
+            .catalog_sync
+            .lock()
+            .await
+            .connect_shadow(database)
+            .await?;
         let tables = match tables {
             Some(tables) => tables,
-            None => tables.insert(RowComparison::plan(&source, &twin, rows, report).await?),
+            None => tables.insert(RowComparison::plan(&source, &shadow, rows, report).await?),
         };
         while !tables.is_done() {
             // The subscriber stops first, so that it cannot pass the position of the snapshot.
-            let hold = self.door.streams.hold(slot);
+            let hold = self.tunnel.streams.hold(slot);
             let position = tokio::select! {
                 position = sql::snapshot::open_snapshot_at_position(&source) => position?,
                 Err(error) = report_writers(&primary, progress) => return Err(error),
             };
-            hold.pass_commits_before(position);
-            while self.door.streams.confirmed(&[slot.to_owned()]) < position {
+            hold.forward_commits_before(position);
+            while self.tunnel.streams.confirmed(&[slot.to_owned()]) < position {
                 progress(format!(
                     "comparing rows: database {database}: waiting for the subscriber"
                 ));
                 sleep(POLL_INTERVAL / 5).await;
             }
-            sql::compare::rows::open_snapshot(&twin, None).await?;
+            sql::compare::rows::open_snapshot(&shadow, None).await?;
             drop(hold);
-            tables.advance((&source, &twin), report, progress).await?;
+            tables.advance((&source, &shadow), report, progress).await?;
         }
         Ok(())
     }
@@ -216,12 +231,10 @@ async fn report_writers(
 ) -> anyhow::Result<Infallible> {
     loop {
         sleep(RETRY_INTERVAL).await;
-        let mut obstacles = sql::obstacles::obstacles_of_server(primary)
-            .await?
-            .into_iter();
+        let mut obstacles = sql::obstacles::server_obstacles(primary).await?.into_iter();
         if let Some(obstacle) = obstacles.find(|it| it.prevents == Prevents::Both) {
             sql::snapshot::abandon_snapshots(primary).await?;
-            bail!(Lasting(obstacle.text));
+            bail!(Fatal(obstacle.text));
         }
         if let Some(pid) = sql::snapshot::oldest_writer(primary).await? {
             progress(format!(
@@ -240,7 +253,7 @@ impl Retries<'_> {
     /// Waits for the next attempt, or returns the error.
     async fn wait(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         self.count += 1;
-        if is_lasting(&error) || self.count > RETRIES_MAX {
+        if is_fatal(&error) || self.count > RETRIES_MAX {
             return Err(error);
         }
         (self.progress)(format!("retrying the comparison: {error:#}"));

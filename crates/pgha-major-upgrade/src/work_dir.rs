@@ -20,21 +20,21 @@ use pgha_postgres::job::{self, CloneOptions};
 use pgha_postgres::shadow_processes::end_processes;
 use tokio::sync::MutexGuard;
 
-use crate::catalog_archive::{self, Stop};
-use crate::shadow::{self, Conversion, Origin, Place, Role, Twin};
-use crate::sql::{self, Pairing};
+use crate::catalog_archive::{self, StopPosition};
+use crate::shadow::{self, Conversion, InitdbParams, RuntimeDir, Shadow, ShadowRole};
+use crate::sql::{self, ServerPair};
 
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) fn place(server: &LocalPostgres) -> Place {
-    Place {
+pub(crate) fn shadow_location(server: &LocalPostgres) -> RuntimeDir {
+    RuntimeDir {
         run_dir: server.layout.run_dir.join("twin"),
         superuser: server.session_options().superuser,
     }
 }
 
 /// The path of the [`catalog_archive`] of an in-place upgrade.
-pub(crate) fn parcel_of(server: &LocalPostgres) -> PathBuf {
+pub(crate) fn catalog_archive_path(server: &LocalPostgres) -> PathBuf {
     shadow_directory::scratch(&server.layout.data_dir, "work").join("parcel")
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn task(joined: &Joined, state: &ClusterState) -> ShadowTask {
 /// The limits of the server of `like`, with enough locks to subscribe to all of its tables.
 pub(crate) async fn limits_of_subscriber(like: &Session) -> anyhow::Result<BTreeMap<String, u32>> {
     let (mut limits, needed) = (
-        sql::limits::limits_in_force(like).await?,
+        sql::limits::current_limits(like).await?,
         sql::limits::locks_for_all_tables(like).await?,
     );
     let locks = limits
@@ -66,24 +66,24 @@ pub(crate) async fn limits_of_subscriber(like: &Session) -> anyhow::Result<BTree
 }
 
 /// An exclusive lock on the shadow instance's directories.
-pub(crate) struct Site<'a> {
+pub(crate) struct WorkDir<'a> {
     pub(crate) node: &'a Arc<Node>,
     pub(crate) joined: &'a Joined,
     pub(crate) server: &'a LocalPostgres,
-    has_copied: AtomicBool,
-    _reserved: MutexGuard<'a, ()>,
+    has_cloned: AtomicBool,
+    _lock: MutexGuard<'a, ()>,
 }
 
-impl<'a> Site<'a> {
+impl<'a> WorkDir<'a> {
     /// Returns `None` while a rehearsal, the shadow instance or a directory swap holds the lock.
-    pub(crate) fn reserve(node: &'a Arc<Node>) -> Option<Self> {
+    pub(crate) fn try_lock(node: &'a Arc<Node>) -> Option<Self> {
         let server = node.server.as_deref()?;
         Some(Self {
             node,
             joined: node.joined()?,
             server,
-            has_copied: AtomicBool::default(),
-            _reserved: server.twin.try_lock().ok()?,
+            has_cloned: AtomicBool::default(),
+            _lock: server.twin.try_lock().ok()?,
         })
     }
 
@@ -92,14 +92,14 @@ impl<'a> Site<'a> {
     }
 
     /// Pairs this member's major version with `other`.
-    pub(crate) fn pairing(&self, other: u32) -> Pairing {
+    pub(crate) fn pairing(&self, other: u32) -> ServerPair {
         let own = self.server.installation().version.major;
-        Pairing::of_upgrade(own, other, &self.server.config.postgres.replication_user)
+        ServerPair::for_upgrade(own, other, &self.server.config.postgres.replication_user)
     }
 
     /// Returns true if the data was cloned since the last call.
-    pub(crate) fn take_copied(&self) -> bool {
-        self.has_copied.swap(false, Ordering::Relaxed)
+    pub(crate) fn take_cloned(&self) -> bool {
+        self.has_cloned.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
@@ -111,39 +111,39 @@ impl<'a> Site<'a> {
     }
 
     /// The directory of the clone until it is converted.
-    pub(crate) fn copy_directory(&self) -> PathBuf {
+    pub(crate) fn clone_directory(&self) -> PathBuf {
         shadow_directory::scratch(self.data_dir(), "copy")
     }
 
     /// A session with this member's own PostgreSQL.
     pub(crate) async fn own_session(&self) -> anyhow::Result<Session> {
-        let session = Session::connect(&self.server.session_options(), ANSWER_MAX).await;
+        let session = Session::connect(&self.server.session_options(), QUERY_TIMEOUT).await;
         session.context("its own PostgreSQL does not answer")
     }
 
-    pub(crate) fn programs(&self, major: u32) -> anyhow::Result<Installation> {
+    pub(crate) fn binaries(&self, major: u32) -> anyhow::Result<Installation> {
         blocking_io(|| self.server.programs(major))
     }
 
     /// The control file of the shadow instance, if one of this version exists.
-    pub(crate) fn control(&self, programs: &Installation) -> Option<ControlData> {
+    pub(crate) fn control(&self, binaries: &Installation) -> Option<ControlData> {
         let directory = self.directory();
         shadow_directory::major_version(&directory)
-            .filter(|major| *major == programs.version.major)?;
-        blocking_io(|| ControlData::read(programs, &directory)).ok()
+            .filter(|major| *major == binaries.version.major)?;
+        blocking_io(|| ControlData::read(binaries, &directory)).ok()
     }
 
-    pub(crate) fn identifier(&self, programs: &Installation) -> Option<SystemIdentifier> {
-        self.control(programs)
+    pub(crate) fn identifier(&self, binaries: &Installation) -> Option<SystemIdentifier> {
+        self.control(binaries)
             .map(|control| control.system_identifier)
     }
 
     /// Deletes the shadow instance and all scratch directories.
     pub(crate) async fn clear(&self) -> anyhow::Result<()> {
-        self.clear_but(None).await
+        self.clear_except(None).await
     }
 
-    async fn clear_but(&self, kept: Option<&Path>) -> anyhow::Result<()> {
+    async fn clear_except(&self, kept: Option<&Path>) -> anyhow::Result<()> {
         end_processes(self.data_dir()).await?;
         let mut directories = shadow_directory::directories(self.data_dir());
         directories.retain(|directory| Some(directory.as_path()) != kept);
@@ -155,113 +155,139 @@ impl<'a> Site<'a> {
     }
 
     /// Clones this member's own data, and starts the clone. `role` has to be that of a standby.
-    pub(crate) async fn copy_own(&self, role: &Role, say: &ProgressFn<'_>) -> anyhow::Result<Twin> {
-        let (programs, directory) = (self.server.installation(), self.copy_directory());
+    pub(crate) async fn clone_local(
+        &self,
+        role: &ShadowRole,
+        on_progress: &ProgressFn<'_>,
+    ) -> anyhow::Result<Shadow> {
+        let (binaries, directory) = (self.server.installation(), self.clone_directory());
         let options = own_copy(self.server, &self.state())?;
-        self.copy(&programs, &directory, options, say).await?;
-        self.start_copy(role, say).await
+        self.base_backup(&binaries, &directory, options, on_progress)
+            .await?;
+        self.start_clone(role, on_progress).await
     }
 
-    pub(crate) async fn start_copy(
+    pub(crate) async fn start_clone(
         &self,
-        role: &Role,
-        say: &ProgressFn<'_>,
-    ) -> anyhow::Result<Twin> {
-        let (programs, directory) = (self.server.installation(), self.copy_directory());
-        say("it replays the WAL of the copy".to_owned());
-        let limits = sql::limits::limits_in_force(&self.own_session().await?).await?;
-        Ok(Twin::start(&programs, (&directory, &place(self.server)), role, &limits).await?)
+        role: &ShadowRole,
+        on_progress: &ProgressFn<'_>,
+    ) -> anyhow::Result<Shadow> {
+        let (binaries, directory) = (self.server.installation(), self.clone_directory());
+        on_progress("it replays the WAL of the copy".to_owned());
+        let limits = sql::limits::current_limits(&self.own_session().await?).await?;
+        Ok(Shadow::start(
+            &binaries,
+            (&directory, &shadow_location(self.server)),
+            role,
+            &limits,
+        )
+        .await?)
     }
 
-    pub(crate) async fn copy(
+    pub(crate) async fn base_backup(
         &self,
-        programs: &Installation,
+        binaries: &Installation,
         directory: &Path,
         options: CloneOptions,
-        say: &ProgressFn<'_>,
+        on_progress: &ProgressFn<'_>,
     ) -> anyhow::Result<()> {
-        let place = place(self.server);
-        place.make()?;
+        let location = shadow_location(self.server);
+        location.create()?;
         let layout = Layout {
             data_dir: directory.to_owned(),
-            run_dir: place.run_dir,
+            run_dir: location.run_dir,
             ..self.server.layout.clone()
         };
-        say("it copies the data".to_owned());
-        let mut running = job::clone(programs.clone(), layout, options);
+        on_progress("it copies the data".to_owned());
+        let mut running = job::clone(binaries.clone(), layout, options);
         let mut progress = running.progress();
         loop {
             tokio::select! {
                 outcome = running.wait() => {
-                    self.has_copied.fetch_or(outcome.is_ok(), Ordering::Relaxed);
+                    self.has_cloned.fetch_or(outcome.is_ok(), Ordering::Relaxed);
                     return Ok(outcome.map(drop)?);
                 }
                 Ok(()) = progress.changed() => {
                     let at = *progress.borrow_and_update();
-                    say(format!("it copies the data: {} of {}", human_bytes(at.done_bytes), human_bytes(at.total_bytes)));
+                    on_progress(format!("it copies the data: {} of {}", human_bytes(at.done_bytes), human_bytes(at.total_bytes)));
                 }
             }
         }
     }
 
     /// Converts a running, promoted clone into the shadow instance with `pg_upgrade`.
-    pub(crate) async fn convert(&self, copy: &mut Twin, to: &Installation) -> anyhow::Result<()> {
-        let origin = shadow::convert::origin(&copy.session().await?).await?;
-        copy.stop().await?;
-        let (from, place) = (self.server.installation(), place(self.server));
-        self.conversion((&from, to), &place, &origin)
-            .convert(&self.copy_directory())
+    pub(crate) async fn convert(
+        &self,
+        clone: &mut Shadow,
+        to: &Installation,
+    ) -> anyhow::Result<()> {
+        let origin = shadow::convert::initdb_params(&clone.session().await?).await?;
+        clone.stop().await?;
+        let (from, location) = (self.server.installation(), shadow_location(self.server));
+        self.conversion((&from, to), &location, &origin)
+            .convert(&self.clone_directory())
             .await?;
         Ok(())
     }
 
     /// Deletes the clone and the other scratch directories.
-    pub(crate) async fn remove_copy(&self) -> anyhow::Result<()> {
-        self.clear_but(Some(&self.directory())).await
+    pub(crate) async fn remove_clone(&self) -> anyhow::Result<()> {
+        self.clear_except(Some(&self.directory())).await
     }
 
     /// Converts a stopped clone into the shadow instance, using the subscriber's catalog archive.
-    pub(crate) async fn unpack(&self, stop: Stop) -> anyhow::Result<()> {
-        let (copy, new) = (
-            self.copy_directory(),
+    pub(crate) async fn unpack(&self, stop: StopPosition) -> anyhow::Result<()> {
+        let (clone, new) = (
+            self.clone_directory(),
             shadow_directory::scratch(self.data_dir(), "new"),
         );
         blocking_io(|| {
             let wal = wal_directory::create_for_clone(self.data_dir())?;
-            catalog_archive::unpack(&parcel_of(self.server), (&copy, stop), &new, wal.as_deref())?;
+            catalog_archive::unpack(
+                &catalog_archive_path(self.server),
+                (&clone, stop),
+                &new,
+                wal.as_deref(),
+            )?;
             shadow_directory::move_into_place(&new, self.data_dir())
         })?;
-        self.remove_copy().await
+        self.remove_clone().await
     }
 
     pub(crate) fn conversion<'b>(
         &'b self,
         (from, to): (&'b Installation, &'b Installation),
-        place: &'b Place,
-        origin: &'b Origin,
+        location: &'b RuntimeDir,
+        initdb_params: &'b InitdbParams,
     ) -> Conversion<'b> {
         let data_dir = self.data_dir();
         Conversion {
             from,
             to,
             data_dir,
-            place,
-            origin,
+            runtime: location,
+            initdb_params,
         }
     }
 
     /// Starts the shadow instance with the limits of the server that `like` is connected to.
     pub(crate) async fn start(
         &self,
-        programs: &Installation,
-        role: &Role,
+        binaries: &Installation,
+        role: &ShadowRole,
         like: &Session,
-    ) -> anyhow::Result<Twin> {
+    ) -> anyhow::Result<Shadow> {
         let directory = self.directory();
         let limits = match role {
-            Role::Subscriber(1..) => limits_of_subscriber(like).await?,
-            _ => sql::limits::limits_in_force(like).await?,
+            ShadowRole::Subscriber(1..) => limits_of_subscriber(like).await?,
+            _ => sql::limits::current_limits(like).await?,
         };
-        Ok(Twin::start(programs, (&directory, &place(self.server)), role, &limits).await?)
+        Ok(Shadow::start(
+            binaries,
+            (&directory, &shadow_location(self.server)),
+            role,
+            &limits,
+        )
+        .await?)
     }
 }

@@ -16,38 +16,38 @@ use pgha_node::context::Event;
 use pgha_postgres::{Session, SessionError};
 
 use crate::policy;
-use crate::shadow::{Twin, TwinError};
-use crate::tunnel::{Behind, Door};
-use crate::work_dir::Site;
+use crate::shadow::{Shadow, ShadowError};
+use crate::tunnel::{Tunnel, TunnelTarget};
+use crate::work_dir::WorkDir;
 
 /// Poll interval for a shadow instance that is preparing for cutover.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Poll interval for a shadow instance that only follows, after cutover.
-const LOOK_AT_REST: Duration = Duration::from_secs(2);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The name of the upgrade warning.
 pub(crate) const UPGRADE: &str = "upgrade";
 
 /// An error that a retry would not fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Lasting(pub(crate) String);
+pub(crate) struct Fatal(pub(crate) String);
 
-pub(crate) fn lasting(error: impl Into<anyhow::Error>) -> anyhow::Error {
-    Lasting(format!("{:#}", error.into())).into()
+pub(crate) fn fatal(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    Fatal(format!("{:#}", error.into())).into()
 }
 
 /// Returns true if another attempt would fail in the same way.
-pub(crate) fn is_lasting(error: &anyhow::Error) -> bool {
+pub(crate) fn is_fatal(error: &anyhow::Error) -> bool {
     let of_session = match error.downcast_ref() {
-        Some(TwinError::Session(error)) => Some(error),
+        Some(ShadowError::Session(error)) => Some(error),
         _ => error.downcast_ref(),
     };
-    error.is::<Lasting>() || of_session.is_some_and(SessionError::is_permanent)
+    error.is::<Fatal>() || of_session.is_some_and(SessionError::is_permanent)
 }
 
 /// This member's part in one major upgrade.
-pub(crate) struct Duty<'a> {
-    pub(crate) site: &'a Site<'a>,
+pub(crate) struct Worker<'a> {
+    pub(crate) work_dir: &'a WorkDir<'a>,
     /// The upgrade as of the worker's start. Its index, versions and members do not change.
     pub(crate) upgrade: Upgrade,
     report: Mutex<ShadowReport>,
@@ -55,8 +55,8 @@ pub(crate) struct Duty<'a> {
     activity: Mutex<Option<String>>,
 }
 
-impl<'a> Duty<'a> {
-    pub(crate) fn new(site: &'a Site<'a>, upgrade: Upgrade) -> Self {
+impl<'a> Worker<'a> {
+    pub(crate) fn new(work_dir: &'a WorkDir<'a>, upgrade: Upgrade) -> Self {
         let report = Mutex::new(ShadowReport {
             index: upgrade.index,
             state: ShadowState::Building,
@@ -65,7 +65,7 @@ impl<'a> Duty<'a> {
             verdict: None,
         });
         Self {
-            site,
+            work_dir,
             upgrade,
             report,
             activity: Mutex::default(),
@@ -74,40 +74,43 @@ impl<'a> Duty<'a> {
 
     /// Opens a tunnel to the primary's PostgreSQL or the subscriber's shadow instance, and a
     /// session through it.
-    pub(crate) async fn enter(&self, behind: Behind) -> anyhow::Result<(Door, Session)> {
-        let (site, upgrade) = (self.site, &self.upgrade);
-        let (member, major) = match behind {
-            Behind::Data => (&upgrade.primary, upgrade.serves),
-            Behind::Twin => (&upgrade.subscriber, upgrade.other),
+    pub(crate) async fn open_tunnel(
+        &self,
+        target: TunnelTarget,
+    ) -> anyhow::Result<(Tunnel, Session)> {
+        let (work_dir, upgrade) = (self.work_dir, &self.upgrade);
+        let (member, major) = match target {
+            TunnelTarget::Data => (&upgrade.primary, upgrade.serves),
+            TunnelTarget::Shadow => (&upgrade.subscriber, upgrade.other),
         };
-        let door = Door::open(site.node, site.server, (member, behind), major)?;
+        let tunnel = Tunnel::open(work_dir.node, work_dir.server, (member, target), major)?;
         let silent = || format!("PostgreSQL {major} on {member} does not answer");
-        let session = door.session().await.with_context(silent)?;
-        Ok((door, session))
+        let session = tunnel.session().await.with_context(silent)?;
+        Ok((tunnel, session))
     }
 
-    fn change(&self, change: impl FnOnce(&mut ShadowReport)) {
+    fn update_report(&self, change: impl FnOnce(&mut ShadowReport)) {
         let mut report = self.report.lock();
         let before = report.clone();
         change(&mut report);
         // Prevent log injection through the names of tables and roles.
         report.text = single_line(&report.text);
         if *report != before {
-            self.site.node.send(Event::Twin(Some(report.clone())));
+            self.work_dir.node.send(Event::Twin(Some(report.clone())));
         }
     }
 
-    pub(crate) fn is(&self, state: ShadowState, text: String) {
-        self.change(|report| (report.state, report.text) = (state, text));
+    pub(crate) fn set_state(&self, state: ShadowState, text: String) {
+        self.update_report(|report| (report.state, report.text) = (state, text));
     }
 
-    pub(crate) fn say(&self, text: String) {
-        self.change(|report| report.text = text);
+    pub(crate) fn set_progress(&self, text: String) {
+        self.update_report(|report| report.text = text);
     }
 
     /// Reports the shadow's system identifier. The subscriber's standbys start once it has one.
-    pub(crate) fn has(&self, identifier: Option<SystemIdentifier>) {
-        self.change(|report| report.system_identifier = identifier);
+    pub(crate) fn set_system_identifier(&self, identifier: Option<SystemIdentifier>) {
+        self.update_report(|report| report.system_identifier = identifier);
     }
 
     pub(crate) fn state(&self) -> ShadowState {
@@ -120,7 +123,7 @@ impl<'a> Duty<'a> {
 
     pub(crate) fn set_verdict(&self, request: ComparisonRequest, equal: bool, text: &str) {
         let (request, text) = (request.index, single_line(text));
-        self.change(|report| {
+        self.update_report(|report| {
             report.verdict = Some(ComparisonResult {
                 request,
                 equal,
@@ -130,8 +133,8 @@ impl<'a> Duty<'a> {
     }
 
     /// Clears the identifier and the verdict before the shadow is rebuilt.
-    pub(crate) fn forget_twin(&self) {
-        self.change(|report| (report.system_identifier, report.verdict) = (None, None));
+    pub(crate) fn reset_shadow(&self) {
+        self.update_report(|report| (report.system_identifier, report.verdict) = (None, None));
     }
 
     /// The comparison that this subscriber still has to run.
@@ -141,23 +144,23 @@ impl<'a> Duty<'a> {
     }
 
     pub(crate) fn is_verified(&self) -> bool {
-        let upgrade = self.site.state().upgrade;
+        let upgrade = self.work_dir.state().upgrade;
         upgrade.is_some_and(|it| it.is_verified(&self.report.lock()))
     }
 
     /// Returns true while another member is still cloning the subscriber's shadow instance.
     pub(crate) fn has_unfinished_standby(&self) -> bool {
-        let state = self.site.state();
+        let state = self.work_dir.state();
         let others = state
             .data_members()
             .filter(|(name, member)| **name != self.upgrade.subscriber && !member.tags.stopped);
-        let mut twins = others.filter_map(|(name, _)| self.twin_of(name));
-        twins.any(|twin| twin.state == ShadowState::Building)
+        let mut shadows = others.filter_map(|(name, _)| self.shadow_of(name));
+        shadows.any(|shadow| shadow.state == ShadowState::Building)
     }
 
     /// Reports whether the shadow instance keeps up.
-    pub(crate) fn keeps_up(&self, lag: Option<u64>, prepared: Option<u64>) {
-        let state = self.site.state();
+    pub(crate) fn report_lag(&self, lag: Option<u64>, prepared: Option<u64>) {
+        let state = self.work_dir.state();
         let (major, handover) = (self.upgrade.other, handover(&state));
         let text = match lag {
             None => format!("PostgreSQL {major} follows"),
@@ -166,70 +169,70 @@ impl<'a> Duty<'a> {
                 pgha_core::text::human_bytes(bytes)
             ),
         };
-        let state = policy::twin_state(
+        let state = policy::shadow_state(
             lag.is_some(),
             state.cutover_in_progress().is_some(),
             handover,
             prepared,
         );
         let activity = self.activity.lock().clone();
-        self.is(state, activity.unwrap_or(text));
+        self.set_state(state, activity.unwrap_or(text));
     }
 
     pub(crate) fn own_report(&self) -> Option<MemberReport> {
-        self.site.joined.published.borrow().report.clone()
+        self.work_dir.joined.published.borrow().report.clone()
     }
 
-    fn twin_of(&self, member: &MemberName) -> Option<ShadowReport> {
-        let twin = self.site.joined.latest().report(member)?.shadow.clone();
-        twin.filter(|twin| twin.index == self.upgrade.index)
+    fn shadow_of(&self, member: &MemberName) -> Option<ShadowReport> {
+        let shadow = self.work_dir.joined.latest().report(member)?.shadow.clone();
+        shadow.filter(|shadow| shadow.index == self.upgrade.index)
     }
 
     /// The subscriber's report of its shadow instance.
-    pub(crate) fn lead(&self) -> Option<ShadowReport> {
-        self.twin_of(&self.upgrade.subscriber)
+    pub(crate) fn subscriber_report(&self) -> Option<ShadowReport> {
+        self.shadow_of(&self.upgrade.subscriber)
     }
 
     /// Whether a shadow instance that keeps up has yet to be converted.
     pub(crate) fn awaits_standby(&self) -> bool {
-        let state = self.site.state();
-        let mut twins = state.members.keys().filter_map(|name| self.twin_of(name));
-        twins.any(|twin| twin.state.is_caught_up() && twin.system_identifier.is_none())
+        let state = self.work_dir.state();
+        let mut shadows = state.members.keys().filter_map(|name| self.shadow_of(name));
+        shadows.any(|shadow| shadow.state.is_caught_up() && shadow.system_identifier.is_none())
     }
 
     /// Waits until the next poll. Fails if the shadow instance has exited, or takes disk space that
     /// the live data needs.
-    pub(crate) async fn pause(&self, twin: &mut Twin) -> anyhow::Result<()> {
-        let is_at_rest = |state: &ClusterState| {
+    pub(crate) async fn wait_for_next_poll(&self, shadow: &mut Shadow) -> anyhow::Result<()> {
+        let is_idle = |state: &ClusterState| {
             let upgrade = state.upgrade.as_ref();
             upgrade
                 .is_some_and(|upgrade| upgrade.stage == pgha_core::major_upgrade::Stage::Switched)
         };
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let _due = tokio::time::timeout(
-            LOOK_AT_REST,
-            self.until(|state| (!is_at_rest(state)).then_some(())),
+            IDLE_POLL_INTERVAL,
+            self.wait_for(|state| (!is_idle(state)).then_some(())),
         )
         .await;
-        self.has_room()?;
-        Ok(twin.runs()?)
+        self.ensure_free_space()?;
+        Ok(shadow.check_running()?)
     }
 
-    pub(crate) fn has_room(&self) -> Result<(), Lasting> {
+    pub(crate) fn ensure_free_space(&self) -> Result<(), Fatal> {
         match self
             .own_report()
             .is_none_or(|report| report.free_space.is_enough())
         {
             true => Ok(()),
-            false => Err(Lasting(
+            false => Err(Fatal(
                 "its disk is full, and the data that serves needs the room".to_owned(),
             )),
         }
     }
 
     /// Waits until `find` returns a value for the replicated state.
-    pub(crate) async fn until<T>(&self, find: impl Fn(&ClusterState) -> Option<T>) -> T {
-        let mut states = self.site.joined.raft.state();
+    pub(crate) async fn wait_for<T>(&self, find: impl Fn(&ClusterState) -> Option<T>) -> T {
+        let mut states = self.work_dir.joined.raft.state();
         loop {
             if let Some(found) = find(&states.borrow_and_update().state) {
                 return found;
@@ -241,8 +244,8 @@ impl<'a> Duty<'a> {
     }
 
     /// Waits until the primary has stopped for the cutover. Returns the Raft index of the Revoke.
-    pub(crate) async fn primary_stops(&self) -> u64 {
-        self.until(|state| match &state.phase {
+    pub(crate) async fn wait_for_primary_stop(&self) -> u64 {
+        self.wait_for(|state| match &state.phase {
             Phase::Revoked(revoked) if revoked.cause == Cause::Switchover => {
                 state.cutover_in_progress().map(|_| revoked.index)
             }
@@ -253,19 +256,19 @@ impl<'a> Duty<'a> {
 
     /// Waits until a primary is named. That means there was no cutover, which would have stopped
     /// this worker.
-    pub(crate) async fn primary_goes_on(&self) {
+    pub(crate) async fn wait_for_primary_resume(&self) {
         let is_same = |state: &ClusterState| {
             state
                 .upgrade
                 .as_ref()
                 .is_some_and(|it| it.index == self.upgrade.index)
         };
-        self.until(|state| state.primary().filter(|_| is_same(state)).map(drop))
+        self.wait_for(|state| state.primary().filter(|_| is_same(state)).map(drop))
             .await;
     }
 
     /// Sets the `doctor` warning about what the upgrade costs while it lasts.
-    pub(crate) fn warn(&self) {
+    pub(crate) fn set_warning(&self) {
         let (other, serves) = (self.upgrade.other, self.upgrade.serves);
         let (text, hint) = match self.upgrade.former {
             Some(_) => (
@@ -280,7 +283,7 @@ impl<'a> Duty<'a> {
             ),
         };
         let hint = hint.to_owned();
-        self.site
+        self.work_dir
             .node
             .troubles
             .warn(UPGRADE, Some(Finding { text, hint }));

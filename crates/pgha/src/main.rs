@@ -51,7 +51,7 @@ enum Command {
         #[arg(long, value_name = "DSN")]
         from: Option<String>,
         #[command(flatten)]
-        step: pgha_major_upgrade::migration::Step,
+        step: pgha_major_upgrade::migration::StepArgs,
     },
     /// Move a database to any other PostgreSQL, by logical replication.
     Move(pgha_major_upgrade::migration::MoveArgs),

@@ -20,15 +20,15 @@ use pgha_node::postgres::{LocalPostgres, find_programs};
 use pgha_postgres::{Dsn, Session};
 
 use crate::sql::compare::Report;
-use steps::Move;
+use steps::Migration;
 
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default name of pgha's replication role, which is not migrated.
 const REPLICATION_USER: &str = "pgha_replication";
 
 /// Which step.
 #[derive(Args)]
-pub struct Step {
+pub struct StepArgs {
     /// Stop the writes on the source, carry the rest over, and end the move.
     #[arg(long, requires = "from")]
     finish: bool,
@@ -46,7 +46,7 @@ pub struct Step {
     allow_lower_xids: bool,
 }
 
-impl Step {
+impl StepArgs {
     /// Returns the row comparison options. There is no rate limit, because applications are
     /// waiting.
     fn row_check(&self) -> RowCheck {
@@ -88,7 +88,7 @@ pub struct MoveArgs {
     #[arg(long, value_name = "DSN")]
     to: String,
     #[command(flatten)]
-    step: Step,
+    step: StepArgs,
     /// Only check whether it is possible.
     #[arg(long, conflicts_with_all = ["finish", "cancel"])]
     dry_run: bool,
@@ -98,7 +98,7 @@ pub struct MoveArgs {
 }
 
 /// Parses a DSN. Errors never quote it, because it may contain a password.
-fn dsn(flag: &str, text: &str, variable: &str) -> anyhow::Result<Dsn> {
+fn parse_dsn(flag: &str, text: &str, variable: &str) -> anyhow::Result<Dsn> {
     let dsn: Dsn = text
         .parse()
         .map_err(|why| anyhow::anyhow!("{flag} is not understood: {why}"))?;
@@ -106,12 +106,12 @@ fn dsn(flag: &str, text: &str, variable: &str) -> anyhow::Result<Dsn> {
 }
 
 pub fn main(args: &MoveArgs) -> ExitCode {
-    print(args.output, async {
-        let from = dsn("--from", &args.from, "PGHA_SOURCE_PASSWORD")?;
-        let to = dsn("--to", &args.to, "PGHA_TARGET_PASSWORD")?;
-        Move::open(from, to, REPLICATION_USER)
+    run_and_print(args.output, async {
+        let from = parse_dsn("--from", &args.from, "PGHA_SOURCE_PASSWORD")?;
+        let to = parse_dsn("--to", &args.to, "PGHA_TARGET_PASSWORD")?;
+        Migration::open(from, to, REPLICATION_USER)
             .await?
-            .take(&args.step, args.dry_run)
+            .run_step(&args.step, args.dry_run)
             .await
     })
 }
@@ -120,42 +120,45 @@ pub fn main(args: &MoveArgs) -> ExitCode {
 pub fn adopt(
     config: &Config,
     from: &str,
-    step: &Step,
+    step: &StepArgs,
     dry_run: bool,
     output: ReportFormat,
 ) -> ExitCode {
-    print(output, async {
-        let from = dsn("--from", from, "PGHA_SOURCE_PASSWORD")?;
+    run_and_print(output, async {
+        let from = parse_dsn("--from", from, "PGHA_SOURCE_PASSWORD")?;
         let options =
             LocalPostgres::new(config, find_programs(&config.postgres)?).session_options();
-        let own = Session::connect(&options, ANSWER_MAX).await;
-        let mut own = own.context(
+        let session = Session::connect(&options, RESPONSE_TIMEOUT).await;
+        let mut session = session.context(
             "no member runs on this host: start the cluster first, and run this on its primary",
         )?;
         ensure!(
-            !own.probe(ANSWER_MAX).await?.in_recovery,
+            !session.probe(RESPONSE_TIMEOUT).await?.in_recovery,
             "{} is a replica: run this on the primary, which `pgha-ctl status` names",
             config.name
         );
-        let to = Dsn::local(&options, own.database());
-        Move::open(from, to, &config.postgres.replication_user)
+        let to = Dsn::local(&options, session.database());
+        Migration::open(from, to, &config.postgres.replication_user)
             .await?
-            .take(step, dry_run)
+            .run_step(step, dry_run)
             .await
     })
 }
 
-fn print(output: ReportFormat, work: impl Future<Output = anyhow::Result<Outcome>>) -> ExitCode {
+fn run_and_print(
+    output: ReportFormat,
+    work: impl Future<Output = anyhow::Result<Outcome>>,
+) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let ended = runtime
+    let result = runtime
         .map_err(anyhow::Error::from)
         .and_then(|runtime| runtime.block_on(work));
-    let ended = ended.unwrap_or_else(|error| Outcome::new("failed", format!("{error:#}")));
-    let (outcome, text) = (ended.outcome, &ended.text);
+    let result = result.unwrap_or_else(|error| Outcome::new("failed", format!("{error:#}")));
+    let (outcome, text) = (result.outcome, &result.text);
     match output {
-        ReportFormat::Json => println!("{}", serde_json::json!(ended)),
+        ReportFormat::Json => println!("{}", serde_json::json!(result)),
         ReportFormat::Table if outcome == "failed" => eprintln!("pgha: {text}"),
         ReportFormat::Table => println!("{text}"),
     }

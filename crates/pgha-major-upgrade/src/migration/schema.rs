@@ -12,29 +12,29 @@ use tokio::process::Command;
 use crate::sql::{self, sender_options};
 
 /// How many lines of stderr to report when a command fails.
-const LINES_MAX: usize = 4;
+const ERROR_LINES_MAX: usize = 4;
 
 /// Prefers binaries of the source's version, whose dumps most targets accept. Newer ones can read
 /// the source too.
-pub(super) fn programs(source: u32) -> anyhow::Result<Installation> {
+pub(super) fn find_dump_binaries(source: u32) -> anyhow::Result<Installation> {
     let newest = Installation::find(None)?;
-    let programs = newest.find_major(source).unwrap_or(newest);
-    let own = programs.version.major;
+    let binaries = newest.find_major(source).unwrap_or(newest);
+    let own = binaries.version.major;
     ensure!(
         own >= source,
         "pg_dump of PostgreSQL {own} cannot read the source: install PostgreSQL {source} on this host"
     );
-    Ok(programs)
+    Ok(binaries)
 }
 
 /// Copies the schema in a single transaction.
 pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow::Result<()> {
-    let programs = programs(from.0.version().major)?;
+    let binaries = find_dump_binaries(from.0.version().major)?;
     let directory = tempfile::tempdir()?;
     let [archive, list, script] =
         ["archive", "list", "script"].map(|name| directory.path().join(name));
-    let program = |name: &str| Command::new(programs.binary(name));
-    let mut dump = program("pg_dump");
+    let binary = |name: &str| Command::new(binaries.binary(name));
+    let mut dump = binary("pg_dump");
     dump.args([
         "--schema-only",
         "--format=custom",
@@ -43,8 +43,8 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
         "--file",
     ])
     .arg(&archive);
-    run(at(&mut dump, from)?).await?;
-    let entries = run(program("pg_restore").arg("--list").arg(&archive)).await?;
+    run(with_connection(&mut dump, from)?).await?;
+    let entries = run(binary("pg_restore").arg("--list").arg(&archive)).await?;
     // Skip pgha's schema guard, and the privileges of the source's own roles on built-in functions.
     let is_own = |line: &str| {
         line.split(' ').any(|word| word.starts_with(NAME)) || line.contains(" ACL pg_catalog ")
@@ -57,7 +57,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
             .collect::<Vec<_>>()
             .join("\n"),
     )?;
-    let text = run(program("pg_restore")
+    let text = run(binary("pg_restore")
         .args(["--no-tablespaces", "--file=-", "--use-list"])
         .args([&list, &archive]))
     .await?;
@@ -67,7 +67,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
         text.insert_str(0, "SET session_replication_role = replica;\n");
     }
     fs::write(&script, text)?;
-    let mut restore = program("psql");
+    let mut restore = binary("psql");
     restore
         .args([
             "--no-psqlrc",
@@ -77,13 +77,13 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
             "--file",
         ])
         .arg(&script);
-    run(at(&mut restore, to)?)
+    run(with_connection(&mut restore, to)?)
         .await
         .map(drop)
         .context("the target does not take the schema")
 }
 
-fn at<'a>(
+fn with_connection<'a>(
     command: &'a mut Command,
     (session, dsn): (&Session, &Dsn),
 ) -> anyhow::Result<&'a mut Command> {
@@ -101,8 +101,8 @@ async fn run(command: &mut Command) -> anyhow::Result<String> {
         .output()
         .await;
     let output = output.with_context(|| format!("{name} cannot be run"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let last: Vec<_> = said.lines().rev().take(LINES_MAX).collect();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let last: Vec<_> = stderr.lines().rev().take(ERROR_LINES_MAX).collect();
     ensure!(
         output.status.success(),
         "{}",

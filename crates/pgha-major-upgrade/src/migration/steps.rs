@@ -12,55 +12,55 @@ use tokio::time::{Instant, sleep};
 
 use super::verify::{self, Verifier};
 use super::workers::{Health, WorkerMonitor};
-use super::{ANSWER_MAX, Outcome, Step, schema};
+use super::{Outcome, RESPONSE_TIMEOUT, StepArgs, schema};
 use crate::sql::compare::Report;
-use crate::sql::{self, Pairing, STATISTICS_DELAY, Sequences, sender_options};
+use crate::sql::{self, STATISTICS_DELAY, Sequences, ServerPair, sender_options};
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time between progress lines.
-const TELL: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the source waits for the target to catch up once writes are stopped.
-const LAST_CHANGES_MAX: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first version that replicates `TRUNCATE` and supports all of pgha's queries.
-const SOURCE_MIN: u32 = 11;
+const SOURCE_MAJOR_MIN: u32 = 11;
 
-fn say(text: String) {
+fn print_progress(text: String) {
     eprintln!("pgha: {}", text.replace(char::is_control, " "));
 }
 
 /// Prints a recurring progress message, rate-limited.
-fn say_at_times(text: String) {
+fn print_throttled(text: String) {
     static LAST: Mutex<Option<Instant>> = Mutex::new(None);
     let mut last = LAST.lock();
-    if last.is_none_or(|at| at.elapsed() > TELL) {
+    if last.is_none_or(|at| at.elapsed() > PROGRESS_INTERVAL) {
         *last = Some(Instant::now());
-        say(text);
+        print_progress(text);
     }
 }
 
-pub(super) struct Move {
+pub(super) struct Migration {
     from: Dsn,
     to: Dsn,
     source: Session,
     database: Database,
     /// A session in any database of the target.
     server: Session,
-    pairing: Pairing,
+    pairing: ServerPair,
 }
 
-impl Move {
+impl Migration {
     pub(super) async fn open(from: Dsn, to: Dsn, replication: &str) -> anyhow::Result<Self> {
         let source = from
-            .session(ANSWER_MAX)
+            .session(RESPONSE_TIMEOUT)
             .await
             .with_context(|| format!("the source {from} does not let pgha in"))?;
         let major = source.version().major;
         ensure!(
-            major >= SOURCE_MIN,
-            "the source runs PostgreSQL {major}, and a move needs {SOURCE_MIN} or later: use pg_dump"
+            major >= SOURCE_MAJOR_MIN,
+            "the source runs PostgreSQL {major}, and a move needs {SOURCE_MAJOR_MIN} or later: use pg_dump"
         );
         let server = to
-            .session(ANSWER_MAX)
+            .session(RESPONSE_TIMEOUT)
             .await
             .with_context(|| format!("the target {to} does not let pgha in"))?;
         let database = source
@@ -70,7 +70,7 @@ impl Move {
             .next()
             .context("the source names no database")?;
         Ok(Self {
-            pairing: Pairing::of_move(&source, &server, replication).await?,
+            pairing: ServerPair::for_migration(&source, &server, replication).await?,
             to: to.in_database(&database.name),
             from,
             source,
@@ -81,35 +81,40 @@ impl Move {
 
     /// Connects to the migrated database on the target, if it exists.
     async fn target(&self) -> anyhow::Result<Option<Session>> {
-        let is_there = self
+        let exists = self
             .server
             .databases()
             .await?
             .iter()
             .any(|it| it.name == self.database.name);
-        Ok(if is_there {
-            Some(self.to.session(ANSWER_MAX).await?)
+        Ok(if exists {
+            Some(self.to.session(RESPONSE_TIMEOUT).await?)
         } else {
             None
         })
     }
 
-    pub(super) async fn take(&self, step: &Step, dry_run: bool) -> anyhow::Result<Outcome> {
+    pub(super) async fn run_step(&self, step: &StepArgs, dry_run: bool) -> anyhow::Result<Outcome> {
         let name = &self.database.name;
         let target = self.target().await?;
-        let is_whole = match &target {
-            Some(target) => sql::migration::has_all_it_confirmed(target).await?,
+        let is_complete = match &target {
+            Some(target) => sql::migration::is_on_subscription_timeline(target).await?,
             None => None,
         };
-        match (target, is_whole) {
+        match (target, is_complete) {
             (target, _) if step.cancel => {
                 if let Some(target) = target {
                     sql::migration::cancel_subscription(&target, &self.source).await?;
                 }
                 if sql::migration::has_stopped_writes(&self.source).await? {
-                    sql::migration::stop_writes(&self.source, false).await?;
+                    sql::migration::set_read_only(&self.source, false).await?;
                 }
-                sql::migration::remove_feed(&self.source, &self.database, &say_at_times).await?;
+                sql::migration::remove_migration_objects(
+                    &self.source,
+                    &self.database,
+                    &print_throttled,
+                )
+                .await?;
                 Ok(Outcome::new(
                     "cancelled",
                     format!("the source is as it was; drop what the target has of database {name}"),
@@ -125,12 +130,12 @@ impl Move {
             }
             (target, _) => {
                 self.check(target.as_ref(), step).await?;
-                let passwords = sql::migration::doubtful_passwords(&self.source).await?;
+                let passwords = sql::migration::password_warning(&self.source).await?;
                 passwords
                     .into_iter()
-                    .chain(sql::obstacles::warnings_here(&self.source).await?)
-                    .chain(sql::obstacles::losses_here(&self.source).await?)
-                    .for_each(say);
+                    .chain(sql::obstacles::database_warnings(&self.source).await?)
+                    .chain(sql::obstacles::database_losses(&self.source).await?)
+                    .for_each(print_progress);
                 if dry_run {
                     return Ok(Outcome::new(
                         "possible",
@@ -140,8 +145,12 @@ impl Move {
                 match self.begin().await {
                     Ok(target) => self.follow(&target).await,
                     Err(error) => {
-                        sql::migration::remove_feed(&self.source, &self.database, &say_at_times)
-                            .await?;
+                        sql::migration::remove_migration_objects(
+                            &self.source,
+                            &self.database,
+                            &print_throttled,
+                        )
+                        .await?;
                         Err(error.context("the source is as it was"))
                     }
                 }
@@ -164,9 +173,9 @@ impl Move {
         }))
     }
 
-    async fn check(&self, target: Option<&Session>, step: &Step) -> anyhow::Result<()> {
-        let mut obstacles = sql::obstacles::obstacles_here(&self.source, true).await?;
-        obstacles.extend(sql::migration::move_obstacles(&self.source, &self.server).await?);
+    async fn check(&self, target: Option<&Session>, step: &StepArgs) -> anyhow::Result<()> {
+        let mut obstacles = sql::obstacles::database_obstacles(&self.source, true).await?;
+        obstacles.extend(sql::migration::migration_obstacles(&self.source, &self.server).await?);
         obstacles.extend(
             sql::identity::keyless_without_statistics(
                 &self.source,
@@ -181,7 +190,7 @@ impl Move {
         {
             obstacles.push(format!("{text}. Give --allow-lower-xids if the application tolerates that, or raise the target's epoch first"));
         }
-        let (level, _) = sql::limits::level_and_slots(&self.source).await?;
+        let (level, _) = sql::limits::wal_level_and_slot_count(&self.source).await?;
         if level != "logical" {
             obstacles.push(format!("the source has wal_level = {level}: set it to logical, or rds.logical_replication to 1, and restart it"));
         }
@@ -198,28 +207,29 @@ impl Move {
             "nothing was changed: {}",
             obstacles.join("; ")
         );
-        schema::programs(self.source.version().major).map(drop)
+        schema::find_dump_binaries(self.source.version().major).map(drop)
     }
 
     async fn begin(&self) -> anyhow::Result<Session> {
         let (source, database) = (&self.source, &self.database);
-        say(format!(
+        print_progress(format!(
             "the source refuses changes of the schema of {} from now on",
             database.name
         ));
         // An earlier try may have been interrupted.
-        sql::migration::remove_feed(source, database, &say_at_times).await?;
+        sql::migration::remove_migration_objects(source, database, &print_throttled).await?;
         sql::publish::guard_schema(source, self.pairing.dialect).await?;
-        sql::publish::freeze_schemas(source, database, &say_at_times).await?;
+        sql::publish::freeze_schemas(source, database, &print_throttled).await?;
         let (baseline, refused) =
             sql::migration_globals::copy_globals(source, &self.server, &self.pairing).await?;
         for difference in refused {
-            say(format!("warning: {difference}"));
+            print_progress(format!("warning: {difference}"));
         }
-        say("the schema is copied".to_owned());
-        let target = self.to.session(ANSWER_MAX).await?;
+        print_progress("the schema is copied".to_owned());
+        let target = self.to.session(RESPONSE_TIMEOUT).await?;
         schema::copy((source, &self.from), (&target, &self.to)).await?;
-        let baseline = verify::copied_schema((source, &target), &self.pairing, baseline).await;
+        let baseline =
+            verify::check_copied_schema((source, &target), &self.pairing, baseline).await;
         let baseline = baseline.with_context(|| {
             format!(
                 "drop database {} on the target before the next attempt",
@@ -227,10 +237,10 @@ impl Move {
             )
         })?;
         sql::migration_globals::store_baseline(source, &baseline).await?;
-        sql::migration::empty_tables(&target).await?;
-        sql::publish::publish_all(source, &say_at_times).await?;
-        sql::publish::make_feed(source, database, 0).await?;
-        sql::publish::drop_slots_that(source, |name| name == database.first_slot()).await?;
+        sql::migration::truncate_extension_tables(&target).await?;
+        sql::publish::publish_all(source, &print_throttled).await?;
+        sql::publish::ensure_publisher_slot(source, database, 0).await?;
+        sql::publish::drop_slots_matching(source, |name| name == database.first_slot()).await?;
         let conninfo = self
             .from
             .conninfo()?
@@ -261,20 +271,20 @@ impl Move {
                 }
             }
             let left =
-                sql::migration::unconfirmed(&self.source, &self.database.slot_of_move(), end)
+                sql::migration::unconfirmed_bytes(&self.source, &self.database.slot_of_move(), end)
                     .await?;
             match (waiting, left.context("the source has lost its slot, as in a failover: --cancel, drop the database on the target, and begin again")?) {
                 (0, 0) => return Ok(()),
-                (0, left) => say_at_times(format!("{} of WAL are left", human_bytes(left))),
-                _ => say_at_times(format!("{} of {tables} tables are copied", tables - waiting)),
+                (0, left) => print_throttled(format!("{} of WAL are left", human_bytes(left))),
+                _ => print_throttled(format!("{} of {tables} tables are copied", tables - waiting)),
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn follow(&self, target: &Session) -> anyhow::Result<Outcome> {
         self.catch_up(target, pgha_core::Lsn::ZERO).await?;
-        say("the target gathers statistics for the planner".to_owned());
+        print_progress("the target gathers statistics for the planner".to_owned());
         sql::subscribe::analyze(target).await?;
         self.catch_up(target, self.source.position().await?).await?;
         let name = &self.database.name;
@@ -286,26 +296,27 @@ impl Move {
         ))
     }
 
-    async fn finish(&self, target: &Session, step: &Step) -> anyhow::Result<Outcome> {
+    async fn finish(&self, target: &Session, step: &StepArgs) -> anyhow::Result<Outcome> {
         let (source, name) = (&self.source, &self.database.name);
         self.catch_up(target, source.position().await?).await?;
-        let verifier = Verifier::open((source, target), &self.pairing, &say).await?;
+        let verifier = Verifier::open((source, target), &self.pairing, &print_progress).await?;
         let mut report = verifier.compare_catalogs().await?;
         if report.is_equal() {
-            let carried = self.cut_over(target, &verifier, step.row_check()).await;
-            if !carried.as_ref().is_ok_and(Report::is_equal) {
-                sql::migration::stop_writes(source, false).await?;
+            let result = self.cut_over(target, &verifier, step.row_check()).await;
+            if !result.as_ref().is_ok_and(Report::is_equal) {
+                sql::migration::set_read_only(source, false).await?;
             }
-            report = carried.context("the source takes writes again")?;
+            report = result.context("the source takes writes again")?;
         }
         let summary = report.summary();
         let outcome = if report.is_equal() {
-            sql::migration::remove_feed(source, &self.database, &say_at_times).await?;
+            sql::migration::remove_migration_objects(source, &self.database, &print_throttled)
+                .await?;
             self.lower_transaction_ids(0)
                 .await?
                 .into_iter()
-                .for_each(say);
-            say(format!("the comparison found {summary}"));
+                .for_each(print_progress);
+            print_progress(format!("the comparison found {summary}"));
             let text = "start its applications on the target. The source keeps it, with default_transaction_read_only = on";
             Outcome::new("moved", format!("database {name} has moved: {text}"))
         } else {
@@ -329,21 +340,24 @@ impl Move {
         rows: RowCheck,
     ) -> anyhow::Result<Report> {
         let source = &self.source;
-        sql::migration::stop_writes(source, true).await?;
+        sql::migration::set_read_only(source, true).await?;
         self.drain(target).await?;
         let mut report = verifier.compare_catalogs().await?;
         if report.is_equal() {
             verifier
-                .compare_rows(rows, &mut report, &say_at_times)
+                .compare_rows(rows, &mut report, &print_throttled)
                 .await?;
         }
         if report.is_equal() {
             // A session can override the read-only default, and the comparison may have taken long.
             self.drain(target).await?;
-            Sequences::of(target).await?.carry(source, target).await?;
+            Sequences::list(target)
+                .await?
+                .copy_values(source, target)
+                .await?;
             sql::migration::refresh_views(target, source).await?;
             ensure!(
-                sql::migration::has_all_it_confirmed(target).await? == Some(true),
+                sql::migration::is_on_subscription_timeline(target).await? == Some(true),
                 "the target has changed its primary"
             );
             sql::subscribe::unsubscribe(target).await?;
@@ -353,15 +367,15 @@ impl Move {
 
     async fn drain(&self, target: &Session) -> anyhow::Result<()> {
         let source = &self.source;
-        if let Some(what) = sql::obstacles::uncarried(source)
+        if let Some(what) = sql::obstacles::unreplicated_objects(source)
             .await?
-            .or(sql::obstacles::prepared(source).await?)
+            .or(sql::obstacles::prepared_transactions(source).await?)
         {
             bail!("{what}");
         }
         let last = tokio::time::timeout(
-            LAST_CHANGES_MAX,
-            self.catch_up(target, sql::migration::last_commit(source).await?),
+            DRAIN_TIMEOUT,
+            self.catch_up(target, sql::migration::flush_final_commit(source).await?),
         );
         last.await
             .context("the target does not get the last changes")?

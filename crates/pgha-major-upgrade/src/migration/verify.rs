@@ -4,8 +4,8 @@ use anyhow::ensure;
 use pgha_core::major_upgrade::RowCheck;
 use pgha_postgres::Session;
 
-use crate::sql::compare::{Change, Difference, Report, RowComparison, SchemaComparison};
-use crate::sql::{self, Baseline, Pairing};
+use crate::sql::compare::{Difference, DifferenceKind, Report, RowComparison, SchemaComparison};
+use crate::sql::{self, Baseline, ServerPair};
 
 type Progress = dyn Fn(String) + Sync;
 
@@ -14,13 +14,13 @@ const PUBLIC: &str = "schema public";
 
 /// Returns true for an object that the target may have had before the migration.
 fn is_targets_own(difference: &Difference) -> bool {
-    difference.change == Change::Extra || difference.object == PUBLIC
+    difference.change == DifferenceKind::Extra || difference.object == PUBLIC
 }
 
 /// Fails unless the target has the source's schema. Adds the target's own objects to the baseline.
-pub(super) async fn copied_schema(
+pub(super) async fn check_copied_schema(
     (source, target): (&Session, &Session),
-    pairing: &Pairing,
+    pairing: &ServerPair,
     mut baseline: Baseline,
 ) -> anyhow::Result<Baseline> {
     let mut schema = SchemaComparison::new(pairing.dialect);
@@ -54,16 +54,16 @@ pub(super) async fn copied_schema(
 pub(super) struct Verifier<'a> {
     source: &'a Session,
     target: &'a Session,
-    pairing: &'a Pairing,
+    pairing: &'a ServerPair,
     baseline: Option<Baseline>,
-    say: &'a Progress,
+    log: &'a Progress,
 }
 
 impl<'a> Verifier<'a> {
     pub(super) async fn open(
         (source, target): (&'a Session, &'a Session),
-        pairing: &'a Pairing,
-        say: &'a Progress,
+        pairing: &'a ServerPair,
+        log: &'a Progress,
     ) -> anyhow::Result<Self> {
         let baseline = sql::migration_globals::stored_baseline(source).await?;
         Ok(Self {
@@ -71,7 +71,7 @@ impl<'a> Verifier<'a> {
             target,
             pairing,
             baseline,
-            say,
+            log,
         })
     }
 
@@ -89,7 +89,7 @@ impl<'a> Verifier<'a> {
                 )
                 .await?
                 {
-                    (self.say)(format!("copied a change to the target: {fact}"));
+                    (self.log)(format!("copied a change to the target: {fact}"));
                 }
             }
             None => report

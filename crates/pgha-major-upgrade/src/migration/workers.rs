@@ -9,7 +9,7 @@ use crate::sql::Workers;
 /// A single failure may be a lost connection.
 const FAILURES_MAX: u64 = 2;
 /// Twice the default of `wal_retrieve_retry_interval`.
-const ABSENT_MAX: Duration = Duration::from_secs(10);
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
@@ -58,7 +58,7 @@ impl WorkerMonitor {
             .max();
         if errors.max(restarts.unwrap_or_default()) >= FAILURES_MAX {
             Health::Failing
-        } else if now - self.seen_at > ABSENT_MAX {
+        } else if now - self.seen_at > ABSENCE_TIMEOUT {
             self.seen_at = now;
             Health::Absent
         } else {

@@ -11,9 +11,9 @@ use pgha_data::{ControlData, Installation, shadow_directory, wal_directory, writ
 use pgha_postgres::session::startup_options;
 use pgha_postgres::{Session, SessionError};
 
-use super::TwinError;
-use super::processes::{program, run};
-use super::server::Place;
+use super::ShadowError;
+use super::processes::{pg_command, run};
+use super::server::RuntimeDir;
 use crate::sql;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
@@ -31,7 +31,7 @@ const FOLDERS: [&str; 8] = [
 
 /// How the old cluster was initialised. The new one must match.
 #[derive(Clone, Debug)]
-pub(crate) struct Origin {
+pub(crate) struct InitdbParams {
     superuser: String,
     arguments: Vec<String>,
     databases: u32,
@@ -40,7 +40,7 @@ pub(crate) struct Origin {
 }
 
 /// Reads the parameters with which this cluster was initialised.
-pub(crate) async fn origin(session: &Session) -> Result<Origin, SessionError> {
+pub(crate) async fn initdb_params(session: &Session) -> Result<InitdbParams, SessionError> {
     let sql = "SELECT (SELECT rolname FROM pg_authid WHERE oid = 10) AS superuser, (SELECT count(*) FROM pg_database) AS count, \
                current_setting('max_locks_per_transaction') AS locks, \
                pg_encoding_to_char(encoding) AS encoding, datcollate AS \"lc-collate\", datctype AS \"lc-ctype\" \
@@ -48,7 +48,7 @@ pub(crate) async fn origin(session: &Session) -> Result<Origin, SessionError> {
     let rows = session.rows(sql, Duration::from_secs(10)).await?;
     let row = rows.one()?;
     let argument = |name| Ok(format!("--{name}={}", row.required::<String>(name)?));
-    Ok(Origin {
+    Ok(InitdbParams {
         superuser: row.required("superuser")?,
         arguments: ["encoding", "lc-collate", "lc-ctype"]
             .into_iter()
@@ -68,16 +68,16 @@ pub(crate) struct Conversion<'a> {
     /// The member's data directory. Nothing in it changes.
     pub data_dir: &'a Path,
     /// Where the sockets go.
-    pub place: &'a Place,
+    pub runtime: &'a RuntimeDir,
     /// How the old cluster was initialised.
-    pub origin: &'a Origin,
+    pub initdb_params: &'a InitdbParams,
 }
 
 impl Conversion<'_> {
     /// Returns what the new version rejects in the data and its settings. The member's PostgreSQL
     /// listens on `port`.
-    pub(crate) async fn check(&self, port: u16) -> Result<Vec<String>, TwinError> {
-        let new = self.make_new(self.data_dir).await?;
+    pub(crate) async fn check(&self, port: u16) -> Result<Vec<String>, ShadowError> {
+        let new = self.init_new_cluster(self.data_dir).await?;
         let postgres = self.to.binary("postgres");
         let refused = blocking_io(|| config_errors(&postgres, &new)).at("run", &postgres)?;
         if !refused.is_empty() {
@@ -113,23 +113,23 @@ impl Conversion<'_> {
             .await
         {
             // Short-lived prepared transactions are rolled back in the clone.
-            Err(TwinError::Failed(why)) if why.contains("contains prepared transactions") => {
+            Err(ShadowError::Failed(why)) if why.contains("contains prepared transactions") => {
                 Ok(Vec::new())
             }
-            Err(TwinError::Failed(why)) => Ok(vec![why]),
+            Err(ShadowError::Failed(why)) => Ok(vec![why]),
             done => done.map(|()| Vec::new()),
         }
     }
 
     /// Converts a cleanly stopped clone into the shadow instance. This consumes the clone, whose
     /// files are hard-linked.
-    pub(crate) async fn convert(&self, copy: &Path) -> Result<(), TwinError> {
-        let new = self.make_new(copy).await?;
+    pub(crate) async fn convert(&self, copy: &Path) -> Result<(), ShadowError> {
+        let new = self.init_new_cluster(copy).await?;
         let own = read_if_present(&new.join(AUTO_CONF))?.unwrap_or_default();
         self.override_settings(copy)?;
         append(
             &copy.join(AUTO_CONF),
-            &format!("max_locks_per_transaction = {}\n", self.origin.locks),
+            &format!("max_locks_per_transaction = {}\n", self.initdb_params.locks),
         )?;
         self.override_settings(&new)?;
         let jobs = std::thread::available_parallelism().map_or(1, usize::from);
@@ -138,12 +138,12 @@ impl Conversion<'_> {
         write_atomically(&new.join(AUTO_CONF), own.as_bytes())?;
         // Each subscription needs a replication origin, and PostgreSQL does not start with fewer
         // than it has used.
-        if self.to.version.major >= 18 && self.origin.databases > 10 {
+        if self.to.version.major >= 18 && self.initdb_params.databases > 10 {
             append(
                 &new.join("postgresql.conf"),
                 &format!(
                     "max_active_replication_origins = {}\n",
-                    self.origin.databases
+                    self.initdb_params.databases
                 ),
             )?;
         }
@@ -151,19 +151,19 @@ impl Conversion<'_> {
     }
 
     /// Creates an empty cluster of the new version, with the configuration files of `like`.
-    async fn make_new(&self, like: &Path) -> Result<PathBuf, TwinError> {
+    async fn init_new_cluster(&self, like: &Path) -> Result<PathBuf, ShadowError> {
         let new = shadow_directory::scratch(self.data_dir, "new");
         let control = blocking_io(|| ControlData::read(self.from, like))?;
-        let mut initdb = program(self.to, "initdb", &self.work()?);
+        let mut initdb = pg_command(self.to, "initdb", &self.ensure_work_dir()?);
         initdb
             .arg("--pgdata")
             .arg(&new)
-            .args(&self.origin.arguments);
+            .args(&self.initdb_params.arguments);
         initdb.args([
             "--no-sync",
             "--auth=peer",
             "--username",
-            &self.origin.superuser,
+            &self.initdb_params.superuser,
         ]);
         initdb.arg(format!("--wal-segsize={}", control.wal_segment_bytes >> 20));
         match (control.checksums, self.to.version.major) {
@@ -186,8 +186,8 @@ impl Conversion<'_> {
 
     /// `pg_upgrade` passes options through a shell, so these go into the file that PostgreSQL reads
     /// last.
-    fn override_settings(&self, directory: &Path) -> Result<(), TwinError> {
-        let mut postmaster = self.place.prepare()?;
+    fn override_settings(&self, directory: &Path) -> Result<(), ShadowError> {
+        let mut postmaster = self.runtime.prepare()?;
         postmaster.set("max_logical_replication_workers", 0);
         let mut text = String::new();
         for (name, value) in postmaster.parameters() {
@@ -196,21 +196,21 @@ impl Conversion<'_> {
         append(&directory.join(AUTO_CONF), &text)
     }
 
-    fn work(&self) -> Result<PathBuf, TwinError> {
+    fn ensure_work_dir(&self) -> Result<PathBuf, ShadowError> {
         let work = shadow_directory::scratch(self.data_dir, "work");
         fs::create_dir_all(&work).at("create", &work)?;
         Ok(work)
     }
 
-    async fn pg_upgrade(&self, old: &Path, new: &Path, more: &[&str]) -> Result<(), TwinError> {
-        let work = self.work()?;
-        let mut command = program(self.to, "pg_upgrade", &work);
+    async fn pg_upgrade(&self, old: &Path, new: &Path, more: &[&str]) -> Result<(), ShadowError> {
+        let work = self.ensure_work_dir()?;
+        let mut command = pg_command(self.to, "pg_upgrade", &work);
         command
             .args([
                 "--link",
                 "--new-port=2",
                 "--username",
-                &self.origin.superuser,
+                &self.initdb_params.superuser,
             ])
             .args(more);
         command
@@ -223,7 +223,7 @@ impl Conversion<'_> {
             .arg(&self.to.bin_dir)
             .arg("--new-datadir")
             .arg(new);
-        command.arg("--socketdir").arg(&self.place.run_dir);
+        command.arg("--socketdir").arg(&self.runtime.run_dir);
         // Users' session defaults must not stop `pg_upgrade`. Their preloaded libraries stay:
         // security labels need them.
         command.env(
@@ -242,7 +242,7 @@ impl Conversion<'_> {
     }
 }
 
-fn append(path: &Path, text: &str) -> Result<(), TwinError> {
+fn append(path: &Path, text: &str) -> Result<(), ShadowError> {
     let before = read_if_present(path)?.unwrap_or_default();
     Ok(write_atomically(
         path,

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
 
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of statements to plan.
 const STATEMENTS_MAX: usize = 100;
 
@@ -34,7 +34,7 @@ pub(crate) struct Plan {
     pub steps: String,
     /// Whether it reads no user table. Catalogs differ between versions, so such plans are not
     /// comparable.
-    pub is_of_catalogs: bool,
+    pub is_catalog_only: bool,
 }
 
 /// The statements that took most time. None where no database has `pg_stat_statements`.
@@ -42,9 +42,9 @@ pub(crate) async fn costly_statements(
     session: &Session,
 ) -> Result<Option<Vec<Statement>>, SessionError> {
     for database in session.databases().await? {
-        let visited = session.visit(&database.name, ANSWER_MAX).await?;
+        let visited = session.visit(&database.name, QUERY_TIMEOUT).await?;
         let schema = "SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pg_stat_statements'";
-        let Some(schema) = visited.value(schema, ANSWER_MAX).await? else {
+        let Some(schema) = visited.value(schema, QUERY_TIMEOUT).await? else {
             continue;
         };
         // Before version 1.8 of the extension the column has another name.
@@ -54,7 +54,7 @@ pub(crate) async fn costly_statements(
              AND query ~* '^(\\s|\\(|/\\*.*\\*/|--[^\\n]*)*(select|insert|update|delete|merge|with|table|values)\\M' \
              ORDER BY coalesce(to_jsonb(s) -> 'total_exec_time', to_jsonb(s) -> 'total_time') DESC LIMIT {STATEMENTS_MAX}"
         );
-        let rows = match visited.rows(&sql, ANSWER_MAX).await {
+        let rows = match visited.rows(&sql, QUERY_TIMEOUT).await {
             // Its library is not loaded.
             Err(error) if error.is_code(&SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) => break,
             rows => rows?,
@@ -78,17 +78,17 @@ pub(crate) async fn check_indexes(
 ) -> Result<Option<(usize, Vec<String>)>, SessionError> {
     let (mut count, mut failed) = (0, Vec::new());
     let available = "SELECT name FROM pg_available_extensions WHERE name = 'amcheck'";
-    if session.value(available, ANSWER_MAX).await?.is_none() {
+    if session.value(available, QUERY_TIMEOUT).await?.is_none() {
         return Ok(None);
     }
     for database in session.databases().await? {
-        let visited = session.visit(&database.name, ANSWER_MAX).await?;
+        let visited = session.visit(&database.name, QUERY_TIMEOUT).await?;
         let sql = "CREATE EXTENSION IF NOT EXISTS amcheck SCHEMA pg_catalog; \
              SELECT format('SELECT %s.bt_index_check(%s::oid::regclass)', extnamespace::regnamespace, c.oid) \
              FROM pg_extension, pg_index JOIN pg_class c ON c.oid = indexrelid JOIN pg_am a ON a.oid = relam \
              WHERE extname = 'amcheck' AND amname = 'btree' AND relkind = 'i' AND relpersistence = 'p' AND indisvalid \
              AND c.oid >= 16384 AND relnamespace <> 'pg_toast'::regnamespace";
-        for check in visited.rows(sql, ANSWER_MAX).await?.first_column() {
+        for check in visited.rows(sql, QUERY_TIMEOUT).await?.first_column() {
             count += 1;
             match visited.query(&check, LONG).await {
                 Err(SessionError::Server { message, .. }) => {
@@ -145,7 +145,7 @@ impl Statement {
         describe(&plan[0]["Plan"], &mut steps);
         Ok(Plan {
             cost: plan[0]["Plan"]["Total Cost"].as_f64().unwrap_or_default(),
-            is_of_catalogs: steps
+            is_catalog_only: steps
                 .iter()
                 .all(|step| !step.contains("Scan ") || step.contains("Scan pg_")),
             steps: steps.join(", "),

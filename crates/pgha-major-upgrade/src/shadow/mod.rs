@@ -11,14 +11,14 @@ use pgha_data::config::QuoteError;
 use pgha_data::control::ControlError;
 use pgha_postgres::SessionError;
 
-pub(crate) use convert::{Conversion, Origin};
+pub(crate) use convert::{Conversion, InitdbParams};
 pub(crate) use examine::{Plan, Statement};
 
-pub(crate) use server::{PORT, Place, Role, Twin};
+pub(crate) use server::{PORT, RuntimeDir, Shadow, ShadowRole};
 
 /// An operation on a shadow instance failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TwinError {
+pub(crate) enum ShadowError {
     /// A statement failed.
     #[error(transparent)]
     Session(#[from] SessionError),

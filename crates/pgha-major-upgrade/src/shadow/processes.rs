@@ -8,7 +8,7 @@ use pgha_data::Installation;
 use pgha_data::files::{At as _, names_in};
 use tokio::process::Command;
 
-use super::TwinError;
+use super::ShadowError;
 
 /// Variables inherited from the sidecar's environment. libpq's are excluded, as they could redirect
 /// a connection.
@@ -25,8 +25,8 @@ const LINES_MAX: usize = 12;
 
 /// One of PostgreSQL's programs. It runs in a directory of the twin, by which
 /// [`pgha_postgres::shadow_processes::end_processes`] finds it.
-pub(super) fn program(programs: &Installation, name: &str, directory: &Path) -> Command {
-    let mut command = Command::new(programs.binary(name));
+pub(super) fn pg_command(installation: &Installation, name: &str, directory: &Path) -> Command {
+    let mut command = Command::new(installation.binary(name));
     let kept = ENV_KEPT
         .iter()
         .filter_map(|name| Some((name, std::env::var_os(name)?)));
@@ -45,39 +45,39 @@ pub(super) async fn run(
     name: &str,
     mut command: Command,
     reports: Option<[&Path; 2]>,
-) -> Result<(), TwinError> {
+) -> Result<(), ShadowError> {
     let output = command.kill_on_drop(true).output().await;
     let output = output.at("run", Path::new(command.as_std().get_program()))?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let since = said.rfind(" ok\n").map_or(0, |at| at + 4);
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let since = printed.rfind(" ok\n").map_or(0, |at| at + 4);
     let is_noise = |line: &&str| {
         line.contains("pg_upgrade_output.d")
             || line.starts_with(['-', '*'])
             || *line == "Failure, exiting"
     };
-    let lines = said[since..]
+    let lines = printed[since..]
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty() && !is_noise(line));
-    let mut words: Vec<String> = lines.take(LINES_MAX).map(str::to_owned).collect();
+    let mut messages: Vec<String> = lines.take(LINES_MAX).map(str::to_owned).collect();
     reports
         .into_iter()
         .flatten()
-        .for_each(|directory| findings(directory, &mut words));
-    let words = words.join(" ");
-    Err(TwinError::Failed(format!(
+        .for_each(|directory| collect_errors(directory, &mut messages));
+    let messages = messages.join(" ");
+    Err(ShadowError::Failed(format!(
         "{name}: {}",
-        words.split_whitespace().collect::<Vec<_>>().join(" ")
+        messages.split_whitespace().collect::<Vec<_>>().join(" ")
     )))
 }
 
 /// Collects the lists of objects that `pg_upgrade` rejects, and the errors in its logs.
-fn findings(path: &Path, words: &mut Vec<String>) {
+fn collect_errors(path: &Path, messages: &mut Vec<String>) {
     for name in names_in(path).unwrap_or_default() {
-        findings(&path.join(name), words);
+        collect_errors(&path.join(name), messages);
     }
     let is_list = path.extension().is_some_and(|it| it == "txt");
     if is_list || path.extension().is_some_and(|it| it == "log") {
@@ -86,7 +86,7 @@ fn findings(path: &Path, words: &mut Vec<String>) {
             line.contains("ERROR: ") || line.contains("FATAL: ") && !line.contains("is starting up")
         };
         let lines = text.lines().filter(|line| is_list || is_error(line));
-        words.extend(
+        messages.extend(
             lines
                 .take(LINES_MAX)
                 .map(|line| format!("{};", line.trim())),

@@ -22,19 +22,19 @@ use pgha_postgres::{Session, SessionError, SessionOptions};
 use tokio::process::Child;
 use tokio::time::sleep;
 
-use super::TwinError;
-use super::processes::{program, run};
+use super::ShadowError;
+use super::processes::{pg_command, run};
 use crate::sql::{self, worker_errors};
 
 /// Only determines the name of the Unix socket.
 pub(crate) const PORT: u16 = 1;
-const LOOK: Duration = Duration::from_millis(5);
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The log is emptied when it has grown to this size.
 const LOG_BYTES_MAX: u64 = 8 << 20;
 
 /// Settings that override the data directory's configuration files.
-const ALWAYS: [(&str, &str); 12] = [
+const FORCED_SETTINGS: [(&str, &str); 12] = [
     ("restore_command", ""),
     ("recovery_target_timeline", "latest"),
     ("external_pid_file", ""),
@@ -52,7 +52,7 @@ const ALWAYS: [(&str, &str); 12] = [
 ];
 
 /// Further forced settings, which do not apply under `pg_upgrade`.
-const WHILE_IT_RUNS: [(&str, &str); 6] = [
+const RUNTIME_SETTINGS: [(&str, &str); 6] = [
     // Background jobs of extensions must not write data that the primary lacks.
     ("default_transaction_read_only", "on"),
     ("wal_level", "logical"),
@@ -67,16 +67,16 @@ const WHILE_IT_RUNS: [(&str, &str); 6] = [
 /// The directory with a shadow instance's socket and log. Only pgha's OS user can access it, so no
 /// password is required.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct RuntimeDir {
     /// The directory.
     pub run_dir: PathBuf,
     /// See [`SessionOptions::superuser`].
     pub superuser: String,
 }
 
-impl Place {
+impl RuntimeDir {
     /// Creates the directory.
-    pub(crate) fn make(&self) -> Result<(), TwinError> {
+    pub(crate) fn create(&self) -> Result<(), ShadowError> {
         let made = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -86,8 +86,8 @@ impl Place {
 
     /// Writes the authentication files, and returns the parameters that apply to every postmaster
     /// here.
-    pub(super) fn prepare(&self) -> Result<PrivatePostmaster, TwinError> {
-        self.make()?;
+    pub(super) fn prepare(&self) -> Result<PrivatePostmaster, ShadowError> {
+        self.create()?;
         let ident_file = self.run_dir.join("ident");
         write_atomically(&ident_file, b"")?;
         let mut postmaster = PrivatePostmaster::default();
@@ -96,7 +96,7 @@ impl Place {
             .set("ident_file", ident_file.display())
             .detach_from_cluster()
             .supervise()
-            .set_all(ALWAYS);
+            .set_all(FORCED_SETTINGS);
         Ok(postmaster)
     }
 
@@ -108,7 +108,7 @@ impl Place {
 
 /// The role in which a shadow instance starts.
 #[derive(Clone, Debug)]
-pub(crate) enum Role {
+pub(crate) enum ShadowRole {
     /// A primary on its own timeline that runs this many subscriptions.
     Subscriber(usize),
     /// A standby that replays its local WAL, then streams from the given server and slot.
@@ -117,52 +117,52 @@ pub(crate) enum Role {
 
 /// A twin that runs. Dropping it leaves it running: see
 /// [`pgha_postgres::shadow_processes::end_processes`].
-pub(crate) struct Twin {
+pub(crate) struct Shadow {
     postmaster: Child,
     options: SessionOptions,
     log: PathBuf,
 }
 
-impl Twin {
+impl Shadow {
     /// Starts the instance with at least these limits, and waits until it accepts connections.
     pub(crate) async fn start(
-        programs: &Installation,
-        (directory, place): (&Path, &Place),
-        role: &Role,
+        installation: &Installation,
+        (directory, runtime): (&Path, &RuntimeDir),
+        role: &ShadowRole,
         limits: &BTreeMap<String, u32>,
-    ) -> Result<Self, TwinError> {
-        let settings = blocking_io(|| settings(programs, (directory, place), role, limits))?;
-        let log = place.log();
-        let mut command = program(programs, "postgres", directory);
-        let socket_lock = place.run_dir.join(format!(".s.PGSQL.{PORT}.lock"));
+    ) -> Result<Self, ShadowError> {
+        let settings = blocking_io(|| settings(installation, (directory, runtime), role, limits))?;
+        let log = runtime.log();
+        let mut command = pg_command(installation, "postgres", directory);
+        let socket_lock = runtime.run_dir.join(format!(".s.PGSQL.{PORT}.lock"));
         if let Some(pid) = stale_postmaster_pid(directory, Some(&socket_lock)) {
             command.env(IGNORED_PID, pid.to_string());
         } else {
             // The lock file may name the exited postmaster of another directory.
             let _absent = fs::remove_file(&socket_lock);
         }
-        let mut twin = Self {
+        let mut shadow = Self {
             postmaster: settings.spawn(&mut command, directory, &log)?,
             options: SessionOptions {
-                socket_dir: place.run_dir.clone(),
+                socket_dir: runtime.run_dir.clone(),
                 port: PORT,
-                superuser: place.superuser.clone(),
-                major: programs.version.major,
-                postgres: programs.binary("postgres"),
+                superuser: runtime.superuser.clone(),
+                major: installation.version.major,
+                postgres: installation.binary("postgres"),
                 ..SessionOptions::default()
             },
             log,
         };
-        let mut pause = LOOK;
+        let mut pause = POLL_INTERVAL;
         loop {
-            match twin.session().await {
+            match shadow.session().await {
                 Err(
                     SessionError::Refused(_) | SessionError::Starting(_) | SessionError::Closed(_),
-                ) => twin.runs()?,
-                answered => return Ok(answered.map(|_| twin)?),
+                ) => shadow.check_running()?,
+                answered => return Ok(answered.map(|_| shadow)?),
             }
             sleep(pause).await;
-            pause = (pause * 2).min(LOOK * 40);
+            pause = (pause * 2).min(POLL_INTERVAL * 40);
         }
     }
 
@@ -173,28 +173,28 @@ impl Twin {
 
     /// A new session.
     pub(crate) async fn session(&self) -> Result<Session, SessionError> {
-        Session::connect(&self.options, ANSWER_MAX).await
+        Session::connect(&self.options, QUERY_TIMEOUT).await
     }
 
     /// Fails with PostgreSQL's last fatal log message if it has exited.
-    pub(crate) fn runs(&mut self) -> Result<(), TwinError> {
+    pub(crate) fn check_running(&mut self) -> Result<(), ShadowError> {
         if matches!(self.postmaster.try_wait(), Ok(None)) {
             return Ok(());
         }
-        let said = self.said(|line| {
+        let messages = self.log_messages(|line| {
             line.contains(" FATAL: ") || line.contains(" PANIC: ") || line.contains("terminated by")
         });
-        let why = said.last().map_or("it gave no reason", String::as_str);
+        let why = messages.last().map_or("it gave no reason", String::as_str);
         let (major, log) = (self.options.major, self.log.display());
-        Err(TwinError::Failed(format!(
+        Err(ShadowError::Failed(format!(
             "PostgreSQL {major} has ended: {why}; see {log}"
         )))
     }
 
     /// Returns the subscription errors in the log, except transient ones such as an unreachable
     /// source.
-    pub(crate) fn errors_of_changes(&self) -> Vec<String> {
-        let is_away = [
+    pub(crate) fn subscription_errors(&self) -> Vec<String> {
+        let transient_errors = [
             "could not connect",
             "could not receive",
             "could not send",
@@ -203,18 +203,22 @@ impl Twin {
             "deadlock detected",
         ];
         let log = blocking_io(|| fs::read(&self.log)).unwrap_or_default();
-        let mut said = worker_errors(&String::from_utf8_lossy(&log));
-        said.retain(|error| !is_away.iter().any(|words| error.contains(words)));
+        let mut messages = worker_errors(&String::from_utf8_lossy(&log));
+        messages.retain(|error| {
+            !transient_errors
+                .iter()
+                .any(|pattern| error.contains(pattern))
+        });
         if fs::metadata(&self.log).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
             let _stays = fs::write(&self.log, "");
         }
-        said
+        messages
     }
 
-    fn said(&self, is_meant: impl Fn(&str) -> bool) -> Vec<String> {
+    fn log_messages(&self, filter: impl Fn(&str) -> bool) -> Vec<String> {
         let text = blocking_io(|| fs::read(&self.log)).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        let lines = text.lines().filter(|line| is_meant(line));
+        let lines = text.lines().filter(|line| filter(line));
         let message = |line: &str| {
             line.split_once(":  ")
                 .map_or(line, |(_, rest)| rest)
@@ -225,27 +229,27 @@ impl Twin {
 
     /// Promotes a clone and prepares it for `pg_upgrade`. Returns where replay ended: the clone has
     /// exactly the source's commits before that position.
-    pub(crate) async fn promote(&self) -> Result<Lsn, TwinError> {
+    pub(crate) async fn promote(&self) -> Result<Lsn, ShadowError> {
         let session = self.session().await?;
         session
             .query("SELECT pg_promote(true, 86400)", LONG)
             .await?;
         let end = session
-            .rows("SELECT pg_last_wal_replay_lsn() AS lsn", ANSWER_MAX)
+            .rows("SELECT pg_last_wal_replay_lsn() AS lsn", QUERY_TIMEOUT)
             .await?;
         let end = end.one()?.required("lsn")?;
         // Logical replication sends a prepared transaction in full when it commits.
         for row in session
-            .rows("SELECT gid, database FROM pg_prepared_xacts", ANSWER_MAX)
+            .rows("SELECT gid, database FROM pg_prepared_xacts", QUERY_TIMEOUT)
             .await?
             .iter()
         {
-            let there = session
-                .visit(&row.required::<String>("database")?, ANSWER_MAX)
+            let db_session = session
+                .visit(&row.required::<String>("database")?, QUERY_TIMEOUT)
                 .await?;
             let name = quote_literal(&row.required::<String>("gid")?)?;
-            there
-                .query(&format!("ROLLBACK PREPARED {name}"), ANSWER_MAX)
+            db_session
+                .query(&format!("ROLLBACK PREPARED {name}"), QUERY_TIMEOUT)
                 .await?;
         }
         Ok(end)
@@ -254,16 +258,16 @@ impl Twin {
     /// Stops the instance, then advances its WAL to `position` and sets its transaction ID epoch.
     /// The 32-bit counter, which rows store, is unchanged. All earlier WAL is lost, so its slots
     /// are dropped.
-    pub(crate) async fn stop_and_skip(
+    pub(crate) async fn stop_and_reset_wal(
         mut self,
-        programs: &Installation,
+        installation: &Installation,
         directory: &Path,
         (position, epoch): (Lsn, u64),
-    ) -> Result<(), TwinError> {
-        sql::publish::drop_slots_that(&self.session().await?, |_| true).await?;
+    ) -> Result<(), ShadowError> {
+        sql::publish::drop_slots_matching(&self.session().await?, |_| true).await?;
         self.stop().await?;
-        let control = blocking_io(|| ControlData::read(programs, directory))?;
-        let mut reset = program(programs, "pg_resetwal", directory);
+        let control = blocking_io(|| ControlData::read(installation, directory))?;
+        let mut reset = pg_command(installation, "pg_resetwal", directory);
         reset
             .arg(format!("--epoch={epoch}"))
             .arg("--next-wal-file")
@@ -277,41 +281,41 @@ impl Twin {
     }
 
     /// Stops the instance cleanly. Its standbys receive all of its WAL first.
-    pub(crate) async fn stop(&mut self) -> Result<(), TwinError> {
+    pub(crate) async fn stop(&mut self) -> Result<(), ShadowError> {
         if let Some(pid) = self.postmaster.id().and_then(|pid| i32::try_from(pid).ok()) {
             let _ended = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
         match self.postmaster.wait().await {
             Ok(status) if status.success() => Ok(()),
-            _ => self.runs(),
+            _ => self.check_running(),
         }
     }
 }
 
 fn settings(
-    programs: &Installation,
-    (directory, place): (&Path, &Place),
-    role: &Role,
+    installation: &Installation,
+    (directory, runtime): (&Path, &RuntimeDir),
+    role: &ShadowRole,
     limits: &BTreeMap<String, u32>,
-) -> Result<PrivatePostmaster, TwinError> {
+) -> Result<PrivatePostmaster, ShadowError> {
     let mut limits = limits.clone();
     let mut raise = |name: &str, least: u32| {
         let limit = limits.entry(name.to_owned()).or_default();
         *limit = least.max(*limit);
     };
-    let floor = ControlData::read(programs, directory)?
+    let minimums = ControlData::read(installation, directory)?
         .standby_minimums
         .limits();
-    floor
+    minimums
         .into_iter()
         .for_each(|(name, least)| raise(name, least));
-    let mut settings = place.prepare()?;
+    let mut settings = runtime.prepare()?;
     let (upstream, workers) = match role {
-        Role::Subscriber(count) => {
+        ShadowRole::Subscriber(count) => {
             prepare_primary(directory)?;
             (None, u32::try_from(*count).unwrap_or(u32::MAX))
         }
-        Role::Standby(upstream) => {
+        ShadowRole::Standby(upstream) => {
             prepare_standby(directory)?;
             // A clone is promoted for `pg_upgrade`, and every file that changes then must be sent
             // to the other members.
@@ -335,12 +339,12 @@ fn settings(
     if tablespaces::has_in_place(directory) {
         settings.set(tablespaces::ALLOW_IN_PLACE, "on");
     }
-    if programs.version.major >= 17 {
+    if installation.version.major >= 17 {
         settings.set_all([
             ("sync_replication_slots", "off"),
             ("synchronized_standby_slots", ""),
         ]);
     }
-    settings.set_all(WHILE_IT_RUNS).set_all(limits);
+    settings.set_all(RUNTIME_SETTINGS).set_all(limits);
     Ok(settings)
 }

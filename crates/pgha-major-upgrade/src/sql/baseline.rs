@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::compare::Change;
+use super::compare::DifferenceKind;
 use super::facts::{ATTRIBUTE, Fact, Globals, Mismatch};
 
 /// Stored as JSON on the source.
@@ -56,7 +56,7 @@ pub(super) fn is_copied_at_start(
     concerns(it.fact, database)
         && match it.change {
             // A new database grants access to every role; the source's may not.
-            Change::Extra => it.fact.database.is_some() && it.name.ends_with(" TO PUBLIC"),
+            DifferenceKind::Extra => it.fact.database.is_some() && it.name.ends_with(" TO PUBLIC"),
             _ => !(before.0.contains_key(it.name) || had_role && it.fact.step == ATTRIBUTE),
         }
 }
@@ -131,7 +131,7 @@ mod tests {
     const APP: (u8, &str, &str, &str) = (2, "app", "", "app");
 
     #[test]
-    fn a_role_of_the_target_gets_no_attribute_of_the_source() {
+    fn existing_target_role_gets_no_source_attributes() {
         let source = Globals::of(&[
             OLD,
             APP,
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_of_the_source_to_moved_roles_are_copied() {
+    fn only_source_changes_to_migrated_roles_are_copied() {
         let shared = [
             OLD,
             APP,

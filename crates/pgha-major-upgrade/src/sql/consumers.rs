@@ -33,7 +33,7 @@ pub(crate) async fn consumers(session: &Session) -> Result<Vec<Consumer>, Sessio
 }
 
 /// Creates a slot that matches one on another server. It decodes changes from now on.
-pub(crate) async fn make_slot_like(
+pub(crate) async fn create_slot_like(
     session: &Session,
     consumer: &Consumer,
 ) -> Result<(), SessionError> {
@@ -57,7 +57,7 @@ pub(crate) async fn make_slot_like(
 }
 
 /// Advances the slot of this name so that it skips all commits before `to`.
-pub(crate) async fn move_slot(
+pub(crate) async fn advance_consumer_slot(
     session: &Session,
     consumer: &Consumer,
     to: Lsn,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::compare::{Change, Difference};
+use super::compare::{Difference, DifferenceKind};
 
 /// The steps of `globals.sql` for databases and tablespaces, for roles, and for their attributes.
 const FIXED: u8 = 1;
@@ -32,14 +32,14 @@ pub(super) struct Mismatch<'a> {
     pub(super) name: &'a str,
     /// The source's version of the fact, or the copy's if the source has none.
     pub(super) fact: &'a Fact,
-    pub(super) change: Change,
+    pub(super) change: DifferenceKind,
 }
 
 impl Mismatch<'_> {
     /// The statement that fixes it in the copy.
     pub(super) fn statement(&self) -> Option<&str> {
         match self.change {
-            Change::Extra => self.fact.undo.as_deref(),
+            DifferenceKind::Extra => self.fact.undo.as_deref(),
             _ => self.fact.make.as_deref(),
         }
     }
@@ -57,8 +57,10 @@ impl Globals {
     pub(super) fn mismatches<'a>(&'a self, copy: &'a Self) -> Vec<Mismatch<'a>> {
         let wanted = self.0.iter().filter_map(|(name, fact)| {
             let change = match copy.0.get(name) {
-                None => Change::Missing,
-                Some(found) if found.value != fact.value => Change::Altered("value".to_owned()),
+                None => DifferenceKind::Missing,
+                Some(found) if found.value != fact.value => {
+                    DifferenceKind::Altered("value".to_owned())
+                }
                 Some(_) => return None,
             };
             Some(Mismatch { name, fact, change })
@@ -70,13 +72,13 @@ impl Globals {
         let extra = extra.map(|(name, fact)| Mismatch {
             name,
             fact,
-            change: Change::Extra,
+            change: DifferenceKind::Extra,
         });
         let mut all: Vec<_> = wanted.chain(extra).collect();
         all.sort_by_key(|it| match (&it.change, it.fact.step) {
             // A role can be dropped once another one owns its databases.
-            (Change::Extra, ROLE) => i16::MAX,
-            (Change::Extra, step) => -i16::from(step),
+            (DifferenceKind::Extra, ROLE) => i16::MAX,
+            (DifferenceKind::Extra, step) => -i16::from(step),
             (_, step) => i16::from(step),
         });
         all
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oid_shared_by_chance_is_no_rename() {
+    fn coincidentally_shared_oid_is_not_a_rename() {
         let roles = |names: [&str; 3]| RoleNames((1..).zip(names.map(str::to_owned)).collect());
         let (source, copy) = (roles(["new", "a", "b"]), roles(["old", "b", "a"]));
         assert_eq!(

@@ -7,8 +7,8 @@ use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::reload::literals;
 use pgha_postgres::session::{SIDECAR_ROLE, Session, SessionError};
 
-use super::PINNED;
-use super::compare::{Change, Dialect, Difference, Report, unquote};
+use super::PINNED_SETTINGS;
+use super::compare::{Dialect, Difference, DifferenceKind, Report, unquote};
 use super::facts::{Fact, Globals, Mismatch, RoleNames};
 
 const GLOBALS: &str = include_str!("globals.sql");
@@ -21,7 +21,7 @@ const ROUNDS_MAX: usize = 20;
 
 /// Two servers whose global objects are compared.
 #[derive(Clone, Debug)]
-pub(crate) struct Pairing {
+pub(crate) struct ServerPair {
     /// What they have in common.
     pub dialect: Dialect,
     /// The newer of the two major versions.
@@ -30,13 +30,13 @@ pub(crate) struct Pairing {
     pub replication: String,
 }
 
-impl Pairing {
+impl ServerPair {
     /// For a major upgrade between these versions, in either direction.
-    pub(crate) fn of_upgrade(one: u32, other: u32, replication: &str) -> Self {
+    pub(crate) fn for_upgrade(one: u32, other: u32, replication: &str) -> Self {
         Self {
             dialect: Dialect {
                 oldest: one.min(other),
-                is_move: false,
+                is_migration: false,
                 is_superuser: true,
             },
             newest: one.max(other),
@@ -45,21 +45,24 @@ impl Pairing {
     }
 
     /// For a logical migration between these servers.
-    pub(crate) async fn of_move(
+    pub(crate) async fn for_migration(
         source: &Session,
         target: &Session,
         replication: &str,
     ) -> Result<Self, SessionError> {
         let mut pairing =
-            Self::of_upgrade(source.version().major, target.version().major, replication);
-        pairing.dialect.is_move = true;
+            Self::for_upgrade(source.version().major, target.version().major, replication);
+        pairing.dialect.is_migration = true;
         pairing.dialect.is_superuser = is_superuser(source).await? && is_superuser(target).await?;
         Ok(pairing)
     }
 }
 
 /// Reads the facts about global objects that both servers support.
-pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Globals, SessionError> {
+pub(crate) async fn globals(
+    session: &Session,
+    pairing: &ServerPair,
+) -> Result<Globals, SessionError> {
     let (own, oldest) = (session.version().major, pairing.dialect.oldest);
     let other = if own == oldest {
         pairing.newest
@@ -69,7 +72,7 @@ pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Glob
     // Grantors have another meaning since PostgreSQL 16, and `pg_upgrade` does not carry them
     // there.
     let has_grantors = pairing.dialect.is_superuser && (own >= 16) == (other >= 16);
-    let roles = if reads_passwords(session).await? {
+    let roles = if can_read_passwords(session).await? {
         "pg_authid"
     } else {
         "pg_roles"
@@ -84,7 +87,9 @@ pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Glob
             "{own}",
             &literals([SIDECAR_ROLE, &pairing.replication].into_iter())?,
         );
-    let rows = session.rows(&format!("{PINNED}\n{sql}"), SHORT).await?;
+    let rows = session
+        .rows(&format!("{PINNED_SETTINGS}\n{sql}"), SHORT)
+        .await?;
     let facts = rows.iter().map(|row| {
         let fact = Fact {
             step: row.required("step")?,
@@ -104,7 +109,7 @@ pub(crate) async fn globals(session: &Session, pairing: &Pairing) -> Result<Glob
 pub(crate) async fn sync_globals(
     session: &Session,
     (wanted, found): (&Globals, Globals),
-    pairing: &Pairing,
+    pairing: &ServerPair,
 ) -> Result<Report, SessionError> {
     let left = sync_selected(session, (wanted, found), pairing, |_| true).await?;
     Ok(Report {
@@ -118,7 +123,7 @@ pub(crate) async fn sync_globals(
 pub(super) async fn sync_selected(
     session: &Session,
     (wanted, mut found): (&Globals, Globals),
-    pairing: &Pairing,
+    pairing: &ServerPair,
     is_selected: impl Fn(&Mismatch<'_>) -> bool,
 ) -> Result<Vec<Difference>, SessionError> {
     let (mut left, mut errors) = (Vec::new(), BTreeMap::new());
@@ -151,7 +156,7 @@ pub(super) async fn sync_selected(
     }
     for difference in &mut left {
         if let Some(error) = errors.remove(&difference.object) {
-            difference.change = Change::Altered(error);
+            difference.change = DifferenceKind::Altered(error);
         }
     }
     Ok(left)
@@ -160,7 +165,7 @@ pub(super) async fn sync_selected(
 /// The names of the roles.
 pub(crate) async fn role_names(session: &Session) -> Result<RoleNames, SessionError> {
     let sql = format!(
-        "{PINNED} SELECT oid, quote_ident(rolname) AS name FROM pg_roles WHERE rolname !~ '^pg_'"
+        "{PINNED_SETTINGS} SELECT oid, quote_ident(rolname) AS name FROM pg_roles WHERE rolname !~ '^pg_'"
     );
     let rows = session.rows(&sql, SHORT).await?;
     let names = rows
@@ -194,7 +199,7 @@ pub(super) async fn is_superuser(session: &Session) -> Result<bool, SessionError
 }
 
 /// Whether this session may read the roles' passwords.
-pub(super) async fn reads_passwords(session: &Session) -> Result<bool, SessionError> {
+pub(super) async fn can_read_passwords(session: &Session) -> Result<bool, SessionError> {
     let sql = "SELECT WHERE has_table_privilege('pg_authid', 'SELECT')";
     Ok(session.role() == SIDECAR_ROLE || super::has_any(session, sql).await?)
 }

@@ -13,37 +13,37 @@ use super::publish::{KEYLESS, PUBLISHED};
 /// An idle session reports its statistics within 10 s.
 pub(crate) const STATISTICS_DELAY: Duration = Duration::from_secs(11);
 
-const GIVE_A_KEY: &str =
+const ADD_KEY_HINT: &str =
     "give each a primary key, or REPLICA IDENTITY USING INDEX with a unique index";
 const UPDATED: &str = "pg_stat_get_tuples_updated(c.oid) + pg_stat_get_tuples_deleted(c.oid) > 0";
 
 /// The obstacles among the tables of this database.
 pub(super) async fn identity_obstacles(
     session: &Session,
-    is_move: bool,
+    is_migration: bool,
 ) -> Result<Vec<String>, SessionError> {
     let incomparable = incomparable_tables(session).await?;
     let is_full = format!(
         "relreplident = 'f' AND coalesce(to_regclass(format('{NAME}.keyless_%s_d', c.oid)), \
          to_regclass(format('{NAME}.keyless_%s_n', c.oid))) IS NULL"
     );
-    let mut questions = vec![
+    let mut checks = vec![
         (
             format!("{KEYLESS} AND {UPDATED} AND NOT ({incomparable})"),
             format!(
-                "have no key, and their rows are updated or deleted: {GIVE_A_KEY}, or REPLICA IDENTITY FULL if it is small"
+                "have no key, and their rows are updated or deleted: {ADD_KEY_HINT}, or REPLICA IDENTITY FULL if it is small"
             ),
         ),
         (
             format!("{PUBLISHED} AND {incomparable} AND ({UPDATED} OR {is_full})"),
             format!(
-                "have no key, and a column without an equality operator, such as json: {GIVE_A_KEY}"
+                "have no key, and a column without an equality operator, such as json: {ADD_KEY_HINT}"
             ),
         ),
     ];
     let generated = "SELECT FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''";
     if session.version().major >= 12 {
-        questions.push((
+        checks.push((
             format!(
                 "{PUBLISHED} AND EXISTS ({generated} AND attnum IN (SELECT unnest(indkey[:indnkeyatts - 1]) FROM pg_index \
                  WHERE indrelid = c.oid AND CASE relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END))"
@@ -52,17 +52,19 @@ pub(super) async fn identity_obstacles(
         ));
     }
     if session.version().major >= 18 {
-        questions.push((
+        checks.push((
             format!(
-                "{PUBLISHED} AND EXISTS ({generated} AND ({is_move} OR attgenerated = 'v')) \
+                "{PUBLISHED} AND EXISTS ({generated} AND ({is_migration} OR attgenerated = 'v')) \
                  AND (relreplident = 'f' OR c.oid IN (SELECT c.oid FROM {KEYLESS}))"
             ),
-            format!("have a generated column, and no key as their replica identity: {GIVE_A_KEY}"),
+            format!(
+                "have a generated column, and no key as their replica identity: {ADD_KEY_HINT}"
+            ),
         ));
     }
     let mut found = Vec::new();
-    for (tables, problem) in questions {
-        found.extend(name_tables(session, &tables, &problem).await?);
+    for (tables, problem) in checks {
+        found.extend(describe_tables(session, &tables, &problem).await?);
     }
     Ok(found)
 }
@@ -77,11 +79,11 @@ pub(crate) async fn keyless_without_statistics(
         "{KEYLESS} AND NOT {UPDATED} AND pg_stat_get_tuples_inserted(c.oid) < greatest(reltuples * 0.9, 1) AND pg_relation_size(c.oid) > 0"
     );
     let problem = format!(
-        "have no key, and this server's statistics are too recent to show that they are append-only: {GIVE_A_KEY}, \
+        "have no key, and this server's statistics are too recent to show that they are append-only: {ADD_KEY_HINT}, \
          or REPLICA IDENTITY FULL if it is small or append-only"
     );
     loop {
-        match name_tables(session, &tables, &problem).await? {
+        match describe_tables(session, &tables, &problem).await? {
             Some(_) if Instant::now() < deadline => sleep(Duration::from_millis(500)).await,
             found => return Ok(found),
         }
@@ -92,9 +94,9 @@ pub(crate) async fn keyless_without_statistics(
 pub(super) async fn append_only_tables(session: &Session) -> Result<Option<String>, SessionError> {
     let tables = format!("{PUBLISHED} AND {}", incomparable_tables(session).await?);
     let problem = format!(
-        "have no key, and a column without an equality operator, so an UPDATE or DELETE there ends the replication: {GIVE_A_KEY}"
+        "have no key, and a column without an equality operator, so an UPDATE or DELETE there ends the replication: {ADD_KEY_HINT}"
     );
-    name_tables(session, &tables, &problem).await
+    describe_tables(session, &tables, &problem).await
 }
 
 /// A condition on the table `c`: a subscriber has no index to find its rows, and cannot compare all
@@ -126,11 +128,11 @@ pub(super) async fn incomparable_tables(session: &Session) -> Result<String, Ses
     ))
 }
 
-async fn name_tables(
+async fn describe_tables(
     session: &Session,
     tables: &str,
     problem: &str,
 ) -> Result<Option<String>, SessionError> {
     let query = format!("SELECT c.oid::regclass FROM {tables}");
-    names::names_here(session, (&query, &format!("the tables {{}} {problem}"))).await
+    names::run_database_check(session, (&query, &format!("the tables {{}} {problem}"))).await
 }

@@ -6,7 +6,7 @@ use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
 
 /// The limits that a standby of this server must match, plus `max_replication_slots`.
-pub(crate) async fn limits_in_force(
+pub(crate) async fn current_limits(
     session: &Session,
 ) -> Result<BTreeMap<String, u32>, SessionError> {
     let sql = "SELECT name, setting FROM pg_settings WHERE name IN ('max_connections', 'max_worker_processes', \
@@ -38,7 +38,7 @@ pub(crate) async fn locks_for_all_tables(session: &Session) -> Result<u32, Sessi
 }
 
 /// Whether this standby streams.
-pub(crate) async fn streams(session: &Session) -> Result<bool, SessionError> {
+pub(crate) async fn is_streaming(session: &Session) -> Result<bool, SessionError> {
     // Before version 19 the status is `streaming` right from the login.
     let sql = "SELECT status FROM pg_stat_wal_receiver WHERE latest_end_lsn IS NOT NULL";
     let status = session.value(sql, SHORT).await?;
@@ -46,7 +46,9 @@ pub(crate) async fn streams(session: &Session) -> Result<bool, SessionError> {
 }
 
 /// `wal_level`, and how many slots there are.
-pub(crate) async fn level_and_slots(session: &Session) -> Result<(String, u32), SessionError> {
+pub(crate) async fn wal_level_and_slot_count(
+    session: &Session,
+) -> Result<(String, u32), SessionError> {
     let sql = "SELECT current_setting('wal_level') AS level, count(*) FROM pg_replication_slots";
     let rows = session.rows(sql, SHORT).await?;
     Ok((

@@ -6,18 +6,18 @@ use pgha_postgres::session::logical::{Database, LONG, NAME, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 
 use super::publish::{self, PUBLISHED};
-use super::subscribe::{self, OWN};
+use super::subscribe::{self, OWN_SUBSCRIPTIONS};
 use super::{globals, names};
 
 // Methods for the source of a migration.
 
 /// Returns a warning and a hint about roles whose passwords may not work on the target.
-pub(crate) async fn doubtful_passwords(session: &Session) -> Result<Option<String>, SessionError> {
-    if !globals::reads_passwords(session).await? {
-        let sentence = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
-        return Ok(Some(sentence.to_owned()));
+pub(crate) async fn password_warning(session: &Session) -> Result<Option<String>, SessionError> {
+    if !globals::can_read_passwords(session).await? {
+        let message = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
+        return Ok(Some(message.to_owned()));
     }
-    names::names(session, (
+    names::run_check(session, (
             "SELECT quote_ident(rolname) FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1",
             "the passwords of {} are stored as md5, which a rule with scram-sha-256 refuses: set them again on the target, by ALTER ROLE",
         ))
@@ -25,26 +25,26 @@ pub(crate) async fn doubtful_passwords(session: &Session) -> Result<Option<Strin
 }
 
 /// Lists what prevents this session's role from migrating the database to `target`.
-pub(crate) async fn move_obstacles(
+pub(crate) async fn migration_obstacles(
     session: &Session,
     target: &Session,
 ) -> Result<Vec<String>, SessionError> {
     let hidden = format!(
         "SELECT c.oid::regclass FROM {PUBLISHED} AND (row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT'))"
     );
-    let sentence = "the role cannot read all rows of {}: give it SELECT and BYPASSRLS, or disable row security there";
-    let mut found = Vec::from_iter(names::names_here(session, (&hidden, sentence)).await?);
+    let message = "the role cannot read all rows of {}: give it SELECT and BYPASSRLS, or disable row security there";
+    let mut found = Vec::from_iter(names::run_database_check(session, (&hidden, message)).await?);
     let logins = (
         "SELECT evtname FROM pg_event_trigger WHERE evtevent = 'login' AND evtenabled <> 'D'",
         "the login triggers {} would fire for pgha's sessions on both servers: disable them for the move",
     );
-    found.extend(names::names_here(session, logins).await?);
+    found.extend(names::run_database_check(session, logins).await?);
     if !skips_triggers(target).await? {
-        let question = (
+        let check = (
             "SELECT evtname FROM pg_event_trigger WHERE evtenabled = 'O'",
             "the event triggers {} would fire on the target: disable them, or let the role there set session_replication_role",
         );
-        found.extend(names::names_here(session, question).await?);
+        found.extend(names::run_database_check(session, check).await?);
     }
     Ok(found)
 }
@@ -63,13 +63,13 @@ pub(crate) async fn transaction_id_columns(
             AND (atttypid IN (TABLE types) OR pg_get_expr(adbin, adrelid) ~ (TABLE calls) OR d.oid IN (SELECT objid FROM pg_depend
                 WHERE classid = 'pg_attrdef'::regclass AND refclassid = 'pg_proc'::regclass AND refobjid IN (TABLE functions)))
             UNION ALL SELECT format('the trigger %I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgfoid IN (TABLE functions)";
-    names::names_here(session, (sql, "64-bit transaction IDs are stored by {}")).await
+    names::run_database_check(session, (sql, "64-bit transaction IDs are stored by {}")).await
 }
 
 /// Makes new transactions in this session's database read-only, or writable again, and terminates
 /// the other sessions.
-pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), SessionError> {
-    let change = if stops {
+pub(crate) async fn set_read_only(session: &Session, read_only: bool) -> Result<(), SessionError> {
+    let change = if read_only {
         "SET default_transaction_read_only = on"
     } else {
         "RESET default_transaction_read_only"
@@ -88,7 +88,7 @@ pub(crate) async fn stop_writes(session: &Session, stops: bool) -> Result<(), Se
     let ended = format!("SELECT pid, pg_terminate_backend(pid) {others}");
     let pids = session.rows(&ended, SHORT).await?.first_column();
     // A session may still commit until it has exited.
-    while stops
+    while read_only
         && super::has_any(
             session,
             &format!("SELECT {others} AND pid = ANY ('{{{}}}')", pids.join(",")),
@@ -112,7 +112,7 @@ pub(crate) async fn has_stopped_writes(session: &Session) -> Result<bool, Sessio
 
 /// How many bytes of WAL before `end` the subscriber of this slot has not confirmed. None without
 /// such a slot.
-pub(crate) async fn unconfirmed(
+pub(crate) async fn unconfirmed_bytes(
     session: &Session,
     slot: &str,
     end: pgha_core::Lsn,
@@ -130,7 +130,7 @@ pub(crate) async fn unconfirmed(
 }
 
 /// Flushes asynchronous commits, and returns the WAL position after them.
-pub(crate) async fn last_commit(session: &Session) -> Result<pgha_core::Lsn, SessionError> {
+pub(crate) async fn flush_final_commit(session: &Session) -> Result<pgha_core::Lsn, SessionError> {
     session
         .query(
             &format!("COMMENT ON PUBLICATION {NAME} IS 'the move ends'"),
@@ -141,15 +141,15 @@ pub(crate) async fn last_commit(session: &Session) -> Result<pgha_core::Lsn, Ses
 }
 
 /// Removes the objects and slots that a migration created in this session's database.
-pub(crate) async fn remove_feed(
+pub(crate) async fn remove_migration_objects(
     session: &Session,
     database: &Database,
-    say: &(dyn Fn(String) + Sync),
+    progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     publish::unpublish(session).await?;
     let own = [database.first_slot(), database.slot_of_move()];
-    publish::drop_slots_that(session, |name| own.iter().any(|own| own == name)).await?;
-    publish::remove_guard(session, say).await
+    publish::drop_slots_matching(session, |name| own.iter().any(|own| own == name)).await?;
+    publish::remove_guard(session, progress).await
 }
 
 // Methods for the target of a migration.
@@ -172,7 +172,7 @@ pub(crate) async fn subscribe_and_copy(
 ) -> Result<(), SessionError> {
     let sql = format!(
         "CREATE SUBSCRIPTION {NAME}_{} CONNECTION {} PUBLICATION {NAME} WITH ({})",
-        timeline_now(session).await?,
+        current_timeline(session).await?,
         quote_literal(source.as_str())?,
         subscribe::subscription_options(session, slot).await?
     );
@@ -183,7 +183,7 @@ pub(crate) async fn subscribe_and_copy(
     session.query(&sql, LONG).await.map(drop)
 }
 
-async fn timeline_now(session: &Session) -> Result<String, SessionError> {
+async fn current_timeline(session: &Session) -> Result<String, SessionError> {
     let timeline = session
         .value(
             "SELECT lower(left(pg_walfile_name(pg_current_wal_lsn()), 8))",
@@ -195,11 +195,13 @@ async fn timeline_now(session: &Session) -> Result<String, SessionError> {
 
 /// Whether the server has stayed on its timeline since it subscribed: a failover may lose rows that
 /// the source does not resend. Returns `None` without a subscription.
-pub(crate) async fn has_all_it_confirmed(session: &Session) -> Result<Option<bool>, SessionError> {
+pub(crate) async fn is_on_subscription_timeline(
+    session: &Session,
+) -> Result<Option<bool>, SessionError> {
     let name = session
-        .value(&format!("SELECT subname FROM {OWN}"), SHORT)
+        .value(&format!("SELECT subname FROM {OWN_SUBSCRIPTIONS}"), SHORT)
         .await?;
-    let wanted = format!("{NAME}_{}", timeline_now(session).await?);
+    let wanted = format!("{NAME}_{}", current_timeline(session).await?);
     Ok(name.map(|name| name == wanted))
 }
 
@@ -209,11 +211,11 @@ pub(crate) async fn cancel_subscription(
     source: &Session,
 ) -> Result<(), SessionError> {
     let sql = format!(
-        "SELECT format('pg_%s_sync_%s_', srsubid, srrelid) FROM pg_subscription_rel, {OWN} AND srsubid = s.oid AND srsubstate <> 'r'"
+        "SELECT format('pg_%s_sync_%s_', srsubid, srrelid) FROM pg_subscription_rel, {OWN_SUBSCRIPTIONS} AND srsubid = s.oid AND srsubstate <> 'r'"
     );
     let prefixes = session.rows(&sql, SHORT).await?.first_column();
     subscribe::unsubscribe(session).await?;
-    publish::drop_slots_that(source, |name| {
+    publish::drop_slots_matching(source, |name| {
         prefixes.iter().any(|it| name.starts_with(it))
     })
     .await
@@ -221,7 +223,7 @@ pub(crate) async fn cancel_subscription(
 
 /// Empties the tables that extensions have filled when they were created. The source's rows take
 /// their place.
-pub(crate) async fn empty_tables(session: &Session) -> Result<(), SessionError> {
+pub(crate) async fn truncate_extension_tables(session: &Session) -> Result<(), SessionError> {
     super::run_each(session, &format!(
         "SELECT 'TRUNCATE ' || string_agg(c.oid::regclass::text, ', ') || ' CASCADE' FROM {PUBLISHED} AND pg_relation_size(c.oid) > 0 \
          AND c.oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')"
@@ -252,9 +254,9 @@ pub(crate) async fn copy_public_schema(
 
 /// Refreshes the materialized views that are populated on the source. OID order respects their
 /// dependencies, as `pg_dump` created them in that order.
-pub(crate) async fn refresh_views(session: &Session, like: &Session) -> Result<(), SessionError> {
+pub(crate) async fn refresh_views(session: &Session, source: &Session) -> Result<(), SessionError> {
     let views = "SELECT oid::regclass FROM pg_class WHERE relkind = 'm'";
-    let filled = like
+    let filled = source
         .rows(&format!("{views} AND relispopulated"), SHORT)
         .await?
         .first_column();

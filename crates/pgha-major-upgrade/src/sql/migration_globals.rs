@@ -8,16 +8,16 @@ use pgha_postgres::session::logical::{LONG, NAME, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 
 use super::baseline::{Baseline, Resolution, is_copied_at_start, is_password};
-use super::compare::{Change, Difference, Report};
+use super::compare::{Difference, DifferenceKind, Report};
 use super::facts::Mismatch;
-use super::globals::{self, Pairing};
+use super::globals::{self, ServerPair};
 
 /// Creates this session's database, empty, on the target `to`, along with missing roles, privileges
 /// and settings. Returns the baseline and whatever the target rejected.
 pub(crate) async fn copy_globals(
     session: &Session,
     to: &Session,
-    pairing: &Pairing,
+    pairing: &ServerPair,
 ) -> Result<(Baseline, Vec<Difference>), SessionError> {
     let (wanted, before) = (
         globals::globals(session, pairing).await?,
@@ -47,7 +47,7 @@ pub(crate) async fn copy_globals(
         is_copied,
     )
     .await?;
-    refused.retain(|it| !(is_password(&it.object) && it.change == Change::Missing));
+    refused.retain(|it| !(is_password(&it.object) && it.change == DifferenceKind::Missing));
     Ok((
         Baseline::new(&wanted, &before, &globals::globals(to, pairing).await?),
         refused,
@@ -59,7 +59,7 @@ pub(crate) async fn copy_globals(
 pub(crate) async fn reconcile_globals(
     session: &Session,
     to: &Session,
-    (pairing, baseline): (&Pairing, &Baseline),
+    (pairing, baseline): (&ServerPair, &Baseline),
     report: &mut Report,
 ) -> Result<BTreeSet<String>, SessionError> {
     let (wanted, found) = (

@@ -32,7 +32,7 @@ use pgha_postgres::session::{Session, SessionError};
 pub(crate) use baseline::Baseline;
 pub(crate) use consumers::Consumer;
 pub(crate) use facts::{Globals, RoleNames};
-pub(crate) use globals::Pairing;
+pub(crate) use globals::ServerPair;
 pub(crate) use identity::STATISTICS_DELAY;
 pub(crate) use obstacles::Prevents;
 pub(crate) use publish::GeneratedColumns;
@@ -44,7 +44,7 @@ pub(crate) use workers::worker_errors;
 
 /// Makes all versions print values and names alike, until the end of the transaction. Row security
 /// fails instead of hiding rows.
-const PINNED: &str = "SET LOCAL datestyle = iso; SET LOCAL intervalstyle = postgres; SET LOCAL timezone = 'GMT'; \
+const PINNED_SETTINGS: &str = "SET LOCAL datestyle = iso; SET LOCAL intervalstyle = postgres; SET LOCAL timezone = 'GMT'; \
      SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex; SET LOCAL lc_monetary = 'C'; SET LOCAL xmloption = content; \
      SET LOCAL quote_all_identifiers = on; SET LOCAL row_security = off; SET LOCAL work_mem = '64MB';";
 

@@ -8,15 +8,15 @@ use pgha_postgres::session::logical::SHORT;
 const NAMES_MAX: usize = 10;
 
 /// As [`Session::names`], with the name of the database.
-pub(super) async fn names_here(
+pub(super) async fn run_database_check(
     session: &Session,
     question: (&str, &str),
 ) -> Result<Option<String>, SessionError> {
-    let text = names(session, question).await?;
+    let text = run_check(session, question).await?;
     Ok(text.map(|text| format!("database {}: {text}", session.database())))
 }
 
-pub(super) async fn names(
+pub(super) async fn run_check(
     session: &Session,
     (query, sentence): (&str, &str),
 ) -> Result<Option<String>, SessionError> {

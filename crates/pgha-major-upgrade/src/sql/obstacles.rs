@@ -3,7 +3,7 @@
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
 
-use super::names::{names, names_here};
+use super::names::{run_check, run_database_check};
 use super::{identity, search_path};
 
 /// Something that prevents a major upgrade from starting.
@@ -27,9 +27,9 @@ pub(crate) enum Prevents {
 }
 
 /// A query that returns object names, and the message template for them.
-type Question = (&'static str, &'static str);
+type Check = (&'static str, &'static str);
 
-const OF_SERVER: [(Question, Prevents); 4] = [
+const SERVER_CHECKS: [(Check, Prevents); 4] = [
     (
         (
             "SELECT subname FROM pg_subscription WHERE NOT starts_with(subname, 'pgha_upgrade') OR subenabled",
@@ -60,7 +60,7 @@ const OF_SERVER: [(Question, Prevents); 4] = [
     ),
 ];
 
-const OF_DATABASE: [Question; 5] = [
+const DATABASE_CHECKS: [Check; 5] = [
     (
         LARGE_OBJECTS,
         "logical replication does not carry the large objects {}",
@@ -85,7 +85,7 @@ const OF_DATABASE: [Question; 5] = [
 ];
 
 /// Checks that do not block the upgrade, but find things that may surprise the application.
-const WARNINGS: [Question; 3] = [
+const WARNINGS: [Check; 3] = [
     (
         "SELECT partrelid::regclass FROM pg_partitioned_table WHERE partstrat <> 'h' AND partrelid NOT IN (SELECT inhrelid FROM pg_inherits)",
         "no partition of {} can be created or dropped while the schema is frozen: create those that you will need beforehand",
@@ -102,7 +102,7 @@ const WARNINGS: [Question; 3] = [
     ),
 ];
 
-const LOSSES: [Question; 2] = [
+const LOSSES: [Check; 2] = [
     (
         "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'",
         "the unlogged tables {} will be empty: use ALTER TABLE ... SET LOGGED to keep their rows",
@@ -116,11 +116,11 @@ const LOSSES: [Question; 2] = [
 const LARGE_OBJECTS: &str = "SELECT oid FROM pg_largeobject_metadata";
 
 /// Lists the server-wide obstacles. An in-place upgrade has no others.
-pub(crate) async fn obstacles_of_server(session: &Session) -> Result<Vec<Obstacle>, SessionError> {
+pub(crate) async fn server_obstacles(session: &Session) -> Result<Vec<Obstacle>, SessionError> {
     let mut found = Vec::new();
-    for (question, prevents) in OF_SERVER {
+    for (check, prevents) in SERVER_CHECKS {
         found.extend(
-            names(session, question)
+            run_check(session, check)
                 .await?
                 .map(|text| Obstacle { text, prevents }),
         );
@@ -130,9 +130,9 @@ pub(crate) async fn obstacles_of_server(session: &Session) -> Result<Vec<Obstacl
 
 /// All obstacles. Only a primary knows which tables are updated.
 pub(crate) async fn obstacles(session: &Session) -> Result<Vec<Obstacle>, SessionError> {
-    let mut found = obstacles_of_server(session).await?;
+    let mut found = server_obstacles(session).await?;
     for database in session.databases().await? {
-        let texts = obstacles_here(&session.visit(&database.name, SHORT).await?, false).await?;
+        let texts = database_obstacles(&session.visit(&database.name, SHORT).await?, false).await?;
         let prevents = Prevents::Replication;
         found.extend(texts.into_iter().map(|text| Obstacle { text, prevents }));
     }
@@ -140,51 +140,58 @@ pub(crate) async fn obstacles(session: &Session) -> Result<Vec<Obstacle>, Sessio
 }
 
 /// Lists what prevents logical replication of this session's database.
-pub(crate) async fn obstacles_here(
+pub(crate) async fn database_obstacles(
     session: &Session,
-    is_move: bool,
+    is_migration: bool,
 ) -> Result<Vec<String>, SessionError> {
-    let mut found = ask_here(session, &OF_DATABASE).await?;
-    found.extend(identity::identity_obstacles(session, is_move).await?);
+    let mut found = run_database_checks(session, &DATABASE_CHECKS).await?;
+    found.extend(identity::identity_obstacles(session, is_migration).await?);
     found.extend(search_path::search_path_obstacles(session).await?);
     Ok(found)
 }
 
 /// What the application should know before this session's database is replicated.
-pub(crate) async fn warnings_here(session: &Session) -> Result<Vec<String>, SessionError> {
-    let mut found = ask_here(session, &WARNINGS).await?;
+pub(crate) async fn database_warnings(session: &Session) -> Result<Vec<String>, SessionError> {
+    let mut found = run_database_checks(session, &WARNINGS).await?;
     found.extend(identity::append_only_tables(session).await?);
     Ok(found)
 }
 
 /// What no method carries over from this session's database.
-pub(crate) async fn losses_here(session: &Session) -> Result<Vec<String>, SessionError> {
-    ask_here(session, &LOSSES).await
+pub(crate) async fn database_losses(session: &Session) -> Result<Vec<String>, SessionError> {
+    run_database_checks(session, &LOSSES).await
 }
 
-async fn ask_here(session: &Session, questions: &[Question]) -> Result<Vec<String>, SessionError> {
+async fn run_database_checks(
+    session: &Session,
+    checks: &[Check],
+) -> Result<Vec<String>, SessionError> {
     let mut found = Vec::new();
-    for question in questions {
-        found.extend(names_here(session, *question).await?);
+    for check in checks {
+        found.extend(run_database_check(session, *check).await?);
     }
     Ok(found)
 }
 
 /// Reports objects that got past the schema guard into this database and were not replicated.
-pub(crate) async fn uncarried(session: &Session) -> Result<Option<String>, SessionError> {
-    names_here(session, OF_DATABASE[0]).await
+pub(crate) async fn unreplicated_objects(
+    session: &Session,
+) -> Result<Option<String>, SessionError> {
+    run_database_check(session, DATABASE_CHECKS[0]).await
 }
 
 /// Whether a write transaction is still open. On a standby whose primary has stopped, it must be a
 /// prepared transaction, which `pg_prepared_xacts` does not show there.
-pub(crate) async fn has_undecided(session: &Session) -> Result<bool, SessionError> {
+pub(crate) async fn has_open_write_transaction(session: &Session) -> Result<bool, SessionError> {
     super::has_any(session, "SELECT WHERE age((txid_snapshot_xmin(txid_current_snapshot()) % 4294967296)::text::xid) > 0").await
 }
 
 /// The prepared transactions of a primary. Their rows are not committed, so logical replication has
 /// not carried them.
-pub(crate) async fn prepared(session: &Session) -> Result<Option<String>, SessionError> {
-    names(
+pub(crate) async fn prepared_transactions(
+    session: &Session,
+) -> Result<Option<String>, SessionError> {
+    run_check(
         session,
         (
             "SELECT gid FROM pg_prepared_xacts",
@@ -205,7 +212,7 @@ pub(crate) async fn foreign_standbys(
          SELECT application_name FROM pg_stat_activity WHERE backend_type = 'walsender' AND datid IS NULL AND usename <> {}",
         pgha_data::config::quote_literal(replication)?
     );
-    names(
+    run_check(
         session,
         (
             &sql,

@@ -14,12 +14,12 @@ use super::subscribe;
 
 const GUARD: &str = include_str!("guard.sql");
 const REFRESH: &str = include_str!("refresh.sql");
-const OF_UPGRADE: &str =
+const UPGRADE_HINT: &str =
     "Run the statement again after \"pgha-ctl upgrade postgres accept\", or \"cancel\".";
-const OF_MOVE: &str =
+const MIGRATION_HINT: &str =
     "pgha moves this database. Run the statement on the other server, after the move.";
-const LOGICAL: &str = "pg_create_logical_replication_slot($1, 'pgoutput')";
-const AGAIN: Duration = Duration::from_millis(200);
+const CREATE_LOGICAL_SLOT: &str = "pg_create_logical_replication_slot($1, 'pgoutput')";
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// This many views are dropped in one transaction. Each takes several locks.
 const DROP_BATCH: u32 = 100;
@@ -41,10 +41,10 @@ pub(super) const KEYLESS: &str = "pg_class c WHERE relkind = 'r' AND relpersiste
 /// Puts the guard into this session's database. It acts once there is a slot: see
 /// [`Session::freeze_schemas`].
 pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<(), SessionError> {
-    if is_fed(session).await? {
+    if has_schema_guard(session).await? {
         return Ok(());
     }
-    let moves = dialect.is_move;
+    let moves = dialect.is_migration;
     let queries = dialect.queries(Purpose::Guard).into_iter();
     let queries: Vec<_> = queries
         .map(|it| {
@@ -56,7 +56,7 @@ pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<
         .collect();
     let mut sql = GUARD
         .replace("{moves}", &moves.to_string())
-        .replace("{hint}", if moves { OF_MOVE } else { OF_UPGRADE })
+        .replace("{hint}", if moves { MIGRATION_HINT } else { UPGRADE_HINT })
         .replace("{queries}", &queries.join(",\n"));
     // Subscribers of a user's `FOR ALL TABLES` publication would fail on a table that they lack.
     let is_wanted =
@@ -72,20 +72,20 @@ pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<
 pub(crate) async fn freeze_schemas(
     session: &Session,
     database: &Database,
-    say: &(dyn Fn(String) + Sync),
+    progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
-    say("it waits for the transactions that write".to_owned());
-    make_slot(session, &database.first_slot(), LOGICAL).await?;
+    progress("it waits for the transactions that write".to_owned());
+    create_slot_if_missing(session, &database.first_slot(), CREATE_LOGICAL_SLOT).await?;
     let now = session.value("SELECT clock_timestamp()", SHORT).await?;
     let older = format!(
         "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND xact_start < {} ORDER BY xact_start",
         quote_literal(&now.unwrap_or_default())?
     );
     while let Some(pid) = session.value(&older, SHORT).await? {
-        say(format!(
+        progress(format!(
             "it waits for the transaction of process {pid}, which began before"
         ));
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }
@@ -95,15 +95,15 @@ pub(crate) async fn freeze_schemas(
 /// users' own publications.
 pub(crate) async fn publish_all(
     session: &Session,
-    say: &(dyn Fn(String) + Sync),
+    progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     let sql = format!(
         "SELECT c.oid::regclass AS name, format('CREATE OR REPLACE VIEW {NAME}.keyless_%s_%s AS SELECT; \
          ALTER TABLE %s REPLICA IDENTITY FULL', c.oid, relreplident, c.oid::regclass) AS statement FROM {KEYLESS}"
     );
-    alter_each(session, &sql, say).await?;
-    let is_there = format!("SELECT FROM pg_publication WHERE pubname = '{NAME}'");
-    if !super::has_any(session, &is_there).await? {
+    alter_each(session, &sql, progress).await?;
+    let exists = format!("SELECT FROM pg_publication WHERE pubname = '{NAME}'");
+    if !super::has_any(session, &exists).await? {
         let create = format!("CREATE PUBLICATION {NAME} FOR ALL TABLES");
         let option = generated_columns_option(session).await?;
         let option = option.map(|it| format!("WITH ({it})")).unwrap_or_default();
@@ -152,7 +152,7 @@ pub(crate) async fn published_generated_columns(
 async fn alter_each(
     session: &Session,
     query: &str,
-    say: &(dyn Fn(String) + Sync),
+    progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     for row in session.rows(query, SHORT).await?.iter() {
         let statement: String = row.required("statement")?;
@@ -162,11 +162,11 @@ async fn alter_each(
                 return Err(error);
             }
             let name = row.text("name").unwrap_or_default();
-            say(format!(
+            progress(format!(
                 "it waits for a lock on {name} in database {}",
                 session.database()
             ));
-            tokio::time::sleep(AGAIN * 5).await;
+            tokio::time::sleep(RETRY_INTERVAL * 5).await;
         }
     }
     Ok(())
@@ -174,17 +174,17 @@ async fn alter_each(
 
 /// Creates, if missing, the slot that replicates this session's database to a server of version
 /// `major`. Waits for running write transactions.
-pub(crate) async fn make_feed(
+pub(crate) async fn ensure_publisher_slot(
     session: &Session,
     database: &Database,
     major: u32,
 ) -> Result<(), SessionError> {
-    make_slot(session, &database.slot_for(major), LOGICAL).await
+    create_slot_if_missing(session, &database.slot_for(major), CREATE_LOGICAL_SLOT).await
 }
 
 /// Creates, if missing, the slot for a standby of a shadow instance.
-pub(crate) async fn make_twin_slot(session: &Session, name: &str) -> Result<(), SessionError> {
-    make_slot(
+pub(crate) async fn ensure_shadow_slot(session: &Session, name: &str) -> Result<(), SessionError> {
+    create_slot_if_missing(
         session,
         name,
         "pg_create_physical_replication_slot($1, true)",
@@ -192,7 +192,11 @@ pub(crate) async fn make_twin_slot(session: &Session, name: &str) -> Result<(), 
     .await
 }
 
-async fn make_slot(session: &Session, name: &str, call: &str) -> Result<(), SessionError> {
+async fn create_slot_if_missing(
+    session: &Session,
+    name: &str,
+    call: &str,
+) -> Result<(), SessionError> {
     let name = quote_literal(name)?;
     let sql = format!(
         "SELECT {} WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {name})",
@@ -212,20 +216,20 @@ pub(crate) async fn lost_slot(
 }
 
 /// Drops the slots that match the predicate, and disconnects their readers.
-pub(crate) async fn drop_slots_that(
+pub(crate) async fn drop_slots_matching(
     session: &Session,
-    is_meant: impl Fn(&str) -> bool,
+    should_drop: impl Fn(&str) -> bool,
 ) -> Result<(), SessionError> {
     let names = session
         .rows("SELECT slot_name FROM pg_replication_slots", SHORT)
         .await?;
     let mut names = names.first_column();
-    names.retain(|name| is_meant(name));
+    names.retain(|name| should_drop(name));
     session.drop_slots(&names, SHORT).await
 }
 
 /// Whether this session's database has a schema guard owned by this session's role.
-pub(crate) async fn is_fed(session: &Session) -> Result<bool, SessionError> {
+pub(crate) async fn has_schema_guard(session: &Session) -> Result<bool, SessionError> {
     let sql = format!(
         "SELECT FROM pg_namespace WHERE nspname = '{NAME}' AND pg_get_userbyid(nspowner) = current_user"
     );
@@ -234,9 +238,9 @@ pub(crate) async fn is_fed(session: &Session) -> Result<bool, SessionError> {
 
 /// Removes everything that a major upgrade created. This session's database comes last, so that it
 /// shows whether the cleanup is unfinished.
-pub(crate) async fn remove_feeds(
+pub(crate) async fn remove_upgrade_objects(
     session: &Session,
-    say: &(dyn Fn(String) + Sync),
+    progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     let databases = session.databases().await?;
     // While tables are published, a new one without a key could not be updated. So drop the
@@ -246,9 +250,9 @@ pub(crate) async fn remove_feeds(
         subscribe::unsubscribe(&visited).await?;
         unpublish(&visited).await?;
     }
-    drop_slots_that(session, is_own_slot).await?;
+    drop_slots_matching(session, is_own_slot).await?;
     for database in databases.iter().rev() {
-        remove_guard(&session.visit(&database.name, SHORT).await?, say).await?;
+        remove_guard(&session.visit(&database.name, SHORT).await?, progress).await?;
     }
     Ok(())
 }
@@ -264,9 +268,9 @@ pub(super) async fn unpublish(session: &Session) -> Result<(), SessionError> {
 /// back.
 pub(super) async fn remove_guard(
     session: &Session,
-    say: &(dyn Fn(String) + Sync),
+    progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
-    if !is_fed(session).await? {
+    if !has_schema_guard(session).await? {
         return Ok(());
     }
     let restore = format!(
@@ -275,7 +279,7 @@ pub(super) async fn remove_guard(
          FROM pg_views JOIN pg_class c ON c.oid::text = split_part(viewname, '_', 2) \
          WHERE schemaname = '{NAME}' AND relreplident = 'f'"
     );
-    alter_each(session, &restore, say).await?;
+    alter_each(session, &restore, progress).await?;
     super::run_each(session, &format!(
         "SELECT 'DROP VIEW ' || string_agg(name, ', ') FROM (SELECT oid::regclass::text AS name, row_number() OVER () AS n \
          FROM pg_class WHERE relnamespace = '{NAME}'::regnamespace AND relkind = 'v') AS v GROUP BY n / {DROP_BATCH}"

@@ -3,7 +3,7 @@
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
 
-use super::PINNED;
+use super::PINNED_SETTINGS;
 
 /// Each sequence takes a lock until the end of its batch.
 const BATCH: usize = 200;
@@ -17,12 +17,12 @@ pub(crate) struct Sequences {
 
 impl Sequences {
     /// Lists the sequences of the session's database. Unlogged ones are skipped, like their tables.
-    pub(crate) async fn of(session: &Session) -> Result<Self, SessionError> {
+    pub(crate) async fn list(session: &Session) -> Result<Self, SessionError> {
         let sql = "SELECT format('SELECT format(%L, %L, last_value, is_called) FROM %s', 'SELECT setval(%L, %s, %L)', \
                    oid::regclass, oid::regclass) FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'";
         Ok(Self {
             queries: session
-                .rows(&format!("{PINNED} {sql}"), SHORT)
+                .rows(&format!("{PINNED_SETTINGS} {sql}"), SHORT)
                 .await?
                 .first_column(),
         })
@@ -30,7 +30,11 @@ impl Sequences {
 
     /// Sets each sequence in `to` whose value differs from that in `from`. A standby shows a value
     /// at least as high as the primary's.
-    pub(crate) async fn carry(&self, from: &Session, to: &Session) -> Result<(), SessionError> {
+    pub(crate) async fn copy_values(
+        &self,
+        from: &Session,
+        to: &Session,
+    ) -> Result<(), SessionError> {
         for queries in self.queries.chunks(BATCH) {
             let queries = queries.join(";");
             let (wanted, found) =

@@ -8,16 +8,16 @@ use pgha_postgres::session::logical::{LONG, NAME, SHORT};
 use pgha_postgres::session::{Session, SessionError};
 
 /// The subscriptions that pgha created in this database.
-pub(super) const OWN: &str = "pg_subscription s WHERE starts_with(subname, 'pgha_upgrade') \
+pub(super) const OWN_SUBSCRIPTIONS: &str = "pg_subscription s WHERE starts_with(subname, 'pgha_upgrade') \
      AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
 /// Settings that a publisher needs beside those of pgha's sessions. Subscribers pin the formats
 /// only since PostgreSQL 15.
-const SENDER: &str = "-c datestyle=ISO -c intervalstyle=postgres -c extra_float_digits=3 -c row_security=off \
+const SENDER_SETTINGS: &str = "-c datestyle=ISO -c intervalstyle=postgres -c extra_float_digits=3 -c row_security=off \
      -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 -c standard_conforming_strings=on -c array_nulls=on";
 
 /// Settings of the users that would change how a worker reads values, or stop it.
-const WORKER: &str = "'default_transaction_read_only', 'default_transaction_isolation', 'array_nulls', 'xmloption', \
+const WORKER_SETTINGS: &str = "'default_transaction_read_only', 'default_transaction_isolation', 'array_nulls', 'xmloption', \
      'IntervalStyle', 'statement_timeout', 'lock_timeout', 'transaction_timeout', 'temp_file_limit', 'exit_on_error', \
      'lc_messages', 'log_min_messages'";
 
@@ -29,7 +29,10 @@ pub(crate) fn sender_options(major: u32, is_superuser: bool) -> String {
     } else {
         ""
     };
-    format!("{} {SENDER}{timeout}", startup_options(major, is_superuser))
+    format!(
+        "{} {SENDER_SETTINGS}{timeout}",
+        startup_options(major, is_superuser)
+    )
 }
 
 /// The options that all subscriptions of pgha have.
@@ -54,7 +57,7 @@ pub(super) async fn subscription_options(
 /// Whether the subscription with this number exists and has a start position.
 pub(crate) async fn is_subscribed(session: &Session, number: u64) -> Result<bool, SessionError> {
     let sql = format!(
-        "SELECT FROM {OWN} AND subname = '{NAME}_{number}' AND pg_replication_origin_progress('pg_' || s.oid, false) IS NOT NULL"
+        "SELECT FROM {OWN_SUBSCRIPTIONS} AND subname = '{NAME}_{number}' AND pg_replication_origin_progress('pg_' || s.oid, false) IS NOT NULL"
     );
     super::has_any(session, &sql).await
 }
@@ -74,8 +77,9 @@ pub(crate) async fn subscribe(
         "CREATE SUBSCRIPTION {NAME}_{number} CONNECTION {source} PUBLICATION {NAME} WITH (enabled = false, copy_data = false, {options})"
     );
     session.query(&create, LONG).await?;
-    let begin =
-        format!("SELECT pg_replication_origin_advance('pg_' || s.oid, '{from}') FROM {OWN}");
+    let begin = format!(
+        "SELECT pg_replication_origin_advance('pg_' || s.oid, '{from}') FROM {OWN_SUBSCRIPTIONS}"
+    );
     session.query(&begin, SHORT).await.map(drop)
 }
 
@@ -86,17 +90,20 @@ pub(crate) async fn pin_worker_settings(session: &Session) -> Result<(), Session
         session,
         &format!(
             "SELECT string_agg(format('ALTER ROLE CURRENT_USER SET %I FROM CURRENT', name), '; ') \
-         FROM unnest(ARRAY['role', {WORKER}]) AS name WHERE current_setting(name, true) IS NOT NULL"
+         FROM unnest(ARRAY['role', {WORKER_SETTINGS}]) AS name WHERE current_setting(name, true) IS NOT NULL"
         ),
     )
     .await
 }
 
 /// Turns the subscription of this database on or off.
-pub(crate) async fn take_changes(session: &Session, takes: bool) -> Result<(), SessionError> {
-    let word = if takes { "ENABLE" } else { "DISABLE" };
+pub(crate) async fn set_subscription_enabled(
+    session: &Session,
+    enabled: bool,
+) -> Result<(), SessionError> {
+    let action = if enabled { "ENABLE" } else { "DISABLE" };
     let sql = format!(
-        "SELECT format('ALTER SUBSCRIPTION %I {word}', subname) FROM {OWN} AND subenabled <> {takes}"
+        "SELECT format('ALTER SUBSCRIPTION %I {action}', subname) FROM {OWN_SUBSCRIPTIONS} AND subenabled <> {enabled}"
     );
     super::run_each(session, &sql).await
 }
@@ -106,7 +113,7 @@ pub(crate) async fn unsubscribe(session: &Session) -> Result<(), SessionError> {
     let sql = format!(
         "SELECT format(statement, subname) FROM unnest(ARRAY['ALTER SUBSCRIPTION %I DISABLE', \
          'ALTER SUBSCRIPTION %I SET (slot_name = NONE)', 'DROP SUBSCRIPTION %I']) WITH ORDINALITY AS u (statement, n), \
-         {OWN} ORDER BY n"
+         {OWN_SUBSCRIPTIONS} ORDER BY n"
     );
     super::run_each(session, &sql).await
 }

@@ -6,7 +6,7 @@ use pgha_postgres::session::{Session, SessionError};
 use tokio_postgres::error::SqlState;
 
 use super::compare::{Table, unquote};
-use super::{PINNED, identity, publish};
+use super::{PINNED_SETTINGS, identity, publish};
 use crate::sql::compare::rows;
 
 /// This many rows of each table are written.
@@ -58,8 +58,9 @@ impl TrialRows {
         for (table, rows) in &self.tables {
             let query =
                 table.checksum_query(RowMethod::Checksum, false, subscriber.version().major);
-            let wanted = rows::checksum(source, &format!("{PINNED} {query} WHERE {rows}")).await?;
-            let found = rows::checksum(subscriber, &format!("{PINNED} {query}")).await?;
+            let wanted =
+                rows::checksum(source, &format!("{PINNED_SETTINGS} {query} WHERE {rows}")).await?;
+            let found = rows::checksum(subscriber, &format!("{PINNED_SETTINGS} {query}")).await?;
             let problem =
                 |what| problem(source, table, &format!("the written rows differ: {what}"));
             self.problems.extend(wanted.difference(found).map(problem));

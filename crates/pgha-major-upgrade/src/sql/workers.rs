@@ -8,8 +8,8 @@ use futures_util::SinkExt as _;
 use pgha_postgres::session::logical::SHORT;
 use pgha_postgres::session::{Session, SessionError};
 
-use super::PINNED;
-use super::subscribe::OWN;
+use super::PINNED_SETTINGS;
+use super::subscribe::OWN_SUBSCRIPTIONS;
 
 /// This much of the end of the server's log is read.
 const LOG_BYTES: u32 = 256 << 10;
@@ -39,7 +39,7 @@ pub(crate) async fn workers(session: &Session) -> Result<Workers, SessionError> 
     let sql = format!(
         "SELECT (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid AND srsubstate NOT IN ('r', 's')) AS waiting, \
          (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid) AS tables, {errors} AS errors, coalesce(relid, 0) AS relid, pid \
-         FROM (SELECT subid, relid, pid FROM pg_stat_subscription) AS w, {OWN} AND w.subid = s.oid"
+         FROM (SELECT subid, relid, pid FROM pg_stat_subscription) AS w, {OWN_SUBSCRIPTIONS} AND w.subid = s.oid"
     );
     let rows = session.rows(&sql, SHORT).await?;
     let running = rows.iter().filter(|row| row.text("pid").is_some());
@@ -67,13 +67,15 @@ pub(crate) async fn worker_error(
         return Ok(Some(error));
     }
     let sql = format!(
-        "SELECT srrelid::regclass FROM pg_subscription_rel, {OWN} AND srsubid = s.oid AND srsubstate = 'd' \
+        "SELECT srrelid::regclass FROM pg_subscription_rel, {OWN_SUBSCRIPTIONS} AND srsubid = s.oid AND srsubstate = 'd' \
          AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE relid = srrelid)"
     );
     for table in session.rows(&sql, SHORT).await?.first_column() {
         let sessions = [source, session];
         for visited in sessions {
-            visited.query(&format!("BEGIN; {PINNED}"), SHORT).await?;
+            visited
+                .query(&format!("BEGIN; {PINNED_SETTINGS}"), SHORT)
+                .await?;
         }
         let copied = copy_table(session, source, &table).await;
         for visited in sessions {
@@ -151,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_error_of_the_worker_that_exited_is_taken() {
+    fn extracts_only_errors_of_exited_workers() {
         let log = "[7001] ERROR:  duplicate key\n[7001] DETAIL:  Key (secret)\n[7001] CONTEXT:  COPY t, line 1: \"secret\"\n\
                    [17001] ERROR:  syntax error\n\
                    [9] LOG:  background worker \"logical replication worker\" (PID 7001) exited with exit code 1\n\

@@ -101,7 +101,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let outcome = run_member(&context, claimed, shutdown, repeated_shutdown, replacement).await;
     // However early this process exits, the next one must not find a half-stopped PostgreSQL.
     let left = leftovers.finish().await;
-    pgha_major_upgrade::end(&context.node).await;
+    pgha_major_upgrade::stop(&context.node).await;
     drop(held);
     outcome.and(left)
 }

@@ -8,7 +8,7 @@ pub(crate) struct Dialect {
     /// The older of the two major versions.
     pub oldest: u32,
     /// The schema was copied by `pg_dump`, without tablespaces and with newly created extensions.
-    pub is_move: bool,
+    pub is_migration: bool,
     /// Both sessions can read all catalogs.
     pub is_superuser: bool,
 }
@@ -61,8 +61,8 @@ impl Dialect {
         let holds = |condition: &str| match condition {
             "compare" => purpose == Purpose::Compare,
             "guard" => purpose == Purpose::Guard,
-            "move" => self.is_move,
-            "upgrade" => !self.is_move,
+            "move" => self.is_migration,
+            "upgrade" => !self.is_migration,
             "superuser" => self.is_superuser,
             version => {
                 let major = version.trim_matches(['<', '+']).parse();
@@ -161,7 +161,7 @@ impl Macros<'_> {
             ),
             // Exclude extension members, as the target of a migration may have another version of
             // the extension.
-            "standalone" if self.dialect.is_move && !is_guard => format!(
+            "standalone" if self.dialect.is_migration && !is_guard => format!(
                 "{oid} NOT IN (SELECT objid FROM pg_depend WHERE refclassid = 'pg_extension'::regclass \
                  AND classid = '{catalog}'::regclass AND deptype = 'e')"
             ),
@@ -183,7 +183,7 @@ mod tests {
     fn a_line_is_kept_if_all_its_conditions_hold() {
         let dialect = Dialect {
             oldest: 15,
-            is_move: false,
+            is_migration: false,
             is_superuser: true,
         };
         for (line, kept) in [

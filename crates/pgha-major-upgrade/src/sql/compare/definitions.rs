@@ -6,8 +6,8 @@ use std::collections::HashSet;
 use pgha_postgres::session::logical::{LONG, SHORT};
 use pgha_postgres::session::{Session, SessionError, SessionOptions};
 
-use super::objects::{Change, Definition, DefinitionKind, Difference, Objects, diff};
-use crate::sql::PINNED;
+use super::objects::{Definition, DefinitionKind, Difference, DifferenceKind, Objects, diff};
+use crate::sql::PINNED_SETTINGS;
 
 /// Deparsing locks tables. This is less than `deadlock_timeout`, so no client loses a deadlock
 /// against pgha.
@@ -38,7 +38,10 @@ impl Definitions {
             {
                 self.equivalent.insert(texts);
             } else {
-                let (object, change) = (name.to_owned(), Change::Altered("definition".to_owned()));
+                let (object, change) = (
+                    name.to_owned(),
+                    DifferenceKind::Altered("definition".to_owned()),
+                );
                 diff.differences.push(Difference { object, change });
             }
         }
@@ -97,7 +100,10 @@ async fn reparse(
         DefinitionKind::Statement(print) => format!("{text}; SELECT {print}"),
     };
     let results = session
-        .query(&format!("{PINNED}{LOCK_TIMEOUT} {script}; {UNDO}"), LONG)
+        .query(
+            &format!("{PINNED_SETTINGS}{LOCK_TIMEOUT} {script}; {UNDO}"),
+            LONG,
+        )
         .await?;
     let printed = results.iter().find_map(|rows| rows.first_column().pop());
     printed.ok_or_else(|| SessionError::unexpected("a definition was not printed"))

@@ -11,7 +11,7 @@ pub(crate) use catalogs::Dialect;
 pub(super) use catalogs::Purpose;
 pub(super) use definitions::UNDO;
 pub(super) use objects::unquote;
-pub(crate) use objects::{Change, Difference};
+pub(crate) use objects::{Difference, DifferenceKind};
 pub(crate) use report::Report;
 pub(crate) use rows::{RowComparison, Table};
 pub(crate) use schema::{Schema, SchemaComparison};

@@ -38,12 +38,12 @@ pub(crate) struct Difference {
     /// Its kind and name.
     pub object: String,
     /// How the copy differs from the source.
-    pub change: Change,
+    pub change: DifferenceKind,
 }
 
 /// See [`Difference::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum DifferenceKind {
     /// Only the source has it.
     Missing,
     /// Only the copy has it.
@@ -55,9 +55,9 @@ pub(crate) enum Change {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.change {
-            Change::Missing => write!(f, "{} is missing in the copy", self.object),
-            Change::Extra => write!(f, "{} exists only in the copy", self.object),
-            Change::Altered(what) => write!(f, "{} differs: {what}", self.object),
+            DifferenceKind::Missing => write!(f, "{} is missing in the copy", self.object),
+            DifferenceKind::Extra => write!(f, "{} exists only in the copy", self.object),
+            DifferenceKind::Altered(what) => write!(f, "{} differs: {what}", self.object),
         }
     }
 }
@@ -75,11 +75,11 @@ pub(super) fn diff<'a>(source: &'a Objects, copy: &'a Objects) -> Diff<'a> {
     let mut diff = Diff::default();
     for name in source.keys().chain(copy.keys()).collect::<BTreeSet<_>>() {
         let change = match (source.get(name), copy.get(name)) {
-            (_, None) => Change::Missing,
-            (None, _) => Change::Extra,
+            (_, None) => DifferenceKind::Missing,
+            (None, _) => DifferenceKind::Extra,
             (Some(one), Some(other)) => {
                 match (altered(one, other), &one.definition, &other.definition) {
-                    (Some(what), ..) => Change::Altered(what),
+                    (Some(what), ..) => DifferenceKind::Altered(what),
                     (None, Some(one), Some(other)) if one.text != other.text => {
                         diff.reworded.push((name, one, other));
                         continue;

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_says_what_was_not_fully_compared() {
+    fn summary_lists_what_was_not_fully_compared() {
         let mut report = Report::default();
         report.add_table("a", RowMethod::Checksum, 2, None);
         report.add_table("b", RowMethod::Count, 5, None);

@@ -12,7 +12,7 @@ use tokio::try_join;
 
 use super::objects::unquote;
 use super::report::Report;
-use crate::sql::PINNED;
+use crate::sql::PINNED_SETTINGS;
 
 /// A table is read in parts of this size, and is locked only while a part is read.
 const CHUNK_BYTES: u64 = 8 << 20;
@@ -45,7 +45,7 @@ pub(crate) struct RowComparison {
     tables: VecDeque<Table>,
     total: usize,
     /// The databases have different encodings.
-    converts: bool,
+    encodings_differ: bool,
     rewrites: u32,
 }
 
@@ -67,7 +67,8 @@ impl RowComparison {
             check,
             total: tables.len(),
             tables: tables.into(),
-            converts: source.value(encoding, SHORT).await? != copy.value(encoding, SHORT).await?,
+            encodings_differ: source.value(encoding, SHORT).await?
+                != copy.value(encoding, SHORT).await?,
             rewrites: 0,
         })
     }
@@ -120,7 +121,7 @@ impl RowComparison {
             let method = self.check.method(table.bytes, table.key.is_some());
             let query = table.checksum_query(
                 method,
-                self.converts,
+                self.encodings_differ,
                 source.version().major.min(copy.version().major),
             );
             let rate = self.check.bytes_per_second;
@@ -158,10 +159,15 @@ impl Checksum {
 
 impl Table {
     /// A query that a `WHERE` clause may follow.
-    pub(crate) fn checksum_query(&self, method: RowMethod, converts: bool, oldest: u32) -> String {
+    pub(crate) fn checksum_query(
+        &self,
+        method: RowMethod,
+        encodings_differ: bool,
+        oldest: u32,
+    ) -> String {
         let hash = |columns: &str| {
             let text = format!("textin(record_out(ROW({columns})))");
-            match converts {
+            match encodings_differ {
                 true => format!("hashtextextended(encode(convert_to({text}, 'UTF8'), 'hex'), 0)"),
                 false => format!("hashtextextended({text}, 0)"),
             }
@@ -208,7 +214,7 @@ pub(crate) async fn open_snapshot(
     let import = exported.map(|name| format!("SET TRANSACTION SNAPSHOT '{name}';"));
     let import = import.unwrap_or_default();
     let sql = format!(
-        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {import} {PINNED} SELECT; SAVEPOINT unlocked"
+        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {import} {PINNED_SETTINGS} SELECT; SAVEPOINT unlocked"
     );
     session.query(&sql, SHORT).await.map(drop)
 }
@@ -219,7 +225,7 @@ pub(crate) async fn tables(session: &Session) -> Result<(Vec<Table>, Vec<String>
     let columns = "SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute \
                    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped";
     let sql = format!(
-        "{PINNED} SELECT * FROM (SELECT c.oid::regclass AS name, quote_literal(c.oid::regclass) AS regclass, ({columns}) AS columns, \
+        "{PINNED_SETTINGS} SELECT * FROM (SELECT c.oid::regclass AS name, quote_literal(c.oid::regclass) AS regclass, ({columns}) AS columns, \
          ({columns} AND attnum = ANY (SELECT unnest(indkey) FROM pg_index WHERE indrelid = c.oid AND indisprimary)) AS key, \
          pg_table_size(c.oid) AS bytes, CASE WHEN relkind = 'm' THEN 'materialized view' \
          WHEN relpersistence = 'u' THEN 'unlogged table' \

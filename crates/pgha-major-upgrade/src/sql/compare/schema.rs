@@ -8,7 +8,7 @@ use tokio::try_join;
 use super::catalogs::{CatalogQuery, Dialect, Purpose};
 use super::definitions::{Definitions, LOCK_TIMEOUT};
 use super::objects::{Definition, DefinitionKind, Difference, Object, Objects, unquote};
-use crate::sql::PINNED;
+use crate::sql::PINNED_SETTINGS;
 
 /// The schema of a database, kept for a comparison after its server has stopped.
 pub(crate) struct Schema(Vec<Objects>);
@@ -134,7 +134,10 @@ impl SchemaComparison {
 }
 
 async fn objects(session: &Session, query: &CatalogQuery) -> Result<Objects, SessionError> {
-    let sql = format!("{PINNED}{LOCK_TIMEOUT} {} {}", query.select, query.from);
+    let sql = format!(
+        "{PINNED_SETTINGS}{LOCK_TIMEOUT} {} {}",
+        query.select, query.from
+    );
     let rows = session.rows(&sql, LONG).await?;
     let objects = rows.iter().filter_map(|row| {
         // The type is a keyword since PostgreSQL 17, and has no schema there.
