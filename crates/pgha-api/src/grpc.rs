@@ -12,7 +12,7 @@ use axum::response::Response;
 use pgha_backup::BackupService;
 use pgha_health::failover_drill::ReadinessService;
 use pgha_major_upgrade::UpgradeService;
-use pgha_node::access::{self, Checked, Link};
+use pgha_node::access::{self, Authorized, IncomingConnection};
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
 use pgha_proto::v1::admin_server::AdminServer;
@@ -60,7 +60,7 @@ pub fn start(
     let routes = routes(context, features, raft, lease, &main);
     let (others, people) = mpsc::channel(WAITING_MAX);
     tokio::spawn(serve(routes.clone(), people));
-    tokio::spawn(access::serve_this_host(
+    tokio::spawn(access::accept_local_connections(
         context.node.config.listeners.grpc,
         Arc::clone(&context.node.access),
         others.clone(),
@@ -71,7 +71,7 @@ pub fn start(
         let (members, served) = mpsc::channel(WAITING_MAX);
         tokio::select! {
             served = serve(routes, served) => served.context("the gRPC port failed"),
-            () = access::take(listener, access, main, members, others) => Ok(()),
+            () = access::accept_connections(listener, access, main, members, others) => Ok(()),
         }
     };
     thread.spawn(move || {
@@ -119,17 +119,17 @@ fn routes(
     let member = member.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let admin = admin.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let operate = operate.max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let others = Routes::new(Checked::new(raft.server(), access))
-        .add_service(Checked::new(member, access))
-        .add_service(Checked::new(admin, access))
-        .add_service(Checked::new(operate, access))
-        .add_service(Checked::new(upgrade, access))
-        .add_service(Checked::new(readiness, access))
-        .add_service(Checked::new(objects, access))
-        .add_service(Checked::new(backup, access));
+    let others = Routes::new(Authorized::new(raft.server(), access))
+        .add_service(Authorized::new(member, access))
+        .add_service(Authorized::new(admin, access))
+        .add_service(Authorized::new(operate, access))
+        .add_service(Authorized::new(upgrade, access))
+        .add_service(Authorized::new(readiness, access))
+        .add_service(Authorized::new(objects, access))
+        .add_service(Authorized::new(backup, access));
     let others = others.into_axum_router();
     let others = others.layer(middleware::from_fn_with_state(main.clone(), on_main));
-    Routes::from(others).add_service(Checked::new(LeaseServer::new(lease), access))
+    Routes::from(others).add_service(Authorized::new(LeaseServer::new(lease), access))
 }
 
 /// Runs the handler on the main runtime. The lease thread only does its IO.
@@ -143,7 +143,7 @@ async fn on_main(State(main): State<Handle>, request: Request, next: Next) -> Re
 
 async fn serve(
     routes: Routes,
-    connections: mpsc::Receiver<std::io::Result<Link>>,
+    connections: mpsc::Receiver<std::io::Result<IncomingConnection>>,
 ) -> Result<(), tonic::transport::Error> {
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE))

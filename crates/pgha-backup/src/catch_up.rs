@@ -48,7 +48,7 @@ pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
 async fn start(node: &Node, backups: &Backups, job: &JobContext) -> Result<Running, String> {
     tracing::info!("the data only lacks WAL: trying the repository before a copy");
     let record = job.state.primary().ok_or("there is no primary")?;
-    let seen = node.joined().ok_or("there is no cluster")?.latest();
+    let seen = node.joined().ok_or("there is no cluster")?.latest_reports();
     // The primary retains WAL for this member from this position on, so the archive has to reach
     // it.
     let end = seen.report(&record.node).and_then(|report| report.received);

@@ -166,7 +166,7 @@ pub(crate) fn spare(node: &Node) -> Option<MemberName> {
     if node.access.is_open() {
         return None;
     }
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let state = joined.raft.state().borrow().state.clone();
     let end = seen.report(&node.config.name)?.received;
     let mut members = state.data_members();

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use pgha_core::{Lsn, MemberName};
 use pgha_node::context::{Joined, Node};
-use pgha_node::postgres::room;
+use pgha_node::postgres::free_space;
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_node::rundir::end_stray;
+use pgha_node::rundir::kill_stray_process;
 use pgha_pgbackrest::{Target, ToolOutput};
 use pgha_postgres::job::RestoredCopy;
 use tokio::time::Instant;
@@ -66,7 +66,7 @@ impl Recovery {
             .create(&self.data_dir);
         made.map_err(|error| format!("{}: {error}", self.data_dir.display()))?;
         let needs = start.backup.bytes.saturating_add(ROOM_BESIDE);
-        if let Some(free) = room(&self.data_dir).filter(|free| *free < needs) {
+        if let Some(free) = free_space(&self.data_dir).filter(|free| *free < needs) {
             return Err(format!(
                 "the data needs {} MiB, and {} MiB are free in {}",
                 needs >> 20,
@@ -162,7 +162,7 @@ impl Recovery {
 
     /// Removes the data, after stopping any PostgreSQL that an earlier sidecar left running on it.
     pub(crate) async fn remove(&self) -> Result<(), String> {
-        let ended = end_stray(&self.data_dir.join("postmaster.pid"), &self.data_dir).await;
+        let ended = kill_stray_process(&self.data_dir.join("postmaster.pid"), &self.data_dir).await;
         ended.map_err(|error| error.to_string())?;
         let links = fs::read_dir(self.data_dir.join("pg_tblspc"));
         let links = links.into_iter().flatten().flatten();
@@ -246,5 +246,5 @@ async fn restore(
 }
 
 fn end_of(joined: &Joined, name: &MemberName) -> Option<Lsn> {
-    joined.latest().report(name)?.received
+    joined.latest_reports().report(name)?.received
 }

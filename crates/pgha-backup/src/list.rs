@@ -20,7 +20,7 @@ pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsR
     let stanza = backups.ask(ANSWER_MAX).await;
     let stanza =
         stanza.map_err(|why| format!("{} cannot be used: {why}", backups.config.repository))?;
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
     let primary = seen.primary(&view);
     let reports = view
@@ -200,10 +200,10 @@ pub(crate) fn tell_troubles(
         let (text, hint) = (text.clone(), hint.clone());
         let trouble = Finding { text, hint };
         let name = format!("backup {name}");
-        node.troubles.note(&name, Some(trouble));
+        node.findings.set(&name, Some(trouble));
     }
     let before = before.iter().flat_map(|report| report.findings.keys());
     for name in before.filter(|name| !now.contains_key(*name)) {
-        node.troubles.note(&format!("backup {name}"), None);
+        node.findings.set(&format!("backup {name}"), None);
     }
 }

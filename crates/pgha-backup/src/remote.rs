@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use clap::Args;
 use pgha_config::Config;
 use pgha_node::context::Node;
-use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
+use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, RemoteStream, bytes, receive, send};
 use pgha_proto::v1;
 use pgha_proto::v1::backup_client::BackupClient;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -147,13 +147,13 @@ async fn call(
     // The binary may have a different path on the other host.
     arguments.drain(..1.min(arguments.len()));
     let said = |status: Status| status.message().to_owned();
-    let member = joined.reach(&name.into()).await.map_err(said)?;
+    let member = joined.connect_to_member(&name.into()).await.map_err(said)?;
     let first = v1::RemoteBytes {
         identity: Some(member.identity),
         arguments,
         data: Vec::new(),
     };
-    let (sender, receiver) = mpsc::channel(CHUNKS);
+    let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let _ = sender.send(first).await;
     let mut client = BackupClient::new(member.channel);
     let answers = client.remote(ReceiverStream::new(receiver)).await;
@@ -173,7 +173,7 @@ pub fn serve(
     let (Some(input), Some(output)) = (input, output) else {
         return Err(refused("pgbackrest has no input or output".to_owned()));
     };
-    let (sender, receiver) = mpsc::channel(CHUNKS);
+    let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     tokio::spawn(async move {
         let sends = async move { send(output, &sender, |data| Ok(bytes(data))).await };
         // pgBackRest exits when its stdin closes, which happens when the call ends.

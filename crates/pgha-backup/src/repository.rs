@@ -44,7 +44,7 @@ pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
 
 fn primary(joined: &Joined) -> Option<String> {
     let view = joined.raft.state().borrow().clone();
-    Some(joined.latest().primary(&view)?.to_string())
+    Some(joined.latest_reports().primary(&view)?.to_string())
 }
 
 /// Creates the cluster's stanza if the repository never had one. Returns the delay until the next
@@ -185,7 +185,7 @@ async fn follow(joined: &Joined, backups: &Backups) -> Duration {
 
 fn of_primary(joined: &Joined) -> Option<String> {
     let view = joined.raft.state().borrow().clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let report = seen.report(&seen.primary(&view)?)?;
     report.backup.as_ref()?.archived.clone()
 }

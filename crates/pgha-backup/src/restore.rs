@@ -12,7 +12,7 @@ use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::TimelineId;
 use pgha_data::Installation;
 use pgha_data::existing::detach_from_cluster;
-use pgha_node::postgres::find_programs;
+use pgha_node::postgres::find_binaries;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
 
 use crate::history::{Start, last_before};
@@ -84,7 +84,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         stanza: conf.stanza,
     };
     let installation =
-        choose_version(&mut tool, &args.to, find_programs(&config.postgres)?).await?;
+        choose_version(&mut tool, &args.to, find_binaries(&config.postgres)?).await?;
     let timeline = args.timeline.map(TimelineId);
     let start = Start::find(&tool, &args.to, timeline, args.wal.as_deref()).await;
     let start = start.map_err(anyhow::Error::msg)?;

@@ -44,7 +44,7 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
 /// Starts due jobs on the primary, and records archiving progress on a replica. Returns true on the
 /// primary.
 fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
     backups.belong_to(&view.state);
     let primary = seen.primary(&view);

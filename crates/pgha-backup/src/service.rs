@@ -7,8 +7,8 @@ use std::time::Duration;
 use pgha_core::{MemberName, TimelineId};
 use pgha_node::access;
 use pgha_node::context::Node;
-use pgha_node::rpc::Answer;
-use pgha_node::rpc::progress::{Progressing, events, outcome, progress};
+use pgha_node::rpc::RpcResult;
+use pgha_node::rpc::progress::{ProgressStream, progress_response, send_outcome, send_progress};
 use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_proto::v1;
 use pgha_proto::v1::backup_server::Backup;
@@ -62,7 +62,7 @@ impl BackupService {
         let until = Instant::now() + PRIMARY_WITHIN;
         loop {
             let view = joined.raft.state().borrow().clone();
-            if let Some(primary) = joined.latest().primary(&view) {
+            if let Some(primary) = joined.latest_reports().primary(&view) {
                 return Ok(Some(primary).filter(|name| name != me));
             }
             if Instant::now() >= until {
@@ -77,7 +77,7 @@ impl BackupService {
         &self,
         name: &MemberName,
         request: v1::RunBackupRequest,
-    ) -> Answer<Progressing> {
+    ) -> RpcResult<ProgressStream> {
         if request.passed_on_by.is_some() {
             let why = "the primary has changed: try again in a moment";
             return Err(Status::unavailable(why));
@@ -120,25 +120,25 @@ async fn run(
 
 #[tonic::async_trait]
 impl Backup for BackupService {
-    type RunStream = Progressing;
+    type RunStream = ProgressStream;
     type RemoteStream = RemoteStream;
 
     async fn list(
         &self,
         _request: Request<v1::ListBackupsRequest>,
-    ) -> Answer<v1::ListBackupsReply> {
+    ) -> RpcResult<v1::ListBackupsReply> {
         let listed = crate::list(self.backups()?, self.node.require_joined()?).await;
         Ok(Response::new(listed.map_err(Status::failed_precondition)?))
     }
 
-    async fn run(&self, request: Request<v1::RunBackupRequest>) -> Answer<Progressing> {
+    async fn run(&self, request: Request<v1::RunBackupRequest>) -> RpcResult<ProgressStream> {
         let (sender, request) = self.node.accept(request)?;
         if request.primary.is_some() {
-            sender.must_be_member()?;
+            sender.require_member()?;
         }
         // Accepting data loss requires the admin role.
         if matches!(request.what(), What::Restore | What::Place | What::GiveUp) {
-            sender.must_be(Role::Admin)?;
+            sender.require_role(Role::Admin)?;
         }
         let until = Instant::now() + PRIMARY_WITHIN;
         while let Some(name) = self.other(&request).await? {
@@ -167,20 +167,23 @@ impl Backup for BackupService {
             if request.primary.is_none() {
                 // Acknowledge the request, so that a caller that does not wait can disconnect.
                 let taken = format!("{} has taken the order", node.config.name);
-                progress(&sender, taken).await;
+                send_progress(&sender, taken).await;
             }
             let (kind, text) = match run(node, backups, request, tell).await {
                 Ok(text) => (Kind::Done, text),
                 Err(why) => (Kind::Failed, why),
             };
-            outcome(&sender, kind, text, None).await;
+            send_outcome(&sender, kind, text, None).await;
         });
-        Ok(events(receiver))
+        Ok(progress_response(receiver))
     }
 
-    async fn remote(&self, request: Request<Streaming<v1::RemoteBytes>>) -> Answer<RemoteStream> {
+    async fn remote(
+        &self,
+        request: Request<Streaming<v1::RemoteBytes>>,
+    ) -> RpcResult<RemoteStream> {
         let sender = access::Sender::of(&request);
-        sender.must_have_the_secret()?;
+        sender.require_authenticated_member()?;
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no command was sent"))?;

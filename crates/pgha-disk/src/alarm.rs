@@ -79,12 +79,12 @@ fn look(
             }
             told => told.map(|(_, problem)| problem),
         };
-        node.troubles.note(&name, problem);
+        node.findings.set(&name, problem);
         watched.insert(name, known);
         facts.disks.push(disk);
     }
     for name in gone.keys() {
-        node.troubles.note(name, None);
+        node.findings.set(name, None);
     }
     facts
 }

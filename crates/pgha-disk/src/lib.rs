@@ -66,7 +66,7 @@ async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
             measured.room,
             absent_wal_max.filter(|limit| wal::lowers_slots(&node, *limit)),
         );
-        if now != told && node.send(Event::Room(now.0, now.1)) {
+        if now != told && node.send(Event::FreeSpace(now.0, now.1)) {
             told = now;
         }
         let spare = measured.disks.iter().map(|disk| disk.spare_bytes).min();

@@ -26,7 +26,7 @@ impl Preload {
         facts.is_preloaded = state == Ok(State::Active);
         let restart = format!("`pgha-ctl restart {}`", node.config.name);
         let is_wanted = node.config.reserve.is_some();
-        let warning = warning(&state, is_wanted, server.lacks_floor(), &restart);
+        let warning = warning(&state, is_wanted, server.reserve_library_error(), &restart);
         let named = warning.map(|warning| ("disk.reserve".to_owned(), warning));
         facts.warnings.extend(named);
     }

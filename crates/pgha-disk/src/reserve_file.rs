@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use pgha_config::Config;
-use pgha_node::postgres::room;
+use pgha_node::postgres::free_space;
 
 /// A running sidecar keeps this much for the next one, which has to open the Raft store.
 const KEPT: u64 = 8 << 20;
@@ -26,7 +26,7 @@ pub(crate) enum Ballast {
 
 /// Releases enough of the reserve for a sidecar to start on a full disk.
 pub fn make_room_to_start(config: &Config) {
-    if room(&config.run_dir()).is_some_and(|free| free < KEPT / 2) {
+    if free_space(&config.run_dir()).is_some_and(|free| free < KEPT / 2) {
         let ballast = Ballast::of_sidecar(config);
         ballast.shrink_to(ballast.bytes().saturating_sub(KEPT / 2));
     }

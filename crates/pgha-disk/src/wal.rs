@@ -13,7 +13,7 @@ use pgha_data::config::conf::read_conf;
 use pgha_data::config::{INCLUDE_FILE, WalBounds, alter_system_settings};
 use pgha_data::files::blocking_io;
 use pgha_node::context::{Event, Node};
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
 use pgha_pgbackrest::archive;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::sync::watch;
@@ -39,7 +39,7 @@ pub(crate) fn lowers_slots(node: &Node, limit: u64) -> bool {
     let usual = Settings::default().max_slot_wal;
     let is_usual = || {
         let state = node.joined()?.raft.state().borrow().state.clone();
-        let given = node.server.as_ref()?.given_parameters(&state);
+        let given = node.server.as_ref()?.explicit_parameters(&state);
         Some(state.settings.max_slot_wal == usual && given.get("max_slot_wal_keep_size").is_none())
     };
     limit < usual && is_usual() == Some(true)
@@ -127,7 +127,7 @@ impl Watch {
 
     async fn cancel_writers(&self) {
         let Some(session) = &self.session else { return };
-        match sql::cancel_wal_writers(session, STATEMENT_MAX).await {
+        match sql::cancel_wal_writers(session, STATEMENT_TIMEOUT).await {
             Ok(pids) if pids.is_empty() => {}
             Ok(pids) => tracing::warn!(
                 pids = pids.join(","),
@@ -144,9 +144,9 @@ impl Watch {
         }
         if self.session.as_ref().is_none_or(Session::is_closed) {
             let options = self.server.session_options();
-            self.session = Session::connect(&options, STATEMENT_MAX).await.ok();
+            self.session = Session::connect(&options, STATEMENT_TIMEOUT).await.ok();
         }
-        sql::kept_wal(self.session.as_ref()?, STATEMENT_MAX)
+        sql::kept_wal(self.session.as_ref()?, STATEMENT_TIMEOUT)
             .await
             .ok()
     }
@@ -175,7 +175,7 @@ impl Watch {
             max_slot_wal_keep_size: for_slots,
             ..bounded.0
         };
-        if self.server.bound_wal(bounds) {
+        if self.server.set_wal_bounds(bounds) {
             let shown = |bytes: Option<u64>| bytes.map_or_else(|| "as set".to_owned(), human_bytes);
             tracing::info!(
                 max_wal_size = shown(bounds.max_wal_size),
@@ -210,8 +210,8 @@ impl Watch {
         if self.warned != name {
             self.warned = name;
             self.node
-                .troubles
-                .note(TROUBLE, first.map(Retention::trouble));
+                .findings
+                .set(TROUBLE, first.map(Retention::trouble));
         }
     }
 
@@ -224,7 +224,7 @@ impl Watch {
             text: "WAL that waits for archive_command takes a third of its room, and will fill the disk".to_owned(),
             hint: "mend the command: run/postgres.log has what it says".to_owned(),
         });
-        self.node.troubles.note("archive_command", trouble);
+        self.node.findings.set("archive_command", trouble);
     }
 
     /// Removes unneeded WAL files, because a checkpoint has to write WAL before it removes any.
@@ -261,7 +261,7 @@ impl Watch {
         let options = self.server.session_options();
         self.checkpoint = Some(tokio::spawn(async move {
             let ordered = async {
-                let session = Session::connect(&options, STATEMENT_MAX).await?;
+                let session = Session::connect(&options, STATEMENT_TIMEOUT).await?;
                 session.checkpoint(CHECKPOINT_TIMEOUT).await
             };
             if let Err(error) = ordered.await {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use pgha_core::MemberName;
-use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
 use pgha_proto::v1;
 
@@ -43,9 +43,9 @@ pub async fn answer(
         .server
         .as_ref()
         .context("a witness has no data")?;
-    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+    let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
     let programs = match monitor.gate.is_open() {
-        true => sql::drill::programs(&session, request.lasting, STATEMENT_MAX).await?,
+        true => sql::drill::programs(&session, request.lasting, STATEMENT_TIMEOUT).await?,
         false => Vec::new(),
     };
     let log = server.log_path();
@@ -55,13 +55,13 @@ pub async fn answer(
         ..v1::SurveyReply::default()
     };
     if let Some(from) = request.log_from.filter(|from| *from <= reply.log_end)
-        && sql::drill::logs_failures(&session, STATEMENT_MAX).await?
+        && sql::drill::logs_failures(&session, STATEMENT_TIMEOUT).await?
     {
         let counted = tokio::task::spawn_blocking(move || failed_since(&log, from));
         reply.failed_statements = counted.await?.ok();
     }
     if request.libraries {
-        reply.broken_libraries = sql::drill::broken_libraries(&session, STATEMENT_MAX).await?;
+        reply.broken_libraries = sql::drill::broken_libraries(&session, STATEMENT_TIMEOUT).await?;
     }
     Ok(reply)
 }

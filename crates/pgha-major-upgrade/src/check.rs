@@ -9,7 +9,7 @@ use pgha_core::settings::PARAMETER_PREFIX;
 use pgha_core::text::human_bytes;
 use pgha_data::{Installation, is_mount_point, shadow_directory};
 use pgha_node::context::Node;
-use pgha_node::postgres::room;
+use pgha_node::postgres::free_space;
 use pgha_postgres::Session;
 use pgha_proto::v1;
 use tokio::time::Instant;
@@ -83,7 +83,7 @@ pub(crate) async fn ensure_space_for_clone(
             .parent()
             .unwrap_or_else(|| work_dir.data_dir()),
     );
-    if let Some(left) = room(parent).filter(|left| *left < needed) {
+    if let Some(left) = free_space(parent).filter(|left| *left < needed) {
         let (left, needed) = (human_bytes(left), human_bytes(needed));
         bail!(
             "the data is copied, which takes {needed}, and {left} are free in {}: make room",

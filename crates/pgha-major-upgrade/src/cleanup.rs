@@ -6,7 +6,7 @@ use pgha_core::report::MemberState;
 use pgha_core::text::single_line;
 use pgha_core::{ClusterState, Epoch};
 use pgha_node::context::Event;
-use pgha_node::postgres::CLIENTS_FIRST;
+use pgha_node::postgres::CLIENTS_FIRST_DELAY;
 use pgha_postgres::session::logical::is_own_slot;
 use tokio::time::sleep;
 
@@ -36,7 +36,7 @@ impl Cleanup {
                 verdict: None,
                 text: single_line(&text),
             });
-            work_dir.node.send(Event::Twin(report));
+            work_dir.node.send(Event::Shadow(report));
         };
         match self
             .remove(work_dir, state, &|text| {
@@ -78,7 +78,7 @@ impl Cleanup {
             _ if self.done == now => {}
             Some((Some(epoch), _)) if epoch == state.epoch => {
                 if self.waited.replace(epoch) != Some(epoch) {
-                    sleep(CLIENTS_FIRST).await;
+                    sleep(CLIENTS_FIRST_DELAY).await;
                 }
                 let newest = work_dir.state();
                 if newest.epoch != epoch || newest.upgrade != state.upgrade {

@@ -84,8 +84,8 @@ async fn supervise(node: Arc<Node>) {
     let mut cleanup = Cleanup::default();
     loop {
         let state = states.borrow_and_update().state.clone();
-        node.troubles
-            .note("rollback", status::lost_rollback(&state, &node.config.name));
+        node.findings
+            .set("rollback", status::lost_rollback(&state, &node.config.name));
         let task = work_dir::task(joined, &state);
         let work_dir = WorkDir::try_lock(&node).filter(|_| task != ShadowTask::Wait);
         let is_done = match (work_dir, state.upgrade.clone()) {
@@ -123,12 +123,12 @@ async fn run_worker(worker: Worker<'_>, task: ShadowTask) {
         () = worker.wait_for(is_over) => {}
         () = run(&worker, task, &mut shadow) => {}
     }
-    worker.work_dir.node.troubles.warn(UPGRADE, None);
+    worker.work_dir.node.findings.warn(UPGRADE, None);
     worker
         .work_dir
         .node
-        .troubles
-        .note(verify::ROLLBACK_BLOCKED, None);
+        .findings
+        .set(verify::ROLLBACK_BLOCKED, None);
     if task == ShadowTask::Follow {
         yield_to_subscriber(&worker).await;
     }

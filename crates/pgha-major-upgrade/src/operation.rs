@@ -112,10 +112,10 @@ fn begin(
     let primary = &record
         .ok_or("no member serves writes: see `pgha-ctl status`")?
         .node;
-    let reports = joined.latest();
+    let reports = joined.latest_reports();
     let targets = Targets {
         state,
-        seen: &reports,
+        reports: &reports,
         primary: Some(primary),
     };
     // Prefer a replica, because the subscriber's shadow instance does most of the work.
@@ -123,12 +123,12 @@ fn begin(
         state
             .data_members()
             .map(|(name, _)| name)
-            .find(|name| targets.ready(name, None).is_ok())
+            .find(|name| targets.check_ready(name, None).is_ok())
     };
     let subscriber = match wanted.lead.map(MemberName) {
-        Some(subscriber) if subscriber != *primary && !wanted.rehearsal => {
-            targets.ready(&subscriber, None).map(|()| subscriber)?
-        }
+        Some(subscriber) if subscriber != *primary && !wanted.rehearsal => targets
+            .check_ready(&subscriber, None)
+            .map(|()| subscriber)?,
         Some(subscriber) => subscriber,
         None => replica().unwrap_or(primary).clone(),
     };

@@ -9,7 +9,7 @@ use pgha_core::MemberName;
 use pgha_node::access;
 use pgha_node::context::Node;
 use pgha_node::rpc::tunnel::RemoteStream;
-use pgha_node::rpc::{Answer, ReplyStream, with_leader};
+use pgha_node::rpc::{ReplyStream, RpcResult, with_leader};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_server::Upgrade;
 use tokio::sync::mpsc;
@@ -36,7 +36,7 @@ pub struct UpgradeService {
 }
 
 /// Has the Raft leader commit an operation, as `Operate/Order` does.
-pub(crate) type Submit = fn(&Node, v1::OrderRequest) -> BoxFuture<'_, Answer<v1::OrderReply>>;
+pub(crate) type Submit = fn(&Node, v1::OrderRequest) -> BoxFuture<'_, RpcResult<v1::OrderReply>>;
 
 /// Adds this member's rehearsal to the cluster's state.
 async fn register_rehearsal(node: &Node, submit: Submit, to: u32) -> anyhow::Result<()> {
@@ -68,7 +68,7 @@ impl Upgrade for UpgradeService {
     type CompareStream = Replies;
     type ReachStream = RemoteStream;
 
-    async fn examine(&self, request: Request<v1::ExamineVersionRequest>) -> Answer<Replies> {
+    async fn examine(&self, request: Request<v1::ExamineVersionRequest>) -> RpcResult<Replies> {
         let (_, request) = self.node.accept(request)?;
         let name = MemberName(request.member.clone());
         if name != self.node.config.name {
@@ -100,7 +100,7 @@ impl Upgrade for UpgradeService {
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
-    async fn compare(&self, request: Request<v1::CompareVersionsRequest>) -> Answer<Replies> {
+    async fn compare(&self, request: Request<v1::CompareVersionsRequest>) -> RpcResult<Replies> {
         let (_, request) = self.node.accept(request)?;
         let upgrade = self
             .node
@@ -137,17 +137,20 @@ impl Upgrade for UpgradeService {
         }
     }
 
-    async fn state(&self, _request: Request<v1::UpgradeStateRequest>) -> Answer<v1::UpgradeState> {
+    async fn state(
+        &self,
+        _request: Request<v1::UpgradeStateRequest>,
+    ) -> RpcResult<v1::UpgradeState> {
         Ok(Response::new(status(
             &self.node,
             self.node.require_joined()?,
         )))
     }
 
-    async fn reach(&self, request: Request<Streaming<v1::RemoteBytes>>) -> Answer<RemoteStream> {
+    async fn reach(&self, request: Request<Streaming<v1::RemoteBytes>>) -> RpcResult<RemoteStream> {
         let sender = access::Sender::of(&request);
         // The connection has the rights of pgha's own role.
-        sender.must_have_the_secret()?;
+        sender.require_authenticated_member()?;
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no server was named"))?;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use pgha_core::Lsn;
 use pgha_core::major_upgrade::ShadowState;
 use pgha_data::Installation;
-use pgha_node::postgres::own_copy;
+use pgha_node::postgres::local_clone_options;
 use pgha_postgres::job::{CloneOptions, JobOptions};
 use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_postgres::session::logical::NAME;
@@ -56,7 +56,7 @@ pub(crate) async fn clone_through_tunnel(
     directory: &Path,
 ) -> anyhow::Result<()> {
     let work_dir = worker.work_dir;
-    let own = own_copy(work_dir.server, &work_dir.state())?;
+    let own = local_clone_options(work_dir.server, &work_dir.state())?;
     let job = JobOptions {
         host: tunnel.options.socket_dir.display().to_string(),
         port: tunnel::PORT,

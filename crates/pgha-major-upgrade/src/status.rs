@@ -124,7 +124,7 @@ fn shadow_statuses(
     state: &ClusterState,
     upgrade: &Upgrade,
 ) -> Vec<v1::TwinStatus> {
-    let reports = joined.latest();
+    let reports = joined.latest_reports();
     let members = state.data_members().map(|(name, _)| name);
     let members = members.filter(|name| !upgrade.rehearsal || **name == upgrade.subscriber);
     let of = |name| {

@@ -10,7 +10,7 @@ use pgha_core::MemberName;
 use pgha_data::config::{Conninfo, replication_options};
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
-use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS, RemoteStream, bytes, receive, send};
+use pgha_node::rpc::tunnel::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, RemoteStream, bytes, receive, send};
 use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_postgres::{Session, SessionOptions};
 use pgha_proto::v1;
@@ -145,7 +145,7 @@ async fn forward_connection(
     streams: &Streams,
 ) -> anyhow::Result<()> {
     let ((read, write), relay) = (stream.into_split(), Relay::new(streams));
-    let (sender, mut receiver) = mpsc::channel(CHUNKS);
+    let (sender, mut receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let relay_requests = async {
         let _ended = relay.forward_requests(read, sender.clone()).await;
     };
@@ -198,7 +198,7 @@ async fn open_stream(
     receiver: mpsc::Receiver<v1::RemoteBytes>,
 ) -> anyhow::Result<Streaming<v1::RemoteBytes>> {
     let joined = node.joined().context("there is no cluster yet")?;
-    let other = joined.reach(member).await?;
+    let other = joined.connect_to_member(member).await?;
     let first = v1::RemoteBytes {
         identity: Some(other.identity),
         arguments: vec![resource.to_owned()],
@@ -243,7 +243,7 @@ fn bridge(
     read: impl AsyncRead + Unpin + Send + 'static,
     write: impl AsyncWrite + Unpin + Send + 'static,
 ) -> Response<RemoteStream> {
-    let (sender, receiver) = mpsc::channel(CHUNKS);
+    let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     tokio::spawn(async move {
         let sends = async move { send(read, &sender, |data| Ok(bytes(data))).await };
         tokio::join!(receive(requests, write), sends);

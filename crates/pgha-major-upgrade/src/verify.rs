@@ -127,8 +127,8 @@ impl Verifier<'_> {
         self.worker
             .work_dir
             .node
-            .troubles
-            .note(ROLLBACK_BLOCKED, problem);
+            .findings
+            .set(ROLLBACK_BLOCKED, problem);
     }
 
     /// Compares the catalogs and, if those are equal, the rows.

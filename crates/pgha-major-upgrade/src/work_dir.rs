@@ -13,7 +13,7 @@ use pgha_core::{ClusterState, SystemIdentifier};
 use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, Installation, Layout, shadow_directory, wal_directory};
 use pgha_node::context::{Joined, Node};
-use pgha_node::postgres::{LocalPostgres, own_copy};
+use pgha_node::postgres::{LocalPostgres, local_clone_options};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use pgha_postgres::job::{self, CloneOptions};
@@ -83,7 +83,7 @@ impl<'a> WorkDir<'a> {
             joined: node.joined()?,
             server,
             has_cloned: AtomicBool::default(),
-            _lock: server.twin.try_lock().ok()?,
+            _lock: server.shadow_lock.try_lock().ok()?,
         })
     }
 
@@ -122,7 +122,7 @@ impl<'a> WorkDir<'a> {
     }
 
     pub(crate) fn binaries(&self, major: u32) -> anyhow::Result<Installation> {
-        blocking_io(|| self.server.programs(major))
+        blocking_io(|| self.server.binaries(major))
     }
 
     /// The control file of the shadow instance, if one of this version exists.
@@ -161,7 +161,7 @@ impl<'a> WorkDir<'a> {
         on_progress: &ProgressFn<'_>,
     ) -> anyhow::Result<Shadow> {
         let (binaries, directory) = (self.server.installation(), self.clone_directory());
-        let options = own_copy(self.server, &self.state())?;
+        let options = local_clone_options(self.server, &self.state())?;
         self.base_backup(&binaries, &directory, options, on_progress)
             .await?;
         self.start_clone(role, on_progress).await

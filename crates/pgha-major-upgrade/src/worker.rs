@@ -96,7 +96,7 @@ impl<'a> Worker<'a> {
         // Prevent log injection through the names of tables and roles.
         report.text = single_line(&report.text);
         if *report != before {
-            self.work_dir.node.send(Event::Twin(Some(report.clone())));
+            self.work_dir.node.send(Event::Shadow(Some(report.clone())));
         }
     }
 
@@ -184,7 +184,13 @@ impl<'a> Worker<'a> {
     }
 
     fn shadow_of(&self, member: &MemberName) -> Option<ShadowReport> {
-        let shadow = self.work_dir.joined.latest().report(member)?.shadow.clone();
+        let shadow = self
+            .work_dir
+            .joined
+            .latest_reports()
+            .report(member)?
+            .shadow
+            .clone();
         shadow.filter(|shadow| shadow.index == self.upgrade.index)
     }
 
@@ -285,7 +291,7 @@ impl<'a> Worker<'a> {
         let hint = hint.to_owned();
         self.work_dir
             .node
-            .troubles
+            .findings
             .warn(UPGRADE, Some(Finding { text, hint }));
     }
 }

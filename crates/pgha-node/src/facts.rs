@@ -8,29 +8,31 @@ use pgha_core::report::{Disk, Facts, Finding};
 use pgha_runtime::tick;
 use tokio::sync::watch;
 
-use crate::access::certificate_end;
+use crate::access::certificate_expiry;
 use crate::context::{Event, Node};
 
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Changes smaller than the disk's size divided by this are not reported, because each report wakes
 /// every member.
-const NEWS: u64 = 1000;
+const CHANGE_THRESHOLD_DIVISOR: u64 = 1000;
 
 /// Polls until the process exits.
 pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
     tokio::spawn(probe_store(Arc::clone(&node)));
-    let mut told = Facts::default();
+    let mut reported = Facts::default();
     loop {
-        tick::next(LOOK).await;
-        let of = Arc::clone(&node);
+        tick::next(POLL_INTERVAL).await;
+        let task_context = Arc::clone(&node);
         // A hung disk blocks only this task.
-        let looked = tokio::task::spawn_blocking(move || certificates(&of).collect::<Vec<_>>());
-        let Ok(warnings) = looked.await else { return };
+        let checked = tokio::task::spawn_blocking(move || {
+            expiring_certificates(&task_context).collect::<Vec<_>>()
+        });
+        let Ok(warnings) = checked.await else { return };
         let mut facts = of_disks.borrow().clone();
         facts.warnings.extend(warnings);
-        facts.warnings.extend(node.troubles.warnings());
-        if is_news(&told, &facts) && node.send(Event::Facts(facts.clone())) {
-            told = facts;
+        facts.warnings.extend(node.findings.warnings());
+        if has_significant_change(&reported, &facts) && node.send(Event::Facts(facts.clone())) {
+            reported = facts;
         }
     }
 }
@@ -39,16 +41,16 @@ pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
 async fn probe_store(node: Arc<Node>) {
     while let Some(joined) = node.joined() {
         joined.raft.store().probe_fsync();
-        tick::next(LOOK).await;
+        tick::next(POLL_INTERVAL).await;
     }
 }
 
 /// Warnings about client-facing certificates that expire soon.
-fn certificates(node: &Node) -> impl Iterator<Item = (String, Finding)> {
+fn expiring_certificates(node: &Node) -> impl Iterator<Item = (String, Finding)> {
     let of_postgres = || {
         let (server, joined) = (node.server.as_ref()?, node.joined()?);
         let state = joined.raft.state().borrow().state.clone();
-        server.users_certificate(&server.given_parameters(&state))
+        server.user_certificate(&server.explicit_parameters(&state))
     };
     let of_http = node.config.http.certificate.as_ref();
     let of_http = of_http.map(|files| files.certificate.clone());
@@ -59,18 +61,18 @@ fn certificates(node: &Node) -> impl Iterator<Item = (String, Finding)> {
     ];
     all.into_iter().filter_map(move |(key, file, then)| {
         let file = file?;
-        let ends = certificate_end(&file)?;
-        let trouble = Finding {
-            text: format!("the certificate in {} {ends}", file.display()),
+        let expiry = certificate_expiry(&file)?;
+        let finding = Finding {
+            text: format!("the certificate in {} {expiry}", file.display()),
             hint: format!("{renew}{then}"),
         };
-        Some((key.to_owned(), trouble))
+        Some((key.to_owned(), finding))
     })
 }
 
-fn is_news(told: &Facts, now: &Facts) -> bool {
-    let is_same = |(told, now): (&Disk, &Disk)| {
-        let change = told.free_bytes.abs_diff(now.free_bytes);
+fn has_significant_change(reported: &Facts, now: &Facts) -> bool {
+    let is_same = |(reported, now): (&Disk, &Disk)| {
+        let change = reported.free_bytes.abs_diff(now.free_bytes);
         let rest = |disk: &Disk| {
             let is_full = disk.spare_bytes == 0;
             (
@@ -80,12 +82,14 @@ fn is_news(told: &Facts, now: &Facts) -> bool {
                 is_full,
             )
         };
-        told.holds == now.holds && rest(told) == rest(now) && change <= now.total_bytes / NEWS
+        reported.holds == now.holds
+            && rest(reported) == rest(now)
+            && change <= now.total_bytes / CHANGE_THRESHOLD_DIVISOR
     };
-    let mut disks = told.disks.iter().zip(&now.disks);
-    told.warnings != now.warnings
-        || told.is_preloaded != now.is_preloaded
-        || told.disks.len() != now.disks.len()
+    let mut disks = reported.disks.iter().zip(&now.disks);
+    reported.warnings != now.warnings
+        || reported.is_preloaded != now.is_preloaded
+        || reported.disks.len() != now.disks.len()
         || !disks.all(is_same)
 }
 
@@ -94,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_change_is_no_news() {
+    fn a_small_change_is_not_reported() {
         let facts = |free_bytes| Facts {
             disks: vec![Disk {
                 holds: vec!["data".to_owned()],
@@ -104,8 +108,8 @@ mod tests {
             }],
             ..Facts::default()
         };
-        assert!(is_news(&Facts::default(), &facts(500_000)));
-        assert!(!is_news(&facts(500_000), &facts(499_000)));
-        assert!(is_news(&facts(500_000), &facts(498_999)));
+        assert!(has_significant_change(&Facts::default(), &facts(500_000)));
+        assert!(!has_significant_change(&facts(500_000), &facts(499_000)));
+        assert!(has_significant_change(&facts(500_000), &facts(498_999)));
     }
 }

@@ -11,10 +11,10 @@ use pgha_core::text::single_line;
 use crate::wake::Wake;
 
 /// The finding for a replica whose replay an operator has paused.
-pub(crate) const PAUSED: &str = "replay";
+pub(crate) const REPLAY_PAUSED: &str = "replay";
 
 /// The finding for a member with corrupt pages.
-pub const PAGES: &str = "pages";
+pub const CORRUPT_PAGES: &str = "pages";
 
 /// The finding for a member whose PostgreSQL would not start again.
 pub const TAKEOVER: &str = "takeover";
@@ -23,21 +23,21 @@ pub const TAKEOVER: &str = "takeover";
 pub const DIFFERS: &str = "differences";
 
 /// The name suffix of a warning about a check that has no result.
-const UNCHECKED: &str = " check";
+const UNCHECKED_SUFFIX: &str = " check";
 
 /// This member's findings, keyed by stable names such as `pooler` or `notifications`.
-pub struct Troubles {
-    known: Mutex<BTreeMap<String, Finding>>,
+pub struct LocalFindings {
+    problems: Mutex<BTreeMap<String, Finding>>,
     /// Things that still work but will need an operator soon.
     warnings: Mutex<BTreeMap<String, Finding>>,
     /// Wakes the agent, which reports changes to the other members.
     wake: Wake,
 }
 
-impl Troubles {
+impl LocalFindings {
     pub fn new(wake: Wake) -> Self {
         Self {
-            known: Mutex::default(),
+            problems: Mutex::default(),
             warnings: Mutex::default(),
             wake,
         }
@@ -48,23 +48,23 @@ impl Troubles {
     }
 
     /// Sets the problem called `name`, or clears it with `None`.
-    pub fn note(&self, name: &str, trouble: Option<Finding>) {
-        let trouble = trouble.map(on_one_line);
-        let mut known = self.lock();
-        if known.get(name) == trouble.as_ref() {
+    pub fn set(&self, name: &str, finding: Option<Finding>) {
+        let finding = finding.map(on_one_line);
+        let mut problems = self.lock();
+        if problems.get(name) == finding.as_ref() {
             return;
         }
-        match trouble {
+        match finding {
             Some(Finding { text, hint }) => {
                 tracing::warn!(way_out = hint, "{name}: {text}");
-                known.insert(name.to_owned(), Finding { text, hint });
+                problems.insert(name.to_owned(), Finding { text, hint });
             }
             None => {
                 tracing::info!("{name}: mended");
-                known.remove(name);
+                problems.remove(name);
             }
         }
-        drop(known);
+        drop(problems);
         self.wake.wake();
     }
 
@@ -85,7 +85,7 @@ impl Troubles {
     /// Records that the check called `name` failed or timed out, or with `None` that it has a
     /// result again.
     pub fn warn_unchecked(&self, name: &str, warning: Option<Finding>) {
-        self.warn(&format!("{name}{UNCHECKED}"), warning);
+        self.warn(&format!("{name}{UNCHECKED_SUFFIX}"), warning);
     }
 
     /// What the problems and warnings mean for an election.
@@ -97,14 +97,14 @@ impl Troubles {
             return Readiness::Differs;
         }
         let warnings = self.warnings.lock();
-        match warnings.keys().any(|name| name.ends_with(UNCHECKED)) {
+        match warnings.keys().any(|name| name.ends_with(UNCHECKED_SUFFIX)) {
             true => Readiness::Doubtful,
             false => Readiness::Ready,
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Finding>> {
-        self.known.lock()
+        self.problems.lock()
     }
 }
 

@@ -10,11 +10,11 @@ use pgha_proxy::Gate;
 use pgha_raft::RaftNode;
 
 use crate::lease::{ElectorateWatch, Grants, HolderHandle, HolderShared, HolderThread};
-use crate::single_member::Lone;
+use crate::single_member::SingleMember;
 use crate::wake::Wake;
 
 /// Nothing in these tests takes longer than this unless it is broken.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The default configuration, for member n1.
 pub(crate) fn config() -> Config {
@@ -41,7 +41,7 @@ pub(crate) fn promotion(opened: bool) -> Phase {
 
 /// The member's lease grants, for a process started at `started`.
 pub(crate) fn grants(
-    of: &Lone,
+    of: &SingleMember,
     started: Mono,
     wake: Wake,
     own: (Arc<HolderShared>, Arc<Gate>),

@@ -9,23 +9,23 @@ use crate::context::{Event, Node};
 const RULES: &str = "new rules for logins";
 
 /// Works until the process ends.
-pub async fn watch_rules(node: Arc<Node>) {
+pub async fn watch_hba_reload(node: Arc<Node>) {
     let Some(server) = node.server.clone() else {
         return;
     };
     loop {
         // A PostgreSQL that does not serve has another finding, which this one would hide.
         let note = |is_late: bool| {
-            let trouble = (is_late && node.is_serving()).then(unread);
-            node.troubles.note(RULES, trouble);
+            let finding = (is_late && node.is_serving()).then(stale_hba_finding);
+            node.findings.set(RULES, finding);
         };
-        server.has_read_rules(note).await;
+        server.wait_for_rules_loaded(note).await;
         // Now the previous rules are removed from the file, and the ports admit clients.
         node.send(Event::WriteAccess);
     }
 }
 
-fn unread() -> Finding {
+fn stale_hba_finding() -> Finding {
     Finding {
         text: "PostgreSQL has not read the present rules for logins: clients wait, or are judged by those before".to_owned(),
         hint: "look into run/postgres.log under data_dir, and start PostgreSQL again by `pgha-ctl restart`".to_owned(),

@@ -12,13 +12,13 @@ use crate::context::Joined;
 /// The end of the primary's WAL according to its last report. Once a new primary has opened, the
 /// former primary's report is ignored, because its WAL beyond the fork point will never be
 /// replayed.
-pub fn end_of_primary<'a>(
+pub fn primary_wal_end<'a>(
     state: &ClusterState,
     reports: impl Iterator<Item = &'a MemberReport>,
 ) -> Option<Lsn> {
     if state.source.is_some() {
-        let heard = reports.filter_map(|report| report.source.as_ref());
-        return heard.map(|source| source.end).max();
+        let received = reports.filter_map(|report| report.source.as_ref());
+        return received.map(|source| source.end).max();
     }
     let opened = state.primary().filter(|record| record.opened);
     reports
@@ -29,24 +29,27 @@ pub fn end_of_primary<'a>(
 }
 
 /// Older reports are too stale to indicate the primary's current position.
-const TELLS_FOR: Duration = Duration::from_secs(10);
+const REPORT_MAX_AGE: Duration = Duration::from_secs(10);
 
 /// The end of the WAL currently available to this member's replica, or `None` if it is no longer
 /// known.
-pub fn end_now(joined: &Joined, own: &MemberReport) -> Option<Lsn> {
+pub fn current_wal_end(joined: &Joined, own: &MemberReport) -> Option<Lsn> {
     let view = joined.raft.state().borrow().clone();
-    let (heard, now) = (joined.peers.heard(), clock::now());
-    let recent = heard
+    let (received, now) = (joined.peers.reports(), clock::now());
+    let recent = received
         .values()
-        .filter(|heard| now.since(heard.at) < TELLS_FOR);
-    let recent = recent.map(|heard| &heard.report).chain([own]);
+        .filter(|received| now.since(received.at) < REPORT_MAX_AGE);
+    let recent = recent.map(|received| &received.report).chain([own]);
     let state = &view.state;
-    end_of_primary(state, recent).or_else(|| {
+    primary_wal_end(state, recent).or_else(|| {
         let has_writer = state.source.is_some() || state.primary().is_some_and(|p| p.opened);
         // Nothing is written without a primary, so the most advanced member has the end of the WAL.
-        let rests = !has_writer && joined.raft.role().borrow().quorum_fresh;
-        let all = heard.values().map(|heard| &heard.report).chain([own]);
-        let ends = all.filter_map(|report| report.received).filter(|_| rests);
+        let is_idle = !has_writer && joined.raft.role().borrow().quorum_fresh;
+        let all = received
+            .values()
+            .map(|received| &received.report)
+            .chain([own]);
+        let ends = all.filter_map(|report| report.received).filter(|_| is_idle);
         ends.max()
     })
 }
@@ -62,17 +65,17 @@ pub fn lag_of(report: &MemberReport, end: Option<Lsn>) -> Option<u64> {
 /// Recent WAL end positions of the primary, each with the time this member last saw it. Gives the
 /// age of a replica's data without relying on another host's clock.
 #[derive(Debug, Default)]
-pub struct Past {
+pub struct WalEndHistory {
     ends: VecDeque<(Lsn, Mono)>,
 }
 
 /// Samples per maximum age, so longer ages are measured more coarsely.
 const STEPS: u32 = 100;
 
-impl Past {
+impl WalEndHistory {
     /// Records that the primary's WAL ended at `end` at time `at`. Keeps enough samples for ages up
     /// to `longest`.
-    pub fn note(&mut self, end: Lsn, at: Mono, longest: Duration) {
+    pub fn record(&mut self, end: Lsn, at: Mono, longest: Duration) {
         // A former primary's WAL may extend beyond the end of the current timeline.
         while self.ends.back().is_some_and(|(last, _)| *last > end) {
             self.ends.pop_back();
@@ -117,40 +120,42 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_of_the_past_is_no_measure_once_another_has_opened() {
+    fn former_primary_is_ignored_once_another_has_opened() {
         let gone = primary("n1", 0x5000);
         let new = primary("n2", 0x3000);
         let mut state = ClusterState::default();
-        let end = |state: &ClusterState| end_of_primary(state, [&gone, &new].into_iter());
+        let end = |state: &ClusterState| primary_wal_end(state, [&gone, &new].into_iter());
         assert_eq!(end(&state), Some(Lsn(0x5000)), "nobody has opened");
         state.phase = promotion(true);
         assert_eq!(end(&state), Some(Lsn(0x3000)));
     }
 
     #[test]
-    fn a_replica_is_as_old_as_the_last_moment_in_which_it_had_all() {
+    fn replica_age_counts_from_when_it_was_last_caught_up() {
         let longest = Duration::from_secs(10);
         let ms = Mono::from_millis;
-        let mut past = Past::default();
-        assert_eq!(past.age(Lsn(5), ms(0)), None, "nothing is known");
+        let mut history = WalEndHistory::default();
+        assert_eq!(history.age(Lsn(5), ms(0)), None, "nothing is known");
         for second in 0..30 {
-            past.note(Lsn(100 * (second + 1)), ms(1000 * second), longest);
+            history.record(Lsn(100 * (second + 1)), ms(1000 * second), longest);
         }
-        let age = |past: &Past, end| past.age(Lsn(end), ms(29_500)).map(|age| age.as_millis());
-        assert_eq!(age(&past, 3000), Some(500));
-        assert_eq!(age(&past, 2999), Some(1500));
-        assert_eq!(age(&past, 2000), Some(10_500));
-        assert_eq!(age(&past, 100), None, "older than anybody asks for");
+        let age = |history: &WalEndHistory, end| {
+            history.age(Lsn(end), ms(29_500)).map(|age| age.as_millis())
+        };
+        assert_eq!(age(&history, 3000), Some(500));
+        assert_eq!(age(&history, 2999), Some(1500));
+        assert_eq!(age(&history, 2000), Some(10_500));
+        assert_eq!(age(&history, 100), None, "older than anybody asks for");
         // The primary goes idle, then fails and its last writes are lost.
-        past.note(Lsn(3000), ms(29_400), longest);
-        assert_eq!(age(&past, 3000), Some(100));
-        past.note(Lsn(2950), ms(29_450), longest);
-        assert_eq!(age(&past, 2950), Some(50));
-        assert!(past.ends.len() < 20, "{past:?}");
+        history.record(Lsn(3000), ms(29_400), longest);
+        assert_eq!(age(&history, 3000), Some(100));
+        history.record(Lsn(2950), ms(29_450), longest);
+        assert_eq!(age(&history, 2950), Some(50));
+        assert!(history.ends.len() < 20, "{history:?}");
     }
 
     #[test]
-    fn what_the_primary_wrote_since_a_replica_answered_is_no_lag() {
+    fn wal_written_after_a_replica_reported_is_not_lag() {
         let mut replica = primary("n2", 0x3000);
         replica.role = Role::Replica;
         replica.replayed = Some(Lsn(0x3000));

@@ -11,10 +11,10 @@ use crate::context::Joined;
 const SLOW_FSYNC_US: u64 = 100_000;
 
 /// The facts of each member that reports, by name.
-pub type Measured = BTreeMap<String, Facts>;
+pub type FactsByMember = BTreeMap<String, Facts>;
 
-pub fn of_voters(joined: &Joined) -> Measured {
-    let (role, seen) = (joined.raft.role().borrow().clone(), joined.latest());
+pub fn voter_facts(joined: &Joined) -> FactsByMember {
+    let (role, seen) = (joined.raft.role().borrow().clone(), joined.latest_reports());
     let voters = role.voters.iter().filter_map(|id| role.members.get(id));
     let reports = voters.filter_map(|peer| seen.report(&peer.name));
     reports
@@ -25,13 +25,13 @@ pub fn of_voters(joined: &Joined) -> Measured {
 /// Explains a missing quorum by slow disks, if a majority of the voters is running and reachable.
 pub fn slow_disks(joined: &Joined) -> Option<String> {
     let count = joined.raft.role().borrow().voters.len();
-    let voters = of_voters(joined);
-    let cause = slow(&voters).filter(|_| voters.len() > count / 2)?;
+    let voters = voter_facts(joined);
+    let cause = describe_slow_fsync(&voters).filter(|_| voters.len() > count / 2)?;
     Some(format!("{SLOW_DISKS}: {cause}"))
 }
 
 /// Names the members whose fsync is slow.
-pub fn slow(members: &Measured) -> Option<String> {
+pub fn describe_slow_fsync(members: &FactsByMember) -> Option<String> {
     let slow = members.iter().filter_map(|(name, facts)| {
         let time = facts.fsync_us.filter(|us| *us >= SLOW_FSYNC_US)?;
         Some(format!("{} on {name}", human_micros(time)))

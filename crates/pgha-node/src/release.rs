@@ -13,9 +13,9 @@ use pgha_proto::v1;
 use pgha_runtime::net;
 use tonic::Status;
 
-const SEND_MAX: Duration = Duration::from_secs(2);
-const TRIES: u32 = 3;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_ATTEMPTS: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Builds the note that a grantor stores for a release, with step timings in milliseconds.
 pub fn note_of(request: &v1::ReleaseRequest) -> ReleaseNote {
@@ -38,8 +38,8 @@ pub fn note_of(request: &v1::ReleaseRequest) -> ReleaseNote {
 /// of the Raft group, so the release carries those of its primary.
 pub fn check(state: &ClusterState, request: &v1::ReleaseRequest) -> Result<(), Status> {
     let (cluster, generation) = (&state.cluster_id, state.generation);
-    let now = request.generation == 0 || request.generation == generation.0;
-    if request.cluster_id == cluster.0 && now {
+    let is_current = request.generation == 0 || request.generation == generation.0;
+    if request.cluster_id == cluster.0 && is_current {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
@@ -52,13 +52,13 @@ pub fn check(state: &ClusterState, request: &v1::ReleaseRequest) -> Result<(), S
 /// Sends the release to all these addresses at once. True if any member accepted it.
 pub async fn send(request: v1::ReleaseRequest, addresses: Vec<String>) -> bool {
     let sends = addresses.iter().map(|address| send_to(address, &request));
-    let taken = futures_util::future::join_all(sends).await;
-    taken.contains(&true)
+    let accepted = futures_util::future::join_all(sends).await;
+    accepted.contains(&true)
 }
 
 async fn send_to(address: &str, request: &v1::ReleaseRequest) -> bool {
-    for _ in 0..TRIES {
-        match tokio::time::timeout(SEND_MAX, send_once(address, request.clone())).await {
+    for _ in 0..MAX_ATTEMPTS {
+        match tokio::time::timeout(SEND_TIMEOUT, send_once(address, request.clone())).await {
             Ok(Ok(reply)) if reply.accepted => return true,
             Ok(Ok(reply)) => {
                 tracing::info!(address, reason = reply.reason, "a release was not taken");
@@ -67,7 +67,7 @@ async fn send_to(address: &str, request: &v1::ReleaseRequest) -> bool {
             Ok(Err(error)) => tracing::debug!(address, %error, "a release did not arrive"),
             Err(_) => tracing::debug!(address, "a release was not answered"),
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     false
 }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_of_one_cluster_and_generation() {
+    fn release_must_match_cluster_and_generation() {
         let state = ClusterState {
             cluster_id: "c".into(),
             generation: Generation(2),
@@ -162,7 +162,7 @@ mod tests {
         /// A release from the guard's own program is accepted by every member of its cluster, with
         /// the same note.
         #[test]
-        fn any_release_is_taken_as_it_was_sent(
+        fn any_release_is_accepted_unchanged(
             words: [String; 3],
             numbers: [u64; 3],
             shutdown in prop::option::of(1..u64::MAX),

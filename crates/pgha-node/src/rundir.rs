@@ -17,34 +17,38 @@ use pgha_guard::{GuardLock, LockError, clock};
 
 use crate::postgres::LocalPostgres;
 
-const LOCK_WAIT: Duration = Duration::from_millis(300);
-const LOCK_RETRY: Duration = Duration::from_millis(10);
-const DIES_WITHIN: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The locks on the sidecar's and PostgreSQL's directories, held until dropped.
-pub struct Held(#[allow(dead_code)] Vec<GuardLock>);
+pub struct DirectoryLocks(#[allow(dead_code)] Vec<GuardLock>);
 
 /// Creates missing directories and takes the locks.
-pub fn prepare(config: &Config) -> anyhow::Result<Held> {
-    make(&config.data_dir, "data_dir")?;
-    make(&config.run_dir(), "data_dir")?;
+pub fn prepare(config: &Config) -> anyhow::Result<DirectoryLocks> {
+    ensure_directory(&config.data_dir, "data_dir")?;
+    ensure_directory(&config.run_dir(), "data_dir")?;
     let path = config.run_dir().join("pgha.lock");
     let mut held = vec![lock(&path, "data_dir", &config.data_dir)?];
     if !config.witness {
         let data_dir = &config.postgres.data_dir;
         // A new host has no parent directory for PostgreSQL clusters yet.
         if let Some(parent) = data_dir.parent().filter(|parent| !parent.exists()) {
-            make(parent, "postgres.data_dir")?;
+            ensure_directory(parent, "postgres.data_dir")?;
         }
-        held.push(lock(&lock_beside(data_dir), "postgres.data_dir", data_dir)?);
+        held.push(lock(
+            &data_dir_lock_path(data_dir),
+            "postgres.data_dir",
+            data_dir,
+        )?);
     }
-    Ok(Held(held))
+    Ok(DirectoryLocks(held))
 }
 
 /// The path of the lock file next to PostgreSQL's data directory. Without this lock, a sidecar with
 /// a different `data_dir` would mistake this PostgreSQL for a leftover and kill it.
-fn lock_beside(data_dir: &Path) -> PathBuf {
+fn data_dir_lock_path(data_dir: &Path) -> PathBuf {
     let parent = data_dir.parent().unwrap_or(data_dir);
     // Resolve symlinks so that each directory has exactly one lock.
     let real = data_dir.canonicalize().unwrap_or_else(|_| {
@@ -60,10 +64,12 @@ fn lock(path: &Path, key: &str, directory: &Path) -> anyhow::Result<GuardLock> {
     let directory = directory.display();
     // A sidecar that re-executed itself may have been spawning a child at the time, which still
     // holds the old locks.
-    let deadline = clock::now() + LOCK_WAIT;
+    let deadline = clock::now() + LOCK_TIMEOUT;
     let taken = loop {
         match GuardLock::try_take(path) {
-            Err(LockError::Held(_)) if clock::now() < deadline => std::thread::sleep(LOCK_RETRY),
+            Err(LockError::Held(_)) if clock::now() < deadline => {
+                std::thread::sleep(LOCK_RETRY_DELAY)
+            }
             taken => break taken,
         }
     };
@@ -80,7 +86,7 @@ fn lock(path: &Path, key: &str, directory: &Path) -> anyhow::Result<GuardLock> {
     })
 }
 
-fn make(path: &Path, key: &str) -> anyhow::Result<()> {
+fn ensure_directory(path: &Path, key: &str) -> anyhow::Result<()> {
     if !path.exists() {
         DirBuilder::new()
             .recursive(true)
@@ -167,7 +173,7 @@ pub fn listen(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// Kills the process whose id is on the first line of `pid_file`, but only if `argument` is on its
 /// command line, since the id may have been reused.
-pub async fn end_stray(pid_file: &Path, argument: &Path) -> anyhow::Result<()> {
+pub async fn kill_stray_process(pid_file: &Path, argument: &Path) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(pid_file).unwrap_or_default();
     let pid = text
         .lines()
@@ -176,20 +182,20 @@ pub async fn end_stray(pid_file: &Path, argument: &Path) -> anyhow::Result<()> {
     let Some(pid) = pid.filter(|pid: &i32| *pid > 1) else {
         return Ok(());
     };
-    let is_its = || {
+    let is_still_running = || {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let mut words = command.split(|byte| *byte == 0);
-        words.any(|word| word == argument.as_os_str().as_encoded_bytes())
+        let mut args = command.split(|byte| *byte == 0);
+        args.any(|arg| arg == argument.as_os_str().as_encoded_bytes())
     };
-    let until = tokio::time::Instant::now() + DIES_WITHIN;
-    while is_its() {
+    let until = tokio::time::Instant::now() + KILL_TIMEOUT;
+    while is_still_running() {
         kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
         anyhow::ensure!(
             tokio::time::Instant::now() < until,
             "process {pid} of an earlier sidecar, with {}, does not end",
             argument.display()
         );
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let _ = std::fs::remove_file(pid_file);
     Ok(())

@@ -7,13 +7,13 @@ use pgha_raft::{Binding, FormedMember, RaftNode, RaftService, Store};
 use tempfile::TempDir;
 
 /// The only member of a Raft group.
-pub(crate) struct Lone {
+pub(crate) struct SingleMember {
     pub(crate) store: Store,
     pub(crate) raft: Arc<RaftNode>,
     members: Vec<FormedMember>,
 }
 
-impl Lone {
+impl SingleMember {
     /// Starts n1, bound to a cluster with an empty log.
     pub(crate) async fn bound(dir: &TempDir) -> Self {
         let store = Store::open(&dir.path().join("raft")).unwrap();

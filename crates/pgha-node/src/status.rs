@@ -14,8 +14,8 @@ use pgha_raft::{RoleView, StateView};
 use crate::context::{Context, Joined};
 use crate::lag::lag_of;
 use crate::latency::slow_disks;
-use crate::operations::describe::taken_back;
-use crate::peers::{HEARD_MAX, LatestReports};
+use crate::operations::describe::reverted_setting;
+use crate::peers::{LatestReports, REPORT_MAX_AGE};
 
 /// The member of a standby cluster that Patroni would call its leader: the first by name of those
 /// that stream from the source.
@@ -36,20 +36,20 @@ pub fn standby_leader<'a, 'b>(
 /// The cluster status as seen from this member.
 pub fn status(context: &Context) -> v1::StatusReply {
     let Some(joined) = context.node.joined() else {
-        return unformed(context);
+        return unformed_status(context);
     };
     let view = joined.raft.state().borrow().clone();
     if !view.state.is_created() {
-        return unformed(context);
+        return unformed_status(context);
     }
     let role = joined.raft.role().borrow().clone();
-    let mut seen = joined.latest();
+    let mut reports = joined.latest_reports();
     if context.holder.agent_age(clock::now()) > context.node.config.stall_timeout() {
         // The agent is stalled, so the other members receive no reports from it either.
-        seen.forget_own();
+        reports.forget_own();
     }
-    let primary = seen.primary(&view);
-    let (reason, detail) = explain_absence(joined, &view, &role, primary.as_ref());
+    let primary = reports.primary(&view);
+    let (reason, detail) = explain_missing_primary(joined, &view, &role, primary.as_ref());
     let age = age(joined, &role).unwrap_or_else(|| clock::now().since(context.started));
     let scheduled = view.state.scheduled.as_ref();
     let admitted = view.state.admitted.iter();
@@ -64,9 +64,9 @@ pub fn status(context: &Context) -> v1::StatusReply {
         timeline: (view.state.lineage.head.0 > 0).then_some(view.state.lineage.head.0),
         primary: primary.map(|name| name.0),
         paused: view.state.paused,
-        raft: Some(raft(&role)),
-        sync: Some(synchronous(&view, &seen)),
-        members: members(&seen, &view, &role),
+        raft: Some(raft_status(&role)),
+        sync: Some(sync_status(&view, &reports)),
+        members: members(&reports, &view, &role),
         reason,
         detail,
         answered_by: context.node.config.name.0.clone(),
@@ -76,19 +76,25 @@ pub fn status(context: &Context) -> v1::StatusReply {
         switchover_at: scheduled.map(|plan| plan.at),
         switchover_to: scheduled.and_then(|plan| Some(plan.to.as_ref()?.0.clone())),
         admitted: admitted.map(|name| name.0.clone()).collect(),
-        notices: view.state.reverted_settings().map(taken_back).collect(),
+        notices: view
+            .state
+            .reverted_settings()
+            .map(reverted_setting)
+            .collect(),
         open: Some(context.node.access.is_open()),
     }
 }
 
 /// The mode, the standbys that a commit waits for now, and what a failover would cost.
-pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
+pub fn sync_status(view: &StateView, reports: &LatestReports) -> v1::SyncStatus {
     let state = &view.state;
     let set = state.sync_set();
-    let waits = set.count() > 0 && skips_replicas(state, seen).is_none();
+    let waits = set.count() > 0 && local_synchronous_commit(state, reports).is_none();
     let names = set.names().iter().filter(|_| waits);
     let synchronous = state.synchronous.as_ref().filter(|_| waits);
-    let primary = state.primary().and_then(|record| seen.report(&record.node));
+    let primary = state
+        .primary()
+        .and_then(|record| reports.report(&record.node));
     let standbys = primary.and_then(|primary| primary.standbys.as_ref());
     // Until PostgreSQL acts on the set, a commit may be missing at the receiver.
     let done = standbys.and_then(|standbys| standbys.done);
@@ -100,7 +106,7 @@ pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
         count: u32::try_from(set.count()).unwrap_or(u32::MAX),
         since: synchronous.map(|synchronous| synchronous.since.clone()),
         unconfirmed: standbys.map_or(0, |standbys| standbys.unconfirmed),
-        behind_bytes: primary.and_then(|primary| behind(state, seen, primary)),
+        behind_bytes: primary.and_then(|primary| best_candidate_lag(state, reports, primary)),
         keeps_commits: synchronous.is_some_and(|synchronous| synchronous.is_guaranteed),
         receiver: receiver.map(|receiver| receiver.0.clone()),
     }
@@ -109,10 +115,10 @@ pub fn synchronous(view: &StateView, seen: &LatestReports) -> v1::SyncStatus {
 /// The primary's `synchronous_commit`, if that value waits for no replica. `settings set` rejects
 /// such a value together with `sync.mode`, but a new cluster or a member may already have it, for
 /// example from Governor's files.
-pub fn skips_replicas(state: &ClusterState, seen: &LatestReports) -> Option<String> {
+pub fn local_synchronous_commit(state: &ClusterState, reports: &LatestReports) -> Option<String> {
     const NAME: &str = "synchronous_commit";
     let primary = &state.primary()?.node;
-    let own = seen
+    let own = reports
         .report(primary)
         .and_then(|it| it.own_parameters.get(NAME));
     let of_cluster = || state.parameter_of(primary, NAME).map(|(_, value)| value);
@@ -121,16 +127,20 @@ pub fn skips_replicas(state: &ClusterState, seen: &LatestReports) -> Option<Stri
 }
 
 /// The lag of the best failover candidate in bytes, according to the latest reports.
-fn behind(state: &ClusterState, seen: &LatestReports, primary: &MemberReport) -> Option<u64> {
+fn best_candidate_lag(
+    state: &ClusterState,
+    reports: &LatestReports,
+    primary: &MemberReport,
+) -> Option<u64> {
     let others = state.data_members();
     let others = others.filter(|(_, member)| member.no_failover_reason().is_none());
-    let replicas = others.filter_map(|(name, _)| seen.report(name));
+    let replicas = others.filter_map(|(name, _)| reports.report(name));
     let replicas = replicas.filter(|report| report.role == Role::Replica);
     let best = replicas.filter_map(|report| report.received).max()?;
     Some(best.bytes_behind(primary.received?))
 }
 
-fn unformed(context: &Context) -> v1::StatusReply {
+fn unformed_status(context: &Context) -> v1::StatusReply {
     let (reason, detail) = context.node.waiting.borrow().clone();
     v1::StatusReply {
         cluster: context.node.config.cluster.clone(),
@@ -177,11 +187,11 @@ fn age(joined: &Joined, role: &RoleView) -> Option<Duration> {
     if role.is_leader {
         return joined.raft.quorum_age();
     }
-    let heard = joined.raft.last_leader_contact();
-    heard.map(|at| clock::now().since(at))
+    let last_contact = joined.raft.last_leader_contact();
+    last_contact.map(|at| clock::now().since(at))
 }
 
-fn raft(role: &RoleView) -> v1::RaftStatus {
+fn raft_status(role: &RoleView) -> v1::RaftStatus {
     let names = |ids: &BTreeSet<RaftId>| {
         let peers = ids.iter().filter_map(|id| role.members.get(id));
         let mut names: Vec<String> = peers.map(|peer| peer.name.0.clone()).collect();
@@ -197,7 +207,7 @@ fn raft(role: &RoleView) -> v1::RaftStatus {
     }
 }
 
-fn explain_absence(
+fn explain_missing_primary(
     joined: &Joined,
     view: &StateView,
     role: &RoleView,
@@ -215,9 +225,10 @@ fn explain_absence(
     // The Raft leader's decision has the reason why the cluster waits. Until that is received, use
     // the local view.
     let leader = role.leader.as_ref();
-    let told = leader.and_then(|leader| joined.peers.cluster_reason(&leader.name, HEARD_MAX));
-    if let Some(told) = told {
-        return (Some(told.reason), Some(told.text));
+    let reported =
+        leader.and_then(|leader| joined.peers.cluster_reason(&leader.name, REPORT_MAX_AGE));
+    if let Some(reported) = reported {
+        return (Some(reported.reason), Some(reported.text));
     }
     let own = joined.published.borrow().why.cluster.clone();
     let (reason, text) = own.unwrap_or_else(|| match &view.state.phase {
@@ -236,13 +247,13 @@ fn explain_absence(
     (Some(reason.code().to_owned()), Some(text))
 }
 
-fn members(seen: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1::MemberStatus> {
+fn members(reports: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1::MemberStatus> {
     let of_primary = || {
-        let primary = seen.report(&view.state.primary()?.node)?;
+        let primary = reports.report(&view.state.primary()?.node)?;
         primary.received.filter(|_| primary.role == Role::Primary)
     };
     let end = match view.state.source {
-        Some(_) => seen.end_of_source(&view.state),
+        Some(_) => reports.source_wal_end(&view.state),
         None => of_primary(),
     };
     let awaits_votes = has_pending_voters(&view.state, &role.voters, |_| true);
@@ -259,17 +270,17 @@ fn members(seen: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1::M
                 tags: member.shown_tags(),
                 ..v1::MemberStatus::default()
             };
-            match seen.report(name) {
+            match reports.report(name) {
                 Some(report) => {
-                    fill(&mut status, report, end);
+                    fill_from_report(&mut status, report, end);
                     let grant = &report.grant;
                     let epoch = view.state.primary().map(|record| record.epoch);
                     status.supports_primary =
                         epoch.map(|epoch| grant.promised && grant.epoch == epoch);
                 }
                 None => {
-                    absent(&mut status, member.kind);
-                    status.detail = seen.answer(name).cloned();
+                    mark_unreachable(&mut status, member.kind);
+                    status.detail = reports.peer_error(name).cloned();
                 }
             }
             if view.state.is_ruled_out(member) {
@@ -285,7 +296,7 @@ fn members(seen: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1::M
         .collect()
 }
 
-fn fill(status: &mut v1::MemberStatus, report: &MemberReport, end: Option<Lsn>) {
+fn fill_from_report(status: &mut v1::MemberStatus, report: &MemberReport, end: Option<Lsn>) {
     status.role = report.role.to_string();
     status.state = report.state.to_string();
     status.reason = report.reason.map(|reason| reason.code().to_owned());
@@ -304,12 +315,12 @@ fn fill(status: &mut v1::MemberStatus, report: &MemberReport, end: Option<Lsn>) 
         sessions: pool.servers,
     });
     status.pools = pools.collect();
-    let troubles = report.findings.iter().map(|(name, trouble)| v1::Trouble {
+    let findings = report.findings.iter().map(|(name, finding)| v1::Trouble {
         name: name.clone(),
-        text: trouble.text.clone(),
-        way_out: trouble.hint.clone(),
+        text: finding.text.clone(),
+        way_out: finding.hint.clone(),
     });
-    status.troubles = troubles.collect();
+    status.troubles = findings.collect();
     let waiting = report.restart_values.iter().map(|(name, value)| {
         let value = v1::WaitingValue {
             running: value.running.clone(),
@@ -330,7 +341,7 @@ fn fill(status: &mut v1::MemberStatus, report: &MemberReport, end: Option<Lsn>) 
     };
 }
 
-fn absent(status: &mut v1::MemberStatus, kind: MemberKind) {
+fn mark_unreachable(status: &mut v1::MemberStatus, kind: MemberKind) {
     let role = match kind {
         MemberKind::Witness => Role::Witness,
         MemberKind::Data => Role::None,

@@ -14,61 +14,61 @@ use tokio::sync::watch;
 
 /// The highest store sequence that a member has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct StoreSequence {
     pub store: StoreId,
-    pub times: u64,
+    pub sequence: u64,
     /// The process that reported it.
-    pub by: Nonce,
+    pub reporter: Nonce,
 }
 
-impl Written {
+impl StoreSequence {
     /// The sequence in a report, or `None` if the sender's version does not report one.
-    pub fn told(report: &MemberReport) -> Option<Self> {
+    pub fn from_report(report: &MemberReport) -> Option<Self> {
         (report.store_sequence > 0).then(|| Self {
             store: report.store_id.clone(),
-            times: report.store_sequence,
-            by: report.nonce,
+            sequence: report.store_sequence,
+            reporter: report.nonce,
         })
     }
 
     /// Whether a sequence received later shows an earlier state of the same store.
-    pub fn is_above(&self, told: &Self) -> bool {
-        self.store == told.store && self.times > told.times
+    pub fn is_ahead_of(&self, reported: &Self) -> bool {
+        self.store == reported.store && self.sequence > reported.sequence
     }
 }
 
 /// The sequence and the reporter's nonce in wire format.
-pub fn wire(written: Option<&Written>) -> (u64, u64) {
-    written.map_or((0, 0), |written| (written.times, written.by.0))
+pub fn to_wire(written: Option<&StoreSequence>) -> (u64, u64) {
+    written.map_or((0, 0), |written| (written.sequence, written.reporter.0))
 }
 
 /// The proof that this member's store is an old copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WentBack {
+pub struct StoreRollback {
     /// The sequence that this member reported to its peers.
-    pub told: u64,
+    pub reported: u64,
     /// The sequence of the local store.
-    pub is: u64,
+    pub actual: u64,
 }
 
-impl WentBack {
+impl StoreRollback {
     /// Compares a reported sequence with the store. A report by this process is compared with the
     /// current sequence. A report by an earlier process is compared with the sequence at open,
     /// because this process has written to the store since.
-    fn proven(told: u64, by: Nonce, me: Nonce, opened: u64, now: u64) -> Option<Self> {
-        let is = if by == me { now } else { opened };
-        (told > is).then_some(Self { told, is })
+    fn detect(reported: u64, reporter: Nonce, me: Nonce, opened: u64, now: u64) -> Option<Self> {
+        let actual = if reporter == me { now } else { opened };
+        (reported > actual).then_some(Self { reported, actual })
     }
 }
 
 /// Compares this member's store with what its peers remember of it.
-pub struct OwnStore {
+pub struct RollbackDetector {
     raft: Arc<RaftNode>,
     nonce: Nonce,
-    proof: watch::Sender<Option<WentBack>>,
+    proof: watch::Sender<Option<StoreRollback>>,
 }
 
-impl OwnStore {
+impl RollbackDetector {
     pub fn new(raft: Arc<RaftNode>, nonce: Nonce) -> Self {
         let proof = watch::Sender::new(None);
         Self { raft, nonce, proof }
@@ -76,10 +76,10 @@ impl OwnStore {
 
     /// Checks the sequence and reporter that a peer remembers. The sequence is 0 if the peer
     /// remembers nothing, which also vouches for this store, as the peer cannot know more.
-    pub fn hear(&self, told: u64, by: Nonce) {
+    pub fn check_peer_sequence(&self, reported: u64, reporter: Nonce) {
         let store = self.raft.store();
         let (opened, now) = (store.opened_sequence(), store.sequence());
-        match WentBack::proven(told, by, self.nonce, opened, now) {
+        match StoreRollback::detect(reported, reporter, self.nonce, opened, now) {
             Some(proof) => drop(self.proof.send_replace(Some(proof))),
             // A peer that remembers a lower sequence does not disprove a detected rollback.
             None if self.proof.borrow().is_some() => {}
@@ -88,7 +88,7 @@ impl OwnStore {
     }
 
     /// Watches for proof that the store is an old copy.
-    pub fn proof(&self) -> watch::Receiver<Option<WentBack>> {
+    pub fn proof(&self) -> watch::Receiver<Option<StoreRollback>> {
         self.proof.subscribe()
     }
 }
@@ -101,8 +101,8 @@ mod tests {
     const EARLIER: Nonce = Nonce(6);
 
     #[test]
-    fn what_was_told_is_compared_with_the_store_as_the_process_that_told_it_left_it() {
-        for (by, told, is) in [
+    fn reported_sequence_is_compared_with_the_store_as_its_reporter_left_it() {
+        for (reporter, reported, actual) in [
             (EARLIER, 0, None),
             (EARLIER, 95, None),
             // Write 96 is lost, regardless of later writes.
@@ -112,20 +112,23 @@ mod tests {
             // The machine was rolled back together with the running process.
             (ME, 301, Some(300)),
         ] {
-            let proven = WentBack::proven(told, by, ME, 95, 300);
-            assert_eq!(proven, is.map(|is| WentBack { told, is }));
+            let proven = StoreRollback::detect(reported, reporter, ME, 95, 300);
+            assert_eq!(
+                proven,
+                actual.map(|actual| StoreRollback { reported, actual })
+            );
         }
     }
 
     #[test]
     fn only_the_same_store_is_compared() {
-        let written = |store: &str, times| Written {
+        let written = |store: &str, sequence| StoreSequence {
             store: store.into(),
-            times,
-            by: ME,
+            sequence,
+            reporter: ME,
         };
-        assert!(written("s2", 9).is_above(&written("s2", 8)));
-        assert!(!written("s2", 9).is_above(&written("s2", 9)));
-        assert!(!written("s2", 9).is_above(&written("s3", 1)));
+        assert!(written("s2", 9).is_ahead_of(&written("s2", 8)));
+        assert!(!written("s2", 9).is_ahead_of(&written("s2", 9)));
+        assert!(!written("s2", 9).is_ahead_of(&written("s3", 1)));
     }
 }

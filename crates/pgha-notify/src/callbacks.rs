@@ -129,7 +129,10 @@ impl Roles {
 /// Returns the current roles. A standby keeps its role until its promotion is over.
 fn observe(node: &Node, joined: &Joined, before: Roles) -> Roles {
     let name = &node.config.name;
-    let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
+    let (view, seen) = (
+        joined.raft.state().borrow().clone(),
+        joined.latest_reports(),
+    );
     let leads = standby_leader(&view.state, |name| seen.report(name)) == Some(name);
     let serves = seen
         .report(name)
@@ -163,7 +166,7 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
     let (scripts, cluster) = (&node.config.scripts, &node.config.cluster);
     let is_new_primary = role == Role::Primary && action != "on_stop";
     if !is_new_primary {
-        node.troubles.note(NAME, None);
+        node.findings.set(NAME, None);
     }
     let word = match role {
         Role::Primary => &scripts.primary_role,
@@ -180,7 +183,7 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
                 text: format!("it is the primary, and its script has failed: {error:#}"),
                 hint: "do the script's work by hand, and mend it; this ends with the next change of role".to_owned(),
             };
-            node.troubles.note(NAME, Some(trouble));
+            node.findings.set(NAME, Some(trouble));
         }
         // Scripts often fail when releasing an address that the host does not have.
         Err(error) => tracing::warn!(error = format!("{error:#}"), "a script has failed"),

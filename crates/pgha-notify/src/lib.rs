@@ -51,7 +51,7 @@ fn note(node: &Node, target: &str, failure: Option<String>) {
         hint: "mend the target in the file of notify_file, then `pgha-ctl notify test`".to_owned(),
     });
     let name = format!("notifications to {target}");
-    node.troubles.note(&name, trouble);
+    node.findings.set(&name, trouble);
 }
 
 /// Reads the targets file, and clears the delivery failures of the previous targets.
@@ -67,7 +67,7 @@ fn read(
         text: text.clone(),
         hint: "mend the file: it is read again within ten seconds".to_owned(),
     });
-    node.troubles.note("notify_file", trouble);
+    node.findings.set("notify_file", trouble);
     let targets = read?;
     let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
     tracing::info!("notifications go to {}", names.join(", "));

@@ -9,8 +9,8 @@ use pgha_core::journal::JournalEntry;
 use pgha_core::notification::{Notification, Notifications, Topic};
 use pgha_core::report::Finding;
 use pgha_core::{ClusterState, Command, MemberName, StartKind};
-use pgha_node::context::{Joined, Node, PROPOSE_MAX};
-use pgha_node::findings::PAGES;
+use pgha_node::context::{Joined, Node, PROPOSE_TIMEOUT};
+use pgha_node::findings::CORRUPT_PAGES;
 use pgha_node::operations::describe;
 use pgha_runtime::tick;
 use tokio::time::Instant;
@@ -75,7 +75,7 @@ async fn note(joined: &Joined, about: Topic, text: &str, hint: String) {
     // If this fails, the next poll finds the event again, here or on the next leader.
     let noted = joined
         .raft
-        .propose(Command::Notification(notice), PROPOSE_MAX)
+        .propose(Command::Notification(notice), PROPOSE_TIMEOUT)
         .await;
     if let Err(error) = noted {
         tracing::debug!(%error, "a notice is not noted yet");
@@ -128,7 +128,7 @@ impl ProblemTimers {
             let since = *self.there.entry(name.clone()).or_insert(now);
             // pgha repairs corrupt pages sooner than the delay, but the disk still needs an
             // operator's attention.
-            let is_urgent = name.starts_with(&format!("{PAGES} on "));
+            let is_urgent = name.starts_with(&format!("{CORRUPT_PAGES} on "));
             if (is_urgent || now - since >= LASTS) && !open.contains_key(name.as_str()) {
                 news.push((Topic::Problem(name), text, hint));
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use pgha_core::notification::{NotificationKind, Notifications};
 use pgha_core::{Command, Reason};
-use pgha_node::context::{Joined, Node, PROPOSE_MAX};
+use pgha_node::context::{Joined, Node, PROPOSE_TIMEOUT};
 use pgha_notify_targets::{Message, SendError, Stage, Target};
 use pgha_runtime::tick;
 use tokio::sync::watch;
@@ -135,7 +135,7 @@ async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
         target: target.name.clone(),
         upto,
     };
-    let noted = joined.raft.propose(notified, PROPOSE_MAX).await;
+    let noted = joined.raft.propose(notified, PROPOSE_TIMEOUT).await;
     if let Some(why) = refusal {
         return Err(Unsent::Refused(why));
     }
@@ -232,7 +232,7 @@ impl Outage {
 /// other.
 fn speaks(node: &Node, joined: &Joined) -> bool {
     let now = pgha_guard::clock::now();
-    let heard = joined.peers.heard();
+    let heard = joined.peers.reports();
     let others = heard.iter();
     let mut others = others.filter(|(_, heard)| heard.is_alive(now));
     others.all(|(name, _)| *name > node.config.name)

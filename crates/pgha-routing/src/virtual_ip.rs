@@ -156,7 +156,7 @@ fn should_hold_read_only_address(routing: &Routing) -> bool {
         return false;
     };
     let view = joined.raft.state().borrow().clone();
-    let latest = joined.latest();
+    let latest = joined.latest_reports();
     match first_readable_replica(view.state.members.keys(), |name| latest.report(name)) {
         Some(name) => *name == routing.node.config.name,
         None => routing.gate.is_open() && routing.routes.borrow().fallback_to_primary,

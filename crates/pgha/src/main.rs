@@ -237,7 +237,7 @@ fn adopt_in_place(args: &adopt::AdoptArgs) -> Result<ExitCode, ConfigError> {
         true => load(&args.config.for_local_check()).map_err(|_| error),
         false => Err(error),
     })?;
-    match args.told(&config) {
+    match args.render_plan(&config) {
         Ok(text) => print(&text),
         Err(error) => {
             eprintln!("pgha: {error:#}");

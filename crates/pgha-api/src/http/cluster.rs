@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::sync::Method;
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
-use pgha_node::lag::{end_of_primary, lag_of};
+use pgha_node::lag::{lag_of, primary_wal_end};
 use pgha_node::status::standby_leader;
 use pgha_proto::json::patroni::{self, Behind, Cluster, Planned};
 
@@ -24,7 +24,7 @@ pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
         });
     };
     let view = joined.raft.state().borrow().clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let primary = seen.primary(&view);
     // Assume that all members use the same scheme, as none knows the others' HTTP configuration.
     let scheme = if http.node.config.http.tls {
@@ -64,7 +64,7 @@ fn members<'a>(
     let heard = state.data_members();
     let heard = heard.filter_map(|(name, member)| Some((member, report_of(name)?)));
     let heard: Vec<_> = heard.collect();
-    let end = end_of_primary(state, heard.iter().map(|(_, report)| *report));
+    let end = primary_wal_end(state, heard.iter().map(|(_, report)| *report));
     let told = heard.into_iter().map(|(member, report)| {
         let role = match awaited(state, &report.name) {
             _ if leader == Some(&report.name) => "leader",

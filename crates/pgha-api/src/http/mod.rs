@@ -25,7 +25,7 @@ use pgha_core::sync::Method;
 use pgha_guard::clock;
 use pgha_health::HealthMonitor;
 use pgha_node::context::Context;
-use pgha_node::lag::{end_now, lag_of};
+use pgha_node::lag::{current_wal_end, lag_of};
 use pgha_proto::json::patroni::{Tags, tags};
 use pgha_proto::json::status::Check;
 
@@ -107,7 +107,7 @@ impl HttpState {
         let joined = self.node.joined()?;
         let own = joined.published.borrow().report.clone();
         let own = own.filter(|own| own.role == Role::Replica)?;
-        let end = end_now(joined, &own);
+        let end = current_wal_end(joined, &own);
         match counts {
             true => Some(own.received?.bytes_behind(end?)),
             false => lag_of(&own, end),
@@ -152,7 +152,7 @@ impl HttpState {
             return false;
         };
         let view = joined.raft.state().borrow().clone();
-        let seen = joined.latest();
+        let seen = joined.latest_reports();
         let leader = pgha_node::status::standby_leader(&view.state, |name| seen.report(name));
         leader == Some(&self.node.config.name)
     }

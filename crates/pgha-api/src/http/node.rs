@@ -25,7 +25,7 @@ pub(super) async fn node(State(http): State<HttpState>) -> Json<Node> {
     let view = joined.raft.state().borrow().clone();
     let age = stale_ms(joined, &joined.raft.role().borrow());
     let report = joined.published.borrow().report.clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let leader = standby_leader(&view.state, |name| seen.report(name));
     let awaited = http.awaited();
     let told = told(report.as_ref(), program);

@@ -43,7 +43,7 @@ pub(super) fn context(dir: &TempDir) -> Arc<Context> {
         store,
         false,
         Generation(0),
-        pgha_node::adopt::Existing::default(),
+        pgha_node::adopt::ExistingCluster::default(),
     );
     let waiting = (Reason::Forming, "the others".to_owned());
     let free = "127.0.0.1:0".parse().expect("an address");

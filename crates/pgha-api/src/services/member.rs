@@ -11,7 +11,7 @@ use pgha_health::doctor::examine;
 use pgha_node::access::{SecretFile, Sender};
 use pgha_node::context::{Context, Joined};
 use pgha_node::membership::admission;
-use pgha_node::rpc::{Answer, ReplyStream};
+use pgha_node::rpc::{ReplyStream, RpcResult};
 use pgha_node::{release, store_rollback};
 use pgha_proto::v1;
 use pgha_proto::v1::member_server::Member;
@@ -104,7 +104,7 @@ impl MemberService {
 impl Member for MemberService {
     type WatchStream = ReplyStream<v1::Report>;
 
-    async fn hello(&self, request: Request<v1::HelloRequest>) -> Answer<v1::HelloReply> {
+    async fn hello(&self, request: Request<v1::HelloRequest>) -> RpcResult<v1::HelloReply> {
         ProvenNames::of(&request).check(&request.get_ref().from_name)?;
         let confirmed = self.confirmed().await;
         let mut reply = self.context.formation.hello_reply(confirmed);
@@ -127,30 +127,30 @@ impl Member for MemberService {
             reply.your_removed_raft_id = removed.map(|r| r.raft_id.0).unwrap_or_default();
             let asker = StoreId(request.from_store_id);
             reply.your_store_sequence =
-                store_rollback::wire(joined.peers.written(&asker).as_ref()).0;
+                store_rollback::to_wire(joined.peers.store_sequence(&asker).as_ref()).0;
         }
         reply.detail = self.context.node.waiting.borrow().1.clone();
         Ok(Response::new(reply))
     }
 
-    async fn form(&self, request: Request<v1::FormRequest>) -> Answer<v1::FormReply> {
+    async fn form(&self, request: Request<v1::FormRequest>) -> RpcResult<v1::FormReply> {
         let outcome = self.context.formation.accept(request.into_inner()).await;
         let accepted = outcome.is_ok();
         let reason = outcome.err().unwrap_or_default();
         Ok(Response::new(v1::FormReply { accepted, reason }))
     }
 
-    async fn rejoin(&self, request: Request<v1::RejoinRequest>) -> Answer<v1::RejoinReply> {
+    async fn rejoin(&self, request: Request<v1::RejoinRequest>) -> RpcResult<v1::RejoinReply> {
         let joined = self.joined()?;
         let names = ProvenNames::of(&request);
         let request = request.into_inner();
         let member = request.member.as_ref();
         member.map_or(Ok(()), |member| names.check(&member.name))?;
-        let reply = admission::answer(&self.context, joined, request).await;
+        let reply = admission::handle_rejoin(&self.context, joined, request).await;
         Ok(Response::new(reply))
     }
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let joined = self.joined()?;
         let parties = joined.raft.check_sender(
             &ProvenNames::of(&request),
@@ -158,9 +158,11 @@ impl Member for MemberService {
         )?;
         let asked = request.get_ref();
         let told_by = Nonce(asked.your_nonce);
-        joined.own_store.hear(asked.your_store_sequence, told_by);
+        joined
+            .rollback_detector
+            .check_peer_sequence(asked.your_store_sequence, told_by);
         let (your_store_sequence, your_nonce) =
-            store_rollback::wire(joined.peers.written(&parties.from_store).as_ref());
+            store_rollback::to_wire(joined.peers.store_sequence(&parties.from_store).as_ref());
         let from_store = Some(parties.from_store);
         let identity = joined.raft.identity_to(parties.from, from_store);
         let mut published = joined.published.clone();
@@ -213,7 +215,7 @@ impl Member for MemberService {
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
-    async fn release(&self, request: Request<v1::ReleaseRequest>) -> Answer<v1::ReleaseReply> {
+    async fn release(&self, request: Request<v1::ReleaseRequest>) -> RpcResult<v1::ReleaseReply> {
         let joined = self.joined()?;
         let request = request.into_inner();
         release::check(&joined.raft.state().borrow().state, &request)?;
@@ -240,8 +242,8 @@ impl Member for MemberService {
     async fn take_secrets(
         &self,
         request: Request<v1::TakeSecretsRequest>,
-    ) -> Answer<v1::TakeSecretsReply> {
-        Sender::of(&request).must_have_the_secret()?;
+    ) -> RpcResult<v1::TakeSecretsReply> {
+        Sender::of(&request).require_authenticated_member()?;
         let joined = self.joined()?;
         let request = request.into_inner();
         joined.raft.check_identity(request.identity.as_ref())?;
@@ -257,7 +259,7 @@ impl Member for MemberService {
         Ok(Response::new(v1::TakeSecretsReply {}))
     }
 
-    async fn examine(&self, request: Request<v1::ExamineRequest>) -> Answer<v1::ExamineReply> {
+    async fn examine(&self, request: Request<v1::ExamineRequest>) -> RpcResult<v1::ExamineReply> {
         let joined = self.joined()?;
         let names = ProvenNames::of(&request);
         let request = request.into_inner();
@@ -268,7 +270,7 @@ impl Member for MemberService {
         ))
     }
 
-    async fn sizes(&self, request: Request<v1::SizesRequest>) -> Answer<v1::MemberSizes> {
+    async fn sizes(&self, request: Request<v1::SizesRequest>) -> RpcResult<v1::MemberSizes> {
         let raft = &self.joined()?.raft;
         let names = ProvenNames::of(&request);
         raft.check_sender(&names, request.get_ref().identity.as_ref())?;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use pgha_node::context::{Context, Node};
-use pgha_node::postgres::STATEMENT_MAX;
-use pgha_node::rpc::{Answer, RefusalCode, Refused};
+use pgha_node::postgres::STATEMENT_TIMEOUT;
+use pgha_node::rpc::{RefusalCode, Refused, RpcResult};
 use pgha_postgres::Session;
 use pgha_postgres::session::objects::{Objects as Wanted, Run};
 use pgha_proto::v1;
@@ -24,10 +24,10 @@ impl Objects for ObjectsService {
     async fn apply(
         &self,
         request: Request<v1::ApplyObjectsRequest>,
-    ) -> Answer<v1::ApplyObjectsReply> {
+    ) -> RpcResult<v1::ApplyObjectsReply> {
         let (sender, mut request) = self.0.node.accept(request)?;
-        sender.must_be_known()?;
-        request.by = sender.signature(&request.by);
+        sender.require_authenticated()?;
+        request.by = sender.audit_name(&request.by);
         if self.0.gate.is_open() {
             // Continue even if the caller disconnects, because an interrupted statement has an
             // unknown outcome.
@@ -47,7 +47,10 @@ impl Objects for ObjectsService {
     }
 }
 
-async fn apply(node: Arc<Node>, request: v1::ApplyObjectsRequest) -> Answer<v1::ApplyObjectsReply> {
+async fn apply(
+    node: Arc<Node>,
+    request: v1::ApplyObjectsRequest,
+) -> RpcResult<v1::ApplyObjectsReply> {
     let server = node.server.as_ref();
     let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;
     let wanted = Wanted::parse(&request.objects, &server.config.postgres.replication_user);
@@ -59,7 +62,7 @@ async fn apply(node: Arc<Node>, request: v1::ApplyObjectsRequest) -> Answer<v1::
         let text = "the major version of PostgreSQL changes: apply the file after `pgha-ctl upgrade postgres accept`";
         return Err(Refused::from(text).into());
     }
-    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await;
+    let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await;
     let session = session.map_err(|error| Status::failed_precondition(error.to_string()))?;
     let mut run = Run::new(request.dry_run);
     let failure = run.apply(&session, &wanted).await.err();

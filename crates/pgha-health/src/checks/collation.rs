@@ -10,7 +10,7 @@ use pgha_core::report::{Finding, MemberState, Role};
 use pgha_core::{Reason, StartKind};
 use pgha_data::config::quote_identifier;
 use pgha_node::context::{Joined, Published};
-use pgha_node::postgres::{CLIENTS_FIRST, LocalPostgres, STATEMENT_MAX};
+use pgha_node::postgres::{CLIENTS_FIRST_DELAY, LocalPostgres, STATEMENT_TIMEOUT};
 use pgha_postgres::session::collation::{Indexes, Occasion};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
@@ -74,7 +74,7 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
         if std::mem::replace(&mut look.part, now) != now {
             look.stale_versions = None;
             has_failed = false;
-            monitor.node.troubles.warn_unchecked(AMCHECK, None);
+            monitor.node.findings.warn_unchecked(AMCHECK, None);
         }
         let result = look.run().await;
         let again = AGAIN_MIN.max(began.elapsed() * AGAIN_FACTOR);
@@ -99,7 +99,7 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
         }
         let next = part(&published.borrow());
         if next != now && next == Part::Primary(Occasion::Serves) {
-            sleep(CLIENTS_FIRST).await;
+            sleep(CLIENTS_FIRST_DELAY).await;
         }
     }
 }
@@ -133,31 +133,33 @@ impl Look<'_> {
         if self.part == Part::None || is_leaving {
             return Ok(true);
         }
-        let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+        let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
         let mut indexes = Indexes::default();
         if let Part::Primary(occasion) = self.part {
-            let status = session.note_sorting(occasion, STATEMENT_MAX).await?;
+            let status = session.note_sorting(occasion, STATEMENT_TIMEOUT).await?;
             indexes = status.stale;
             let warning = status.amcheck_error.map(|error| Finding {
 text: format!("amcheck could not verify that indexes built without pgha match this host's collations: {error}"),
 hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries automatically".to_owned(),
 });
-            monitor.node.troubles.warn_unchecked(AMCHECK, warning);
+            monitor.node.findings.warn_unchecked(AMCHECK, warning);
         }
         let stale = indexes.0.values().map(|names| names.len() as u64).sum();
         monitor.checks.stale_indexes.store(stale, Relaxed);
-        server.compare_sorting(&session).await?;
+        server.compare_collations(&session).await?;
         monitor.node.wake.wake();
         let differing = server.differing_collations();
         if self.part == Part::Replica && !differing.is_empty() {
             // Without the locale it cannot even open the database.
-            let listed = session.indexes_sorted_by(&differing, STATEMENT_MAX).await;
+            let listed = session
+                .indexes_sorted_by(&differing, STATEMENT_TIMEOUT)
+                .await;
             indexes = listed.unwrap_or_default();
         }
         let trouble = self.trouble(&differing, &indexes);
         // A replica is repaired by a restart, and its mismatch may last for weeks.
         let is_being_mended = trouble.is_some() && self.part != Part::Replica;
-        monitor.node.troubles.note(NAME, trouble);
+        monitor.node.findings.set(NAME, trouble);
         // Without a locale it cannot visit every database.
         let versions_are_well = !differing.is_empty() || self.versions(&session).await?;
         Ok(versions_are_well && !is_being_mended)
@@ -207,11 +209,11 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
         }
         let writes = self.part != Part::Replica;
         let found = session
-            .stale_collation_versions(writes, among, STATEMENT_MAX)
+            .stale_collation_versions(writes, among, STATEMENT_TIMEOUT)
             .await?;
         self.monitor
             .node
-            .troubles
+            .findings
             .warn(VERSIONS, versions_warning(&found, writes));
         let is_well = found.is_empty() || !writes;
         self.stale_versions = Some(found.into_keys().collect());
@@ -266,13 +268,13 @@ fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Opti
 /// operator.
 pub async fn accept(monitor: &HealthMonitor, server: &LocalPostgres) -> String {
     let listed = async {
-        let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+        let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
         session
-            .indexes_sorted_by(&server.differing_collations(), STATEMENT_MAX)
+            .indexes_sorted_by(&server.differing_collations(), STATEMENT_TIMEOUT)
             .await
     };
     let indexes = listed.await.unwrap_or_default();
-    let minutes = server.accept_sorting().as_secs() / 60;
+    let minutes = server.accept_collation_mismatch().as_secs() / 60;
     monitor.node.wake.wake();
     let name = &monitor.node.config.name;
     format!(

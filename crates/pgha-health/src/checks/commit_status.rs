@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use pgha_node::postgres::{STATEMENT_MAX, opened_here};
+use pgha_node::postgres::{STATEMENT_TIMEOUT, opened_timeline};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 use tokio::time::Instant;
@@ -44,7 +44,8 @@ pub(super) async fn watch(
             // Between scans, only as many suspects are checked again as the warning names.
             let is_outdated = match is_scan || listed.len() < NAMED_MAX {
                 true => {
-                    sql::durability::has_outdated_commit_status(session, &name, STATEMENT_MAX).await
+                    sql::durability::has_outdated_commit_status(session, &name, STATEMENT_TIMEOUT)
+                        .await
                 }
                 false => Ok(true),
             };
@@ -64,18 +65,18 @@ pub(super) async fn watch(
             "an outdated pgha_commits.status() can answer `committed` before a replica has the commit, in databases",
             "run `pgha-ctl commit-status-sql | psql DATABASE` as the owner of each",
         );
-        monitor.node.troubles.warn(NAME, warning);
+        monitor.node.findings.warn(NAME, warning);
     }
 }
 
 pub(super) fn clear(monitor: &HealthMonitor) {
-    monitor.node.troubles.warn(NAME, None);
+    monitor.node.findings.warn(NAME, None);
 }
 
 fn is_synchronous_primary(monitor: &HealthMonitor) -> bool {
     monitor.node.joined().is_some_and(|joined| {
         let view = joined.raft.state();
         let state = &view.borrow().state;
-        state.synchronous.is_some() && opened_here(state, &monitor.node.config.name).is_some()
+        state.synchronous.is_some() && opened_timeline(state, &monitor.node.config.name).is_some()
     })
 }

@@ -8,7 +8,7 @@ use pgha_core::journal::JournalEntry;
 use pgha_core::report::Finding;
 use pgha_core::settings::parse_pg_bool;
 use pgha_core::{ClusterState, Epoch, MemberName, StartKind};
-use pgha_node::postgres::{STATEMENT_MAX, opened_here};
+use pgha_node::postgres::{STATEMENT_TIMEOUT, opened_timeline};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 
@@ -37,11 +37,11 @@ pub(super) async fn watch(
         };
         let view = Arc::clone(&joined.raft.state().borrow());
         let (state, member) = (&view.state, &monitor.node.config.name);
-        let mut found = sql::durability::external_replication(session, STATEMENT_MAX).await?;
+        let mut found = sql::durability::external_replication(session, STATEMENT_TIMEOUT).await?;
         if let Some(primary) = state.primary().filter(|it| it.opened && it.node == *member) {
             // An earlier session may have reported this epoch.
             let published = Arc::clone(&joined.published.borrow());
-            let mut events = published.own_orders.iter();
+            let mut events = published.local_operations.iter();
             if std::mem::replace(&mut reported, primary.epoch) != primary.epoch
                 && !events.any(|event| event.kind == DIVERGED_EVENT && event.index >= primary.index)
             {
@@ -50,18 +50,18 @@ pub(super) async fn watch(
                 }
             }
             if state.synchronous.is_some() && protect(monitor, session, &found).await {
-                found = sql::durability::external_replication(session, STATEMENT_MAX).await?;
+                found = sql::durability::external_replication(session, STATEMENT_TIMEOUT).await?;
             }
         }
         for (name, warning) in WARNINGS.into_iter().zip(warnings(state, member, &found)) {
-            monitor.node.troubles.warn(name, warning);
+            monitor.node.findings.warn(name, warning);
         }
     }
 }
 
 pub(super) fn clear(monitor: &HealthMonitor) {
     for name in WARNINGS {
-        monitor.node.troubles.warn(name, None);
+        monitor.node.findings.warn(name, None);
     }
 }
 
@@ -71,7 +71,7 @@ async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalRep
     let is_off = |it: &&Subscription| parse_pg_bool(&it.synchronous_commit) == Some(false);
     let mut changed = Vec::new();
     for subscription in found.subscriptions.iter().filter(is_off) {
-        match sql::durability::make_synchronous(session, subscription, STATEMENT_MAX).await {
+        match sql::durability::make_synchronous(session, subscription, STATEMENT_TIMEOUT).await {
             Ok(()) => changed.push(describe(subscription)),
             // The subscription shows up in a warning.
             Err(error) => tracing::debug!(%error, "cannot alter a subscription"),
@@ -113,7 +113,7 @@ fn warnings(
     member: &MemberName,
     found: &ExternalReplication,
 ) -> [Option<Finding>; 4] {
-    let is_primary = opened_here(state, member).is_some();
+    let is_primary = opened_timeline(state, member).is_some();
     let is_replica = state.source.is_some() || state.primary().is_some_and(|it| it.node != *member);
     let is_synchronous = is_primary && state.sync_set().count() > 0;
     let can_fail_over = is_primary && state.data_members().count() > 1;

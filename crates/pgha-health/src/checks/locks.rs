@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pgha_core::report::Finding;
 use pgha_core::text::single_line;
-use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ impl Queues {
         max: Option<Duration>,
     ) -> Result<(), SessionError> {
         let before = std::mem::take(&mut self.0);
-        for queue in sql::lock_queues::lock_queues(session, STATEMENT_MAX).await? {
+        for queue in sql::lock_queues::lock_queues(session, STATEMENT_TIMEOUT).await? {
             let (since, text) = match before.iter().find(|seen| seen.queue.is_same(&queue)) {
                 Some(seen) => (seen.since, seen.text.clone()),
                 None => (Instant::now(), describe(session, &queue).await),
@@ -70,7 +70,7 @@ impl Queues {
                 seen.queue.pid
             ),
         });
-        monitor.node.troubles.note(NAME, trouble);
+        monitor.node.findings.set(NAME, trouble);
     }
 }
 
@@ -97,7 +97,7 @@ async fn cancel(
         seen.queue.behind, seen.text
     );
     let why = single_line(&why);
-    if sql::lock_queues::cancel_head(session, &seen.queue, &why, STATEMENT_MAX).await? {
+    if sql::lock_queues::cancel_head(session, &seen.queue, &why, STATEMENT_TIMEOUT).await? {
         monitor.checks.heads_cancelled.fetch_add(1, Relaxed);
         note_event(monitor, "lock_queue", &why).await;
     }

@@ -16,8 +16,8 @@ use pgha_core::Settings;
 use pgha_core::report::{Finding, LocalOperation};
 use pgha_core::text::single_line;
 use pgha_node::context::wall_clock;
-use pgha_node::operations::local_operations::note_order;
-use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::operations::local_operations::record_operation;
+use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 use tokio::time::Instant;
@@ -66,7 +66,7 @@ async fn look_on(
     let mut queues = locks::Queues::default();
     let mut vacuum_due = Instant::now();
     loop {
-        let glance = sql::precheck::glance(session, STATEMENT_MAX).await?;
+        let glance = sql::precheck::glance(session, STATEMENT_TIMEOUT).await?;
         let checks = &monitor.checks;
         checks
             .checksum_failures
@@ -112,7 +112,7 @@ pub(crate) async fn note_event(monitor: &HealthMonitor, kind: &str, text: &str) 
         kind: kind.to_owned(),
         text,
     };
-    note_order(&monitor.node, order).await;
+    record_operation(&monitor.node, order).await;
 }
 
 /// The first `most` of `items`, and how many more there are.

@@ -8,7 +8,7 @@ use pgha_core::Settings;
 use pgha_core::decide::is_member_slot;
 use pgha_core::report::Finding;
 use pgha_core::settings::HolderKind;
-use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::{Session, SessionError};
 
 use super::{note_event, some_of};
@@ -34,7 +34,7 @@ pub(super) async fn look(
 ) -> Result<(), SessionError> {
     let mut holders = Vec::new();
     if glance.holds_vacuum {
-        for holder in sql::horizon::vacuum_holders(session, STATEMENT_MAX).await? {
+        for holder in sql::horizon::vacuum_holders(session, STATEMENT_TIMEOUT).await? {
             if !(is_due(&holder, settings) && end(monitor, session, &holder, settings).await) {
                 holders.push(holder);
             }
@@ -71,7 +71,7 @@ async fn end(
     settings: &Settings,
 ) -> bool {
     let what = describe(holder);
-    if let Err(error) = sql::horizon::end_holder(session, holder, STATEMENT_MAX).await {
+    if let Err(error) = sql::horizon::end_holder(session, holder, STATEMENT_TIMEOUT).await {
         tracing::warn!(%error, what, "vacuum.hold_max could not end it");
         return false;
     }
@@ -95,16 +95,16 @@ pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option
         Some(oldest) if oldest.age >= PROBLEM_AT => (held, None),
         _ => (unfrozen, held),
     };
-    monitor.node.troubles.note(NAME, problem);
-    monitor.node.troubles.warn(NAME, warning);
+    monitor.node.findings.set(NAME, problem);
+    monitor.node.findings.warn(NAME, warning);
 }
 
 async fn too_old(session: &Session) -> Result<Option<Finding>, SessionError> {
-    let Unfrozen { database, age } = sql::horizon::unfrozen(session, STATEMENT_MAX).await?;
+    let Unfrozen { database, age } = sql::horizon::unfrozen(session, STATEMENT_TIMEOUT).await?;
     if age < UNFROZEN_MAX {
         return Ok(None);
     }
-    let table = sql::horizon::oldest_table(session, &database, STATEMENT_MAX).await;
+    let table = sql::horizon::oldest_table(session, &database, STATEMENT_TIMEOUT).await;
     let hint = match table.ok().flatten() {
         Some(table) if table.contains("_temp_") => {
             format!(

@@ -36,7 +36,7 @@ pub async fn all(
         return BTreeMap::new();
     };
     let state = joined.raft.state().borrow().state.clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let data = |(_, member): &(&MemberName, &Member)| member.kind == MemberKind::Data;
     let members = state.members.iter().filter(data);
     // Unless settings are to change, do not wait for a member that is already unresponsive.
@@ -81,7 +81,7 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
         monitor.checks.binaries_due.notify_one();
         let ((mut obstacles, untried), turned_away) = tokio::join!(
             server.obstacles(&current),
-            server.turns_members_away(&state)
+            server.replication_login_problem(&state)
         );
         obstacles.extend(turned_away);
         return v1::ExamineReply {
@@ -99,7 +99,7 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
     let trial = Trial::Concurrent { memory };
     let outcome = match changed.lines == old_lines {
         true => server.try_start(&wanted, trial).await,
-        false => server.try_start_under(&state, &wanted, trial).await,
+        false => server.try_start_with_rules(&state, &wanted, trial).await,
     };
     if let Err(error @ CheckError::CannotRun { .. }) = &outcome {
         tracing::debug!(%error, "a start was not tried");
@@ -109,10 +109,12 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
         obstacles: match outcome {
             Err(CheckError::Refused(why)) => vec![why],
             Err(CheckError::CannotRun { .. }) | Ok(()) => {
-                Vec::from_iter(server.refuses_certificate(&wanted).await)
+                Vec::from_iter(server.certificate_problem(&wanted).await)
             }
         },
-        restarts: server.need_restart(&current, &wanted, &of_roles).await,
+        restarts: server
+            .parameters_needing_restart(&current, &wanted, &of_roles)
+            .await,
     }
 }
 

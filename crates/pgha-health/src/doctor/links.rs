@@ -25,7 +25,7 @@ impl Links {
     /// Queries every member, or only those that answered `before`.
     pub(super) async fn ask(joined: &Joined, before: Option<&Self>) -> Self {
         let state = joined.raft.state().borrow().state.clone();
-        let (me, seen) = (joined.peers.me(), joined.latest());
+        let (me, seen) = (joined.peers.me(), joined.latest_reports());
         let known = state.members.iter();
         let known = known.filter(|(_, member)| !state.is_ruled_out(member));
         let own = known.clone().map(|(name, _)| name);

@@ -97,7 +97,7 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
             preload(monitor, joined, &mut findings);
             let state = joined.raft.state().borrow().state.clone();
             let server = monitor.node.server.as_ref();
-            let hidden = server.and_then(|server| server.hidden_clients(&state));
+            let hidden = server.and_then(|server| server.client_address_finding(&state));
             if let Some(Finding { text, hint }) = hidden {
                 findings.add(Verdict::Warning, "addresses of clients", &text, &hint);
             }
@@ -199,7 +199,10 @@ impl Findings {
 /// Names the library that pgha loads into PostgreSQL. A member on which it does not work reports a
 /// warning.
 fn preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
-    let (state, seen) = (joined.raft.state().borrow().state.clone(), joined.latest());
+    let (state, seen) = (
+        joined.raft.state().borrow().state.clone(),
+        joined.latest_reports(),
+    );
     let is_verified =
         |name: &&MemberName| seen.report(name).is_some_and(|it| it.facts.is_preloaded);
     let names: Vec<_> = state

@@ -19,7 +19,7 @@ const LOSS_WARNS_FOR: SignedDuration = SignedDuration::from_hours(24);
 pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     let view = joined.raft.state().borrow().clone();
     let role = joined.raft.role().borrow().clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let state = &view.state;
     let reason = Reason::NoQuorum;
     let no_quorum = || {
@@ -95,8 +95,8 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
         let way_out = "it moves by itself; the loss of both at once costs an election more";
         findings.add(Verdict::Warning, "leadership", text, way_out);
     }
-    let skips = status::skips_replicas(state, &seen);
-    commits(&status::synchronous(&view, &seen), skips, findings);
+    let skips = status::local_synchronous_commit(state, &seen);
+    commits(&status::sync_status(&view, &seen), skips, findings);
     receiver(&view.state, findings);
     by_hand(&view.state, &seen, findings);
     backups(&seen, &view, findings);
@@ -112,12 +112,12 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
 
 /// Reports the result of the last failover drill.
 fn rehearsal(joined: &Joined, findings: &mut Findings) {
-    let Some(last) = joined.rehearsal() else {
+    let Some(last) = joined.last_drill() else {
         return;
     };
     let text = format!(
         "{}: {}",
-        pgha_node::operations::describe::time(last.at),
+        pgha_node::operations::describe::format_time(last.at),
         last.summary()
     );
     let way_out = "mend that, and run `pgha-ctl rehearse`";

@@ -30,7 +30,7 @@ impl Takeover {
         let Some(joined) = monitor.node.joined() else {
             return;
         };
-        let seen = joined.latest();
+        let seen = joined.latest_reports();
         self.judge_with(|name| Some(seen.report(name)?.readiness), findings);
     }
 

@@ -3,7 +3,7 @@
 
 use pgha_core::report::{MemoryResidency, human_micros};
 use pgha_node::context::Joined;
-use pgha_node::latency::{Measured, of_voters, slow};
+use pgha_node::latency::{FactsByMember, describe_slow_fsync, voter_facts};
 
 use super::{Findings, Verdict};
 
@@ -21,7 +21,7 @@ pub(super) fn judge(joined: &Joined, findings: &mut Findings) {
         .settings
         .lease()
         .lease_ms();
-    let voters = of_voters(joined);
+    let voters = voter_facts(joined);
     round_trips(&voters, lease_ms, findings);
     fsyncs(&voters, findings);
     memory(&voters, findings);
@@ -33,7 +33,7 @@ fn lease_ms_needed(round_trip_us: u64) -> u64 {
     (500 + round_trip_us / 500).saturating_mul(30) / 11
 }
 
-fn round_trips(voters: &Measured, lease_ms: u64, findings: &mut Findings) {
+fn round_trips(voters: &FactsByMember, lease_ms: u64, findings: &mut Findings) {
     let pairs = voters.iter().flat_map(|(from, facts)| {
         let each = facts.round_trip_us.iter();
         each.map(move |(to, us)| (*us, from, to))
@@ -53,14 +53,14 @@ fn round_trips(voters: &Measured, lease_ms: u64, findings: &mut Findings) {
     findings.add(Verdict::Warning, "round trips", &text, &hint);
 }
 
-fn fsyncs(voters: &Measured, findings: &mut Findings) {
+fn fsyncs(voters: &FactsByMember, findings: &mut Findings) {
     let times = voters
         .iter()
         .filter_map(|(name, it)| Some((it.fsync_us?, name)));
     let Some((us, name)) = times.max() else {
         return;
     };
-    let Some(text) = slow(voters) else {
+    let Some(text) = describe_slow_fsync(voters) else {
         let time = human_micros(us);
         let text = format!("the slowest fsync of a Raft store takes {time}, on {name}");
         return findings.add(Verdict::Ok, "fsync", &text, "");
@@ -71,7 +71,7 @@ fn fsyncs(voters: &Measured, findings: &mut Findings) {
     findings.add(Verdict::Warning, "fsync", &text, hint);
 }
 
-fn memory(voters: &Measured, findings: &mut Findings) {
+fn memory(voters: &FactsByMember, findings: &mut Findings) {
     let known = voters
         .iter()
         .filter_map(|(name, it)| Some((name, it.memory.as_deref()?)));
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     /// The finding where n1 reports `facts` and n2 nothing special.
-    fn found(facts: Facts, check: impl Fn(&Measured, &mut Findings)) -> Finding {
+    fn found(facts: Facts, check: impl Fn(&FactsByMember, &mut Findings)) -> Finding {
         let voters = [
             ("n1".to_owned(), facts),
             ("n2".to_owned(), Facts::default()),

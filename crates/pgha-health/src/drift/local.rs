@@ -9,7 +9,7 @@ use pgha_core::Lsn;
 use pgha_core::report::Finding;
 use pgha_core::text::single_line;
 use pgha_node::context::Event;
-use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
 use pgha_proto::v1;
 use pgha_runtime::tick;
@@ -59,7 +59,7 @@ pub(super) async fn watch(
                 text: format!("it is unknown whether this host has the files that the databases need: {error:#}"),
                 hint: "check that a superuser can connect to each database; until then this member is the last choice as primary".to_owned(),
             });
-            monitor.node.troubles.warn_unchecked("catalog", warning);
+            monitor.node.findings.warn_unchecked("catalog", warning);
         }
         if let Ok(profile) = profile::read(&monitor, server.clone()).await {
             let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&profile);
@@ -80,7 +80,7 @@ async fn refresh(
     server: &mut Server,
     last: &mut Option<Reading>,
 ) -> anyhow::Result<()> {
-    server.parameters = sql::inventory::takeover_parameters(session, STATEMENT_MAX).await?;
+    server.parameters = sql::inventory::takeover_parameters(session, STATEMENT_TIMEOUT).await?;
     server.version = Some(session.version());
     let joined = monitor.node.joined().context("there is no cluster")?;
     let position = (joined.published.borrow().report.as_ref()).and_then(|it| it.replayed);
@@ -95,12 +95,15 @@ async fn refresh(
     if !is_due {
         return Ok(());
     }
-    let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
+    let (view, seen) = (
+        joined.raft.state().borrow().clone(),
+        joined.latest_reports(),
+    );
     let primary = seen.primary(&view).and_then(|name| seen.report(&name));
     let slots = primary.iter().flat_map(|report| report.logical.values());
     let plugins: Vec<_> = slots.map(|(_, plugin)| plugin.clone()).collect();
     let began = Instant::now();
-    server.inventory = sql::inventory::inventory(session, &plugins, STATEMENT_MAX).await?;
+    server.inventory = sql::inventory::inventory(session, &plugins, STATEMENT_TIMEOUT).await?;
     *last = Some(Reading {
         at: began,
         pause: (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX),
@@ -113,7 +116,7 @@ async fn refresh(
 pub(crate) async fn answer(monitor: &HealthMonitor, read: bool) -> anyhow::Result<v1::SurveyReply> {
     let (profile, unlogged) = match monitor.node.server.as_ref().filter(|_| read) {
         Some(local) => {
-            let session = Session::connect(&local.session_options(), STATEMENT_MAX).await?;
+            let session = Session::connect(&local.session_options(), STATEMENT_TIMEOUT).await?;
             let mut server = Server::default();
             refresh(monitor, &session, &mut server, &mut None).await?;
             let unlogged = unlogged(&server.inventory);

@@ -59,7 +59,7 @@ pub async fn unlogged_tables(
 ) -> anyhow::Result<Option<String>> {
     let joined = monitor.node.joined().context("there is no cluster")?;
     let view = joined.raft.state().borrow().clone();
-    match joined.latest().primary(&view) {
+    match joined.latest_reports().primary(&view) {
         Some(primary) => Ok(ask(monitor, &primary, read).await?.unlogged),
         None => Ok(None),
     }
@@ -96,7 +96,10 @@ type Known = BTreeMap<MemberName, (u64, Profile)>;
 async fn compare_continuously(monitor: Arc<HealthMonitor>) {
     let (monitor, mut known) = (&*monitor, Known::new());
     while let Some(joined) = monitor.node.joined() {
-        let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
+        let (view, seen) = (
+            joined.raft.state().borrow().clone(),
+            joined.latest_reports(),
+        );
         known.retain(|name, _| view.state.members.contains_key(name));
         let changed: Vec<_> = view
             .state
@@ -117,8 +120,8 @@ async fn compare_continuously(monitor: Arc<HealthMonitor>) {
         known.extend(fetched.await.into_iter().flatten());
         monitor
             .node
-            .troubles
-            .note(DIFFERS, problem(joined, &monitor.node.config.name, &known));
+            .findings
+            .set(DIFFERS, problem(joined, &monitor.node.config.name, &known));
         tick::next(POLL_INTERVAL).await;
     }
 }

@@ -163,7 +163,7 @@ fn add_files(profile: &mut Profile, data_dir: &Path, inventory: &Inventory) {
 
 fn add_certificate(profile: &mut Profile, local: &LocalPostgres, state: &ClusterState) {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-    let file = local.users_certificate(&local.given_parameters(state));
+    let file = local.user_certificate(&local.explicit_parameters(state));
     let found = file.and_then(|file| pgha_tls::issuer_and_names(&file, now));
     let found = found.map(|(issuer, names)| (format!("signed by {issuer}"), names));
     let (issuer, names) = found.unwrap_or_default();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use pgha_core::drill::DrillReport;
 use pgha_node::prewarm;
 use pgha_node::rpc::tunnel::RemoteStream;
-use pgha_node::rpc::{Answer, RefusalCode, Refused, ReplyStream};
+use pgha_node::rpc::{RefusalCode, Refused, ReplyStream, RpcResult};
 use pgha_proto::v1;
 use pgha_proto::v1::readiness_server::Readiness;
 use tokio::sync::mpsc;
@@ -43,9 +43,9 @@ impl Readiness for ReadinessService {
     type RehearseStream = Replies;
     type HotPagesStream = RemoteStream;
 
-    async fn rehearse(&self, request: Request<v1::RehearseRequest>) -> Answer<Replies> {
+    async fn rehearse(&self, request: Request<v1::RehearseRequest>) -> RpcResult<Replies> {
         let (sender, mut request) = self.0.node.accept(request)?;
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         let joined = self.0.node.require_joined()?;
         let primary = obstacle::primary(joined)?;
         if primary != self.0.node.config.name {
@@ -72,15 +72,15 @@ impl Readiness for ReadinessService {
     async fn last_rehearsal(
         &self,
         _request: Request<v1::LastRehearsalRequest>,
-    ) -> Answer<v1::RehearseReply> {
-        let last = self.0.node.require_joined()?.rehearsal();
+    ) -> RpcResult<v1::RehearseReply> {
+        let last = self.0.node.require_joined()?.last_drill();
         Ok(Response::new(reply(last.as_ref())))
     }
 
     async fn unlogged_tables(
         &self,
         _request: Request<v1::UnloggedTablesRequest>,
-    ) -> Answer<v1::UnloggedTablesReply> {
+    ) -> RpcResult<v1::UnloggedTablesReply> {
         let warning = drift::unlogged_tables(&self.0, true).await;
         let warning = warning.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(v1::UnloggedTablesReply { warning }))
@@ -89,21 +89,21 @@ impl Readiness for ReadinessService {
     async fn note_rehearsal(
         &self,
         request: Request<v1::NoteRehearsalRequest>,
-    ) -> Answer<v1::RehearseReply> {
+    ) -> RpcResult<v1::RehearseReply> {
         let (_, request) = self.0.node.accept(request)?;
         let noted = serde_json::from_str(&request.report);
         let noted = noted.map_err(|error| Status::invalid_argument(error.to_string()))?;
         report::commit(self.0.node.require_joined()?, &request.by, noted).await
     }
 
-    async fn survey(&self, request: Request<v1::SurveyRequest>) -> Answer<v1::SurveyReply> {
+    async fn survey(&self, request: Request<v1::SurveyRequest>) -> RpcResult<v1::SurveyReply> {
         let (_, request) = self.0.node.accept(request)?;
         let reply = probe::answer(&self.0, &request).await;
         let reply = reply.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(reply))
     }
 
-    async fn hot_pages(&self, request: Request<v1::HotPagesRequest>) -> Answer<RemoteStream> {
+    async fn hot_pages(&self, request: Request<v1::HotPagesRequest>) -> RpcResult<RemoteStream> {
         self.0.node.accept(request)?;
         let server = self.0.node.server.as_ref();
         let server = server.ok_or_else(|| Status::failed_precondition("a witness has no data"))?;

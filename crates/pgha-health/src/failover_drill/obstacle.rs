@@ -28,19 +28,19 @@ pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
 /// The other members that are eligible to take over. Fails while the cluster is busy with something
 /// else.
 pub(super) fn candidates(joined: &Joined) -> Result<Vec<MemberName>, Refused> {
-    let (primary, seen) = (primary(joined)?, joined.latest());
+    let (primary, seen) = (primary(joined)?, joined.latest_reports());
     let state = &joined.raft.state().borrow().state.clone();
     let reports: Vec<_> = state
         .members
         .keys()
         .filter_map(|name| seen.report(name))
         .collect();
-    let runs = joined.rehearsal().filter(|last| last.runs_in.is_some());
+    let runs = joined.last_drill().filter(|last| last.runs_in.is_some());
     let rehearses = runs.map(|it| it.primary).filter(|name| *name != primary);
     check_idle(state, &reports, rehearses).map_err(|busy| busy.to_string())?;
     meant(&Targets {
         state,
-        seen: &seen,
+        reports: &seen,
         primary: Some(&primary),
     })
 }
@@ -51,7 +51,7 @@ fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
         if Some(name) == targets.primary || member.no_failover_reason().is_some() {
             continue;
         }
-        match targets.ready(name, None) {
+        match targets.check_ready(name, None) {
             // These conditions are transient. Any other refusal is a finding.
             Err(why) if matches!(why.code, RefusalCode::LagTooHigh | RefusalCode::BeingCopied) => {
                 return Err(why);
@@ -70,13 +70,13 @@ fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
 
 /// Why this member could not take over now.
 pub(super) fn of_member(joined: &Joined, name: &MemberName) -> Option<String> {
-    let (primary, seen) = (primary(joined).ok(), joined.latest());
+    let (primary, seen) = (primary(joined).ok(), joined.latest_reports());
     let state = &joined.raft.state().borrow().state.clone();
     let targets = Targets {
         state,
-        seen: &seen,
+        reports: &seen,
         primary: primary.as_ref(),
     };
     // The hint to name another member does not apply to a drill.
-    Some(targets.ready(name, None).err()?.text)
+    Some(targets.check_ready(name, None).err()?.text)
 }

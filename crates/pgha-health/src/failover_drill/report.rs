@@ -4,9 +4,9 @@
 use pgha_core::drill::DrillReport;
 use pgha_core::operation::Change;
 use pgha_core::{Command, Refusal};
-use pgha_node::context::{Joined, PROPOSE_MAX};
-use pgha_node::operations::ordered;
-use pgha_node::rpc::{Answer, with_leader};
+use pgha_node::context::{Joined, PROPOSE_TIMEOUT};
+use pgha_node::operations::new_operation;
+use pgha_node::rpc::{RpcResult, with_leader};
 use pgha_proto::v1;
 use tonic::{Response, Status};
 
@@ -37,9 +37,9 @@ pub(super) async fn commit(
     joined: &Joined,
     by: &str,
     report: DrillReport,
-) -> Answer<v1::RehearseReply> {
-    let command = Command::Operation(ordered(by, Change::Drill(Box::new(report))));
-    match joined.raft.propose(command, PROPOSE_MAX).await {
+) -> RpcResult<v1::RehearseReply> {
+    let command = Command::Operation(new_operation(by, Change::Drill(Box::new(report))));
+    match joined.raft.propose(command, PROPOSE_TIMEOUT).await {
         Ok(Ok(()) | Err(Refusal::Unchanged)) => Ok(Response::new(v1::RehearseReply::default())),
         Ok(Err(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
         Err(error) => Err(Status::unavailable(error.to_string())),

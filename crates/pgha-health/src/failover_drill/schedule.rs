@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use pgha_core::report::Finding;
-use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +29,7 @@ async fn keep(monitor: Arc<HealthMonitor>) {
         let view = joined.raft.state().borrow().clone();
         if !monitor.gate.is_open() || !is_due(&view.state, runner::now()) {
             waits_since = None;
-            monitor.node.troubles.warn(NAME, None);
+            monitor.node.findings.warn(NAME, None);
             sleep(QUIET_PERIOD / 10).await;
             continue;
         }
@@ -39,7 +39,7 @@ async fn keep(monitor: Arc<HealthMonitor>) {
                 text: format!("the scheduled rehearsal does not run: {unlogged}"),
                 hint: "use ALTER TABLE ... SET LOGGED, or run `pgha-ctl rehearse` when their rows may be lost".to_owned(),
             };
-            monitor.node.troubles.warn(NAME, Some(warning));
+            monitor.node.findings.warn(NAME, Some(warning));
             sleep(QUIET_PERIOD / 10).await;
             continue;
         }
@@ -58,7 +58,7 @@ async fn keep(monitor: Arc<HealthMonitor>) {
             tracing::debug!("the rehearsal waits: {error:#}");
             monitor
                 .node
-                .troubles
+                .findings
                 .warn(NAME, (since.elapsed() > OVERDUE_AFTER).then_some(trouble));
         }
     }
@@ -87,6 +87,6 @@ async fn transactions(monitor: &HealthMonitor) -> anyhow::Result<u64> {
         .server
         .as_ref()
         .context("a witness has no data")?;
-    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
-    Ok(sql::drill::transactions(&session, STATEMENT_MAX).await?)
+    let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
+    Ok(sql::drill::transactions(&session, STATEMENT_TIMEOUT).await?)
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_node::postgres::STATEMENT_MAX;
+use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
 use pgha_proxy::Visits;
 use pgha_runtime::tick;
@@ -50,11 +50,11 @@ async fn keep_session(
         return;
     };
     loop {
-        if let Ok(session) = Session::connect(&server.session_options(), STATEMENT_MAX).await {
+        if let Ok(session) = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await {
             let session = Arc::new(session);
             latest.send_replace(Some(Arc::clone(&session)));
             let rights = async {
-                while !session.has_lost_rights(STATEMENT_MAX).await {
+                while !session.has_lost_rights(STATEMENT_TIMEOUT).await {
                     tick::next(LOOK).await;
                 }
             };
@@ -81,7 +81,7 @@ async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
     visits.tell(None);
     let mut clients: Option<mpsc::Receiver<(SocketAddr, SocketAddr)>> = None;
     loop {
-        let is_wanted = session.logs_connections(STATEMENT_MAX).await?;
+        let is_wanted = session.logs_connections(STATEMENT_TIMEOUT).await?;
         if is_wanted != clients.is_some() {
             let (sender, receiver) = mpsc::channel(WAITING_MAX);
             visits.tell(is_wanted.then_some(sender));
@@ -94,7 +94,7 @@ async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
         let mut together = Vec::new();
         let heard = timeout(LOOK, clients.recv_many(&mut together, TOGETHER_MAX)).await;
         if heard.is_ok() {
-            session.log_clients(&together, STATEMENT_MAX).await?;
+            session.log_clients(&together, STATEMENT_TIMEOUT).await?;
         }
     }
 }

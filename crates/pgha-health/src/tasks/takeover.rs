@@ -14,7 +14,7 @@ use pgha_data::config::{
 use pgha_data::{FileError, has_ignored_hba_edits};
 use pgha_node::context::Event;
 use pgha_node::findings::TAKEOVER;
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, SYNCS_SINCE};
+use pgha_node::postgres::{LocalPostgres, SLOT_SYNC_MIN_VERSION, STATEMENT_TIMEOUT};
 use pgha_postgres::Session;
 use pgha_runtime::tick;
 use tokio::sync::watch;
@@ -94,10 +94,10 @@ struct InData {
 
 impl Found {
     fn read(server: &LocalPostgres, state: &ClusterState, serves: bool) -> Self {
-        let written = server.hash_of_written();
+        let written = server.hash_generated_files();
         Self {
-            is_written_over: server.has_not_written(written),
-            has_moved: server.has_moved(),
+            is_written_over: server.differs_from_generated(written),
+            has_moved: server.has_new_addresses(),
             data: serves.then(|| InData::read(server, state, written)),
         }
     }
@@ -107,7 +107,7 @@ impl InData {
     fn read(server: &LocalPostgres, state: &ClusterState, written: u64) -> Self {
         let data_dir = &server.layout.data_dir;
         let lost_include = restore_include(data_dir);
-        let fitted = server.fitted(state);
+        let fitted = server.fitted_sizes(state);
         let parameters = server.parameters_with(state, fitted.clone());
         let mut hasher = DefaultHasher::new();
         (fingerprint(data_dir), written).hash(&mut hasher);
@@ -170,7 +170,7 @@ impl Watch {
             text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
             hint: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
         });
-        self.monitor.node.troubles.note("pg_hba.conf", unread);
+        self.monitor.node.findings.set("pg_hba.conf", unread);
         let altered = altered.into_iter().map(|(name, value)| {
             let mut hasher = DefaultHasher::new();
             value.hash(&mut hasher);
@@ -190,20 +190,20 @@ impl Watch {
             return;
         };
         // Only the primary can create the function; replicas get it through replication.
-        if let Err(error) = session.ensure_clients_function(STATEMENT_MAX).await {
+        if let Err(error) = session.ensure_clients_function(STATEMENT_TIMEOUT).await {
             tracing::debug!(%error, "there is no function pgha.clients()");
         }
-        let found = session.superuser(&self.server.config.postgres.superuser, STATEMENT_MAX);
+        let found = session.superuser(&self.server.config.postgres.superuser, STATEMENT_TIMEOUT);
         let found = found.await.ok().flatten();
         let database = session.database().to_owned();
-        if found.is_some_and(|name| self.server.knows_superuser(name)) {
+        if found.is_some_and(|name| self.server.set_superuser(name)) {
             self.tell(Event::WriteAccess);
         }
         if self.server.check_own_role(&session).await {
             self.tell(Event::WriteAccess);
         }
         let before = self.database.replace(database);
-        let syncs = self.server.installation().version.major >= SYNCS_SINCE;
+        let syncs = self.server.installation().version.major >= SLOT_SYNC_MIN_VERSION;
         if syncs && before.is_some() && before != self.database {
             // The slot sync worker connects to this database.
             self.tell(Event::ApplyParameters);
@@ -214,7 +214,7 @@ impl Watch {
     async fn try_start(&mut self, parameters: &UserParameters, fingerprint: u64) {
         if self.tried.as_ref().map(|tried| tried.fingerprint) != Some(fingerprint) {
             let refused = refused_lines(&self.server).await;
-            self.monitor.node.troubles.note("configuration", refused);
+            self.monitor.node.findings.set("configuration", refused);
         }
         let holds = |tried: &Tried| {
             let limit = match tried.has_passed {
@@ -231,7 +231,7 @@ impl Watch {
         if !self.monitor.node.is_serving() {
             return;
         }
-        self.monitor.node.troubles.note(TAKEOVER, keeps(&obstacles));
+        self.monitor.node.findings.set(TAKEOVER, keeps(&obstacles));
         self.tried = Some(Tried {
             at: Instant::now(),
             fingerprint,
@@ -241,7 +241,7 @@ impl Watch {
             text: format!("it is unknown whether PostgreSQL would start again: {why}"),
             hint: "check its installation and the load of its host; until then this member is the last choice as primary".to_owned(),
         });
-        self.monitor.node.troubles.warn_unchecked("start", warning);
+        self.monitor.node.findings.warn_unchecked("start", warning);
     }
 }
 

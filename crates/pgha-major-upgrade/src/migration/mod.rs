@@ -16,7 +16,7 @@ use pgha_config::{Config, ReportFormat};
 use pgha_core::major_upgrade::{RowCheck, RowMethod};
 use pgha_core::settings::parse_size;
 use pgha_core::text::single_line;
-use pgha_node::postgres::{LocalPostgres, find_programs};
+use pgha_node::postgres::{LocalPostgres, find_binaries};
 use pgha_postgres::{Dsn, Session};
 
 use crate::sql::compare::Report;
@@ -127,7 +127,7 @@ pub fn adopt(
     run_and_print(output, async {
         let from = parse_dsn("--from", from, "PGHA_SOURCE_PASSWORD")?;
         let options =
-            LocalPostgres::new(config, find_programs(&config.postgres)?).session_options();
+            LocalPostgres::new(config, find_binaries(&config.postgres)?).session_options();
         let session = Session::connect(&options, RESPONSE_TIMEOUT).await;
         let mut session = session.context(
             "no member runs on this host: start the cluster first, and run this on its primary",

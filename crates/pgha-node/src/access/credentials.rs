@@ -22,9 +22,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const WARN_BEFORE: Duration = DAY.saturating_mul(14);
 /// Short-lived certificates are renewed constantly, so warn only when the time left is below the
 /// lifetime divided by this.
-const LEFT_OF_LIFE: u32 = 5;
+const WARN_LIFETIME_DIVISOR: u32 = 5;
 
-pub(super) fn follow(files: &OwnFiles, name: &MemberName) -> anyhow::Result<Arc<OwnCertificate>> {
+pub(super) fn watch(files: &OwnFiles, name: &MemberName) -> anyhow::Result<Arc<OwnCertificate>> {
     let member = &files.member;
     let all = [&files.authority, &member.certificate, &member.key];
     let watched = WatchedFiles::new(all.map(Clone::clone).into());
@@ -34,8 +34,8 @@ pub(super) fn follow(files: &OwnFiles, name: &MemberName) -> anyhow::Result<Arc<
     let shown = Arc::clone(&own);
     tokio::spawn(async move {
         loop {
-            if let Some(trouble) = trouble(&shown.valid(), now()) {
-                tracing::warn!("{trouble}");
+            if let Some(finding) = expiry_warning(&shown.valid(), now()) {
+                tracing::warn!("{finding}");
             }
             tokio::time::sleep(DAY).await;
         }
@@ -52,11 +52,11 @@ fn now() -> Duration {
 impl Access {
     /// This member's certificate, if one is configured.
     pub const fn certificate(&self) -> Option<&Arc<OwnCertificate>> {
-        self.own.as_ref()
+        self.own_certificate.as_ref()
     }
 
     /// Updates the cached member names.
-    pub(super) fn note_members(&self, state: &ClusterState) {
+    pub(super) fn update_members(&self, state: &ClusterState) {
         *self.members.lock() = state.members.keys().cloned().collect();
     }
 
@@ -73,8 +73,8 @@ impl Access {
     }
 
     /// A warning if this member's certificate has expired or expires soon.
-    pub fn certificate_trouble(&self) -> Option<String> {
-        trouble(&self.own.as_ref()?.valid(), now())
+    pub fn certificate_warning(&self) -> Option<String> {
+        expiry_warning(&self.own_certificate.as_ref()?.valid(), now())
     }
 
     /// Switches to these secrets.
@@ -96,21 +96,21 @@ impl Access {
     }
 }
 
-fn trouble(valid: &Range<Duration>, now: Duration) -> Option<String> {
-    let ends = end(valid, now)?;
+fn expiry_warning(valid: &Range<Duration>, now: Duration) -> Option<String> {
+    let ends = describe_expiry(valid, now)?;
     Some(format!(
         "the certificate in tls.cert_file {ends}: renew the file; members go on accepting it, other programs do not"
     ))
 }
 
 /// `ends on DAY` or `ended on DAY`, once it is time to renew the certificate in this file.
-pub fn certificate_end(file: &Path) -> Option<String> {
-    end(&pgha_tls::validity(file).ok()?, now())
+pub fn certificate_expiry(file: &Path) -> Option<String> {
+    describe_expiry(&pgha_tls::validity(file).ok()?, now())
 }
 
-fn end(valid: &Range<Duration>, now: Duration) -> Option<String> {
+fn describe_expiry(valid: &Range<Duration>, now: Duration) -> Option<String> {
     let life = valid.end.saturating_sub(valid.start);
-    if now + WARN_BEFORE.min(life / LEFT_OF_LIFE) < valid.end {
+    if now + WARN_BEFORE.min(life / WARN_LIFETIME_DIVISOR) < valid.end {
         return None;
     }
     let seconds = i64::try_from(valid.end.as_secs()).ok()?;
@@ -156,12 +156,12 @@ impl SecretFile {
     }
 
     /// Invokes the callback with the file's secrets whenever it changes.
-    pub fn follow(
+    pub fn watch(
         self,
-        goes_on_with: impl Fn(&Secrets) -> Result<(), String> + Send + 'static,
+        on_change: impl Fn(&Secrets) -> Result<(), String> + Send + 'static,
     ) -> std::io::Result<()> {
         let files = WatchedFiles::new(vec![self.0.clone()]);
-        files.watch(move || goes_on_with(&self.read()?))
+        files.watch(move || on_change(&self.read()?))
     }
 }
 
@@ -174,21 +174,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operator_is_warned_two_weeks_before_the_end() {
+    fn warns_two_weeks_before_expiry() {
         let ends = DAY * 20_819;
         let year = ends - DAY * 365..ends;
-        assert_eq!(trouble(&year, ends - DAY * 15), None);
-        let soon = trouble(&year, ends - DAY * 13).expect("soon");
+        assert_eq!(expiry_warning(&year, ends - DAY * 15), None);
+        let soon = expiry_warning(&year, ends - DAY * 13).expect("soon");
         assert!(soon.contains("ends on 2027-01-01"), "{soon}");
-        let over = trouble(&year, ends + DAY).expect("over");
+        let over = expiry_warning(&year, ends + DAY).expect("over");
         assert!(over.contains("ended on 2027-01-01"), "{over}");
         let day = ends - DAY..ends;
-        assert_eq!(trouble(&day, ends - DAY / 3), None);
-        assert!(trouble(&day, ends - DAY / 6).is_some());
+        assert_eq!(expiry_warning(&day, ends - DAY / 3), None);
+        assert!(expiry_warning(&day, ends - DAY / 6).is_some());
     }
 
     #[test]
-    fn a_member_goes_on_with_what_was_saved() {
+    fn member_uses_the_saved_secrets() {
         let directory = tempfile::tempdir().expect("a directory");
         let kept = directory.path().join("kept");
         let file = SecretFile(directory.path().join("secret"));
@@ -209,7 +209,7 @@ mod tests {
         );
         let read = file.read().expect("as it was written");
         access.use_secrets(&read).expect("a keyring");
-        assert_eq!(access.marks(), new.marks());
+        assert_eq!(access.fingerprints(), new.marks());
         fs::write(&kept, &old.text().as_bytes()[..40]).expect("written");
         assert!(file.read().is_err());
     }

@@ -21,34 +21,34 @@ use tonic::transport::server::Connected;
 
 use super::{Access, Sender};
 
-const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failed accept, which means that the process or system is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const NO_IDENTITY: Caller = Caller::Stranger("none was given");
 /// Connection limit across all hosts.
-const ALL_MAX: usize = 512;
+const MAX_CONNECTIONS: usize = 512;
 /// Connection limit per host: enough for 25 members starting together on one host, plus operators.
-const HOST_MAX: usize = 128;
+const MAX_CONNECTIONS_PER_HOST: usize = 128;
 
 /// Queue of accepted connections for a gRPC server.
-pub(crate) type Served = mpsc::Sender<io::Result<Link>>;
+pub(crate) type ConnectionQueue = mpsc::Sender<io::Result<IncomingConnection>>;
 
 /// Accepts connections on the gRPC port. Members' connections go to `members`, the rest to
 /// `others`. Handshakes run on `main` to keep them off the thread that answers lease renewals.
-pub async fn take(
+pub async fn accept_connections(
     listener: TcpListener,
     access: Arc<Access>,
     main: Handle,
-    members: Served,
-    others: Served,
+    members: ConnectionQueue,
+    others: ConnectionQueue,
 ) {
-    let limits = Arc::new(Limits::default());
+    let limits = Arc::new(ConnectionLimits::default());
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "the gRPC port accepts no connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
@@ -56,13 +56,15 @@ pub async fn take(
         let _ = stream.set_nodelay(true);
         if !access.has_secret() {
             let sender = access.sender(NO_IDENTITY, Some(address));
-            let _ = members.send(Ok(Link::uncounted(stream, sender))).await;
-        } else if let Some(place) = limits.enter(address.ip()) {
+            let _ = members
+                .send(Ok(IncomingConnection::uncounted(stream, sender)))
+                .await;
+        } else if let Some(permit) = limits.try_acquire(address.ip()) {
             let access = Arc::clone(&access);
             let (members, others) = (members.clone(), others.clone());
             main.spawn(async move {
-                let greeting = access.greet(stream, address, place);
-                match timeout(HANDSHAKE_MAX, greeting).await {
+                let handshake = access.handshake(stream, address, permit);
+                match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                     Ok(Ok((link, true))) => drop(members.send(Ok(link)).await),
                     Ok(Ok((link, false))) => drop(others.send(Ok(link)).await),
                     Ok(Err(error)) => tracing::debug!(%address, %error, "no handshake"),
@@ -76,35 +78,35 @@ pub async fn take(
 impl Access {
     /// Builds the sender for a connection. `address` is `None` for a local connection.
     fn sender(&self, caller: Caller, address: Option<SocketAddr>) -> Sender {
-        let proved_nothing = matches!(caller, Caller::Stranger(_));
+        let is_unauthenticated = matches!(caller, Caller::Stranger(_));
         let address = address.map(|address| address.ip().to_canonical().to_string());
         Sender {
             caller,
             address: address.unwrap_or_default(),
-            is_let_in: proved_nothing && self.is_open(),
+            is_unrestricted: is_unauthenticated && self.is_open(),
             names: ProvenNames::default(),
         }
     }
 
     /// Performs the handshake. Returns the connection and whether the caller may be a member.
-    async fn greet(
+    async fn handshake(
         &self,
         stream: TcpStream,
         address: SocketAddr,
-        place: Place,
-    ) -> io::Result<(Link, bool)> {
+        permit: ConnectionPermit,
+    ) -> io::Result<(IncomingConnection, bool)> {
         let keyring = self.keyring.as_ref();
-        let greeted = match keyring {
+        let accepted = match keyring {
             Some(keyring) => keyring.greet(stream).await?,
             None => Greeted::Open(stream),
         };
-        let (stream, sender, may_be_member, stands): (Box<dyn Stream>, _, _, _) = match greeted {
+        let (stream, sender, may_be_member, stands): (Box<dyn Stream>, _, _, _) = match accepted {
             Greeted::Open(stream) => {
                 let sender = self.sender(NO_IDENTITY, Some(address));
                 // Members keep connections for days. Those opened before the cluster was closed
                 // must not continue without TLS.
-                let stands = sender.is_let_in.then(|| Arc::clone(&self.is_open));
-                let may_be_member = sender.is_let_in;
+                let stands = sender.is_unrestricted.then(|| Arc::clone(&self.is_open));
+                let may_be_member = sender.is_unrestricted;
                 (Box::new(stream), sender, may_be_member, stands)
             }
             Greeted::Tls {
@@ -120,11 +122,11 @@ impl Access {
                 (Box::new(stream), sender, is_member, Some(stands))
             }
         };
-        let link = Link {
+        let link = IncomingConnection {
             stream,
             sender,
-            stands,
-            _place: (!may_be_member).then_some(place),
+            is_valid: stands,
+            _permit: (!may_be_member).then_some(permit),
         };
         Ok((link, may_be_member))
     }
@@ -132,7 +134,11 @@ impl Access {
 
 /// Accepts connections from local accounts, which need no identity. Only needed if there is a
 /// secret.
-pub async fn serve_this_host(listen: SocketAddr, access: Arc<Access>, served: Served) {
+pub async fn accept_local_connections(
+    listen: SocketAddr,
+    access: Arc<Access>,
+    queue: ConnectionQueue,
+) {
     if !access.has_secret() {
         return;
     }
@@ -145,23 +151,25 @@ pub async fn serve_this_host(listen: SocketAddr, access: Arc<Access>, served: Se
     };
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let account = LocalCaller::of(&stream).map(|caller| Uid::from_raw(caller.uid));
         let caller = match account {
             Ok(uid) if uid.is_root() || uid == geteuid() => Caller::Person {
-                name: name_of(uid),
+                name: user_name(uid),
                 role: Role::Admin,
             },
             _ => Caller::Stranger("this account is neither root nor the one that runs pgha"),
         };
         let sender = access.sender(caller, None);
-        let _ = served.send(Ok(Link::uncounted(stream, sender))).await;
+        let _ = queue
+            .send(Ok(IncomingConnection::uncounted(stream, sender)))
+            .await;
     }
 }
 
-fn name_of(uid: Uid) -> String {
+fn user_name(uid: Uid) -> String {
     let user = User::from_uid(uid).ok().flatten();
     user.map_or_else(|| format!("user {uid}"), |user| user.name)
 }
@@ -172,35 +180,35 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A connection as tonic serves it.
-pub struct Link {
+pub struct IncomingConnection {
     stream: Box<dyn Stream>,
     sender: Sender,
     /// The connection is aborted once this is false.
-    stands: Option<Arc<AtomicBool>>,
+    is_valid: Option<Arc<AtomicBool>>,
     /// Counts the connection against the limits until it closes.
-    _place: Option<Place>,
+    _permit: Option<ConnectionPermit>,
 }
 
-impl Link {
+impl IncomingConnection {
     fn uncounted(stream: impl Stream + 'static, sender: Sender) -> Self {
         Self {
             stream: Box::new(stream),
             sender,
-            stands: None,
-            _place: None,
+            is_valid: None,
+            _permit: None,
         }
     }
 
     fn check(&self) -> io::Result<()> {
-        let stands = self.stands.as_ref();
-        if stands.is_none_or(|stands| stands.load(Ordering::Relaxed)) {
+        let is_valid = self.is_valid.as_ref();
+        if is_valid.is_none_or(|is_valid| is_valid.load(Ordering::Relaxed)) {
             return Ok(());
         }
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 }
 
-impl Connected for Link {
+impl Connected for IncomingConnection {
     type ConnectInfo = Sender;
 
     fn connect_info(&self) -> Sender {
@@ -208,7 +216,7 @@ impl Connected for Link {
     }
 }
 
-impl AsyncRead for Link {
+impl AsyncRead for IncomingConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -219,7 +227,7 @@ impl AsyncRead for Link {
     }
 }
 
-impl AsyncWrite for Link {
+impl AsyncWrite for IncomingConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -253,31 +261,31 @@ impl AsyncWrite for Link {
 
 /// The number of connections per host.
 #[derive(Debug, Default)]
-pub(super) struct Limits(Mutex<HashMap<IpAddr, usize>>);
+pub(super) struct ConnectionLimits(Mutex<HashMap<IpAddr, usize>>);
 
 /// One connection counted against the limits. Dropping it frees the slot.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ConnectionPermit {
     host: IpAddr,
-    limits: Arc<Limits>,
+    limits: Arc<ConnectionLimits>,
 }
 
-impl Limits {
+impl ConnectionLimits {
     /// Takes a permit, or returns `None` at a limit. Existing connections are unaffected.
-    pub(super) fn enter(self: &Arc<Self>, host: IpAddr) -> Option<Place> {
+    pub(super) fn try_acquire(self: &Arc<Self>, host: IpAddr) -> Option<ConnectionPermit> {
         let mut hosts = self.0.lock();
         let all: usize = hosts.values().sum();
         let here = hosts.get(&host).copied().unwrap_or(0);
-        if all >= ALL_MAX || here >= HOST_MAX {
+        if all >= MAX_CONNECTIONS || here >= MAX_CONNECTIONS_PER_HOST {
             return None;
         }
         hosts.insert(host, here + 1);
         let limits = Arc::clone(self);
-        Some(Place { host, limits })
+        Some(ConnectionPermit { host, limits })
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut hosts = self.limits.0.lock();
         if let Some(here) = hosts.get_mut(&self.host) {
@@ -294,20 +302,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_host_cannot_take_the_place_of_others() {
-        let limits = Arc::new(Limits::default());
+    fn one_host_cannot_exhaust_the_connection_limit() {
+        let limits = Arc::new(ConnectionLimits::default());
         let host = |last| IpAddr::from([10, 0, 0, last]);
-        let mut greedy: Vec<Place> = std::iter::from_fn(|| limits.enter(host(1))).collect();
-        assert_eq!(greedy.len(), HOST_MAX);
-        let other = limits.enter(host(2));
+        let mut greedy: Vec<ConnectionPermit> =
+            std::iter::from_fn(|| limits.try_acquire(host(1))).collect();
+        assert_eq!(greedy.len(), MAX_CONNECTIONS_PER_HOST);
+        let other = limits.try_acquire(host(2));
         assert!(other.is_some());
         greedy.pop();
-        assert!(limits.enter(host(1)).is_some(), "there is room again");
-        let crowd: Vec<Place> = (3..=9)
-            .flat_map(|last| std::iter::from_fn(move || Some(last)).take(HOST_MAX))
-            .filter_map(|last| limits.enter(host(last)))
+        assert!(limits.try_acquire(host(1)).is_some(), "there is room again");
+        let crowd: Vec<ConnectionPermit> = (3..=9)
+            .flat_map(|last| std::iter::from_fn(move || Some(last)).take(MAX_CONNECTIONS_PER_HOST))
+            .filter_map(|last| limits.try_acquire(host(last)))
             .collect();
-        assert_eq!(greedy.len() + 1 + crowd.len(), ALL_MAX);
+        assert_eq!(greedy.len() + 1 + crowd.len(), MAX_CONNECTIONS);
         drop((greedy, other, crowd));
         assert!(limits.0.lock().is_empty());
     }

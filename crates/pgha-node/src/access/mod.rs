@@ -15,18 +15,18 @@ use pgha_core::MemberName;
 use pgha_tls::{Caller, Dialer, Keyring, OwnCertificate, ProvenNames, Role};
 use tonic::{Request, Status};
 
-use permissions::Needs;
+use permissions::Requirement;
 
-pub use credentials::{SecretFile, certificate_end};
-pub use listener::{Link, serve_this_host, take};
-pub use permissions::{Checked, needed_for};
-pub use require_secret::follow;
+pub use credentials::{SecretFile, certificate_expiry};
+pub use listener::{IncomingConnection, accept_connections, accept_local_connections};
+pub use permissions::{Authorized, required_role};
+pub use require_secret::watch_settings;
 
 /// The cluster's secret, and whether callers must authenticate.
 #[derive(Debug, Default)]
 pub struct Access {
     keyring: Option<Arc<Keyring>>,
-    own: Option<Arc<OwnCertificate>>,
+    own_certificate: Option<Arc<OwnCertificate>>,
     /// The cluster's members, as known locally.
     members: Mutex<BTreeSet<MemberName>>,
     /// If set, unauthenticated callers may do everything, and this member connects to members that
@@ -44,12 +44,12 @@ impl Access {
             return Ok(Self::open());
         }
         let secrets = config.secrets.as_ref();
-        let own = config
+        let own_certificate = config
             .tls
             .as_ref()
-            .map(|files| credentials::follow(files, &config.name));
-        let own = own.transpose()?;
-        let keyring = Keyring::of(secrets, config.name.as_str(), own.clone())?;
+            .map(|files| credentials::watch(files, &config.name));
+        let own_certificate = own_certificate.transpose()?;
+        let keyring = Keyring::of(secrets, config.name.as_str(), own_certificate.clone())?;
         let keyring = Arc::new(keyring);
         let is_open = is_member && !require_secret::is_closed(&config.data_dir);
         let is_open = Arc::new(AtomicBool::new(is_open));
@@ -59,7 +59,7 @@ impl Access {
         });
         Ok(Self {
             keyring: Some(keyring),
-            own,
+            own_certificate,
             is_open,
             ..Self::default()
         })
@@ -79,7 +79,7 @@ impl Access {
     }
 
     /// Fingerprints of the secrets that this member accepts, its own first.
-    pub fn marks(&self) -> Vec<String> {
+    pub fn fingerprints(&self) -> Vec<String> {
         let keyring = self.keyring.as_ref();
         keyring.map_or_else(Vec::new, |keyring| keyring.marks())
     }
@@ -98,7 +98,7 @@ impl Access {
     }
 
     /// Refuses a call that its sender may not make.
-    fn judge(&self, path: &str, from: &Sender) -> Result<(), Status> {
+    fn authorize(&self, path: &str, from: &Sender) -> Result<(), Status> {
         if let Caller::Person { name, .. } = &from.caller
             && !from.address.is_empty()
             && self.revoked.lock().contains(name)
@@ -107,21 +107,21 @@ impl Access {
                 "the identity {name} was revoked: ask an admin for another one"
             )));
         }
-        match permissions::needs(path) {
+        match permissions::requirement(path) {
             None => Err(Status::unimplemented(format!(
                 "{path} is not known here: the program of this member is older"
             ))),
-            Some(Needs::Nothing) => Ok(()),
-            Some(_) if from.is_let_in => Ok(()),
-            Some(Needs::Member) => match &from.caller {
+            Some(Requirement::Nothing) => Ok(()),
+            Some(_) if from.is_unrestricted => Ok(()),
+            Some(Requirement::Member) => match &from.caller {
                 Caller::Member(_) => Ok(()),
                 Caller::Person { .. } => Err(Status::permission_denied("only members call this")),
                 Caller::Stranger(why) => Err(Status::unauthenticated(format!(
                     "this cluster asks for its secret or a certificate, and {why}: give every member the same secret_file, or a tls.cert_file"
                 ))),
             },
-            Some(Needs::Role(role)) => {
-                from.must_be(role)?;
+            Some(Requirement::Role(role)) => {
+                from.require_role(role)?;
                 self.check_names(&from.names)
             }
         }
@@ -135,7 +135,7 @@ pub struct Sender {
     /// The caller's address; empty for a local caller.
     address: String,
     /// The caller is unauthenticated but may do everything, because the cluster is open.
-    is_let_in: bool,
+    is_unrestricted: bool,
     /// For a member with a certificate, the names that it may use.
     names: ProvenNames,
 }
@@ -143,31 +143,31 @@ pub struct Sender {
 impl Sender {
     pub fn of<T>(request: &Request<T>) -> Self {
         let sender = request.extensions().get::<Self>().cloned();
-        // Every request arrives over a `Link`. Treat any other as unauthenticated.
+        // Every request arrives over a `IncomingConnection`. Treat any other as unauthenticated.
         sender.unwrap_or_else(|| Self {
             caller: Caller::Stranger("it is not known who sent this"),
             address: String::new(),
-            is_let_in: false,
+            is_unrestricted: false,
             names: ProvenNames::default(),
         })
     }
 
     /// Refuses the request unless the sender has at least `role`.
-    pub fn must_be(&self, role: Role) -> Result<(), Status> {
+    pub fn require_role(&self, role: Role) -> Result<(), Status> {
         match &self.caller {
-            _ if self.is_let_in => Ok(()),
+            _ if self.is_unrestricted => Ok(()),
             Caller::Member(_) => Ok(()),
             Caller::Person { role: has, .. } if *has >= role => Ok(()),
             Caller::Person { name, role: has } => Err(Status::permission_denied(format!(
                 "{name} has the role {has}, and this needs the role {role}"
             ))),
-            Caller::Stranger(why) => Err(stranger(why)),
+            Caller::Stranger(why) => Err(unauthenticated(why)),
         }
     }
 
     /// Refuses unauthenticated senders even in an open cluster. Used for requests that grant
     /// superuser rights.
-    pub fn must_be_known(&self) -> Result<(), Status> {
+    pub fn require_authenticated(&self) -> Result<(), Status> {
         match self.caller {
             Caller::Stranger(_) => Err(Status::permission_denied(
                 "roles and databases are applied only by the cluster's secret or an identity: see \"Close an open cluster\" in docs/security.md",
@@ -178,7 +178,7 @@ impl Sender {
 
     /// Refuses the request unless the sender authenticated as a member. Used for requests that
     /// carry a secret.
-    pub fn must_have_the_secret(&self) -> Result<(), Status> {
+    pub fn require_authenticated_member(&self) -> Result<(), Status> {
         match &self.caller {
             Caller::Member(_) => Ok(()),
             _ => Err(Status::permission_denied(
@@ -193,9 +193,9 @@ impl Sender {
     }
 
     /// Refuses a request that pretends to come from another member.
-    pub fn must_be_member(&self) -> Result<(), Status> {
+    pub fn require_member(&self) -> Result<(), Status> {
         match &self.caller {
-            _ if self.is_let_in => Ok(()),
+            _ if self.is_unrestricted => Ok(()),
             Caller::Member(_) => Ok(()),
             _ => Err(Status::permission_denied("only members pass orders on")),
         }
@@ -203,16 +203,16 @@ impl Sender {
 
     /// The requester's name for the cluster's event log. The name claimed in the request is used if
     /// the sender is unauthenticated, or is a member forwarding it from the original sender.
-    pub fn signature(&self, said: &str) -> String {
+    pub fn audit_name(&self, claimed: &str) -> String {
         match &self.caller {
             Caller::Person { name, role } if self.address.is_empty() => format!("{name} ({role})"),
             Caller::Person { name, role } => format!("{name} ({role}) at {}", self.address),
-            Caller::Member(_) | Caller::Stranger(_) => said.to_owned(),
+            Caller::Member(_) | Caller::Stranger(_) => claimed.to_owned(),
         }
     }
 }
 
-fn stranger(why: &str) -> Status {
+fn unauthenticated(why: &str) -> Status {
     Status::unauthenticated(format!(
         "this cluster asks for an identity, and {why}: run pgha-ctl as root or as pgha's user on a member's host, or give \
          --identity FILE"

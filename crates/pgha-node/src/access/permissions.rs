@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use Needs::{Member, Nothing};
+use Requirement::{Member, Nothing};
 use pgha_proto::v1::order_request::Change;
 use pgha_tls::Role;
 use tonic::body::Body;
@@ -15,11 +15,11 @@ use tonic::server::NamedService;
 
 use super::{Access, Sender};
 
-const VIEWER: Needs = Needs::Role(Role::Viewer);
-const OPERATOR: Needs = Needs::Role(Role::Operator);
-const ADMIN: Needs = Needs::Role(Role::Admin);
+const VIEWER: Requirement = Requirement::Role(Role::Viewer);
+const OPERATOR: Requirement = Requirement::Role(Role::Operator);
+const ADMIN: Requirement = Requirement::Role(Role::Admin);
 /// Requirements by service and method. Unlisted calls are refused.
-pub(super) const CALLS: &[(&str, Needs)] = &[
+pub(super) const CALLS: &[(&str, Requirement)] = &[
     ("Admin/Status", VIEWER),
     ("Admin/History", VIEWER),
     ("Admin/Explain", VIEWER),
@@ -35,7 +35,7 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
     ("Operate/Events", VIEWER),
     ("Operate/Settled", VIEWER),
     ("Operate/Maintain", OPERATOR),
-    // Some operations need a higher role: see `needed_for`.
+    // Some operations need a higher role: see `required_role`.
     ("Operate/Order", OPERATOR),
     ("Operate/TestNotify", OPERATOR),
     ("Operate/RotateSecret", ADMIN),
@@ -73,7 +73,7 @@ pub(super) const CALLS: &[(&str, Needs)] = &[
 
 /// What a call requires of its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Needs {
+pub(super) enum Requirement {
     /// Nothing: the message authenticates itself.
     Nothing,
     /// At least this role. A member has every role.
@@ -83,7 +83,7 @@ pub(super) enum Needs {
 }
 
 /// The requirement for an HTTP path, or `None` if the path is not listed.
-pub(super) fn needs(path: &str) -> Option<Needs> {
+pub(super) fn requirement(path: &str) -> Option<Requirement> {
     let call = path.strip_prefix("/pgha.v1.")?;
     let found = CALLS.iter().find(|(name, _)| *name == call);
     found.map(|(_, needs)| *needs)
@@ -91,7 +91,7 @@ pub(super) fn needs(path: &str) -> Option<Needs> {
 
 /// The role that an operation requires. Permission to restart a member does not imply permission to
 /// remove one.
-pub const fn needed_for(change: &Change) -> Role {
+pub const fn required_role(change: &Change) -> Role {
     match change {
         Change::Admit(_)
         | Change::Remove(_)
@@ -115,23 +115,23 @@ pub const fn needed_for(change: &Change) -> Role {
 
 /// Wraps a service and refuses unauthorized calls.
 #[derive(Clone)]
-pub struct Checked<S> {
+pub struct Authorized<S> {
     inner: S,
     access: Arc<Access>,
 }
 
-impl<S> Checked<S> {
+impl<S> Authorized<S> {
     pub fn new(inner: S, access: &Arc<Access>) -> Self {
         let access = Arc::clone(access);
         Self { inner, access }
     }
 }
 
-impl<S: NamedService> NamedService for Checked<S> {
+impl<S: NamedService> NamedService for Authorized<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for Checked<S>
+impl<S> Service<http::Request<Body>> for Authorized<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
     S::Future: Send + 'static,
@@ -146,15 +146,15 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let sender = request.extensions().get::<Sender>().cloned();
-        let judged = match sender {
+        let authorized = match sender {
             Some(sender) => {
-                let judged = self.access.judge(request.uri().path(), &sender);
+                let authorized = self.access.authorize(request.uri().path(), &sender);
                 request.extensions_mut().insert(sender.names);
-                judged
+                authorized
             }
             None => Err(tonic::Status::internal("it is not known who sent this")),
         };
-        match judged {
+        match authorized {
             Ok(()) => Box::pin(self.inner.call(request)),
             Err(refusal) => Box::pin(std::future::ready(Ok(refusal.into_http()))),
         }

@@ -61,14 +61,14 @@ fn write(data_dir: &Path, closed: bool) -> io::Result<()> {
 
 /// Opens or closes this member's port as the cluster settings change. The current settings are
 /// applied before this returns.
-pub fn follow(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
+pub fn watch_settings(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
     if !access.has_secret() {
         return;
     }
     let (access, data_dir) = (Arc::clone(access), data_dir.to_owned());
     let mut state = raft.state();
-    let look = move |state: &ClusterState| {
-        access.note_members(state);
+    let apply = move |state: &ClusterState| {
+        access.update_members(state);
         // The state is empty before the first entry, so keep the value from before the restart.
         if !state.is_created() {
             return;
@@ -81,38 +81,38 @@ pub fn follow(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
             written.unwrap_or_else(|error| tracing::warn!(%error, "cannot write {FILE}"));
         }
     };
-    look(&state.borrow_and_update().state);
+    apply(&state.borrow_and_update().state);
     tokio::spawn(async move {
         while state.changed().await.is_ok() {
-            look(&state.borrow_and_update().state);
+            apply(&state.borrow_and_update().state);
         }
     });
 }
 
 /// The authentication error from the last call to each address.
-static KNOWN: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+static AUTH_ERRORS: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
 /// Records the outcome of a call to the member at `address`, and logs new authentication errors.
-pub fn note<T>(address: &str, outcome: &Result<T, Status>) {
-    let why = outcome.as_ref().err().and_then(reason);
-    let mut known = KNOWN.lock();
+pub fn record_auth_result<T>(address: &str, outcome: &Result<T, Status>) {
+    let why = outcome.as_ref().err().and_then(auth_error);
+    let mut errors = AUTH_ERRORS.lock();
     match why {
-        Some(why) if known.get(address) != Some(&why) => {
+        Some(why) if errors.get(address) != Some(&why) => {
             tracing::warn!("{address}: {why}");
-            known.insert(address.to_owned(), why);
+            errors.insert(address.to_owned(), why);
         }
         Some(_) => {}
-        None => drop(known.remove(address)),
+        None => drop(errors.remove(address)),
     }
 }
 
 /// The authentication error from the last call to the member at `address`.
-pub fn of(address: &str) -> Option<String> {
-    let known = KNOWN.lock();
-    known.get(address).cloned()
+pub fn last_auth_error(address: &str) -> Option<String> {
+    let errors = AUTH_ERRORS.lock();
+    errors.get(address).cloned()
 }
 
-fn reason(refusal: &Status) -> Option<String> {
+fn auth_error(refusal: &Status) -> Option<String> {
     if refusal.code() == Code::Unauthenticated {
         return Some(refusal.message().to_owned());
     }
@@ -133,16 +133,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_question_of_secrets_is_noted() {
-        let refused = |refusal: Status| note::<()>("n2:7400", &Err(refusal));
+    fn only_authentication_errors_are_recorded() {
+        let refused = |refusal: Status| record_auth_result::<()>("n2:7400", &Err(refusal));
         refused(Status::unauthenticated("no secret"));
-        assert_eq!(of("n2:7400").as_deref(), Some("no secret"));
+        assert_eq!(last_auth_error("n2:7400").as_deref(), Some("no secret"));
         refused(Status::unavailable("it starts"));
-        assert_eq!(of("n2:7400"), None);
+        assert_eq!(last_auth_error("n2:7400"), None);
         let denied = io::Error::new(io::ErrorKind::PermissionDenied, "another secret");
         refused(Status::from_error(Box::new(denied)));
-        assert_eq!(of("n2:7400").as_deref(), Some("another secret"));
-        note("n2:7400", &Ok(()));
-        assert_eq!(of("n2:7400"), None);
+        assert_eq!(
+            last_auth_error("n2:7400").as_deref(),
+            Some("another secret")
+        );
+        record_auth_result("n2:7400", &Ok(()));
+        assert_eq!(last_auth_error("n2:7400"), None);
     }
 }

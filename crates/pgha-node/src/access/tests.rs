@@ -39,7 +39,7 @@ fn sender(caller: Caller) -> Sender {
     Sender {
         caller,
         address: "10.0.0.9".to_owned(),
-        is_let_in: false,
+        is_unrestricted: false,
         names: ProvenNames::default(),
     }
 }
@@ -52,8 +52,8 @@ fn person(role: Role) -> Sender {
 }
 
 fn code(access: &Access, call: &str, from: &Sender) -> Code {
-    let judged = access.judge(&format!("/pgha.v1.{call}"), from);
-    judged.map_or_else(|refusal| refusal.code(), |()| Code::Ok)
+    let authorized = access.authorize(&format!("/pgha.v1.{call}"), from);
+    authorized.map_or_else(|refusal| refusal.code(), |()| Code::Ok)
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn each_call_is_in_the_table_once() {
 }
 
 #[test]
-fn a_caller_gets_what_its_role_needs_and_no_more() {
+fn callers_are_authorized_by_role() {
     let access = Access::default();
     let code = |call: &str, from: &Sender| code(&access, call, from);
     let stranger = sender(Caller::Stranger("none was given"));
@@ -114,17 +114,17 @@ fn a_caller_gets_what_its_role_needs_and_no_more() {
 }
 
 #[test]
-fn an_order_is_signed_with_what_was_proven() {
+fn operation_is_attributed_to_the_authenticated_identity() {
     let ann = person(Role::Admin);
-    assert_eq!(ann.signature("root@db1"), "ann (admin) at 10.0.0.9");
-    let passed_on = sender(Caller::Member("n2".to_owned()));
-    assert_eq!(passed_on.signature("ann (admin)"), "ann (admin)");
-    assert!(ann.must_be_member().is_err() && passed_on.must_be_member().is_ok());
+    assert_eq!(ann.audit_name("root@db1"), "ann (admin) at 10.0.0.9");
+    let forwarded = sender(Caller::Member("n2".to_owned()));
+    assert_eq!(forwarded.audit_name("ann (admin)"), "ann (admin)");
+    assert!(ann.require_member().is_err() && forwarded.require_member().is_ok());
 }
 
 /// A CA also signs certificates for non-members, such as a person without a URI or a web server.
 #[test]
-fn a_certificate_that_names_no_member_gives_no_orders() {
+fn certificate_that_names_no_member_cannot_request_operations() {
     let access = Access::default();
     let mut state = ClusterState::default();
     let member = Member::new(
@@ -134,7 +134,7 @@ fn a_certificate_that_names_no_member_gives_no_orders() {
         Addresses::default(),
     );
     state.members.insert("n1".into(), member);
-    access.note_members(&state);
+    access.update_members(&state);
     let code_of = |call: &str, name: &str| {
         let sender = Sender {
             names: vec![name.to_owned()].into(),

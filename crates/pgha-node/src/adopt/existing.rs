@@ -23,7 +23,7 @@ const TIMELINES_MAX: u32 = 32;
 
 /// What the data directory holds. Nothing on a witness.
 #[derive(Default)]
-pub struct Existing {
+pub struct ExistingCluster {
     server: Option<Arc<LocalPostgres>>,
     /// The directory carries a cluster's mark.
     pub is_marked: bool,
@@ -34,25 +34,27 @@ pub struct Existing {
     parameters: BTreeMap<String, String>,
 }
 
-impl Existing {
+impl ExistingCluster {
     /// Inspects the data directory. If this is already a member, its data is not considered for
     /// adoption again.
-    pub fn look(server: Option<&Arc<LocalPostgres>>, is_member: bool) -> anyhow::Result<Self> {
+    pub fn inspect(server: Option<&Arc<LocalPostgres>>, is_member: bool) -> anyhow::Result<Self> {
         let Some(server) = server else {
             return Ok(Self::default());
         };
         let is_marked = server.is_marked();
         let found = match is_member || is_marked {
             true => None,
-            false => unmarked(server)?,
+            false => inspect_unmarked(server)?,
         };
         let mut parameters = BTreeMap::new();
         if let Some(found) = &found {
-            refuse_superuser(server)?;
-            let mut kept = AdoptedServer::read(&server.layout.data_dir)?;
-            refuse_open_rules(&kept.access)?;
-            kept.settings.protect_lagging_slots(&kept.slots, found.end);
-            parameters = kept.settings.cluster;
+            check_superuser(server)?;
+            let mut preserved = AdoptedServer::read(&server.layout.data_dir)?;
+            check_reject_rules(&preserved.access)?;
+            preserved
+                .settings
+                .protect_lagging_slots(&preserved.slots, found.end);
+            parameters = preserved.settings.cluster;
         }
         Ok(Self {
             server: Some(Arc::clone(server)),
@@ -64,7 +66,7 @@ impl Existing {
     }
 
     /// The description sent to other members.
-    pub fn wire(&self) -> v1::DataDirectory {
+    pub fn to_wire(&self) -> v1::DataDirectory {
         let found = self.found.as_ref();
         v1::DataDirectory {
             system_identifier: self.system_identifier.map_or(0, |id| id.0),
@@ -100,18 +102,18 @@ impl Existing {
     }
 
     /// Writes the settings and `pg_hba.conf` rules that the adopted server keeps.
-    pub fn keep(&self, by_address: bool) -> anyhow::Result<()> {
+    pub fn preserve_config(&self, by_address: bool) -> anyhow::Result<()> {
         let server = self.server.as_ref().context("a witness has no data")?;
         let data_dir = &server.layout.data_dir;
-        let kept = AdoptedServer::read(data_dir)?;
-        kept.write(data_dir, by_address)?;
+        let preserved = AdoptedServer::read(data_dir)?;
+        preserved.write(data_dir, by_address)?;
         // An earlier cluster that never formed rejected this data. Remove the marker, or every
         // clone would inherit it.
         match std::fs::remove_file(data_dir.join(ADOPTED_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
         }
-        for changed in &kept.settings.changed {
+        for changed in &preserved.settings.changed {
             tracing::warn!(
                 "{} of this PostgreSQL is now {:?}, and was {:?}",
                 changed.name,
@@ -119,7 +121,7 @@ impl Existing {
                 changed.was
             );
         }
-        for (was, now) in rules_by_address(&kept.access).changed {
+        for (was, now) in rules_by_address(&preserved.access).changed {
             tracing::warn!("the line `{was}` of pg_hba.conf is now `{now}`");
         }
         Ok(())
@@ -147,7 +149,7 @@ impl Existing {
 
 /// Inspects data that no cluster has marked. Unusable data is an error: if this member appeared
 /// empty, the others would form the cluster without its data.
-fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<ExistingData>> {
+fn inspect_unmarked(server: &LocalPostgres) -> anyhow::Result<Option<ExistingData>> {
     if Marker::exists(&server.layout.run_dir)? {
         return Ok(None);
     }
@@ -167,7 +169,7 @@ fn unmarked(server: &LocalPostgres) -> anyhow::Result<Option<ExistingData>> {
 }
 
 /// Fails if a `reject` rule cannot be preserved, since the clients that it blocks would get in.
-fn refuse_open_rules(access: &[String]) -> anyhow::Result<()> {
+fn check_reject_rules(access: &[String]) -> anyhow::Result<()> {
     let refuses = |line: &str| line.split_whitespace().any(|field| field == "reject");
     for (line, now) in rules_by_address(access).changed {
         if refuses(&line) {
@@ -181,16 +183,16 @@ fn refuse_open_rules(access: &[String]) -> anyhow::Result<()> {
 
 /// Checks that the configured superuser exists, because pgha creates its own role through it.
 /// Skipped after a crash, when the roles on disk may be stale.
-fn refuse_superuser(server: &LocalPostgres) -> anyhow::Result<()> {
+fn check_superuser(server: &LocalPostgres) -> anyhow::Result<()> {
     let control = ControlData::read(&server.installation(), &server.layout.data_dir)?;
     let is_clean = [ClusterState::ShutDown, ClusterState::ShutDownInRecovery];
     if !is_clean.contains(&control.state) {
         return Ok(());
     }
-    let there = stored_superusers(&server.layout.data_dir);
-    let Some(first) = there
+    let superusers = stored_superusers(&server.layout.data_dir);
+    let Some(first) = superusers
         .first()
-        .filter(|_| !there.contains(&server.config.postgres.superuser))
+        .filter(|_| !superusers.contains(&server.config.postgres.superuser))
     else {
         return Ok(());
     };
@@ -198,7 +200,7 @@ fn refuse_superuser(server: &LocalPostgres) -> anyhow::Result<()> {
         "postgres.superuser = {} is no superuser of the data in {}, which has {}: set it to {first}",
         server.config.postgres.superuser,
         server.layout.data_dir.display(),
-        there.join(", ")
+        superusers.join(", ")
     )
 }
 

@@ -16,7 +16,7 @@ pub(super) const MANAGERS: [(&str, &str); 4] = [
     ("stolon-keeper", "stolon-keeper"),
 ];
 /// Keys that specify a manager's data directory in a file, on a command line or in a systemd unit.
-const NAMED_BY: [&str; 6] = [
+const DATA_DIR_KEYS: [&str; 6] = [
     "data_dir:",
     "data_directory=",
     "data_directory =",
@@ -31,7 +31,7 @@ pub(super) fn running(data_dir: &Path) -> Vec<Finding> {
     let running = Process::all();
     let managers: Vec<u32> = running
         .iter()
-        .filter(|process| manager(&process.words).is_some())
+        .filter(|process| manager(&process.args).is_some())
         .map(|process| process.pid)
         .collect();
     // Skip children of another manager: they exit with their parent, and would be restarted if
@@ -40,26 +40,26 @@ pub(super) fn running(data_dir: &Path) -> Vec<Finding> {
         .iter()
         .filter(|process| !managers.contains(&process.parent));
     first
-        .filter_map(|process| manages(process, data_dir))
+        .filter_map(|process| obstacle_for(process, data_dir))
         .collect()
 }
 
-fn manages(process: &Process, data_dir: &Path) -> Option<Finding> {
-    let name = manager(&process.words)?;
-    let config = process.words.iter().skip(1).map(PathBuf::from);
-    let told = config.filter(|path| path.is_absolute()).filter_map(read);
-    let mut told = told.fold(process.words.join(" "), |all, text| all + "\n" + &text);
+fn obstacle_for(process: &Process, data_dir: &Path) -> Option<Finding> {
+    let name = manager(&process.args)?;
+    let config = process.args.iter().skip(1).map(PathBuf::from);
+    let config_text = config.filter(|path| path.is_absolute()).filter_map(read);
+    let mut config_text = config_text.fold(process.args.join(" "), |all, text| all + "\n" + &text);
     // `pg_autoctl run` reads the data directory from its environment.
-    if let Some(named) = process.variable("PGDATA") {
-        told += &format!("\nPGDATA={named}");
+    if let Some(named) = process.env_var("PGDATA") {
+        config_text += &format!("\nPGDATA={named}");
     }
-    if names_another(&told, data_dir) {
+    if is_for_other_data_dir(&config_text, data_dir) {
         return None;
     }
-    let command = process
-        .unit
-        .as_ref()
-        .map_or_else(|| format!("kill {}", process.pid), |unit| disable(unit));
+    let command = process.unit.as_ref().map_or_else(
+        || format!("kill {}", process.pid),
+        |unit| disable_command(unit),
+    );
     Some(Finding {
         text: format!("{name} runs (process {})", process.pid),
         hint: command,
@@ -67,7 +67,7 @@ fn manages(process: &Process, data_dir: &Path) -> Option<Finding> {
 }
 
 /// The command that stops a service and disables it at boot.
-pub(super) fn disable(unit: &str) -> String {
+pub(super) fn disable_command(unit: &str) -> String {
     format!(
         "systemctl disable --now {}",
         unit.trim_end_matches(".service")
@@ -75,10 +75,10 @@ pub(super) fn disable(unit: &str) -> String {
 }
 
 /// The manager that a command line starts, as a binary or a script.
-fn manager(words: &[String]) -> Option<&'static str> {
-    let mut programs = words.iter().take(2);
-    programs.find_map(|word| {
-        let file = Path::new(word).file_name()?.to_str()?;
+fn manager(args: &[String]) -> Option<&'static str> {
+    let mut programs = args.iter().take(2);
+    programs.find_map(|arg| {
+        let file = Path::new(arg).file_name()?.to_str()?;
         let known = MANAGERS.iter().map(|(program, _)| *program);
         known.into_iter().find(|program| *program == file)
     })
@@ -92,7 +92,7 @@ pub(super) fn read(path: PathBuf) -> Option<String> {
 }
 
 /// Whether a configuration names only data directories other than this one.
-pub(super) fn names_another(text: &str, data_dir: &Path) -> bool {
+pub(super) fn is_for_other_data_dir(text: &str, data_dir: &Path) -> bool {
     let real = |path: &str| {
         Path::new(path)
             .canonicalize()
@@ -103,7 +103,7 @@ pub(super) fn names_another(text: &str, data_dir: &Path) -> bool {
         .map(|line| line.split(" #").next().unwrap_or_default())
         .filter(|line| !line.trim_start().starts_with('#'))
         .flat_map(|line| {
-            NAMED_BY
+            DATA_DIR_KEYS
                 .iter()
                 .filter_map(|key| Some(line.split_once(key)?.1))
         })
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn managers_are_known_by_their_program_or_script() {
+    fn managers_are_detected_by_binary_or_script() {
         for (line, program) in [
             (
                 "/usr/bin/python3 /usr/bin/patroni /etc/patroni/15-main.yml",
@@ -132,13 +132,13 @@ mod tests {
             ("vim /etc/patroni.yml", None),
             ("less patroni.log", None),
         ] {
-            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            assert_eq!(manager(&words), program, "{line}");
+            let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(manager(&args), program, "{line}");
         }
     }
 
     #[test]
-    fn a_manager_of_other_data_is_not_in_the_way() {
+    fn manager_of_another_data_directory_is_no_obstacle() {
         let here = Path::new("/data/here");
         for (text, is_other) in [
             ("postgresql:\n  data_dir: /data/here\n", false),
@@ -149,7 +149,7 @@ mod tests {
             ("#data_dir: /data/there\n", false),
             ("pg_autoctl run", false),
         ] {
-            assert_eq!(names_another(text, here), is_other, "{text}");
+            assert_eq!(is_for_other_data_dir(text, here), is_other, "{text}");
         }
     }
 }

@@ -16,8 +16,8 @@ use pgha_core::report::Finding;
 
 use crate::postgres::LocalPostgres;
 
-pub use existing::Existing;
-pub use running::{refuse_running, started_by_others};
+pub use existing::ExistingCluster;
+pub use running::{describe_foreign_server, refuse_running};
 
 /// The command line of `pgha adopt`.
 #[derive(Args)]
@@ -34,7 +34,7 @@ pub struct AdoptArgs {
 
 impl AdoptArgs {
     /// What adopting would do, as text to print.
-    pub fn told(&self, config: &Config) -> anyhow::Result<String> {
+    pub fn render_plan(&self, config: &Config) -> anyhow::Result<String> {
         let plan = plan::Plan::of(config)?;
         Ok(match self.output {
             ReportFormat::Table => plan::text(&plan),

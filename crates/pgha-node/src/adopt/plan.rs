@@ -11,7 +11,7 @@ use pgha_data::existing::{AdoptedServer, rules_behind_proxy, rules_by_address, s
 use serde::{Serialize, Serializer};
 
 use super::{managers, obstacles, running};
-use crate::postgres::{LocalPostgres, find_programs};
+use crate::postgres::{LocalPostgres, find_binaries};
 
 /// The adoption plan, also printed as JSON. See [`Plan::of`].
 #[derive(Debug, Serialize)]
@@ -32,11 +32,11 @@ pub(super) struct Plan {
     /// The port for applications, which routes to the primary.
     pub(super) application_port: u16,
     /// Parameters that pgha overrides.
-    pub(super) parameters: Vec<Change>,
+    pub(super) parameters: Vec<AdoptedValue>,
     /// Parameters that become cluster settings.
     pub(super) cluster_parameters: BTreeMap<String, String>,
     /// Lines of `pg_hba.conf`.
-    pub(super) rules: Vec<Change>,
+    pub(super) rules: Vec<AdoptedValue>,
     /// Roles that are added.
     pub(super) new_roles: Vec<String>,
     /// Whether PostgreSQL gets pgha's library by `LD_PRELOAD`.
@@ -49,7 +49,7 @@ pub(super) struct Plan {
 
 /// A value before and after adoption.
 #[derive(Debug, Serialize)]
-pub(super) struct Change {
+pub(super) struct AdoptedValue {
     pub(super) name: String,
     pub(super) was: String,
     pub(super) now: String,
@@ -61,7 +61,7 @@ impl Plan {
         if config.witness {
             bail!("witness = true: a witness has no PostgreSQL to take over");
         }
-        let installation = find_programs(&config.postgres)?;
+        let installation = find_binaries(&config.postgres)?;
         let server = LocalPostgres::new(config, installation);
         crate::rundir::check_data_dir(&server)?;
         let data_dir = &server.layout.data_dir;
@@ -90,22 +90,23 @@ impl Plan {
                 hint: running::stop_command(&running, &pg_ctl, data_dir),
             });
         }
-        let mut kept = AdoptedServer::read(data_dir)?;
-        kept.settings
-            .protect_lagging_slots(&kept.slots, cluster.control.checkpoint);
+        let mut preserved = AdoptedServer::read(data_dir)?;
+        preserved
+            .settings
+            .protect_lagging_slots(&preserved.slots, cluster.control.checkpoint);
         let superusers = stored_superusers(data_dir);
-        let is_there =
+        let superuser_exists =
             superusers.is_empty() || superusers.contains(&server.config.postgres.superuser);
         let standby = [
             ClusterState::ShutDownInRecovery,
             ClusterState::InArchiveRecovery,
         ];
-        let lines = [config.postgres.server_hba.as_slice(), &kept.access].concat();
+        let lines = [config.postgres.server_hba.as_slice(), &preserved.access].concat();
         let rules = match config.client_addresses {
             Some(false) => rules_behind_proxy(&lines),
             Some(true) | None => rules_by_address(&lines),
         };
-        let change = |name: &str, was: String, now: String| Change {
+        let change = |name: &str, was: String, now: String| AdoptedValue {
             name: name.to_owned(),
             was,
             now,
@@ -117,16 +118,16 @@ impl Plan {
             timeline: cluster.control.newest_timeline().0,
             is_primary: !cluster.standby && !standby.contains(&cluster.control.state),
             first,
-            port: kept.port,
+            port: preserved.port,
             postgres_port: config.postgres.listen.port(),
             application_port: config.listeners.proxy_read_write.port(),
-            parameters: kept
+            parameters: preserved
                 .settings
                 .changed
                 .into_iter()
                 .map(|changed| change(&changed.name, changed.was, changed.now))
                 .collect(),
-            cluster_parameters: kept.settings.cluster,
+            cluster_parameters: preserved.settings.cluster,
             rules: rules
                 .changed
                 .into_iter()
@@ -137,8 +138,8 @@ impl Plan {
                 server.config.postgres.replication_user.clone(),
             ],
             ld_preload: config.reserve.is_some(),
-            superuser: superusers.into_iter().next().filter(|_| !is_there),
-            slots: kept.slots.into_iter().map(|slot| slot.name).collect(),
+            superuser: superusers.into_iter().next().filter(|_| !superuser_exists),
+            slots: preserved.slots.into_iter().map(|slot| slot.name).collect(),
         })
     }
 }
@@ -193,13 +194,13 @@ pub(super) fn text(plan: &Plan) -> String {
         format!(
             "{}: {} becomes {}",
             changed.name,
-            shown(&changed.was),
-            shown(&changed.now)
+            display_value(&changed.was),
+            display_value(&changed.now)
         )
     }));
     section("What changes:", changes);
     let rules = plan.rules.iter();
-    let rules = rules.map(|Change { was, now, .. }| format!("{was}\n    now {now}"));
+    let rules = rules.map(|AdoptedValue { was, now, .. }| format!("{was}\n    now {now}"));
     section("Lines of pg_hba.conf that change:", rules.collect());
     let parameters = plan.cluster_parameters.iter();
     let parameters = parameters.map(|(name, value)| format!("{name} = {value}"));
@@ -216,7 +217,7 @@ pub(super) fn text(plan: &Plan) -> String {
     lines.join("\n") + "\n"
 }
 
-fn shown(value: &str) -> &str {
+fn display_value(value: &str) -> &str {
     if value.is_empty() { "(empty)" } else { value }
 }
 

@@ -13,14 +13,14 @@ use crate::postgres::LocalPostgres;
 /// sidecar left running, so without this check, merely pointing it at a data directory would kill
 /// the user's server.
 pub fn refuse_running(server: &LocalPostgres) -> anyhow::Result<()> {
-    match started_by_others(server)? {
+    match describe_foreign_server(server)? {
         Some(what) => bail!(what),
         None => Ok(()),
     }
 }
 
 /// Describes a server on the data directory that no sidecar started, and how to stop it.
-pub fn started_by_others(server: &LocalPostgres) -> anyhow::Result<Option<String>> {
+pub fn describe_foreign_server(server: &LocalPostgres) -> anyhow::Result<Option<String>> {
     let data_dir = &server.layout.data_dir;
     let Some(running) = foreign_server(data_dir)? else {
         return Ok(None);
@@ -41,13 +41,13 @@ pub(super) fn foreign_server(data_dir: &Path) -> anyhow::Result<Option<Process>>
         .into_iter()
         .filter_map(|found| Process::of(found.pid))
         .filter(is_postmaster);
-    Ok(processes.find(|process| !is_started_by_pgha(&process.words)))
+    Ok(processes.find(|process| !is_started_by_pgha(&process.args)))
 }
 
 /// The postmaster's children have a title, such as `postgres: checkpointer`, in place of the
 /// command line.
 fn is_postmaster(process: &Process) -> bool {
-    let title = process.words.first().map_or("", String::as_str);
+    let title = process.args.first().map_or("", String::as_str);
     !title.contains(": ")
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Process {
     /// The parent process, if it is still running.
     pub(super) parent: u32,
     /// The command line: binary and arguments.
-    pub(super) words: Vec<String>,
+    pub(super) args: Vec<String>,
     /// The systemd service that the process runs in, if any.
     pub(super) unit: Option<String>,
 }
@@ -90,7 +90,7 @@ impl Process {
     }
 
     /// Reads an environment variable of the process. Only root and the process's owner can.
-    pub(super) fn variable(&self, name: &str) -> Option<String> {
+    pub(super) fn env_var(&self, name: &str) -> Option<String> {
         let all = fs::read(format!("/proc/{}/environ", self.pid)).ok()?;
         let all = String::from_utf8_lossy(&all).into_owned();
         let mut set = all.split('\0').filter_map(|line| line.split_once('='));
@@ -100,16 +100,16 @@ impl Process {
     /// Reads a process from `/proc`. Returns `None` if it has exited or is a kernel thread.
     pub(super) fn of(pid: u32) -> Option<Self> {
         let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let words = line.split(|byte| *byte == 0);
-        let words: Vec<String> = words
-            .map(|word| String::from_utf8_lossy(word).into_owned())
+        let args = line.split(|byte| *byte == 0);
+        let args: Vec<String> = args
+            .map(|arg| String::from_utf8_lossy(arg).into_owned())
             .collect();
         let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-        let is_called = words.first().is_some_and(|program| !program.is_empty());
-        is_called.then(|| Self {
+        let has_command_line = args.first().is_some_and(|program| !program.is_empty());
+        has_command_line.then(|| Self {
             pid,
             parent: parent_of(pid).unwrap_or_default(),
-            words,
+            args,
             unit: unit_of(&groups),
         })
     }
@@ -136,17 +136,17 @@ fn unit_of(groups: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn process(words: &[&str], unit: Option<&str>) -> Process {
+    fn process(args: &[&str], unit: Option<&str>) -> Process {
         Process {
             pid: 7,
             parent: 1,
-            words: words.iter().map(|word| (*word).to_owned()).collect(),
+            args: args.iter().map(|arg| (*arg).to_owned()).collect(),
             unit: unit.map(str::to_owned),
         }
     }
 
     #[test]
-    fn children_of_the_postmaster_are_no_servers() {
+    fn postmaster_children_are_not_servers() {
         for (title, is) in [
             ("/usr/bin/postgres", true),
             ("postgres: checkpointer ", false),
@@ -157,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn the_command_is_that_of_what_started_it() {
+    fn stop_command_matches_how_the_server_was_started() {
         let command = |unit| {
             let running = process(&["postgres"], unit);
             stop_command(&running, Path::new("/bin/pg_ctl"), Path::new("/data"))
         };
-        let by_hand = "/bin/pg_ctl -D /data -m fast stop";
-        assert_eq!(command(None), by_hand);
-        assert_eq!(command(Some("ssh.service")), by_hand);
+        let manual = "/bin/pg_ctl -D /data -m fast stop";
+        assert_eq!(command(None), manual);
+        assert_eq!(command(Some("ssh.service")), manual);
         let service = command(Some("postgresql@15-main.service"));
         assert_eq!(service, "systemctl stop postgresql@15-main");
     }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use pgha_core::report::Finding;
 
-use super::managers::{MANAGERS, disable, names_another, read};
+use super::managers::{MANAGERS, disable_command, is_for_other_data_dir, read};
 
 /// Parent of the `.wants` directories, which hold symlinks to enabled systemd units.
-const WANTED_IN: &str = "etc/systemd/system";
+const WANTS_DIR: &str = "etc/systemd/system";
 /// Directories of the unit files themselves, in case a symlink is dangling.
-const UNITS_IN: [&str; 3] = [
+const UNIT_DIRS: [&str; 3] = [
     "etc/systemd/system",
     "usr/lib/systemd/system",
     "lib/systemd/system",
@@ -21,12 +21,12 @@ const DEBIAN: &str = "etc/postgresql";
 /// Debian's script for repmgrd reads here whether and for which server to start it.
 const REPMGRD: &str = "etc/default/repmgrd";
 /// Init scripts of the default runlevel. Links beginning with S are started.
-const SCRIPTS: &str = "etc/rc3.d";
+const INIT_SCRIPTS_DIR: &str = "etc/rc3.d";
 
 /// Services that would start another manager or PostgreSQL on this data directory. `root` is `/`
 /// outside tests.
 pub(super) fn enabled(root: &Path, data_dir: &Path) -> Vec<Finding> {
-    let wanted = list(&root.join(WANTED_IN)).into_iter();
+    let wanted = list(&root.join(WANTS_DIR)).into_iter();
     let wanted = wanted.filter(|path| path.extension().is_some_and(|kind| kind == "wants"));
     let units = wanted.flat_map(|directory| list(&directory));
     let mut found: Vec<Finding> = units
@@ -47,7 +47,7 @@ fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Finding> {
     // A unit instance uses its template's file.
     let template = name.split_once('@').map(|(of, _)| format!("{of}@.service"));
     let files = [Some(unit.to_owned()), template].into_iter().flatten();
-    let files = files.flat_map(|file| UNITS_IN.map(|directory| root.join(directory).join(&file)));
+    let files = files.flat_map(|file| UNIT_DIRS.map(|directory| root.join(directory).join(&file)));
     let text = files.chain([link.to_owned()]).find_map(read);
     let text = text.unwrap_or_default();
     // Debian's package of Patroni enables a service that starts only once there is a configuration.
@@ -61,19 +61,19 @@ fn service(root: &Path, link: &Path, data_dir: &Path) -> Option<Finding> {
         .split([' ', '=', '\n'])
         .filter(|word| word.starts_with('/'));
     let configs = configs.filter_map(|path| read(root.join(path.trim_start_matches('/'))));
-    let told = configs.fold(text.clone(), |all, more| all + "\n" + &more);
-    let concerns = match is_manager {
-        true => !names_another(&told, data_dir),
+    let config_text = configs.fold(text.clone(), |all, more| all + "\n" + &more);
+    let is_obstacle = match is_manager {
+        true => !is_for_other_data_dir(&config_text, data_dir),
         // Debian's own `postgresql.service` names no data directory: see `debian`.
         false => {
             name.starts_with("postgresql")
                 && text.contains("PGDATA=")
-                && !names_another(&text, data_dir)
+                && !is_for_other_data_dir(&text, data_dir)
         }
     };
-    concerns.then(|| Finding {
+    is_obstacle.then(|| Finding {
         text: format!("the service {name} is enabled"),
-        hint: disable(unit),
+        hint: disable_command(unit),
     })
 }
 
@@ -83,7 +83,7 @@ fn debian(root: &Path, data_dir: &Path) -> Option<Finding> {
     let mut clusters = clusters.flat_map(|version| list(&version));
     let cluster = clusters.find(|cluster| {
         let text = read(cluster.join("postgresql.conf")).unwrap_or_default();
-        text.contains("data_directory") && !names_another(&text, data_dir)
+        text.contains("data_directory") && !is_for_other_data_dir(&text, data_dir)
     })?;
     let start = cluster.join("start.conf");
     let text = read(start.clone())?;
@@ -106,13 +106,13 @@ fn repmgrd(root: &Path, data_dir: &Path) -> Option<Finding> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name.starts_with('S') && name.ends_with("repmgrd")
     };
-    let is_started = list(&root.join(SCRIPTS)).iter().any(is_link);
+    let is_started = list(&root.join(INIT_SCRIPTS_DIR)).iter().any(is_link);
     let is_enabled = value("REPMGRD_ENABLED").is_some_and(|value| value == "yes");
     let config = value("REPMGRD_CONF").unwrap_or_default();
     let config = read(root.join(config.trim_start_matches('/'))).unwrap_or_default();
-    (is_started && is_enabled && !names_another(&config, data_dir)).then(|| Finding {
+    (is_started && is_enabled && !is_for_other_data_dir(&config, data_dir)).then(|| Finding {
         text: "the service repmgrd is enabled".to_owned(),
-        hint: disable("repmgrd"),
+        hint: disable_command("repmgrd"),
     })
 }
 
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_starts_postgresql_at_boot_is_named_with_the_command_that_prevents_it() {
+    fn boot_services_are_listed_with_their_disable_command() {
         let root = tempfile::tempdir().expect("a directory");
         let file = |path: &str, text: &str| {
             let path = root.path().join(path);

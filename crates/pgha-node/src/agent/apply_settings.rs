@@ -16,20 +16,20 @@ use tokio::runtime::Handle;
 use super::{Agent, Event};
 use crate::context::Context;
 use crate::formation::join;
-use crate::postgres::{CLIENTS_FIRST, idle_lines, opened_here};
+use crate::postgres::{CLIENTS_FIRST_DELAY, ineffective_lines, opened_timeline};
 
 /// Delay before retrying after a PostgreSQL or disk error.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Agent {
     pub(super) fn apply_settings(&mut self, view: &StateView) {
         self.apply_opening(&view.state);
         let applied = view.applied_index();
-        let again = self.seen.members == 0 || self.seen.parameters == 0;
-        if !view.state.is_created() || (self.seen.applied == applied && !again) {
+        let must_reapply = self.handled.members == 0 || self.handled.parameters == 0;
+        if !view.state.is_created() || (self.handled.applied == applied && !must_reapply) {
             return;
         }
-        self.seen.applied = applied;
+        self.handled.applied = applied;
         let state = &view.state;
         let by_address = state.settings.client_addresses;
         let access = (
@@ -40,13 +40,13 @@ impl Agent {
             state.level,
         );
         let members = hash(&format!("{access:?}"));
-        if self.seen.members != members {
-            self.seen.members = members;
-            self.joined.peers.follow_members(&view.state);
+        if self.handled.members != members {
+            self.handled.members = members;
+            self.joined.peers.watch_members(&view.state);
             self.write_access(&view.state);
             let (config, state) = (Arc::clone(&self.context.node.config), view.state.clone());
             tokio::task::spawn_blocking(move || {
-                join::note(&config.data_dir, &config.name, &state);
+                join::save_members(&config.data_dir, &config.name, &state);
             });
             self.reroute_guard(view);
         }
@@ -55,9 +55,9 @@ impl Agent {
         // The role may change while the settings do not.
         let scoped = view.state.scoped_parameters(self.own_name());
         let parameters = hash(&format!("{:?} {delay:?} {scoped:?}", view.state.settings));
-        if self.seen.parameters != parameters {
-            self.seen.parameters = parameters;
-            self.forget_left_out(&view.state);
+        if self.handled.parameters != parameters {
+            self.handled.parameters = parameters;
+            self.prune_left_out(&view.state);
             let lease = view.state.settings.lease();
             if let Some(record) = view.state.primary() {
                 self.lease.set_timing(record.epoch, lease);
@@ -66,7 +66,7 @@ impl Agent {
                 guard.board().set_lease(lease.lease());
             }
             if let Some(prober) = &self.prober {
-                prober.renews_every(lease.renew_interval());
+                prober.set_renew_interval(lease.renew_interval());
             }
             self.apply_parameters(&view.state);
         }
@@ -76,18 +76,18 @@ impl Agent {
     /// opening is applied only after the held clients have logged in. Closing is applied at once,
     /// as only a delay there could make PostgreSQL give a wrong answer.
     fn apply_opening(&mut self, state: &ClusterState) {
-        let opened = opened_here(state, self.own_name());
-        if self.seen.opened != opened {
-            if self.seen.opened.is_some() {
-                self.seen.parameters = 0;
+        let opened = opened_timeline(state, self.own_name());
+        if self.handled.opened != opened {
+            if self.handled.opened.is_some() {
+                self.handled.parameters = 0;
             }
-            self.seen.opened = opened;
-            self.seen.owes_opening = opened.is_some();
+            self.handled.opened = opened;
+            self.handled.opening_reload_pending = opened.is_some();
         }
-        if self.seen.owes_opening && self.local.gate_open.is_some() {
-            self.seen.owes_opening = false;
-            self.beside(async {
-                tokio::time::sleep(CLIENTS_FIRST).await;
+        if self.handled.opening_reload_pending && self.local.gate_open.is_some() {
+            self.handled.opening_reload_pending = false;
+            self.spawn_task(async {
+                tokio::time::sleep(CLIENTS_FIRST_DELAY).await;
                 Event::ApplyParameters
             });
         }
@@ -95,29 +95,31 @@ impl Agent {
 
     /// Stops leaving out cluster parameters whose value has changed. This member's own parameters
     /// are unaffected.
-    fn forget_left_out(&mut self, state: &ClusterState) {
+    fn prune_left_out(&mut self, state: &ClusterState) {
         let name = self.me.name.clone();
-        let stands = |parameter: &String, left_out: &RejectedParameter| {
+        let is_unchanged = |parameter: &String, left_out: &RejectedParameter| {
             let given = state.parameter_of(&name, parameter);
             given.is_some_and(|(_, value)| value == left_out.value)
         };
-        self.local.left_out.retain(|name, one| stands(name, one));
+        self.local
+            .left_out
+            .retain(|name, one| is_unchanged(name, one));
         let own = &self.local.own_parameters;
         self.left_out
-            .retain(|name, one| own.contains_key(name) || stands(name, one));
+            .retain(|name, one| own.contains_key(name) || is_unchanged(name, one));
     }
 
     /// Retries the left-out parameters: an operator may have provided the file or memory that
     /// PostgreSQL lacked.
-    pub(super) fn try_left_out(&self) {
+    pub(super) fn retry_left_out(&self) {
         let Some(worker) = self.worker.clone().filter(|_| !self.left_out.is_empty()) else {
             return;
         };
         let (events, reloading) = (self.events(), Arc::clone(&self.reloading));
         tokio::spawn(async move {
-            let starts = worker.exclusive().await.takes_left_out().await;
+            let starts = worker.exclusive().await.retry_left_out().await;
             let _ = events.send(match starts {
-                true => Event::StartsWithAll,
+                true => Event::LeftOutUsable,
                 false => Event::ApplyParameters,
             });
             drop(reloading);
@@ -131,10 +133,10 @@ impl Agent {
         let (context, events, state) = (Arc::clone(&self.context), self.events(), state.clone());
         let (reloading, runtime) = (Arc::clone(&self.reloading), Handle::current());
         // Write outside the loop: the lease is not renewed while the loop waits for a slow disk.
-        worker.write_in_turn(move |server| {
-            let troubles = &context.node.troubles;
-            troubles.note("rules for logins", idle_lines(&state));
-            troubles.note("postgres.hba", server.refused_own(&state));
+        worker.queue_access_write(move |server| {
+            let findings = &context.node.findings;
+            findings.set("rules for logins", ineffective_lines(&state));
+            findings.set("postgres.hba", server.local_hba_finding(&state));
             warn_of_samehost(&context, &state);
             match server.write_access(&state) {
                 // The reload reads the access rules as well.
@@ -143,7 +145,7 @@ impl Agent {
                 Err(error) => {
                     tracing::error!(%error, "pg_hba.conf cannot be written");
                     runtime.spawn(async move {
-                        tokio::time::sleep(AGAIN).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                         let _ = events.send(Event::WriteAccess);
                     });
                 }
@@ -162,10 +164,10 @@ impl Agent {
         let (events, context) = (self.events.0.clone(), Arc::clone(&self.context));
         let reloading = running.then(|| Arc::clone(&self.reloading));
         tokio::spawn(async move {
-            worker.access_written().await;
+            worker.wait_for_access_writes().await;
             let mut exclusive = worker.exclusive().await;
-            let idle = exclusive.set_parameters(&state).await;
-            context.node.troubles.note("settings", idle);
+            let ineffective = exclusive.set_parameters(&state).await;
+            context.node.findings.set("settings", ineffective);
             if !running {
                 return;
             }
@@ -187,7 +189,7 @@ impl Agent {
                     } else {
                         tracing::warn!(%error, "PostgreSQL has not reloaded its settings and access rules");
                     }
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     let _ = events.send(Event::ApplyParameters);
                 }
             }
@@ -203,11 +205,11 @@ fn warn_of_samehost(context: &Context, state: &ClusterState) {
     let config = &context.node.config;
     let is_implicit = state.settings.client_addresses && config.client_addresses != Some(true);
     let is_affected = |line: &&str| {
-        let place = HbaLine::parse(line)
+        let address = HbaLine::parse(line)
             .ok()
             .flatten()
             .map(|rule| rule.address_and_mask());
-        matches!(place.as_deref(), Some("samehost" | "samenet"))
+        matches!(address.as_deref(), Some("samehost" | "samenet"))
     };
     let own = config.postgres.hba.iter().map(String::as_str);
     let shared = state.settings.lines_of(HBA_PREFIX).map(|(_, line)| line);
@@ -221,11 +223,11 @@ fn warn_of_samehost(context: &Context, state: &ClusterState) {
             .to_owned(),
     });
     if let Some(new) = &warning
-        && context.node.troubles.warnings().get(NAME) != Some(new)
+        && context.node.findings.warnings().get(NAME) != Some(new)
     {
         tracing::warn!(way_out = new.hint, "{}", new.text);
     }
-    context.node.troubles.warn(NAME, warning);
+    context.node.findings.warn(NAME, warning);
 }
 
 fn hash(text: &str) -> u64 {

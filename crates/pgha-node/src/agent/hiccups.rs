@@ -9,18 +9,18 @@ use super::Agent;
 use crate::context::wall_clock;
 
 /// How many hiccups to keep. Every report includes them.
-const KEPT: usize = 16;
+const MAX_RECENT: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Hiccups {
-    seen: LeaseView,
+    last_lease: LeaseView,
     pub(super) recent: Vec<Hiccup>,
 }
 
 impl Agent {
     pub(super) fn record_hiccup(&mut self, timing: LeaseTiming) {
         let lease = self.local.lease;
-        let before = std::mem::replace(&mut self.hiccups.seen, lease);
+        let before = std::mem::replace(&mut self.hiccups.last_lease, lease);
         // A primary that hangs stops renewing on purpose.
         let length = lease.hiccup_since(&before, timing, clock::now());
         let Some(length) = length.filter(|_| !self.local.hung) else {
@@ -31,7 +31,7 @@ impl Agent {
         tracing::warn!(epoch, ms, "the primary was out of contact with a quorum");
         self.context.holder.gap_times.observe(length.as_secs_f64());
         let recent = &mut self.hiccups.recent;
-        if recent.len() == KEPT {
+        if recent.len() == MAX_RECENT {
             recent.remove(0);
         }
         let at = wall_clock();

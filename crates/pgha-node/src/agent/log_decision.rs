@@ -10,13 +10,13 @@ use super::Agent;
 
 impl Agent {
     /// Logs what changed, once.
-    pub(super) fn say(&mut self, decision: &Decision) {
+    pub(super) fn log_decision(&mut self, decision: &Decision) {
         let why = &decision.why;
-        let told = |why: &Rationale| {
+        let summary = |why: &Rationale| {
             let cluster = why.cluster.as_ref().map(|(reason, _)| *reason);
             (why.role, why.state, why.reason, cluster)
         };
-        if self.seen.why.as_ref().map(told) == Some(told(why)) {
+        if self.handled.why.as_ref().map(summary) == Some(summary(why)) {
             return;
         }
         let reason = field(why.reason.map(Reason::sentence));
@@ -35,7 +35,7 @@ impl Agent {
             Level::WARN => say!(warn),
             _ => say!(info),
         }
-        self.seen.why = Some(why.clone());
+        self.handled.why = Some(why.clone());
     }
 }
 
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_tell_of_trouble_and_of_a_cluster_without_a_primary() {
+    fn warns_about_problems_and_a_missing_primary() {
         let stopped = MemberState::Stopped;
         assert_eq!(level(&why(MemberState::Failed, None, None)), Level::ERROR);
         for reason in Reason::ALL {

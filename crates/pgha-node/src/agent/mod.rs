@@ -32,14 +32,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::{Binaries, Context, Event, Joined, Published};
-use crate::lag::Past;
+use crate::lag::WalEndHistory;
 use crate::lease::HolderHandle;
-use crate::postgres::{CatchUp, DiskMonitor, Ended, Prober, SourceWatch, Worker};
-use execute::{Order, RunningJob, Secrets};
-use routes::Shares;
+use crate::postgres::{CatchUp, DiskMonitor, PrimaryRun, Prober, SourceWatch, Worker};
+use execute::{EpochSecrets, ReplicationTask, RunningJob};
+use routes::ReadWeights;
 
 /// How long shutdown waits for releases that are still being sent.
-const RELEASE_MAX: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a member's decision loop and executes its actions.
 pub struct Agent {
@@ -57,12 +57,12 @@ pub struct Agent {
     local: Local,
     noticed: PhaseTracker,
     hiccups: hiccups::Hiccups,
-    seen: Handled,
+    handled: Handled,
     guard: Option<Arc<GuardHandle>>,
     /// Number of the current guard. Events with another number come from an earlier guard.
     guard_number: u64,
     /// When to check the guard again.
-    guard_look: Mono,
+    next_guard_check: Mono,
     prober: Option<Prober>,
     /// None on a witness.
     disks: Option<DiskMonitor>,
@@ -73,8 +73,8 @@ pub struct Agent {
     /// Cancelled when PostgreSQL starts again, because each run has its own list of synchronous
     /// standbys.
     synchronizing: CancellationToken,
-    secrets: Secrets,
-    busy: Busy,
+    secrets: EpochSecrets,
+    in_flight: InFlight,
     restart_pending: BTreeMap<String, PendingValue>,
     binaries: Binaries,
     profile: Option<u64>,
@@ -93,30 +93,30 @@ pub struct Agent {
     /// The message with which PostgreSQL last refused to answer the prober.
     refusal: Option<String>,
     /// Whether the on-disk rewind marker still has to be removed.
-    noted_rewind: Arc<AtomicBool>,
+    has_rewind_marker: Arc<AtomicBool>,
     releases: Vec<JoinHandle<bool>>,
     /// An error that forces this process to exit.
-    broken: Option<anyhow::Error>,
+    fatal_error: Option<anyhow::Error>,
     /// The last run as primary, kept until its data is replaced.
-    ended: Option<Ended>,
+    last_primary_run: Option<PrimaryRun>,
     /// This process has run PostgreSQL in the data directory.
-    ran: bool,
+    has_run_postgres: bool,
     /// Recent WAL end positions of the primary.
-    past: Past,
-    shares: Shares,
+    wal_history: WalEndHistory,
+    read_weights: ReadWeights,
     readers: Readers,
     /// When to inspect unusable data again.
-    data_look: Mono,
+    next_data_check: Mono,
     /// The number of maintenance operations accepted.
-    orders: u64,
+    operations_accepted: u64,
     /// Polls the source that a standby cluster follows.
     source: Option<SourceWatch>,
     /// Provides new data from somewhere other than the given primary.
-    spares: Option<Spares>,
+    restore_source: Option<RestoreSource>,
     catch_up: Option<CatchUp>,
 }
 
-type Spares = Box<dyn Fn(&MemberName) -> Option<RestoredCopy> + Send>;
+type RestoreSource = Box<dyn Fn(&MemberName) -> Option<RestoredCopy> + Send>;
 
 /// What the loop has dealt with so far.
 #[derive(Default)]
@@ -128,25 +128,25 @@ struct Handled {
     /// The timeline on which this member has opened, and whether the resulting reload is still to
     /// be requested.
     opened: Option<TimelineId>,
-    owes_opening: bool,
+    opening_reload_pending: bool,
     why: Option<Rationale>,
     /// The last error from reconciling user-declared slots.
-    declared: Option<SlotError>,
+    declared_slots_error: Option<SlotError>,
     /// Why copies of logical slots could not be compared with the primary's.
-    copies: Option<String>,
+    slot_copies_error: Option<String>,
 }
 
 /// Actions in progress, tracked so that repeating one has no effect.
 #[derive(Default)]
-struct Busy {
+struct InFlight {
     proposing: bool,
-    orders: BTreeSet<Order>,
+    replication_tasks: BTreeSet<ReplicationTask>,
     /// The epoch for which the replication role is being created, and whether the first attempt has
     /// finished.
     roles: Option<(Epoch, bool)>,
     assuming: Option<Epoch>,
-    guard: bool,
-    hurried: bool,
+    killing_guard: bool,
+    forced_shutdown: bool,
     /// The guard has reported processes that outlive SIGKILL.
     stuck: bool,
     adopting: Option<Epoch>,
@@ -158,16 +158,16 @@ struct Busy {
 impl Agent {
     /// Sets the preferred sources for new data, and for WAL that no member has any more, to take
     /// load off the primary.
-    pub fn spares_the_primary(
+    pub fn set_restore_sources(
         &mut self,
-        copies: impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static,
+        restore: impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static,
         catch_up: CatchUp,
     ) {
-        self.spares = Some(Box::new(copies));
+        self.restore_source = Some(Box::new(restore));
         self.catch_up = Some(catch_up);
     }
 
-    /// Creates an agent for a node with no PostgreSQL processes. Use [`Self::go_on_with`] to add a
+    /// Creates an agent for a node with no PostgreSQL processes. Use [`Self::adopt_running_standby`] to add a
     /// standby that is still running.
     pub fn new(
         context: Arc<Context>,
@@ -212,17 +212,17 @@ impl Agent {
             local,
             noticed: PhaseTracker::default(),
             hiccups: hiccups::Hiccups::default(),
-            seen: Handled::default(),
+            handled: Handled::default(),
             guard: None,
             guard_number: 0,
-            guard_look: Mono::NEVER,
+            next_guard_check: Mono::NEVER,
             prober: None,
             disks,
             job: None,
             following: CancellationToken::new(),
             synchronizing: CancellationToken::new(),
-            secrets: Secrets::default(),
-            busy: Busy::default(),
+            secrets: EpochSecrets::default(),
+            in_flight: InFlight::default(),
             restart_pending: BTreeMap::new(),
             binaries: Binaries::default(),
             profile: None,
@@ -232,18 +232,18 @@ impl Agent {
             left_out: BTreeMap::new(),
             altered: BTreeMap::new(),
             refusal: None,
-            noted_rewind: Arc::default(),
+            has_rewind_marker: Arc::default(),
             releases: Vec::new(),
-            broken: None,
-            ended: None,
-            ran: false,
+            fatal_error: None,
+            last_primary_run: None,
+            has_run_postgres: false,
             readers: Readers::default(),
-            past: Past::default(),
-            shares: Shares::default(),
-            data_look: Mono::ZERO,
-            orders: 0,
+            wal_history: WalEndHistory::default(),
+            read_weights: ReadWeights::default(),
+            next_data_check: Mono::ZERO,
+            operations_accepted: 0,
             source: None,
-            spares: None,
+            restore_source: None,
             catch_up: None,
             context,
             joined,
@@ -256,7 +256,7 @@ impl Agent {
     }
 
     /// Runs `work` in the background and delivers its result to the loop as an event.
-    fn beside(&self, work: impl Future<Output = Event> + Send + 'static) {
+    fn spawn_task(&self, work: impl Future<Output = Event> + Send + 'static) {
         let events = self.events();
         tokio::spawn(async move {
             let _ = events.send(work.await);
@@ -270,25 +270,25 @@ impl Agent {
             let now = clock::now();
             self.context
                 .holder
-                .agent_stamp
+                .agent_heartbeat
                 .store(now.as_nanos(), Ordering::Release);
             while let Ok(event) = self.events.1.try_recv() {
-                self.take(event);
+                self.handle_event(event);
             }
-            if let Some(error) = self.broken.take() {
+            if let Some(error) = self.fatal_error.take() {
                 return Err(error);
             }
             self.inspect_unusable(now);
             let decision = self.decide();
-            self.watch_standbys();
-            self.say(&decision);
+            self.update_probe_interval();
+            self.log_decision(&decision);
             for action in &decision.actions {
                 tracing::trace!(?action, "ordered");
                 self.execute(action);
             }
             if self.is_done() {
                 let sent = futures_util::future::join_all(self.releases.drain(..));
-                let _ = tokio::time::timeout(RELEASE_MAX, sent).await;
+                let _ = tokio::time::timeout(RELEASE_TIMEOUT, sent).await;
                 if let Some(guard) = &self.guard {
                     let _ = guard.send(&pgha_guard::GuardCommand::Quit);
                 }
@@ -296,7 +296,8 @@ impl Agent {
                     .send_modify(|published| Arc::make_mut(published).done = true);
                 return Ok(());
             }
-            self.sleep(decision.wake_at.min(self.guard_look)).await;
+            self.sleep(decision.wake_at.min(self.next_guard_check))
+                .await;
         }
     }
 
@@ -307,7 +308,7 @@ impl Agent {
         let state = self.state.borrow_and_update().clone();
         self.observe(&state);
         let raft = self.raft_view(&role);
-        let peers = self.joined.peers.heard();
+        let peers = self.joined.peers.reports();
         self.measure_latency(&peers);
         let fresh = observe::fresh();
         let input = pgha_core::decide::Input {
@@ -321,17 +322,17 @@ impl Agent {
             fresh: &fresh,
         };
         let mut decision = decide(&input);
-        self.name_directory(&mut decision.why);
+        self.add_data_dir_to_detail(&mut decision.why);
         let report = pgha_core::decide::report(&input, &decision.why);
         let arrives = pgha_core::decide::replay_progress(&input);
-        self.welcome_readers(report.as_ref(), arrives);
+        self.update_read_deadline(report.as_ref(), arrives);
         self.publish(report, &decision, &state, &peers);
         decision
     }
 
     /// Adds the data directory's path, which `pgha_core` does not know, if an operator has to
     /// inspect the data.
-    fn name_directory(&self, why: &mut Rationale) {
+    fn add_data_dir_to_detail(&self, why: &mut Rationale) {
         use pgha_core::Reason::{DataForeign, DataUnreadable, MajorVersionDiffers};
         let (Some(worker), Some(DataForeign | DataUnreadable | MajorVersionDiffers)) =
             (&self.worker, why.reason)
@@ -345,13 +346,13 @@ impl Agent {
     }
 
     async fn sleep(&mut self, until: Mono) {
-        let rest = until.since(clock::now()).max(Duration::from_micros(500));
+        let remaining = until.since(clock::now()).max(Duration::from_micros(500));
         tokio::select! {
             () = self.context.node.wake.woken() => {}
             Ok(()) = self.state.changed() => {}
             Ok(()) = self.role.changed() => {}
-            Some(event) = self.events.1.recv() => self.take(event),
-            () = tokio::time::sleep(rest) => {}
+            Some(event) = self.events.1.recv() => self.handle_event(event),
+            () = tokio::time::sleep(remaining) => {}
             changed = self.shutdown.changed() => {
                 if changed.is_err() {
                     std::future::pending::<()>().await;

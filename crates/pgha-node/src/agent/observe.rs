@@ -21,10 +21,10 @@ use crate::context::wall_clock;
 use crate::postgres::SourceWatch;
 
 /// How long the guard may take to report a start after receiving the command.
-const STARTED_MAX: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the guard may take after a kill command to report that no process is left, or that some
 /// survive SIGKILL.
-const KILLED_MAX: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Agent {
     pub(super) fn observe(&mut self, state: &StateView) {
@@ -41,14 +41,14 @@ impl Agent {
         }
         if let Some(server) = &self.context.node.server {
             local.integrity.collation_mismatch = !server.differing_collations().is_empty();
-            local.integrity.collation_accepted = server.is_sorting_accepted();
+            local.integrity.collation_accepted = server.is_collation_mismatch_accepted();
             self.context
                 .node
-                .troubles
+                .findings
                 .warn_unchecked("collation", server.collations_unchecked());
         }
         local.readiness = match self.left_out.is_empty() {
-            true => self.context.node.troubles.readiness(),
+            true => self.context.node.findings.readiness(),
             false => Readiness::Differs,
         };
         local.adopted = self.joined.grants.adopted();
@@ -58,16 +58,18 @@ impl Agent {
             self.context.holder.open_epoch.store(0, Ordering::Release);
         }
         local.grant = self.joined.grants.view(state.state.granted_epoch(), timing);
-        let unconfirmed = self.unconfirmed().saturating_sub(self.busy.unconfirmed);
+        let unconfirmed = self
+            .unconfirmed()
+            .saturating_sub(self.in_flight.unconfirmed);
         self.local.synchronous.unconfirmed = unconfirmed;
         self.record_hiccup(timing);
-        self.look_at_guard();
+        self.check_guard();
     }
 
     pub(super) fn measure_latency(&mut self, peers: &BTreeMap<MemberName, ReceivedReport>) {
         let (now, published) = (clock::now(), Arc::clone(&self.publish.borrow()));
-        let living = peers.values().filter(|heard| heard.is_alive(now));
-        let reports = living.map(|heard| &heard.report).chain(&published.report);
+        let alive = peers.values().filter(|peer| peer.is_alive(now));
+        let reports = alive.map(|peer| &peer.report).chain(&published.report);
         self.local.latency = latency(reports.map(|report| &report.facts));
     }
 
@@ -78,68 +80,70 @@ impl Agent {
 
     /// Kills a stalled guard together with PostgreSQL, because such a guard could not fence
     /// PostgreSQL at the deadline.
-    pub(super) fn look_at_guard(&mut self) {
-        self.guard_look = Mono::NEVER;
-        self.look_at_start();
-        self.look_at_kill();
+    pub(super) fn check_guard(&mut self) {
+        self.next_guard_check = Mono::NEVER;
+        self.check_start_timeout();
+        self.check_kill_timeout();
         // Also check the guard while it is assuming a promoted tree: the epoch cannot open without
         // its answer.
         let under_deadline =
-            matches!(self.local.tree, Tree::Primary { .. }) || self.busy.assuming.is_some();
+            matches!(self.local.tree, Tree::Primary { .. }) || self.in_flight.assuming.is_some();
         let guard = self.guard.as_ref().filter(|_| under_deadline);
         match guard.map(|guard| guard.health(clock::now())) {
             None | Some(Health::Alive) => {}
             // Without a deadline, a guard starved of CPU on a busy host is harmless.
-            Some(Health::Stalled { .. }) if self.joined.grants.has_no_end() => {}
-            Some(Health::Suspect { check_at }) => self.guard_look = self.guard_look.min(check_at),
+            Some(Health::Stalled { .. }) if self.joined.grants.is_unbounded() => {}
+            Some(Health::Suspect { check_at }) => {
+                self.next_guard_check = self.next_guard_check.min(check_at)
+            }
             Some(Health::Stalled { silent }) => {
-                if !self.busy.guard {
+                if !self.in_flight.killing_guard {
                     let silent_ms = silent.as_millis();
                     tracing::error!(
                         silent_ms,
                         "the guard does not run: it is killed, and PostgreSQL with it"
                     );
                 }
-                self.bury_guard();
+                self.kill_guard();
             }
         }
     }
 
     /// Kills a guard that does not report a start in time. It might start PostgreSQL later, which a
     /// stop command would not prevent.
-    fn look_at_start(&mut self) {
+    fn check_start_timeout(&mut self) {
         if let Tree::Standby { since, .. } | Tree::Primary { since, .. } = self.local.tree
             && self.local.starting
         {
-            let late = format!("the guard has not answered to a start within {STARTED_MAX:?}");
+            let late = format!("the guard has not answered to a start within {START_TIMEOUT:?}");
             let health = &self.local.health;
-            let until = health.wait_start(since) + health.with_flushes(STARTED_MAX);
+            let until = health.wait_start(since) + health.with_flushes(START_TIMEOUT);
             self.expect_guard_by(until, &late);
         }
     }
 
     /// Kills a guard that does not execute a kill command in time. A standby's guard has no
     /// deadline, so this is the only sign that it has stalled.
-    fn look_at_kill(&mut self) {
+    fn check_kill_timeout(&mut self) {
         if let Some((StopMode::Kill, since)) = self.local.stopping
-            && !self.busy.stuck
+            && !self.in_flight.stuck
         {
             let late = format!(
-                "the guard has not killed PostgreSQL within {KILLED_MAX:?}, and says nothing"
+                "the guard has not killed PostgreSQL within {KILL_TIMEOUT:?}, and says nothing"
             );
-            self.expect_guard_by(since + KILLED_MAX, &late);
+            self.expect_guard_by(since + KILL_TIMEOUT, &late);
         }
     }
 
     fn expect_guard_by(&mut self, until: Mono, late: &str) {
         if clock::now() < until {
-            self.guard_look = self.guard_look.min(until);
+            self.next_guard_check = self.next_guard_check.min(until);
             return;
         }
-        if !self.busy.guard {
+        if !self.in_flight.killing_guard {
             tracing::error!("{late}: it is killed");
         }
-        self.bury_guard();
+        self.kill_guard();
     }
 
     fn notice_changes(&mut self, view: &StateView) {
@@ -151,7 +155,7 @@ impl Agent {
         }
         let begins = self.noticed.update(&view.state, clock::now());
         if let (true, Phase::Primary(record)) = (begins, &view.state.phase) {
-            self.joined.grants.know_epoch(record.epoch);
+            self.joined.grants.observe_epoch(record.epoch);
         }
     }
 
@@ -163,7 +167,7 @@ impl Agent {
             caught_up: role.is_caught_up(),
             applied_voters: &role.committed_voters,
             effective_voters: &role.effective_voters,
-            transfer_tried: self.seen.transfer_tried,
+            transfer_tried: self.handled.transfer_tried,
         };
         RaftView::new(facts, |id| Some(role.members.get(&id)?.name.clone()))
     }
@@ -174,13 +178,13 @@ impl Agent {
             return;
         }
         if let Some(before) = self.source.take() {
-            before.end();
+            before.stop_and_drop_slot();
         }
         self.local.clear_source();
         self.source = wanted.map(|source| {
             let slot = source.slot(&state.cluster, &self.me.name);
             let events = self.events();
-            let hears = move |index, answer| events.send(Event::Source(index, answer)).is_ok();
+            let on_reply = move |index, answer| events.send(Event::Source(index, answer)).is_ok();
             let joined = Arc::clone(&self.joined);
             let relayed = move || {
                 let report = joined.published.borrow().report.clone()?;
@@ -190,16 +194,20 @@ impl Agent {
                     .received
                     .filter(|_| is_relayed && report.state == MemberState::Streaming)
             };
-            SourceWatch::begin(source.clone(), slot, relayed, hears)
+            SourceWatch::start(source.clone(), slot, relayed, on_reply)
         });
     }
 
-    pub(super) fn take_source(&mut self, index: u64, answer: Result<ObservedSource, String>) {
-        let is_present = self
+    pub(super) fn handle_source_reply(
+        &mut self,
+        index: u64,
+        answer: Result<ObservedSource, String>,
+    ) {
+        let is_current = self
             .source
             .as_ref()
             .is_some_and(|watch| watch.index() == index);
-        if !is_present {
+        if !is_current {
             return;
         }
         let before = self.local.source_error.clone();

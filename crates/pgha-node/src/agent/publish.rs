@@ -9,17 +9,17 @@ use pgha_core::{MemberName, Reason};
 use pgha_raft::StateView;
 
 use super::{Agent, Published};
-use crate::findings::PAUSED;
+use crate::findings::REPLAY_PAUSED;
 
 impl Agent {
     /// The message with which the running PostgreSQL refuses to answer.
-    pub(super) fn refused(&self) -> Option<String> {
+    pub(super) fn refusal_detail(&self) -> Option<String> {
         let runs = matches!(self.local.tree, Tree::Standby { .. } | Tree::Primary { .. });
         let refusal = self.refusal.as_ref().filter(|_| runs)?;
         Some(format!("PostgreSQL answers: {refusal}"))
     }
 
-    fn left_out(&self) -> Option<String> {
+    fn left_out_detail(&self) -> Option<String> {
         let left_out = self.left_out.iter();
         let left_out = left_out.map(|(name, left_out)| format!("{name} = {}", left_out.value));
         let left_out = left_out.collect::<Vec<_>>().join(", ");
@@ -32,7 +32,7 @@ impl Agent {
     /// Whether work that `pgha-ctl wait` waits for is in progress.
     fn is_busy(&self, decision: &Decision) -> bool {
         let proposes = |action: &Action| matches!(action, Action::Propose(_));
-        let proposes = self.busy.proposing || decision.actions.iter().any(proposes);
+        let proposes = self.in_flight.proposing || decision.actions.iter().any(proposes);
         let reloads = Arc::strong_count(&self.reloading) > 1;
         // A restart that `pgha-ctl stop` has interrupted stays pending until `pgha-ctl start`.
         let is_stopped = decision.why.reason == Some(Reason::StoppedByOperator);
@@ -40,9 +40,9 @@ impl Agent {
     }
 
     /// Stores data for the next report without waking subscribers.
-    pub(super) fn keep(&self, keep: impl FnOnce(&mut Published)) {
+    pub(super) fn update_silently(&self, update: impl FnOnce(&mut Published)) {
         self.publish.send_if_modified(|published| {
-            keep(Arc::make_mut(published));
+            update(Arc::make_mut(published));
             false
         });
     }
@@ -55,18 +55,23 @@ impl Agent {
         peers: &BTreeMap<MemberName, ReceivedReport>,
     ) {
         let probe = self.local.probe.as_ref().filter(|probe| !probe.in_recovery);
-        let slots =
-            probe.and_then(|probe| slot_finding(&view.state, probe, self.seen.declared.as_ref()));
-        self.context.node.troubles.note("slots", slots);
+        let slots = probe.and_then(|probe| {
+            slot_finding(
+                &view.state,
+                probe,
+                self.handled.declared_slots_error.as_ref(),
+            )
+        });
+        self.context.node.findings.set("slots", slots);
         let paused = self.local.probe.as_ref().is_some_and(|probe| probe.paused);
         let paused = paused.then(|| Finding {
             text: "replay is paused by hand, so the data gets older: new readers are led to others"
                 .to_owned(),
             hint: "`SELECT pg_wal_replay_resume()` there".to_owned(),
         });
-        self.context.node.troubles.note(PAUSED, paused);
+        self.context.node.findings.set(REPLAY_PAUSED, paused);
         let facts = self.publish.borrow().facts.clone();
-        let facts = self.joined.measured(facts);
+        let facts = self.joined.with_measurements(facts);
         let mut pending = self.restart_pending.clone();
         pending.extend(self.binaries.pending.clone());
         let report = report.map(|report| MemberReport {
@@ -77,12 +82,12 @@ impl Agent {
             // values.
             restart_pending: pending.keys().cloned().collect(),
             restart_values: pending,
-            secrets: self.context.node.access.marks(),
+            secrets: self.context.node.access.fingerprints(),
             profile: self.profile,
             altered: self.altered.clone(),
-            findings: self.context.node.troubles.all(),
+            findings: self.context.node.findings.all(),
             is_busy: self.is_busy(decision),
-            local_operations: self.publish.borrow().own_orders.clone(),
+            local_operations: self.publish.borrow().local_operations.clone(),
             facts: Facts {
                 hiccups: self.hiccups.recent.clone(),
                 postgres_version: self.binaries.version.clone(),
@@ -91,28 +96,28 @@ impl Agent {
             detail: report
                 .detail
                 .clone()
-                .or_else(|| self.refused())
-                .or_else(|| self.left_out())
-                .or_else(|| self.context.node.access.certificate_trouble()),
+                .or_else(|| self.refusal_detail())
+                .or_else(|| self.left_out_detail())
+                .or_else(|| self.context.node.access.certificate_warning()),
             ..report
         });
         self.set_routes(view, peers, report.as_ref());
-        let reports = peers.values().map(|heard| &heard.report);
+        let reports = peers.values().map(|peer| &peer.report);
         let paused = pools_paused_for(&view.state, reports.chain(report.as_ref()));
         self.context.pools_paused.send_if_modified(|before| {
-            let news = *before != paused;
+            let changed = *before != paused;
             *before = paused;
-            news
+            changed
         });
         self.publish.send_if_modified(|published| {
             let position = &self.local.settled;
-            let news = published.report != report
+            let changed = published.report != report
                 || published.why != decision.why
                 || published.position != *position
                 || published.gave_up != self.local.maintenance_error
-                || (published.orders, published.maintenance)
-                    != (self.orders, self.local.maintenance);
-            if news {
+                || (published.operations_accepted, published.maintenance)
+                    != (self.operations_accepted, self.local.maintenance);
+            if changed {
                 let sequence = published.sequence + 1;
                 let why = decision.why.clone();
                 *published = Arc::new(Published {
@@ -121,14 +126,14 @@ impl Agent {
                     position: position.clone(),
                     sequence,
                     done: published.done,
-                    orders: self.orders,
+                    operations_accepted: self.operations_accepted,
                     maintenance: self.local.maintenance,
                     gave_up: self.local.maintenance_error.clone(),
                     facts: published.facts.clone(),
-                    own_orders: published.own_orders.clone(),
+                    local_operations: published.local_operations.clone(),
                 });
             }
-            news
+            changed
         });
     }
 }

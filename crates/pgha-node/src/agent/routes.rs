@@ -16,17 +16,17 @@ use pgha_raft::StateView;
 use pgha_runtime::net::reachable;
 
 use super::Agent;
-use crate::findings::PAUSED;
-use crate::lag::{end_of_primary, lag_of};
+use crate::findings::REPLAY_PAUSED;
+use crate::lag::{lag_of, primary_wal_end};
 
 /// A replica whose last report is older than this gets no new readers from this member.
-const HEARD_MAX: Duration = Duration::from_secs(2);
+const REPORT_MAX_AGE: Duration = Duration::from_secs(2);
 /// The weight of a replica that has warmed up and is up to date.
-const FULL: u32 = 12;
+const FULL_WEIGHT: u32 = 12;
 /// A replica that has just returned has a cold cache, so its weight ramps up over this period.
-const WARMS_UP: Duration = Duration::from_secs(60);
+const WARM_UP_PERIOD: Duration = Duration::from_secs(60);
 /// The weight grows in this many steps. Each step publishes new routes.
-const STEPS: u32 = 6;
+const WARM_UP_STEPS: u32 = 6;
 
 impl Agent {
     pub(super) fn set_routes(
@@ -36,7 +36,7 @@ impl Agent {
         own: Option<&MemberReport>,
     ) {
         let settings = &view.state.settings;
-        self.note_end(view, peers, own);
+        self.record_primary_wal_end(view, peers, own);
         let (read_only, unfit_to_read) = self.replicas(view, peers, own);
         let origins = self.origins(&view.state);
         let ahead = primary_ahead(&view.state, peers);
@@ -46,7 +46,7 @@ impl Agent {
             Some(_) | None => view.state.session_epoch(),
         };
         let (epoch, read_write) =
-            ahead.unwrap_or_else(|| (view.state.epoch, self.read_write(view, peers)));
+            ahead.unwrap_or_else(|| (view.state.epoch, self.read_write_route(view, peers)));
         let routes = Routes {
             epoch,
             session_epoch,
@@ -64,11 +64,11 @@ impl Agent {
             tracing::debug!(%error, "reads");
         }
         self.context.routes.send_if_modified(|current| {
-            let news = **current != routes;
-            if news {
+            let changed = **current != routes;
+            if changed {
                 *current = Arc::new(routes);
             }
-            news
+            changed
         });
     }
 
@@ -81,19 +81,23 @@ impl Agent {
             stand_ins: self
                 .worker
                 .as_ref()
-                .and_then(|worker| worker.server().stand_ins()),
+                .and_then(|worker| worker.server().aliases()),
             key: Some(OriginKey::of(&state.replication_secret)),
             introduces: false,
         }
     }
 
     /// Whether the local PostgreSQL would apply the `pg_hba.conf` rules for each client's address.
-    fn knows_clients(&self, state: &ClusterState) -> bool {
+    fn can_identify_clients(&self, state: &ClusterState) -> bool {
         !state.settings.client_addresses || self.origins(state).stand_ins.is_some()
     }
 
     /// Sets the time until which health checks report this replica as readable.
-    pub(super) fn welcome_readers(&mut self, own: Option<&MemberReport>, arrives: ReplayProgress) {
+    pub(super) fn update_read_deadline(
+        &mut self,
+        own: Option<&MemberReport>,
+        arrives: ReplayProgress,
+    ) {
         let reading = own.and_then(|own| own.reading).unwrap_or_default();
         let readers = &mut self.readers;
         let until = readers.routable_until(reading, arrives, clock::now());
@@ -102,18 +106,22 @@ impl Agent {
             .welcome_until(until.unwrap_or(Mono::ZERO));
     }
 
-    fn read_write(&self, view: &StateView, peers: &BTreeMap<MemberName, ReceivedReport>) -> Route {
+    fn read_write_route(
+        &self,
+        view: &StateView,
+        peers: &BTreeMap<MemberName, ReceivedReport>,
+    ) -> Route {
         let hold = |why: &str| Route::Hold {
             why: why.to_owned(),
         };
         if let Some(epoch) = self.local.gate_open
             && epoch == view.state.epoch
         {
-            if !self.knows_clients(&view.state) {
+            if !self.can_identify_clients(&view.state) {
                 return hold("PostgreSQL reads its rules for logins");
             }
             return Route::Local {
-                postgres: self.dial(),
+                postgres: self.local_postgres_address(),
             };
         }
         if let (Some(source), Phase::Revoked(_)) = (&view.state.source, &view.state.phase) {
@@ -124,12 +132,12 @@ impl Agent {
         let Phase::Primary(record) = &view.state.phase else {
             return hold("no primary: one is being chosen");
         };
-        let heard = peers.get(&record.node);
-        let says_open = heard.is_some_and(|heard| heard.report.gate_open == Some(record.epoch));
+        let peer = peers.get(&record.node);
+        let reports_open = peer.is_some_and(|peer| peer.report.gate_open == Some(record.epoch));
         let now = clock::now();
         let member = view.state.members.get(&record.node);
         match member {
-            Some(member) if record.node != *self.own_name() && (record.opened || says_open) => {
+            Some(member) if record.node != *self.own_name() && (record.opened || reports_open) => {
                 // After this time, either the primary is lost with everything sent to it, or only
                 // this member is partitioned.
                 let silence_max = view.state.settings.lease().suspension_max();
@@ -137,7 +145,7 @@ impl Agent {
                     member: record.node.clone(),
                     address: member.addresses.proxy_read_write.clone(),
                     epoch: record.epoch,
-                    silent: heard.is_some_and(|heard| now >= heard.at + silence_max),
+                    silent: peer.is_some_and(|peer| now >= peer.at + silence_max),
                 }
             }
             _ if !self.role.borrow().quorum_fresh => hold(Reason::NoQuorum.sentence()),
@@ -155,33 +163,33 @@ impl Agent {
     ) -> (Vec<ReadOnlyTarget>, Vec<ReadOnlyTarget>) {
         let now = clock::now();
         let fresh =
-            |heard: &&ReceivedReport| heard.refused_at.is_none() && now < heard.at + HEARD_MAX;
-        let reports = peers.values().map(|heard| &heard.report).chain(own);
-        let end = end_of_primary(&view.state, reports);
+            |peer: &&ReceivedReport| peer.refused_at.is_none() && now < peer.at + REPORT_MAX_AGE;
+        let reports = peers.values().map(|peer| &peer.report).chain(own);
+        let end = primary_wal_end(&view.state, reports);
         let max = view.state.settings.read_max_lag;
         let near = |report: &MemberReport| lag_of(report, end).is_none_or(|lag| lag <= max);
-        let longest = Duration::from_millis(view.state.settings.read_max_age_ms);
+        let max_age = Duration::from_millis(view.state.settings.read_max_age_ms);
         let is_new = |report: &MemberReport| {
-            let age = || self.past.age(report.replayed?, now);
-            longest.is_zero() || age().is_some_and(|age| age <= longest)
+            let age = || self.wal_history.age(report.replayed?, now);
+            max_age.is_zero() || age().is_some_and(|age| age <= max_age)
         };
         let (mut fit, mut lags) = (Vec::new(), Vec::new());
         let mut unfit = Vec::new();
         let with_data = |(_, member): &(_, &Member)| member.kind == MemberKind::Data;
         for (name, member) in view.state.members.iter().filter(with_data) {
             let is_own = own.is_some_and(|own| own.name == *name);
-            let heard = peers.get(name).filter(fresh).map(|heard| &heard.report);
-            let report = if is_own { own } else { heard };
+            let peer = peers.get(name).filter(fresh).map(|peer| &peer.report);
+            let report = if is_own { own } else { peer };
             if report.is_some_and(|report| report.role == Role::Primary) {
                 continue;
             }
             let address = if is_own {
                 ReadOnlyAddress::Local {
-                    postgres: self.dial(),
+                    postgres: self.local_postgres_address(),
                 }
             } else {
-                let heard = report.map(|report| &report.addresses);
-                let address = heard.unwrap_or(&member.addresses).proxy_read_only.clone();
+                let peer = report.map(|report| &report.addresses);
+                let address = peer.unwrap_or(&member.addresses).proxy_read_only.clone();
                 ReadOnlyAddress::Remote { address }
             };
             let target = ReadOnlyTarget {
@@ -189,20 +197,20 @@ impl Agent {
                 address,
                 weight: 1,
             };
-            let left_out = member.tags.no_load_balance || member.tags.drained;
-            let left_out = left_out || !reads_from(&view.state, name);
-            let is_ready = !is_own || self.knows_clients(&view.state);
+            let excluded = member.tags.no_load_balance || member.tags.drained;
+            let excluded = excluded || !is_allowed_by_read_mode(&view.state, name);
+            let is_ready = !is_own || self.can_identify_clients(&view.state);
             let good = |report: &MemberReport| {
-                let is_paused = report.findings.contains_key(PAUSED);
+                let is_paused = report.findings.contains_key(REPLAY_PAUSED);
                 let works = !report.disk_hangs() && !report.health.logins_fail;
-                readable(report)
+                is_readable(report)
                     && near(report)
                     && is_new(report)
                     && !is_paused
                     && is_ready
                     && works
             };
-            if !left_out && report.is_some_and(good) {
+            if !excluded && report.is_some_and(good) {
                 lags.push(
                     report
                         .and_then(|report| lag_of(report, end))
@@ -213,36 +221,36 @@ impl Agent {
                 unfit.push(target);
             }
         }
-        self.shares.keep(&fit);
+        self.read_weights.retain(&fit);
         for (target, lag) in fit.iter_mut().zip(lags) {
-            target.weight = self.shares.of(&target.member, lag, max, now);
+            target.weight = self.read_weights.weight(&target.member, lag, max, now);
         }
         (fit, unfit)
     }
 
     /// Records the primary's WAL position, if reads are limited by replica age.
-    fn note_end(
+    fn record_primary_wal_end(
         &mut self,
         view: &StateView,
         peers: &BTreeMap<MemberName, ReceivedReport>,
         own: Option<&MemberReport>,
     ) {
-        let longest = Duration::from_millis(view.state.settings.read_max_age_ms);
+        let max_age = Duration::from_millis(view.state.settings.read_max_age_ms);
         let Some(record) = view.state.primary().filter(|record| record.opened) else {
             return;
         };
         let own = own.filter(|own| own.name == record.node);
-        let heard = peers.get(&record.node);
-        let heard = heard.map(|heard| (&heard.report, heard.at));
-        let told = own.map(|own| (own, clock::now())).or(heard);
-        let told = told.and_then(|(report, at)| Some((report.received?, at)));
-        if let Some((end, at)) = told.filter(|_| !longest.is_zero()) {
-            self.past.note(end, at, longest);
+        let peer = peers.get(&record.node);
+        let peer = peer.map(|peer| (&peer.report, peer.at));
+        let reported = own.map(|own| (own, clock::now())).or(peer);
+        let reported = reported.and_then(|(report, at)| Some((report.received?, at)));
+        if let Some((end, at)) = reported.filter(|_| !max_age.is_zero()) {
+            self.wal_history.record(end, at, max_age);
         }
     }
 
     /// The address at which the proxy connects to the local PostgreSQL.
-    fn dial(&self) -> SocketAddr {
+    fn local_postgres_address(&self) -> SocketAddr {
         reachable(self.context.node.config.postgres.listen)
     }
 }
@@ -253,8 +261,8 @@ fn primary_ahead(
     state: &ClusterState,
     peers: &BTreeMap<MemberName, ReceivedReport>,
 ) -> Option<(Epoch, Route)> {
-    let living = peers.values().filter(|heard| heard.is_alive(clock::now()));
-    let report = &living.max_by_key(|heard| heard.report.gate_open)?.report;
+    let living = peers.values().filter(|peer| peer.is_alive(clock::now()));
+    let report = &living.max_by_key(|peer| peer.report.gate_open)?.report;
     let is_ahead =
         |epoch: &Epoch| *epoch > state.epoch || *epoch == state.epoch && state.primary().is_none();
     let epoch = report.gate_open.filter(is_ahead)?;
@@ -268,7 +276,7 @@ fn primary_ahead(
 }
 
 /// Whether `read.mode` lets the read-only port route to this replica.
-fn reads_from(state: &ClusterState, name: &MemberName) -> bool {
+fn is_allowed_by_read_mode(state: &ClusterState, name: &MemberName) -> bool {
     match state.settings.read_mode {
         ReadMode::Any => true,
         ReadMode::Sync => state.synchronous.as_ref().is_some_and(|synchronous| {
@@ -281,16 +289,16 @@ fn reads_from(state: &ClusterState, name: &MemberName) -> bool {
 }
 
 /// Whether the ports may send new readers to the member of this report.
-fn readable(report: &MemberReport) -> bool {
+fn is_readable(report: &MemberReport) -> bool {
     report.reading.map_or_else(
-        || readable_by_state(report),
+        || is_readable_by_state(report),
         |reading| reading == ReadStatus::Current,
     )
 }
 
 /// Fallback for release 0.1.0, which reports no `reading`. A replica is readable while it is
 /// streaming, or if only the lack of a quorum keeps it from following.
-fn readable_by_state(report: &MemberReport) -> bool {
+fn is_readable_by_state(report: &MemberReport) -> bool {
     let is_attached = report.state == MemberState::Streaming;
     let lacks_quorum =
         report.state == MemberState::Fenced && report.reason == Some(Reason::NoQuorum);
@@ -299,14 +307,15 @@ fn readable_by_state(report: &MemberReport) -> bool {
 
 /// Load-balancing weights, derived from when each replica became readable.
 #[derive(Debug, Default)]
-pub(super) struct Shares(BTreeMap<MemberName, Mono>);
+pub(super) struct ReadWeights(BTreeMap<MemberName, Mono>);
 
-impl Shares {
+impl ReadWeights {
     /// The weight of a readable replica. It falls as the lag approaches `lag_max`.
-    pub(super) fn of(&mut self, name: &MemberName, lag: u64, lag_max: u64, now: Mono) -> u32 {
+    pub(super) fn weight(&mut self, name: &MemberName, lag: u64, lag_max: u64, now: Mono) -> u32 {
         let since = *self.0.entry(name.clone()).or_insert(now);
-        let served = now.since(since).min(WARMS_UP);
-        let steps = 1 + served.as_millis() as u32 * (STEPS - 1) / WARMS_UP.as_millis() as u32;
+        let served = now.since(since).min(WARM_UP_PERIOD);
+        let steps =
+            1 + served.as_millis() as u32 * (WARM_UP_STEPS - 1) / WARM_UP_PERIOD.as_millis() as u32;
         let behind = if lag <= lag_max / 4 {
             1
         } else if lag <= lag_max / 2 {
@@ -314,11 +323,11 @@ impl Shares {
         } else {
             4
         };
-        (FULL * steps / STEPS / behind).max(1)
+        (FULL_WEIGHT * steps / WARM_UP_STEPS / behind).max(1)
     }
 
     /// Forgets replicas not in `readable`, so that they warm up again when they return.
-    pub(super) fn keep(&mut self, readable: &[ReadOnlyTarget]) {
+    pub(super) fn retain(&mut self, readable: &[ReadOnlyTarget]) {
         let is_there = |name: &MemberName| readable.iter().any(|target| target.member == *name);
         self.0.retain(|name, _| is_there(name));
     }
@@ -329,17 +338,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_comes_back_or_lags_gets_fewer_readers() {
-        let mut shares = Shares::default();
+    fn returning_or_lagging_replica_gets_a_lower_weight() {
+        let mut weights = ReadWeights::default();
         let name: MemberName = "n2".into();
         let mut at =
-            |second: u64, lag| shares.of(&name, lag, 1000, Mono::from_millis(second * 1000));
+            |second: u64, lag| weights.weight(&name, lag, 1000, Mono::from_millis(second * 1000));
         let growing: Vec<u32> = [0, 12, 24, 36, 48, 60, 600]
             .map(|second| at(second, 0))
             .into();
         assert_eq!(growing, [2, 4, 6, 8, 10, 12, 12]);
         assert_eq!([at(601, 250), at(602, 251), at(603, 1000)], [12, 6, 3]);
-        shares.keep(&[]);
-        assert_eq!(shares.of(&name, 1000, 1000, Mono::from_millis(604_000)), 1);
+        weights.retain(&[]);
+        assert_eq!(
+            weights.weight(&name, 1000, 1000, Mono::from_millis(604_000)),
+            1
+        );
     }
 }

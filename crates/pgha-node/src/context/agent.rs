@@ -17,7 +17,7 @@ use pgha_core::report::{
 use pgha_core::sync::SyncSet;
 use pgha_core::{Epoch, MemberName};
 
-use crate::postgres::{Found, ProbeReport, StartJudged};
+use crate::postgres::{Inspection, ProbeReport, StartDiagnosis};
 
 /// An event for the agent.
 #[derive(Debug)]
@@ -33,13 +33,13 @@ pub enum Event {
     /// A progress message from the running job.
     Progress(String),
     /// The data directory was inspected.
-    Inspected(Found),
+    Inspected(Inspection),
     /// A start failed before the guard with this number had started PostgreSQL.
     StartFailed(u64, String),
     /// Why PostgreSQL does not start, diagnosed after this many consecutive failures.
-    StartJudged(u32, StartJudged),
+    StartDiagnosed(u32, StartDiagnosis),
     /// PostgreSQL would now start with the left-out parameters.
-    StartsWithAll,
+    LeftOutUsable,
     /// The WAL receiver could not be pointed to this upstream.
     FollowFailed(Upstream, String),
     /// PostgreSQL has loaded the list of synchronous standbys.
@@ -49,11 +49,11 @@ pub enum Event {
     /// The outcome of creating and dropping replication slots.
     Slots(Result<(), String>),
     /// User-declared logical slots were created.
-    SlotsMade(Vec<SlotMade>),
+    SlotsCreated(Vec<SlotMade>),
     /// User-declared slots were reconciled; contains the error, if any.
-    Declared(Option<SlotError>),
+    DeclaredSlots(Option<SlotError>),
     /// The outcome of comparing local logical slot copies with this primary's slots.
-    Compared(Upstream, Result<SlotComparison, String>),
+    SlotCopiesCompared(Upstream, Result<SlotComparison, String>),
     /// An attempt to create the replication role for this epoch has finished, successfully or not.
     RolesTried(Epoch),
     /// A proposal has finished, with or without an outcome.
@@ -69,7 +69,7 @@ pub enum Event {
     /// Parameters set by `ALTER SYSTEM` on this member, with hashes of their values.
     Altered(BTreeMap<String, u64>),
     /// A second request to shut down the sidecar.
-    Hurry,
+    ForceShutdown,
     /// An operator requested maintenance of this member's PostgreSQL.
     Maintain(Maintenance),
     /// An operator requested a reload of the configuration and access rules.
@@ -77,23 +77,23 @@ pub enum Event {
     /// The status of one port's pooler.
     Pool(PoolReport),
     /// The pooler of the read-only or read-write port is not running.
-    PoolEnded { read_only: bool },
+    PoolExited { read_only: bool },
     /// The backup status has changed.
     Backup(Box<BackupReport>),
     /// The facts that operators see about this member have changed.
     Facts(Facts),
     /// PostgreSQL's free space, and how many bytes of WAL its disk can retain for an absent member.
-    Room(FreeSpace, Option<u64>),
+    FreeSpace(FreeSpace, Option<u64>),
     /// The integrity of the data pages. Excludes collations, which the agent checks itself.
-    Pages(Integrity),
+    Integrity(Integrity),
     /// The running PostgreSQL was compared with its files.
     Binaries(Binaries),
     /// This member's profile has this hash now.
     Profile(u64),
     /// The status of the shadow instance.
-    Twin(Option<ShadowReport>),
+    Shadow(Option<ShadowReport>),
     /// The latest operations on this member's PostgreSQL.
-    OwnOrders(Vec<LocalOperation>),
+    LocalOperations(Vec<LocalOperation>),
     /// A reply or error from the standby cluster's source, identified by the Raft index of the
     /// operation that set it.
     Source(u64, Result<ObservedSource, String>),
@@ -137,11 +137,11 @@ pub struct Published {
     /// Whether the agent has stopped everything and the process may exit.
     pub done: bool,
     /// The number of maintenance operations accepted, and the unfinished one.
-    pub orders: u64,
+    pub operations_accepted: u64,
     pub maintenance: Option<Maintenance>,
     /// Why the last operation was abandoned.
     pub gave_up: Option<String>,
     /// Facts for operators, to be included in the next report.
     pub facts: Facts,
-    pub own_orders: Vec<LocalOperation>,
+    pub local_operations: Vec<LocalOperation>,
 }

@@ -23,17 +23,17 @@ use crate::formation::Formation;
 use crate::lease::{Grants, HolderShared};
 use crate::peers::{LatestReports, Peers};
 use crate::postgres::LocalPostgres;
-use crate::store_rollback::OwnStore;
+use crate::store_rollback::RollbackDetector;
 
 pub use agent::{Binaries, Event, Published, StandbysApplied};
 
 pub use node::Node;
 
 /// Timeout for a Raft proposal, and for confirming a quorum.
-pub const PROPOSE_MAX: Duration = Duration::from_secs(5);
+pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for connecting to a member, excluding round trips.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The wall-clock time, for display only. No decision depends on it.
 pub fn wall_clock() -> String {
@@ -61,7 +61,7 @@ pub struct Context {
     /// The handover, by its Raft index, for which the pooler holds its clients.
     pub pools_paused: watch::Sender<Option<u64>>,
     /// Which client each session belongs to.
-    pub visits: OnceLock<Arc<Visits>>,
+    pub client_sessions: OnceLock<Arc<Visits>>,
 }
 
 /// What a member has once it belongs to a cluster.
@@ -69,12 +69,12 @@ pub struct Joined {
     pub raft: Arc<RaftNode>,
     pub grants: Arc<Grants>,
     pub peers: Peers,
-    pub own_store: Arc<OwnStore>,
+    pub rollback_detector: Arc<RollbackDetector>,
     pub published: watch::Receiver<Arc<Published>>,
 }
 
 /// A connection for forwarding requests to another member.
-pub struct OtherMember {
+pub struct PeerConnection {
     pub channel: Channel,
     /// Sent with each request as `passed_on_by`. The address may now belong to a member of another
     /// cluster, which must not execute the request.
@@ -87,45 +87,48 @@ impl Joined {
         context: &Context,
         raft: Arc<RaftNode>,
         grants: Arc<Grants>,
-        own_store: Arc<OwnStore>,
+        rollback_detector: Arc<RollbackDetector>,
         published: watch::Receiver<Arc<Published>>,
     ) -> Self {
         let peers = Peers::new(
             context.node.config.name.clone(),
             Arc::clone(&raft),
-            Arc::clone(&own_store),
+            Arc::clone(&rollback_detector),
             context.node.wake.clone(),
         );
         Self {
             raft,
             grants,
             peers,
-            own_store,
+            rollback_detector,
             published,
         }
     }
 
     /// The latest report of each member.
-    pub fn latest(&self) -> LatestReports {
+    pub fn latest_reports(&self) -> LatestReports {
         let own = self.published.borrow().report.clone();
         LatestReports::new(own, &self.peers)
     }
 
     /// The last failover drill.
-    pub fn rehearsal(&self) -> Option<DrillReport> {
+    pub fn last_drill(&self) -> Option<DrillReport> {
         let last = self.raft.state().borrow().state.drill.clone()?;
-        let sidecar = self.latest().report(&last.primary).map(|it| it.nonce);
+        let sidecar = self
+            .latest_reports()
+            .report(&last.primary)
+            .map(|it| it.nonce);
         Some(last.fail_if_orphaned(sidecar))
     }
 
     /// Connects to a member. `None` if no process answers there in time.
     pub async fn connect(&self, id: RaftId, address: &str) -> Option<Channel> {
-        let within = CONNECT_MAX + self.raft.round_trip(id) * 3;
-        net::connect(address, within).await.ok()
+        let timeout = CONNECT_TIMEOUT + self.raft.round_trip(id) * 3;
+        net::connect(address, timeout).await.ok()
     }
 
     /// Connects to another member to forward a request.
-    pub async fn reach(&self, name: &MemberName) -> Result<OtherMember, Status> {
+    pub async fn connect_to_member(&self, name: &MemberName) -> Result<PeerConnection, Status> {
         let state = self.raft.state().borrow().state.clone();
         let member = state.members.get(name);
         let member =
@@ -137,7 +140,7 @@ impl Joined {
             ))
         })?;
         let store_id = Some(member.store_id.clone());
-        Ok(OtherMember {
+        Ok(PeerConnection {
             channel,
             identity: self.raft.identity_to(member.raft_id, store_id),
         })
@@ -145,7 +148,7 @@ impl Joined {
 
     /// The voters from which this member has no current report.
     pub fn silent_voters(&self, role: &RoleView) -> Vec<String> {
-        let latest = self.latest();
+        let latest = self.latest_reports();
         let voters = role.voters.iter().filter_map(|id| role.members.get(id));
         voters
             .filter(|peer| latest.report(&peer.name).is_none())
@@ -179,7 +182,7 @@ impl Context {
             stats,
             holder: Arc::new(HolderShared::default()),
             pools_paused: watch::Sender::new(None),
-            visits: OnceLock::new(),
+            client_sessions: OnceLock::new(),
         }
     }
 }

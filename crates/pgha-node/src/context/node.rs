@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{Event, Joined};
 use crate::access::Access;
-use crate::findings::Troubles;
+use crate::findings::LocalFindings;
 use crate::postgres::LocalPostgres;
 use crate::wake::Wake;
 
@@ -29,7 +29,7 @@ pub struct Node {
     /// Wakes the agent.
     pub wake: Wake,
     /// Local problems that need an operator.
-    pub troubles: Troubles,
+    pub findings: LocalFindings,
     joined: OnceLock<Arc<Joined>>,
     agent: OnceLock<mpsc::UnboundedSender<Event>>,
 }
@@ -48,7 +48,7 @@ impl Node {
             nonce: Nonce(rand::random()),
             waiting: watch::Sender::new(forming),
             server,
-            troubles: Troubles::new(wake.clone()),
+            findings: LocalFindings::new(wake.clone()),
             wake,
             joined: OnceLock::new(),
             agent: OnceLock::new(),
@@ -66,12 +66,12 @@ impl Node {
     }
 
     /// Registers the agent's event channel, so that it can receive operations.
-    pub fn obeys(&self, agent: mpsc::UnboundedSender<Event>) {
+    pub fn set_agent(&self, agent: mpsc::UnboundedSender<Event>) {
         let _ = self.agent.set(agent);
     }
 
     /// Records that this member now belongs to a cluster.
-    pub fn join(&self, joined: Arc<Joined>) {
+    pub fn set_joined(&self, joined: Arc<Joined>) {
         let _ = self.joined.set(joined);
     }
 

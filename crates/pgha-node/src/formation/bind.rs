@@ -19,18 +19,18 @@ use serde::{Deserialize, Serialize};
 
 use super::wire::{adopted, formed, member, wire_adopted};
 use super::{Formation, join};
-use crate::peers::{Doors, Replies};
+use crate::peers::{PeerAddresses, Replies};
 
 /// What the formation agreed on, for the cluster's first entry.
-const NOTE_FILE: &str = "formation.json";
+const RECORD_FILE: &str = "formation.json";
 /// Time for a reply to be sent before this process restarts.
-const LAST_WORD: Duration = Duration::from_millis(300);
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 /// Timeout for another member to bind itself, in addition to twice the time that this member
 /// needed.
-const FORM_MAX: Duration = Duration::from_secs(3);
+const FORM_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Note {
+pub struct FormationRecord {
     pub members: BTreeMap<MemberName, Member>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<Adopted>,
@@ -44,8 +44,8 @@ pub struct Note {
 
 /// Durably writes the formation record. This must precede the binding: a bound member without the
 /// record could not write the cluster's first entry, and is never asked again.
-fn keep(path: &Path, note: &Note) -> anyhow::Result<()> {
-    Ok(write_atomically(path, &serde_json::to_vec(note)?)?)
+fn write_record(path: &Path, record: &FormationRecord) -> anyhow::Result<()> {
+    Ok(write_atomically(path, &serde_json::to_vec(record)?)?)
 }
 
 /// Whether this is the binding that the request asks for.
@@ -57,7 +57,7 @@ fn is_bound_as(binding: Option<&Binding>, request: &v1::FormRequest) -> bool {
 }
 
 /// The members listed in the request, with their addresses.
-fn listed(request: &v1::FormRequest) -> Doors {
+fn listed_members(request: &v1::FormRequest) -> PeerAddresses {
     let members = request.members.iter();
     members
         .map(|member| (MemberName(member.name.clone()), member.address.clone()))
@@ -74,13 +74,13 @@ impl Formation {
                 return Ok(());
             }
             let is_ours =
-                request.cluster == self.config.cluster && listed(&request) == self.peers();
+                request.cluster == self.config.cluster && listed_members(&request) == self.peers();
             if is_ours && !self.store.has_entries() {
                 // Another member lost its store before the first entry was written, so the earlier
                 // cluster will never form. After the restart, this member checks that with all
                 // peers and drops the binding.
                 tokio::spawn(async {
-                    tokio::time::sleep(LAST_WORD).await;
+                    tokio::time::sleep(RESTART_DELAY).await;
                     restart::reexec();
                 });
                 return Err("this member had begun another cluster, in which nothing was written: it starts anew".to_owned());
@@ -89,7 +89,7 @@ impl Formation {
         }
         pgha_proto::check_form(&request).map_err(|error| error.to_string())?;
         let cluster_id = ClusterId(request.cluster_id.clone());
-        match self.standing(false) {
+        match self.storage_state(false) {
             StorageState::Nothing => {}
             StorageState::Bound(bound) if bound == cluster_id => {}
             other => return Err(format!("this member is {other:?}")),
@@ -100,7 +100,7 @@ impl Formation {
                 self.config.cluster
             ));
         }
-        if listed(&request) != self.peers() {
+        if listed_members(&request) != self.peers() {
             return Err("the list is not this member's peer list".to_owned());
         }
         self.bind(&request)
@@ -121,7 +121,7 @@ impl Formation {
                 self.store.store_id()
             );
         }
-        let note = Note {
+        let record = FormationRecord {
             members: request
                 .members
                 .iter()
@@ -135,7 +135,7 @@ impl Formation {
                 .collect(),
             level: Level::from_wire(request.level),
         };
-        keep(&self.note_path(), &note)?;
+        write_record(&self.record_path(), &record)?;
         let binding = Binding {
             cluster: request.cluster.clone(),
             cluster_id: ClusterId(request.cluster_id.clone()),
@@ -150,13 +150,13 @@ impl Formation {
         Ok(())
     }
 
-    fn note_path(&self) -> PathBuf {
-        self.config.data_dir.join(NOTE_FILE)
+    fn record_path(&self) -> PathBuf {
+        self.config.data_dir.join(RECORD_FILE)
     }
 
     /// What the formation agreed on.
-    pub fn agreed(&self) -> Option<Note> {
-        let text = std::fs::read(self.note_path()).ok()?;
+    pub fn read_record(&self) -> Option<FormationRecord> {
+        let text = std::fs::read(self.record_path()).ok()?;
         serde_json::from_slice(&text).ok()
     }
 
@@ -197,15 +197,15 @@ impl Formation {
             cluster_id: cluster_id.0.clone(),
             members,
             adopted: adopted.map(|data| {
-                let told = replies.get(&data.node).and_then(Option::as_ref);
+                let owner_reply = replies.get(&data.node).and_then(Option::as_ref);
                 let is_own = data.node == self.config.name;
-                wire_adopted(data, told.or_else(|| is_own.then_some(&own)))
+                wire_adopted(data, owner_reply.or_else(|| is_own.then_some(&own)))
             }),
             level,
         };
         let began = clock::now();
         self.bind(&request).await?;
-        let within = FORM_MAX + clock::now().since(began) * 2;
+        let within = FORM_TIMEOUT + clock::now().since(began) * 2;
         match adopted {
             Some(data) => tracing::info!(
                 %cluster_id, system_identifier = %data.system_identifier,
@@ -242,10 +242,10 @@ impl Formation {
         replies: &Replies,
     ) -> anyhow::Result<()> {
         let member = self.as_member();
-        let asked = join::ask(
+        let asked = join::request_admission(
             address,
             &cluster_id,
-            self.ruled_out,
+            self.superseding_generation,
             member.clone(),
             &self.store,
         );
@@ -308,13 +308,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_leaves_the_old_note_or_the_new_one() {
+    fn record_is_replaced_atomically() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(NOTE_FILE);
+        let path = dir.path().join(RECORD_FILE);
         let old = dir.path().join("old");
         fs::write(&path, "old").unwrap();
         fs::hard_link(&path, &old).unwrap();
-        keep(&path, &Note::default()).unwrap();
+        write_record(&path, &FormationRecord::default()).unwrap();
         // The old file was not written into.
         assert_eq!(fs::read(&old).unwrap(), b"old");
         assert_eq!(fs::read(&path).unwrap(), br#"{"members":{}}"#);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_request_again_is_no_other_cluster() {
+    fn repeated_request_matches_the_binding() {
         let member = |raft_id| v1::FormMember {
             name: format!("n{raft_id}"),
             raft_id,
@@ -351,17 +351,17 @@ mod tests {
     }
 
     #[test]
-    fn a_note_that_cannot_be_kept_binds_nobody() {
+    fn unwritable_record_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("gone").join(NOTE_FILE);
-        assert!(keep(&path, &Note::default()).is_err());
+        let path = dir.path().join("gone").join(RECORD_FILE);
+        assert!(write_record(&path, &FormationRecord::default()).is_err());
     }
 
     #[test]
-    fn released_addresses_of_the_other_members_are_found() {
+    fn reads_member_addresses_of_earlier_releases() {
         for release in &RELEASES[1..] {
-            let noted = join::noted(&fixtures(release).join("member"));
-            let addresses: Vec<_> = noted.values().collect();
+            let saved = join::load_members(&fixtures(release).join("member"));
+            let addresses: Vec<_> = saved.values().collect();
             assert_eq!(addresses, ["127.0.0.1:7402", "127.0.0.1:7403"]);
         }
     }
@@ -369,14 +369,14 @@ mod tests {
     /// A member that was upgraded between its binding and the cluster's first entry writes that
     /// entry from the record.
     #[test]
-    fn a_released_note_has_the_same_members() {
+    fn reads_records_of_earlier_releases() {
         for release in RELEASES {
-            let path = fixtures(release).join("marks").join(NOTE_FILE);
+            let path = fixtures(release).join("marks").join(RECORD_FILE);
             let text = fs::read(path).expect("there, under the same name");
-            let note: Note = serde_json::from_slice(&text).expect("understood");
+            let record: FormationRecord = serde_json::from_slice(&text).expect("understood");
             let released: Value = serde_json::from_slice(&text).expect("JSON");
-            let present = serde_json::to_value(&note).expect("written");
-            assert_eq!(note.members.len(), 3);
+            let present = serde_json::to_value(&record).expect("written");
+            assert_eq!(record.members.len(), 3);
             if let Some(difference) = difference(&released, &present, "note") {
                 panic!("the note of {release} is read differently: {difference}");
             }

@@ -7,23 +7,23 @@ use pgha_proto::v1;
 
 use super::Formation;
 use super::join::{Refusal, refuse};
-use crate::peers::{ANSWER_MAX, Doors, ask_peers};
+use crate::peers::{HELLO_TIMEOUT, PeerAddresses, ask_peers};
 
 impl Formation {
     /// Keeps or rejects the existing data before Raft, and so PostgreSQL, starts. Repeating this,
     /// even in a later process, gives the same decision.
-    pub(super) async fn settle_data(&self, doors: &Doors) -> anyhow::Result<()> {
+    pub(super) async fn adopt_or_reject_data(&self, seeds: &PeerAddresses) -> anyhow::Result<()> {
         let Some(found) = self.existing.found else {
             return Ok(());
         };
-        let adopted = self.agreed().and_then(|note| note.adopted);
+        let adopted = self.read_record().and_then(|record| record.adopted);
         let why = match adopted {
             Some(adopted) if adopted.node == self.config.name => {
                 tracing::info!(timeline = %found.timeline, end = %found.end, "the cluster begins with the data that is here");
-                return self.keep();
+                return self.keep_data();
             }
-            Some(adopted) => self.differs(&found, &adopted, doors).await?,
-            None => match self.cluster_data(doors).await? {
+            Some(adopted) => self.find_divergence(&found, &adopted, seeds).await?,
+            None => match self.cluster_system_identifier(seeds).await? {
                 theirs if theirs == found.system_identifier => {
                     Some("the cluster has gone on without it".to_owned())
                 }
@@ -33,7 +33,7 @@ impl Formation {
         };
         let Some(why) = why else {
             tracing::info!(end = %found.end, "the data that is here is part of the cluster's, and goes on as a replica");
-            return self.keep();
+            return self.keep_data();
         };
         let data_dir = self.existing.reject().map_err(failed)?;
         tracing::warn!(
@@ -44,21 +44,21 @@ impl Formation {
         Ok(())
     }
 
-    fn keep(&self) -> anyhow::Result<()> {
-        let level = self.agreed().map(|note| note.level);
+    fn keep_data(&self) -> anyhow::Result<()> {
+        let level = self.read_record().map(|record| record.level);
         let kept = self
             .existing
-            .keep(level.is_some_and(|level| level >= Level::THIRD));
+            .preserve_config(level.is_some_and(|level| level >= Level::THIRD));
         kept.map_err(failed)
     }
 
     /// Why the local data cannot follow the first primary, or `None` if it is part of that
     /// primary's history.
-    async fn differs(
+    async fn find_divergence(
         &self,
         found: &ExistingData,
         adopted: &Adopted,
-        doors: &Doors,
+        seeds: &PeerAddresses,
     ) -> anyhow::Result<Option<String>> {
         let node = &adopted.node;
         if found.timeline != adopted.timeline {
@@ -70,9 +70,9 @@ impl Formation {
         let Some((range, own)) = self.existing.newest_wal() else {
             return Ok(Some("its newest WAL is not there".to_owned()));
         };
-        let door = doors.get_key_value(node).into_iter();
-        let door = door.map(|(name, door)| (name.clone(), door.clone()));
-        let replies = self.ask(&door.collect(), Some(range)).await;
+        let seed = seeds.get_key_value(node).into_iter();
+        let seed = seed.map(|(name, seed)| (name.clone(), seed.clone()));
+        let replies = self.ask(&seed.collect(), Some(range)).await;
         let Some(reply) = replies.into_iter().next() else {
             refuse!(
                 PeerMissing,
@@ -89,8 +89,11 @@ impl Formation {
     }
 
     /// The system identifier of the cluster that this member joins.
-    async fn cluster_data(&self, doors: &Doors) -> anyhow::Result<SystemIdentifier> {
-        let replies = self.ask(doors, None).await;
+    async fn cluster_system_identifier(
+        &self,
+        seeds: &PeerAddresses,
+    ) -> anyhow::Result<SystemIdentifier> {
+        let replies = self.ask(seeds, None).await;
         let mut known = replies
             .iter()
             .filter(|reply| reply.name != self.config.name.0)
@@ -102,9 +105,13 @@ impl Formation {
         })
     }
 
-    async fn ask(&self, doors: &Doors, compare: Option<v1::WalRange>) -> Vec<v1::HelloReply> {
+    async fn ask(
+        &self,
+        seeds: &PeerAddresses,
+        compare: Option<v1::WalRange>,
+    ) -> Vec<v1::HelloReply> {
         let request = self.hello_request(compare);
-        let replies = ask_peers(doors, &request, ANSWER_MAX).await;
+        let replies = ask_peers(seeds, &request, HELLO_TIMEOUT).await;
         replies.into_values().flatten().collect()
     }
 

@@ -12,13 +12,13 @@ use pgha_proto::v1;
 use super::Formation;
 use super::join::{Refusal, refuse};
 use super::wire::hello;
-use crate::peers::{ANSWER_MAX, Doors, Replies, ask_peers};
+use crate::peers::{HELLO_TIMEOUT, PeerAddresses, Replies, ask_peers};
 
 /// An unresponsive address that has been missing from DNS answers for this long belongs to a host
 /// that is gone.
-const SILENT_MAX: Duration = Duration::from_secs(20);
+const ADDRESS_TTL: Duration = Duration::from_secs(20);
 /// The chance of getting the same three of seven addresses five times is one in fifty million.
-const ANSWERS_MIN: u32 = 5;
+const MIN_STABLE_LOOKUPS: u32 = 5;
 
 /// The addresses that `name`, a host with a port, resolves to now.
 pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
@@ -32,48 +32,48 @@ pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
 /// The addresses that a name has resolved to. A DNS server may return only a few at a time; Consul
 /// returns three at random.
 #[derive(Default)]
-pub(super) struct Sightings {
+pub(super) struct ResolvedAddresses {
     /// When each address last appeared in a DNS answer.
     addresses: BTreeMap<SocketAddr, Instant>,
     /// How many answers in a row had nothing new.
-    nothing_new: u32,
+    stable_lookups: u32,
 }
 
-impl Sightings {
+impl ResolvedAddresses {
     fn add(&mut self, answer: Vec<SocketAddr>, now: Instant) {
         let before = self.addresses.len();
         self.addresses
             .extend(answer.into_iter().map(|address| (address, now)));
-        self.nothing_new = match self.addresses.len() == before {
-            true => self.nothing_new.saturating_add(1),
+        self.stable_lookups = match self.addresses.len() == before {
+            true => self.stable_lookups.saturating_add(1),
             false => 0,
         };
     }
 
     /// Keeps addresses at which a member responds, and the others until they expire.
-    fn forget(&mut self, replies: &Replies, now: Instant) {
+    fn prune(&mut self, replies: &Replies, now: Instant) {
         self.addresses.retain(|address, seen| {
-            let answers = matches!(replies.get(&door(address)), Some(Some(_)));
-            answers || now.duration_since(*seen) < SILENT_MAX
+            let answers = matches!(replies.get(&placeholder_name(address)), Some(Some(_)));
+            answers || now.duration_since(*seen) < ADDRESS_TTL
         });
     }
 
     /// Whether any further member would have appeared by now. Before that, some members might form
     /// a cluster that the others do not know of.
-    const fn are_settled(&self) -> bool {
-        self.nothing_new >= ANSWERS_MIN
+    const fn is_stable(&self) -> bool {
+        self.stable_lookups >= MIN_STABLE_LOOKUPS
     }
 
-    fn doors(&self) -> Doors {
+    fn seeds(&self) -> PeerAddresses {
         let addresses = self.addresses.keys();
         addresses
-            .map(|address| (door(address), address.to_string()))
+            .map(|address| (placeholder_name(address), address.to_string()))
             .collect()
     }
 }
 
 /// A placeholder name for an address whose member is not known yet.
-fn door(address: &SocketAddr) -> MemberName {
+fn placeholder_name(address: &SocketAddr) -> MemberName {
     MemberName(address.to_string())
 }
 
@@ -82,33 +82,33 @@ fn door(address: &SocketAddr) -> MemberName {
 fn silent_member(replies: &Replies) -> Option<&MemberName> {
     let is_v6 = |address: &MemberName| address.as_str().starts_with('[');
     let second = |silent: &MemberName| {
-        let of_kind = |v6: bool| replies.iter().filter(move |(door, _)| is_v6(door) == v6);
+        let of_kind = |v6: bool| replies.iter().filter(move |(seed, _)| is_v6(seed) == v6);
         let others = || of_kind(!is_v6(silent)).map(|(_, reply)| reply.as_ref());
         let members: BTreeSet<_> = others().flatten().map(|reply| &reply.store_id).collect();
         others().all(|reply| reply.is_some()) && members.len() >= of_kind(is_v6(silent)).count()
     };
     let mut silent = replies.iter().filter(|(_, reply)| reply.is_none());
-    silent.find(|(door, _)| !second(door)).map(|(door, _)| door)
+    silent.find(|(seed, _)| !second(seed)).map(|(seed, _)| seed)
 }
 
 /// The outcome of a discovery round.
-pub(super) enum Found {
+pub(super) enum Discovery {
     /// These members form a cluster, this one among them.
-    Members(Doors),
+    Members(PeerAddresses),
     /// A cluster exists or others are forming it. This member joins through these addresses.
-    Doors(Doors),
+    Seeds(PeerAddresses),
 }
 
 impl Formation {
     /// Every address at which a member may be reachable, other than those in the Raft log.
-    pub async fn all_doors(&self) -> Doors {
-        let mut doors = self.doors();
+    pub async fn all_seeds(&self) -> PeerAddresses {
+        let mut seeds = self.seeds();
         if let Some(name) = &self.config.discover {
             let found = resolve(&name.to_string()).await.unwrap_or_default();
             let found = found.iter().map(ToString::to_string);
-            doors.extend(found.map(|address| (MemberName(address.clone()), address)));
+            seeds.extend(found.map(|address| (MemberName(address.clone()), address)));
         }
-        doors
+        seeds
     }
 
     /// Runs one discovery round. All members eventually find the same members, and so derive the
@@ -117,7 +117,7 @@ impl Formation {
         &self,
         name: &str,
         request: &v1::HelloRequest,
-    ) -> anyhow::Result<Found> {
+    ) -> anyhow::Result<Discovery> {
         let expected = self.config.expect;
         let missing = |text: String| Err(Refusal::error(Reason::PeerMissing, text));
         let addresses = match resolve(name).await {
@@ -127,18 +127,22 @@ impl Formation {
             Ok(addresses) => addresses,
             Err(error) => return missing(format!("{name} cannot be resolved: {error}")),
         };
-        let mut sightings = self.sightings.lock().await;
-        sightings.add(addresses, Instant::now());
-        let doors = sightings.doors();
-        let replies = ask_peers(&doors, request, ANSWER_MAX).await;
-        sightings.forget(&replies, Instant::now());
+        let mut resolved = self.resolved.lock().await;
+        resolved.add(addresses, Instant::now());
+        let seeds = resolved.seeds();
+        let replies = ask_peers(&seeds, request, HELLO_TIMEOUT).await;
+        resolved.prune(&replies, Instant::now());
         let answers = replies.values().flatten().map(hello);
         let answers: Vec<_> = answers
             .filter(|answer| answer.cluster == self.config.cluster)
             .collect();
-        let lives = |standing: &StorageState| matches!(standing, StorageState::Member { .. });
-        if answers.iter().any(|answer| lives(&answer.storage_state)) {
-            return Ok(Found::Doors(doors));
+        let is_member =
+            |storage_state: &StorageState| matches!(storage_state, StorageState::Member { .. });
+        if answers
+            .iter()
+            .any(|answer| is_member(&answer.storage_state))
+        {
+            return Ok(Discovery::Seeds(seeds));
         }
         // A member that does not answer yet may belong to a cluster.
         if let Some(silent) = silent_member(&replies) {
@@ -158,7 +162,7 @@ impl Formation {
                 names.join(", ")
             ));
         }
-        if !sightings.are_settled() {
+        if !resolved.is_stable() {
             refuse!(Forming, "looking whether {name} leads to others");
         }
         let addresses = replies.values().flatten();
@@ -171,7 +175,7 @@ impl Formation {
         let addresses: BTreeMap<_, _> = addresses.collect();
         let first: BTreeMap<_, _> = addresses.into_iter().take(expected).collect();
         if first.contains_key(&self.config.name) {
-            return Ok(Found::Members(first));
+            return Ok(Discovery::Members(first));
         }
         let names: Vec<&str> = first.keys().map(MemberName::as_str).collect();
         refuse!(
@@ -193,12 +197,12 @@ mod tests {
         };
         let given = given.iter();
         given
-            .map(|(door, id)| (MemberName((*door).to_owned()), id.map(reply)))
+            .map(|(seed, id)| (MemberName((*seed).to_owned()), id.map(reply)))
             .collect()
     }
 
     #[test]
-    fn a_member_may_have_an_address_of_each_kind() {
+    fn member_may_have_both_ipv4_and_ipv6_addresses() {
         let both = [
             ("10.0.0.1:7400", Some("a")),
             ("10.0.0.2:7400", Some("b")),
@@ -223,23 +227,23 @@ mod tests {
     }
 
     #[test]
-    fn members_are_collected_from_answers_that_have_some_of_them() {
+    fn members_are_collected_from_partial_dns_answers() {
         let address = |n: u8| SocketAddr::from(([10, 0, 0, n], 7400));
-        let mut sightings = Sightings::default();
+        let mut resolved = ResolvedAddresses::default();
         let begin = Instant::now();
         for answer in [[1, 2, 3], [2, 3, 4], [1, 4, 5]] {
-            sightings.add(answer.map(address).to_vec(), begin);
+            resolved.add(answer.map(address).to_vec(), begin);
         }
-        assert_eq!(sightings.doors().len(), 5);
-        for _ in 0..ANSWERS_MIN {
-            assert!(!sightings.are_settled());
-            sightings.add(vec![address(1)], begin);
+        assert_eq!(resolved.seeds().len(), 5);
+        for _ in 0..MIN_STABLE_LOOKUPS {
+            assert!(!resolved.is_stable());
+            resolved.add(vec![address(1)], begin);
         }
-        assert!(sightings.are_settled());
+        assert!(resolved.is_stable());
         let answers = replies(&[("10.0.0.5:7400", Some("e"))]);
-        sightings.add(vec![address(1)], begin + SILENT_MAX);
-        sightings.forget(&answers, begin + SILENT_MAX);
-        let left: Vec<_> = sightings.addresses.into_keys().collect();
+        resolved.add(vec![address(1)], begin + ADDRESS_TTL);
+        resolved.prune(&answers, begin + ADDRESS_TTL);
+        let left: Vec<_> = resolved.addresses.into_keys().collect();
         assert_eq!(left, [address(1), address(5)]);
     }
 }

@@ -13,10 +13,10 @@ use pgha_raft::Store;
 
 use super::Formation;
 use super::wire::hello;
-use crate::peers::{ANSWER_MAX, Doors, Replies, ask_peers};
+use crate::peers::{HELLO_TIMEOUT, PeerAddresses, Replies, ask_peers};
 
 /// Timeout for the Raft leader to admit this member, excluding fsyncs.
-const TAKEN_MAX: Duration = Duration::from_secs(8);
+const ADMIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// About how many fsyncs an admission waits for. They are assumed to be as fast as this member's.
 const FSYNCS_TO_ADMIT: u32 = 12;
 const HOPS_MAX: u32 = 3;
@@ -26,36 +26,36 @@ impl Formation {
     /// The addresses to join through. Configured addresses have no member name yet and serve as
     /// their own. A member that was started alone and has lost its membership finds those that
     /// joined it in its saved member list.
-    pub(super) fn doors(&self) -> Doors {
+    pub(super) fn seeds(&self) -> PeerAddresses {
         let given = self.config.join.iter().map(ToString::to_string);
         let given = given.map(|address| (MemberName(address.clone()), address));
         let was_alone = self.existing.is_marked && self.config.peers.is_empty();
-        let noted = if was_alone {
-            noted(&self.config.data_dir)
+        let saved = if was_alone {
+            load_members(&self.config.data_dir)
         } else {
             BTreeMap::new()
         };
-        noted.into_iter().chain(given).collect()
+        saved.into_iter().chain(given).collect()
     }
 
     /// Requests admission once. Nothing changes in the cluster until it is granted.
     pub(super) async fn join(
         &self,
-        doors: &Doors,
+        seeds: &PeerAddresses,
         request: &v1::HelloRequest,
     ) -> anyhow::Result<()> {
-        let replies = ask_peers(doors, request, ANSWER_MAX).await;
-        let (door, cluster_id) = self.find_cluster(&replies)?;
-        let taken = self.rejoin(&door, cluster_id, &replies).await;
-        taken.map_err(|error| refused(&door, &error).into())
+        let replies = ask_peers(seeds, request, HELLO_TIMEOUT).await;
+        let (seed, cluster_id) = self.find_cluster(&replies)?;
+        let admitted = self.rejoin(&seed, cluster_id, &replies).await;
+        admitted.map_err(|error| refused(&seed, &error).into())
     }
 
     /// The single cluster found at the addresses, and the address of a member that reaches a
     /// quorum.
     fn find_cluster(&self, replies: &Replies) -> anyhow::Result<(String, ClusterId)> {
         let answers = replies.iter();
-        let answers = answers.filter_map(|(door, reply)| Some((door, reply.as_ref()?)));
-        let answers: Vec<_> = answers.map(|(door, reply)| (door, hello(reply))).collect();
+        let answers = answers.filter_map(|(seed, reply)| Some((seed, reply.as_ref()?)));
+        let answers: Vec<_> = answers.map(|(seed, reply)| (seed, hello(reply))).collect();
         let listed = || {
             replies
                 .keys()
@@ -66,24 +66,24 @@ impl Formation {
         if answers.is_empty() {
             refuse!(PeerMissing, "no member answers at {}", listed());
         }
-        if let Some((door, other)) = answers
+        if let Some((seed, other)) = answers
             .iter()
             .find(|(_, a)| a.cluster != self.config.cluster)
         {
             refuse!(
                 ForeignCluster,
-                "{door} belongs to cluster {:?}, this member was started for {:?}: correct --cluster or --join",
+                "{seed} belongs to cluster {:?}, this member was started for {:?}: correct --cluster or --join",
                 other.cluster,
                 self.config.cluster
             );
         }
         let members = answers
             .iter()
-            .filter_map(|(door, answer)| match &answer.storage_state {
+            .filter_map(|(seed, answer)| match &answer.storage_state {
                 pgha_core::formation::StorageState::Member {
                     cluster_id,
                     confirmed,
-                } => Some((*door, cluster_id, *confirmed)),
+                } => Some((*seed, cluster_id, *confirmed)),
                 _ => None,
             });
         let members: Vec<_> = members.collect();
@@ -97,11 +97,11 @@ impl Formation {
         }
         let confirmed = members.iter().find(|(_, _, confirmed)| *confirmed);
         match (confirmed, members.first()) {
-            (Some((door, id, _)), _) => Ok((door.to_string(), (*id).clone())),
-            (None, Some((door, ..))) => {
+            (Some((seed, id, _)), _) => Ok((seed.to_string(), (*id).clone())),
+            (None, Some((seed, ..))) => {
                 refuse!(
                     NoQuorum,
-                    "the cluster at {door} has no quorum: it takes no member before it has one"
+                    "the cluster at {seed} has no quorum: it takes no member before it has one"
                 );
             }
             (None, None) => {
@@ -111,10 +111,10 @@ impl Formation {
     }
 }
 
-fn refused(door: &str, error: &anyhow::Error) -> Refusal {
+fn refused(seed: &str, error: &anyhow::Error) -> Refusal {
     let refusal = error.downcast_ref::<Refusal>();
     let reason = refusal.map_or(Reason::Forming, |refusal| refusal.reason);
-    let text = format!("{door} does not take this member: {error:#}");
+    let text = format!("{seed} does not take this member: {error:#}");
     if reason != Reason::ForeignCluster {
         return Refusal { reason, text };
     }
@@ -139,10 +139,10 @@ pub fn request(cluster_id: &ClusterId, member: &v1::FormMember) -> v1::RejoinReq
 
 /// Requests admission at `address`, following redirects to the Raft leader. Refuses admission to a
 /// generation older than the latest that this member knows of.
-pub async fn ask(
+pub async fn request_admission(
     address: &str,
     cluster_id: &ClusterId,
-    told_of: Generation,
+    known_generation: Generation,
     member: v1::FormMember,
     store: &Store,
 ) -> anyhow::Result<(RaftId, Generation)> {
@@ -152,12 +152,12 @@ pub async fn ask(
         let channel = pgha_runtime::net::channel(&address).context("no address")?;
         let mut client = v1::member_client::MemberClient::new(channel);
         let request = client.rejoin(request(cluster_id, &member));
-        let within = TAKEN_MAX + store.fsync_time().unwrap_or_default() * FSYNCS_TO_ADMIT;
+        let within = ADMIT_TIMEOUT + store.fsync_time().unwrap_or_default() * FSYNCS_TO_ADMIT;
         let reply = tokio::time::timeout(within, request).await??.into_inner();
-        if reply.accepted && reply.generation < told_of.0 {
+        if reply.accepted && reply.generation < known_generation.0 {
             refuse!(
                 RuledOut,
-                "{address} is of generation {}, this member knows of generation {told_of}",
+                "{address} is of generation {}, this member knows of generation {known_generation}",
                 reply.generation
             );
         }
@@ -165,7 +165,7 @@ pub async fn ask(
             return Ok((RaftId(reply.raft_id), Generation(reply.generation)));
         }
         if reply.leader_address.is_empty() || reply.leader_address == address {
-            return Err(Refusal::told(&reply));
+            return Err(Refusal::from_reply(&reply));
         }
         address = reply.leader_address;
     }
@@ -197,7 +197,7 @@ impl Refusal {
     }
 
     /// The refusal in another member's reply.
-    pub fn told(reply: &v1::RejoinReply) -> anyhow::Error {
+    pub fn from_reply(reply: &v1::RejoinReply) -> anyhow::Error {
         let text = reply.reason.clone();
         match Reason::ALL.iter().find(|r| r.code() == reply.reason_code) {
             Some(reason) => Self::error(*reason, text),
@@ -212,7 +212,7 @@ fn path(data_dir: &Path) -> PathBuf {
 
 /// Saves this member's name for its next start. A recreated container has a different host name,
 /// but its store makes it the same member.
-pub fn note_name(data_dir: &Path, name: &MemberName) {
+pub fn save_name(data_dir: &Path, name: &MemberName) {
     let path = data_dir.join(NAME_FILE);
     if std::fs::read_to_string(&path).is_ok_and(|known| known == name.0) {
         return;
@@ -223,7 +223,7 @@ pub fn note_name(data_dir: &Path, name: &MemberName) {
 }
 
 /// Saves the addresses of the other members in `state`.
-pub fn note(data_dir: &Path, me: &MemberName, state: &ClusterState) {
+pub fn save_members(data_dir: &Path, me: &MemberName, state: &ClusterState) {
     let others = state.members.iter().filter(|(name, _)| *name != me);
     let others: BTreeMap<&MemberName, &String> =
         others.map(|(name, m)| (name, &m.addresses.raft)).collect();
@@ -237,7 +237,7 @@ pub fn note(data_dir: &Path, me: &MemberName, state: &ClusterState) {
 }
 
 /// Loads the saved member addresses.
-pub fn noted(data_dir: &Path) -> Doors {
+pub fn load_members(data_dir: &Path) -> PeerAddresses {
     let text = std::fs::read(path(data_dir)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
@@ -247,13 +247,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_of_the_first_release_is_not_called_the_wrong_one() {
+    fn first_release_cluster_is_not_reported_as_foreign() {
         let answer = v1::RejoinReply {
             reason: "n4 is no member of cluster \"main\"".to_owned(),
             reason_code: Reason::ForeignCluster.code().to_owned(),
             ..v1::RejoinReply::default()
         };
-        let Refusal { reason, text } = refused("n1:7400", &Refusal::told(&answer));
+        let Refusal { reason, text } = refused("n1:7400", &Refusal::from_reply(&answer));
         assert_eq!(reason, Reason::NotAdmitted);
         assert!(text.ends_with("upgrade every member first"), "{text}");
     }

@@ -19,58 +19,58 @@ use pgha_raft::Store;
 use tokio::sync::{Notify, watch};
 
 use self::wire::wire_peers;
-use crate::adopt::Existing;
-use crate::peers::Doors;
+use crate::adopt::ExistingCluster;
+use crate::peers::PeerAddresses;
 
 pub use discover::resolve;
-pub use run::{Entry, Outcome};
+pub use run::{MemberStartup, Outcome};
 pub use wire::member;
 
 /// The state of a sidecar that is forming or joining a cluster.
 pub struct Formation {
     config: Arc<Config>,
     pub(crate) store: Store,
-    damaged: bool,
+    store_corrupt: bool,
     /// The generation that invalidated an earlier store of this member; 0 for none.
-    ruled_out: Generation,
+    superseding_generation: Generation,
     /// What the data directory holds.
-    existing: Existing,
+    existing: ExistingCluster,
     /// Whether Raft runs. From then on this member accepts no request to form a cluster.
     started: watch::Sender<bool>,
     /// Interrupts the wait between polls, because the first election needs this member's vote right
     /// after it is bound.
     bound: Notify,
     /// The discovered members with which to form a cluster.
-    discovered: Mutex<Doors>,
+    discovered: Mutex<PeerAddresses>,
     /// The addresses that the discovery name has resolved to so far.
-    sightings: tokio::sync::Mutex<discover::Sightings>,
+    resolved: tokio::sync::Mutex<discover::ResolvedAddresses>,
 }
 
 impl Formation {
     pub fn new(
         config: Arc<Config>,
         store: Store,
-        damaged: bool,
-        ruled_out: Generation,
-        existing: Existing,
+        store_corrupt: bool,
+        superseding_generation: Generation,
+        existing: ExistingCluster,
     ) -> Self {
         let started = watch::Sender::new(false);
         Self {
             config,
             store,
-            damaged,
-            ruled_out,
+            store_corrupt,
+            superseding_generation,
             existing,
             started,
             bound: Notify::new(),
             discovered: Mutex::default(),
-            sightings: tokio::sync::Mutex::default(),
+            resolved: tokio::sync::Mutex::default(),
         }
     }
 
-    fn peers(&self) -> Doors {
+    fn peers(&self) -> PeerAddresses {
         let config = &self.config;
-        let mut peers: Doors = if config.discover.is_none() {
+        let mut peers: PeerAddresses = if config.discover.is_none() {
             let listed = config.peers.iter();
             listed
                 .map(|(name, address)| (name.clone(), address.to_string()))
@@ -90,14 +90,14 @@ impl Formation {
         peers
     }
 
-    fn standing(&self, confirmed: bool) -> StorageState {
+    fn storage_state(&self, confirmed: bool) -> StorageState {
         match self.store.binding() {
             Some(binding) if self.store.has_committed() => StorageState::Member {
                 cluster_id: binding.cluster_id,
                 confirmed,
             },
             Some(binding) => StorageState::Bound(binding.cluster_id),
-            None if self.damaged => StorageState::Corrupt,
+            None if self.store_corrupt => StorageState::Corrupt,
             None if self.existing.is_marked => StorageState::Lost,
             None => StorageState::Nothing,
         }
@@ -107,16 +107,16 @@ impl Formation {
     /// store.
     fn generation(&self) -> Generation {
         let bound = self.store.binding().map(|binding| binding.generation);
-        bound.unwrap_or_default().max(self.ruled_out)
+        bound.unwrap_or_default().max(self.superseding_generation)
     }
 
-    fn me(&self) -> Hello {
+    fn own_hello(&self) -> Hello {
         Hello {
             cluster: self.config.cluster.clone(),
             name: self.config.name.clone(),
             store_id: self.store.store_id(),
             peers: self.peers(),
-            storage_state: self.standing(false),
+            storage_state: self.storage_state(false),
             generation: self.generation(),
             data: self.existing.found,
             knows: Level::KNOWN,
@@ -127,7 +127,7 @@ impl Formation {
     /// Builds this member's Hello request. With `compare`, it also asks for the hash of that WAL
     /// range.
     fn hello_request(&self, compare: Option<v1::WalRange>) -> v1::HelloRequest {
-        let me = self.me();
+        let me = self.own_hello();
         v1::HelloRequest {
             cluster: me.cluster,
             from_name: me.name.0,
@@ -140,9 +140,9 @@ impl Formation {
     /// This member's answer to a Hello.
     pub fn hello_reply(&self, confirmed: bool) -> v1::HelloReply {
         use v1::hello_reply::State;
-        let me = self.me();
+        let me = self.own_hello();
         let binding = self.store.binding();
-        let state = match self.standing(confirmed) {
+        let state = match self.storage_state(confirmed) {
             StorageState::Nothing => State::Nothing,
             StorageState::Bound(_) => State::Bound,
             StorageState::Member { .. } => State::Member,
@@ -162,7 +162,7 @@ impl Formation {
             generation: binding.as_ref().map_or(0, |b| b.generation.0),
             raft_id: binding.as_ref().map_or(0, |b| b.raft_id.0),
             quorum_confirmed: confirmed,
-            data_directory: Some(self.existing.wire()),
+            data_directory: Some(self.existing.to_wire()),
             witness: self.config.witness,
             addresses: Some((&self.config.addresses()).into()),
             knows: Level::KNOWN.0,

@@ -11,26 +11,26 @@ use pgha_runtime::restart;
 use tokio::sync::watch;
 
 use super::Formation;
-use super::discover::Found;
+use super::discover::Discovery;
 use super::join::Refusal;
 use super::wire::hello;
 use crate::access::require_secret;
-use crate::peers::{ANSWER_MAX, Doors, ask_peers};
-use crate::store_rollback::WentBack;
+use crate::peers::{HELLO_TIMEOUT, PeerAddresses, ask_peers};
+use crate::store_rollback::StoreRollback;
 
-const ASK_PAUSE: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Fits within the startup wait, during which a member grants nothing. A peer that is silent now
 /// reports when it returns.
-const ASK_MAX: Duration = Duration::from_millis(600);
+const RESUME_HELLO_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The result of formation.
 pub enum Outcome {
     /// Run as the member that the store is bound to.
-    Member(Entry),
+    Member(MemberStartup),
     /// The store is unusable: the cluster has advanced to this generation.
-    RuledOut(Generation),
+    Superseded(Generation),
     /// The store is unusable: it is an old copy.
-    WentBack(WentBack),
+    RolledBack(StoreRollback),
     /// The store is unusable: the member was removed from the cluster.
     Removed(RaftId),
     /// The store is unusable: it was lost once, and the member has since rejoined under another
@@ -45,7 +45,7 @@ pub enum Outcome {
 
 /// How a member starts after formation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct MemberStartup {
     /// Whether this member initialises the Raft group.
     pub initialize: bool,
     /// Whether the store may be an old copy, because no member that would know has answered.
@@ -58,12 +58,12 @@ impl Formation {
     /// Runs until this member belongs to a cluster.
     pub async fn run(&self, waiting: &watch::Sender<(Reason, String)>) -> anyhow::Result<Outcome> {
         if self.store.has_committed() {
-            let outcome = self.resumed().await;
+            let outcome = self.resume().await;
             self.started
                 .send_replace(matches!(outcome, Outcome::Member(_)));
             return Ok(outcome);
         }
-        if self.standing(false) == StorageState::Lost {
+        if self.storage_state(false) == StorageState::Lost {
             let store = self.config.data_dir.join("raft");
             tracing::warn!(
                 "the Raft store {} is new, and the data directory is that of a member: the store was deleted, or is on \
@@ -83,34 +83,34 @@ impl Formation {
     /// Polls once and takes the next step. Returns the outcome once it is known, or a [`Refusal`]
     /// describing what this member waits for.
     async fn step(&self) -> anyhow::Result<Option<Outcome>> {
-        let me = self.me();
+        let me = self.own_hello();
         let request = self.hello_request(None);
-        let mut doors = self.doors();
+        let mut seeds = self.seeds();
         let is_bound = self.store.binding().is_some();
         if let Some(name) = self.config.discover.as_ref().filter(|_| !is_bound) {
             match self.discover(&name.to_string(), &request).await? {
-                Found::Doors(found) => doors.extend(found),
-                Found::Members(found) if found != me.peers => {
+                Discovery::Seeds(found) => seeds.extend(found),
+                Discovery::Members(found) if found != me.peers => {
                     // Advertise this list to the others before asking any of them to form a
                     // cluster.
                     *self.discovered.lock() = found;
                     return Ok(None);
                 }
-                Found::Members(_) => {}
+                Discovery::Members(_) => {}
             }
         }
-        if !doors.is_empty() {
+        if !seeds.is_empty() {
             if !is_bound {
-                self.join(&doors, &request).await?;
+                self.join(&seeds, &request).await?;
             }
-            self.settle_data(&doors).await?;
+            self.adopt_or_reject_data(&seeds).await?;
             // The Raft leader sends the log to an admitted member.
-            return Ok(Some(self.takes_part(Entry::default())));
+            return Ok(Some(self.mark_started(MemberStartup::default())));
         }
         // Query this member's own address too: it may reach another member.
-        let mut replies = ask_peers(&me.peers, &request, ANSWER_MAX).await;
-        if let Some(proof) = self.went_back(replies.values().flatten()) {
-            return Ok(Some(Outcome::WentBack(proof)));
+        let mut replies = ask_peers(&me.peers, &request, HELLO_TIMEOUT).await;
+        if let Some(proof) = self.detect_rollback(replies.values().flatten()) {
+            return Ok(Some(Outcome::RolledBack(proof)));
         }
         let own = replies.remove(&me.name).flatten().as_ref().map(hello);
         let answers = replies
@@ -127,8 +127,8 @@ impl Formation {
                 Ok(None)
             }
             FormationStep::Start { initialize } => {
-                self.settle_data(&me.peers).await?;
-                Ok(Some(self.takes_part(Entry {
+                self.adopt_or_reject_data(&me.peers).await?;
+                Ok(Some(self.mark_started(MemberStartup {
                     initialize,
                     in_doubt: false,
                     is_known: true,
@@ -150,7 +150,7 @@ impl Formation {
                 // The next poll finds the cluster that this member is bound to, and compares its
                 // data.
                 let has_data = self.existing.found.is_some();
-                Ok((!has_data).then(|| self.takes_part(Entry::default())))
+                Ok((!has_data).then(|| self.mark_started(MemberStartup::default())))
             }
             FormationStep::Unbind => {
                 tracing::warn!("the formation that bound this member was lost: begun again");
@@ -165,38 +165,38 @@ impl Formation {
     }
 
     /// From now on Raft may run, and this member accepts no request to form a cluster.
-    fn takes_part(&self, entry: Entry) -> Outcome {
+    fn mark_started(&self, startup: MemberStartup) -> Outcome {
         self.started.send_replace(true);
-        Outcome::Member(entry)
+        Outcome::Member(startup)
     }
 
     async fn wait(&self, waiting: &watch::Sender<(Reason, String)>, refusal: Refusal) {
         let Refusal { reason, mut text } = refusal;
-        for address in self.me().peers.values().chain(self.doors().values()) {
-            if let Some(why) = require_secret::of(address) {
+        for address in self.own_hello().peers.values().chain(self.seeds().values()) {
+            if let Some(why) = require_secret::last_auth_error(address) {
                 text = format!("{text}; {address}: {why}");
             }
         }
         waiting.send_if_modified(|current| {
             let now = (reason, text);
-            let news = *current != now;
-            if news {
+            let changed = *current != now;
+            if changed {
                 tracing::info!(%reason, text = now.1, "waiting: {}", reason.sentence());
                 *current = now;
             }
-            news
+            changed
         });
-        let _ = tokio::time::timeout(ASK_PAUSE, self.bound.notified()).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, self.bound.notified()).await;
     }
 
     /// Decides whether this member can resume with its store. A peer's reply invalidates the store
     /// if it shows a later generation, a later Raft id for this member, or a later state of the
     /// same store, whose grants and votes the restored copy lacks.
-    pub async fn resumed(&self) -> Outcome {
+    pub async fn resume(&self) -> Outcome {
         let Some(binding) = self.store.binding() else {
-            return Outcome::Member(Entry::default());
+            return Outcome::Member(MemberStartup::default());
         };
-        let mut others: Doors = binding
+        let mut others: PeerAddresses = binding
             .members
             .iter()
             .map(|member| (member.name.clone(), member.address.clone()))
@@ -207,14 +207,14 @@ impl Formation {
         others.extend(known.map(|peer| (peer.name, peer.address)));
         // This member's own peer list is the most likely to have current addresses.
         others.extend(self.peers());
-        others.extend(self.all_doors().await);
+        others.extend(self.all_seeds().await);
         others.remove(&self.config.name);
         let request = v1::HelloRequest {
             from_name: self.config.name.0.clone(),
             from_store_id: self.store.store_id().0,
             ..v1::HelloRequest::default()
         };
-        let replies = ask_peers(&others, &request, ASK_MAX).await;
+        let replies = ask_peers(&others, &request, RESUME_HELLO_TIMEOUT).await;
         let replies: Vec<v1::HelloReply> = replies
             .into_values()
             .flatten()
@@ -225,7 +225,7 @@ impl Formation {
             .map(|reply| Generation(reply.generation))
             .max();
         if let Some(newer) = newest.filter(|newest| *newest > binding.generation) {
-            return Outcome::RuledOut(newer);
+            return Outcome::Superseded(newer);
         }
         // Raft ids assigned in another generation are meaningless in this one.
         let same = |reply: &&v1::HelloReply| reply.generation == binding.generation.0;
@@ -242,10 +242,10 @@ impl Formation {
         {
             return Outcome::Removed(binding.raft_id);
         }
-        if let Some(proof) = self.went_back(&replies) {
-            return Outcome::WentBack(proof);
+        if let Some(proof) = self.detect_rollback(&replies) {
+            return Outcome::RolledBack(proof);
         }
-        Outcome::Member(Entry {
+        Outcome::Member(MemberStartup {
             initialize: false,
             // With no replies, this member's own network may not be up yet. Members that remember a
             // later state prove the rollback once they reach this one.
@@ -257,12 +257,12 @@ impl Formation {
 
     /// Whether another member remembers a later state of this store. Nothing is written to the
     /// store meanwhile.
-    pub(super) fn went_back<'a>(
+    pub(super) fn detect_rollback<'a>(
         &self,
         replies: impl IntoIterator<Item = &'a v1::HelloReply>,
-    ) -> Option<WentBack> {
-        let told = replies.into_iter().map(|reply| reply.your_store_sequence);
-        let (told, is) = (told.max()?, self.store.sequence());
-        (told > is).then_some(WentBack { told, is })
+    ) -> Option<StoreRollback> {
+        let reported = replies.into_iter().map(|reply| reply.your_store_sequence);
+        let (reported, actual) = (reported.max()?, self.store.sequence());
+        (reported > actual).then_some(StoreRollback { reported, actual })
     }
 }

@@ -9,7 +9,7 @@ use pgha_core::{
 use pgha_proto::v1;
 use pgha_raft::FormedMember;
 
-use crate::peers::Doors;
+use crate::peers::PeerAddresses;
 
 pub(super) fn hello(reply: &v1::HelloReply) -> Hello {
     use v1::hello_reply::State;
@@ -48,8 +48,11 @@ pub(super) fn hello(reply: &v1::HelloReply) -> Hello {
 }
 
 /// Encodes the adopted data, with the parameters reported by the member that has it.
-pub(super) fn wire_adopted(adopted: &Adopted, told: Option<&v1::HelloReply>) -> v1::AdoptedData {
-    let data = told.and_then(|reply| reply.data_directory.as_ref());
+pub(super) fn wire_adopted(
+    adopted: &Adopted,
+    owner_reply: Option<&v1::HelloReply>,
+) -> v1::AdoptedData {
+    let data = owner_reply.and_then(|reply| reply.data_directory.as_ref());
     v1::AdoptedData {
         node: adopted.node.0.clone(),
         system_identifier: adopted.system_identifier.0,
@@ -66,7 +69,7 @@ pub(super) fn adopted(wire: &v1::AdoptedData) -> Adopted {
     }
 }
 
-pub(super) fn wire_peers(peers: &Doors) -> Vec<v1::PeerAddress> {
+pub(super) fn wire_peers(peers: &PeerAddresses) -> Vec<v1::PeerAddress> {
     let peer = |(name, address): (&MemberName, &String)| v1::PeerAddress {
         name: name.0.clone(),
         address: address.clone(),
@@ -115,7 +118,7 @@ mod tests {
         /// Only a member that reports `Nothing` may form a cluster. An unknown state from a later
         /// version must not decode as that.
         #[test]
-        fn any_hello_is_taken_for_no_more_than_it_says(
+        fn any_hello_is_decoded_conservatively(
             state in -1_i32..9,
             words: [String; 4],
             identifier: Option<u64>,
@@ -154,7 +157,7 @@ mod tests {
         }
 
         #[test]
-        fn any_listed_member_is_the_same_afterwards(
+        fn any_listed_member_round_trips(
             witness: bool,
             raft_id: u64,
             store_id: String,

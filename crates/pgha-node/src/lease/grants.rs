@@ -26,7 +26,7 @@ pub struct Grants {
     adopted: watch::Sender<Epoch>,
     pub(super) shared: Arc<HolderShared>,
     pub(super) gate: Arc<Gate>,
-    endless: Mutex<Endless>,
+    unbounded: Mutex<UnboundedLease>,
 }
 
 /// The lease of a sole voter, which never expires as long as no other member can support another
@@ -36,11 +36,11 @@ pub struct Grants {
 /// acknowledges another voter or a later epoch, however slow the holder thread is. One lease period
 /// after that, another member may be primary.
 #[derive(Default)]
-struct Endless {
+struct UnboundedLease {
     /// When the log first contained other voters.
     others_since: Option<Mono>,
     /// The epoch whose deadlines are currently unbounded, and its lease timing.
-    given: Option<(Epoch, LeaseTiming)>,
+    active: Option<(Epoch, LeaseTiming)>,
 }
 
 impl Grants {
@@ -67,7 +67,7 @@ impl Grants {
             adopted: watch::Sender::new(adopted),
             shared,
             gate,
-            endless: Mutex::default(),
+            unbounded: Mutex::default(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Grants {
     }
 
     /// The highest epoch that this member has adopted or read in the log.
-    pub fn known(&self) -> Epoch {
+    pub fn known_epoch(&self) -> Epoch {
         self.lock().highest_known_epoch()
     }
 
@@ -95,7 +95,7 @@ impl Grants {
             *adopted = (*adopted).max(epoch);
             higher
         });
-        self.end_before(epoch);
+        self.bound_if_before(epoch);
         self.store.adopt_epoch(epoch).await?;
         self.lock().adopt(epoch);
         self.wake.wake();
@@ -129,11 +129,11 @@ impl Grants {
     pub fn release(&self, epoch: Epoch, secret: &[u8], note: ReleaseNote) -> Release {
         let release = self.lock().release(epoch, secret);
         if release == Release::First {
-            let mut kept = self.release.lock();
-            if kept.as_ref().is_none_or(|(known, _)| *known < epoch) {
-                *kept = Some((epoch, note));
+            let mut stored = self.release.lock();
+            if stored.as_ref().is_none_or(|(known, _)| *known < epoch) {
+                *stored = Some((epoch, note));
             }
-            drop(kept);
+            drop(stored);
             self.wake.wake();
         }
         release
@@ -146,7 +146,7 @@ impl Grants {
     }
 
     /// Records that the log named a primary for `epoch`.
-    pub fn know_epoch(&self, epoch: Epoch) {
+    pub fn observe_epoch(&self, epoch: Epoch) {
         self.lock().record_named_epoch(epoch, clock::now());
     }
 
@@ -184,62 +184,62 @@ impl Grants {
 
     /// Moves the deadlines of guard and gate to those of the lease that this member holds.
     pub(super) fn extend(&self, epoch: Epoch, timing: LeaseTiming, deadlines: Deadlines) {
-        let mut endless = self.endless();
+        let mut unbounded = self.unbounded();
         if deadlines != Deadlines::NEVER {
-            endless.given = None;
+            unbounded.active = None;
             return self.shared.set_deadlines(&self.gate, epoch, deadlines);
         }
         // The holder thread may not have noticed yet that its lease was ended.
-        let is_over = endless.others_since.is_some() || *self.watch_adopted().borrow() > epoch;
+        let is_over = unbounded.others_since.is_some() || *self.watch_adopted().borrow() > epoch;
         if !is_over && self.lock().make_promise_unlimited(epoch) {
-            endless.given = Some((epoch, timing));
+            unbounded.active = Some((epoch, timing));
             self.shared.set_deadlines(&self.gate, epoch, deadlines);
         }
     }
 
     /// Whether the deadlines are currently unbounded.
-    pub fn has_no_end(&self) -> bool {
-        self.endless().given.is_some()
+    pub fn is_unbounded(&self) -> bool {
+        self.unbounded().active.is_some()
     }
 
     /// Records whether the log contains another voter. Call this before the entry is acknowledged.
-    pub fn note_others(&self, has_others: bool) {
-        let mut endless = self.endless();
+    pub fn set_has_other_voters(&self, has_others: bool) {
+        let mut unbounded = self.unbounded();
         if has_others {
-            let since = *endless.others_since.get_or_insert_with(clock::now);
-            self.end(&mut endless, since);
+            let since = *unbounded.others_since.get_or_insert_with(clock::now);
+            self.bound(&mut unbounded, since);
         } else {
-            endless.others_since = None;
+            unbounded.others_since = None;
         }
     }
 
     /// When the log first named another voter; `now` if it names none.
     pub(super) fn others_since(&self, now: Mono) -> Mono {
-        self.endless().others_since.unwrap_or(now)
+        self.unbounded().others_since.unwrap_or(now)
     }
 
     /// Limits an unbounded lease to one lease period from `now`.
-    pub(super) fn end_from(&self, now: Mono) {
-        self.end(&mut self.endless(), now);
+    pub(super) fn bound_from(&self, now: Mono) {
+        self.bound(&mut self.unbounded(), now);
     }
 
     /// Limits an unbounded lease to one more lease period if its epoch is older than `epoch`.
-    fn end_before(&self, epoch: Epoch) {
-        let mut endless = self.endless();
-        if endless.given.is_some_and(|(given, _)| given < epoch) {
-            self.end(&mut endless, clock::now());
+    fn bound_if_before(&self, epoch: Epoch) {
+        let mut unbounded = self.unbounded();
+        if unbounded.active.is_some_and(|(given, _)| given < epoch) {
+            self.bound(&mut unbounded, clock::now());
         }
     }
 
-    fn end(&self, endless: &mut Endless, from: Mono) {
-        if let Some((epoch, timing)) = endless.given.take() {
+    fn bound(&self, unbounded: &mut UnboundedLease, from: Mono) {
+        if let Some((epoch, timing)) = unbounded.active.take() {
             let deadlines = timing.deadlines(from);
             self.shared.set_deadlines(&self.gate, epoch, deadlines);
             self.lock().limit_promise(clock::now(), timing);
         }
     }
 
-    fn endless(&self) -> MutexGuard<'_, Endless> {
-        self.endless.lock()
+    fn unbounded(&self) -> MutexGuard<'_, UnboundedLease> {
+        self.unbounded.lock()
     }
 }

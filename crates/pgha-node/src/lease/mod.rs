@@ -32,7 +32,7 @@ pub struct HolderShared {
     /// The primary's flushed WAL position, which the grantors store.
     pub flush_lsn: AtomicU64,
     /// When the agent's loop last ran, in nanoseconds of the clock.
-    pub agent_stamp: AtomicU64,
+    pub agent_heartbeat: AtomicU64,
     /// PostgreSQL was declared hung.
     pub hung: AtomicBool,
     /// The guard may have suspended PostgreSQL, so silence does not mean that it is hung.
@@ -51,7 +51,7 @@ impl Default for HolderShared {
     fn default() -> Self {
         Self {
             flush_lsn: AtomicU64::new(0),
-            agent_stamp: AtomicU64::new(clock::now().as_nanos()),
+            agent_heartbeat: AtomicU64::new(clock::now().as_nanos()),
             hung: AtomicBool::new(false),
             suspended: AtomicBool::new(false),
             open_epoch: AtomicU64::new(0),
@@ -65,17 +65,19 @@ impl Default for HolderShared {
 impl HolderShared {
     /// How long ago the agent's loop last ran.
     pub fn agent_age(&self, now: Mono) -> Duration {
-        now.since(Mono::from_nanos(self.agent_stamp.load(Ordering::Acquire)))
+        now.since(Mono::from_nanos(
+            self.agent_heartbeat.load(Ordering::Acquire),
+        ))
     }
 
     /// Moves the deadlines of guard and gate.
     pub(super) fn set_deadlines(&self, gate: &Gate, epoch: Epoch, deadlines: Deadlines) {
         let board = self.board.lock();
-        let is_kept = board
+        let accepted = board
             .as_ref()
             .is_none_or(|board| board.set_deadlines(epoch, deadlines.into()));
         drop(board);
-        if is_kept && self.open_epoch.load(Ordering::Acquire) == epoch.0 {
+        if accepted && self.open_epoch.load(Ordering::Acquire) == epoch.0 {
             // Refused once the gate has closed for this epoch; the agent learns that from the
             // lease.
             let _ = gate.extend(epoch, deadlines.hold, deadlines.close);
@@ -158,7 +160,7 @@ impl ElectorateWatch {
     /// Whether `id` is certainly not a member, given a holder that uses `membership`. This requires
     /// the local log to have that membership or a later one, since a missing entry could still add
     /// the member.
-    pub(super) fn rules_out(&self, id: RaftId, membership: MembershipId) -> bool {
+    pub(super) fn excludes(&self, id: RaftId, membership: MembershipId) -> bool {
         let log = self.log.borrow();
         let as_new = log.log_id.is_some() && membership_id(log.log_id.as_ref()) >= membership;
         as_new && !log.members.contains_key(&id)

@@ -18,7 +18,7 @@ use super::{Grants, MembershipId, membership_id};
 
 /// Replies that may be queued on one stream. A holder that does not read them loses its lease
 /// anyway.
-const ANSWERS_MAX: usize = 32;
+const REPLY_QUEUE_CAPACITY: usize = 32;
 
 /// The lease service; empty until this member belongs to a cluster.
 #[derive(Clone, Default)]
@@ -43,7 +43,7 @@ impl LeaseService {
         if self
             .grants
             .electorate
-            .rules_out(parties.from, renewal.membership)
+            .excludes(parties.from, renewal.membership)
         {
             let text = format!("raft id {} is no member of this cluster", parties.from);
             return Err(Status::failed_precondition(text));
@@ -57,7 +57,7 @@ impl LeaseService {
             let text = format!(
                 "the renewal speaks of epoch {}, which no cluster reaches; this member knows of {}",
                 renewal.epoch.max(renewal.adopted),
-                self.grants.known()
+                self.grants.known_epoch()
             );
             return Err(Status::failed_precondition(text));
         }
@@ -105,7 +105,7 @@ impl v1::lease_server::Lease for LeaseSlot {
     ) -> Result<Response<Self::RenewStream>, Status> {
         let names = ProvenNames::of(&request);
         let mut requests = request.into_inner();
-        let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
+        let (answers, receiver) = mpsc::channel(REPLY_QUEUE_CAPACITY);
         let absent = || Status::unavailable("this member grants nothing yet");
         let service = self.0.get().cloned().ok_or_else(absent)?;
         tokio::spawn(async move {
@@ -160,7 +160,7 @@ mod tests {
     proptest! {
         /// A renewal is decoded unchanged, or refused because one of its fields is invalid.
         #[test]
-        fn any_renewal_is_taken_whole_or_refused(request in any_request()) {
+        fn any_renewal_is_decoded_intact_or_refused(request in any_request()) {
             let timing = LeaseTiming::from_millis(u64::from(request.lease_ms));
             let fits = timing.is_ok() && request.release_hash.len() == 32;
             let taken = renewal(&request);

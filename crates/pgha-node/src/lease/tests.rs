@@ -26,8 +26,8 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{Grants, HolderHandle, HolderShared, LeaseService, MembershipId};
-use crate::fixtures::{PATIENCE, grants, holder};
-use crate::single_member::Lone;
+use crate::fixtures::{TEST_TIMEOUT, grants, holder};
+use crate::single_member::SingleMember;
 use crate::wake::Wake;
 
 struct Member {
@@ -42,23 +42,23 @@ async fn member() -> Member {
 }
 
 /// A sole voter whose grantor starts once these commands are applied.
-async fn member_after(commands: impl FnOnce(&Lone) -> Vec<Command>) -> Member {
+async fn member_after(commands: impl FnOnce(&SingleMember) -> Vec<Command>) -> Member {
     let dir = tempfile::tempdir().unwrap();
-    let lone = Lone::bound(&dir).await;
-    lone.initialize().await;
-    let mut role = lone.raft.role();
-    let leads = role.wait_for(|role| role.is_leader && role.is_caught_up());
-    timeout(PATIENCE, leads).await.unwrap().unwrap();
-    for command in commands(&lone) {
-        let applied = lone.raft.propose(command, PATIENCE).await;
+    let single = SingleMember::bound(&dir).await;
+    single.initialize().await;
+    let mut role = single.raft.role();
+    let is_leader = role.wait_for(|role| role.is_leader && role.is_caught_up());
+    timeout(TEST_TIMEOUT, is_leader).await.unwrap().unwrap();
+    for command in commands(&single) {
+        let applied = single.raft.propose(command, TEST_TIMEOUT).await;
         applied.unwrap().unwrap();
     }
     let started = clock::now() - Duration::from_secs(3600);
     let own = (Arc::new(HolderShared::default()), Arc::new(Gate::new()));
-    let grants = grants(&lone, started, Wake::default(), own);
+    let grants = grants(&single, started, Wake::default(), own);
     grants.set_caught_up(Duration::ZERO);
     Member {
-        raft: lone.raft,
+        raft: single.raft,
         grants,
         _dir: dir,
     }
@@ -66,30 +66,33 @@ async fn member_after(commands: impl FnOnce(&Lone) -> Vec<Command>) -> Member {
 
 impl Member {
     /// Changes the membership by adding Raft id 2 as a learner; id 1 remains the only voter.
-    async fn changes_membership(&self) {
-        self.changes_membership_with("127.0.0.1:1").await;
+    async fn add_learner(&self) {
+        self.add_learner_at("127.0.0.1:1").await;
     }
 
     /// Adds Raft id 2 as a learner at `address`.
-    async fn changes_membership_with(&self, address: &str) {
+    async fn add_learner_at(&self, address: &str) {
         let peer = Peer {
             name: "n2".into(),
             store_id: "s2".into(),
             address: address.to_owned(),
         };
         let change = MembershipChange::AddLearner(RaftId(2), peer);
-        self.raft.change_membership(change, PATIENCE).await.unwrap();
+        self.raft
+            .change_membership(change, TEST_TIMEOUT)
+            .await
+            .unwrap();
     }
 
     /// Grants epoch 1, and returns the membership under which it was granted.
-    async fn grants_epoch_1(&self) -> MembershipId {
+    async fn grant_epoch_1(&self) -> MembershipId {
         let membership = self.grants.electorate.membership().unwrap();
         let granted = self.grants.renew(&renewal(membership)).await.unwrap();
         assert_eq!(granted, Ok(()));
         membership
     }
 
-    async fn answers(&self, request: &v1::RenewRequest) -> Result<v1::RenewReply, Status> {
+    async fn handle_renewal(&self, request: &v1::RenewRequest) -> Result<v1::RenewReply, Status> {
         let service = LeaseService {
             grants: Arc::clone(&self.grants),
             raft: Arc::clone(&self.raft),
@@ -144,10 +147,10 @@ fn renewal(membership: MembershipId) -> Renewal<MembershipId> {
 }
 
 #[tokio::test]
-async fn a_grantor_knows_a_new_membership_that_no_agent_told() {
+async fn grantor_sees_a_new_membership_without_the_agent() {
     let member = member().await;
-    let old = member.grants_epoch_1().await;
-    member.changes_membership().await;
+    let old = member.grant_epoch_1().await;
+    member.add_learner().await;
     let refused = member.grants.renew(&renewal(old)).await.unwrap();
     assert_eq!(refused, Err(RenewalRefusal::Membership));
     let collecting = renewal(member.grants.electorate.membership().unwrap());
@@ -171,16 +174,16 @@ async fn held_beyond(holder: &HolderHandle, after: Mono) -> Mono {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, held).await.expect("not held")
+    timeout(TEST_TIMEOUT, held).await.expect("not held")
 }
 
 #[tokio::test]
-async fn a_holder_renews_by_a_new_membership_that_no_agent_told() {
+async fn holder_renews_under_a_new_membership_without_the_agent() {
     let member = member().await;
     let holder = member.holder();
     holder.hold(Epoch(1), timing(), release_hash(b"secret"));
     held_beyond(&holder, Mono::ZERO).await;
-    member.changes_membership().await;
+    member.add_learner().await;
     // Under the old membership its own grantor would refuse, and the lease would expire before
     // this.
     held_beyond(&holder, clock::now() + timing().lease()).await;
@@ -189,8 +192,8 @@ async fn a_holder_renews_by_a_new_membership_that_no_agent_told() {
 /// If no other member can be primary, a process that stalls for a while loses no sessions. Another
 /// voter or a later epoch bounds the lease, whether or not the holder thread has run since.
 #[tokio::test]
-async fn the_only_voter_serves_without_an_end_until_another_one_comes() {
-    for comes in ["a voter", "a later epoch"] {
+async fn sole_voters_lease_is_unbounded_until_another_voter_joins() {
+    for trigger in ["a voter", "a later epoch"] {
         let member = member().await;
         let holder = member.holder();
         let Grants { gate, shared, .. } = &*member.grants;
@@ -203,35 +206,35 @@ async fn the_only_voter_serves_without_an_end_until_another_one_comes() {
         };
         gate.set(opened).unwrap();
         shared.open_epoch.store(1, Ordering::Release);
-        let has_no_end = async {
+        let unbounded = async {
             while gate.setting().close_at != Mono::NEVER {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, has_no_end).await.unwrap();
+        timeout(TEST_TIMEOUT, unbounded).await.unwrap();
         let asks = Renewal {
             epoch: Epoch(2),
             adopted: Epoch(2),
             ..renewal(member.grants.electorate.membership().unwrap())
         };
-        if comes == "a voter" {
-            member.grants.note_others(true);
+        if trigger == "a voter" {
+            member.grants.set_has_other_voters(true);
         } else {
             let refused = member.grants.renew(&asks).await.unwrap();
             assert_eq!(refused, Err(RenewalRefusal::Promised));
         }
         let ends = clock::now() + timing().close_after();
-        assert!(gate.setting().close_at <= ends, "{comes}");
+        assert!(gate.setting().close_at <= ends, "{trigger}");
         tokio::time::sleep(timing().renew_interval() * 2).await;
-        assert!(gate.setting().close_at < Mono::NEVER, "{comes}");
+        assert!(gate.setting().close_at < Mono::NEVER, "{trigger}");
     }
 }
 
 #[tokio::test]
-async fn a_renewal_of_a_stranger_is_refused() {
+async fn renewal_from_a_non_member_is_refused() {
     let member = member().await;
     let mut request = member.request();
-    let text = member.answers(&request).await.unwrap_err();
+    let text = member.handle_renewal(&request).await.unwrap_err();
     assert_eq!(text.code(), Code::FailedPrecondition);
     assert!(text.message().contains("raft id 2 is no member"), "{text}");
 
@@ -240,46 +243,46 @@ async fn a_renewal_of_a_stranger_is_refused() {
         index: 1000,
         ..request.membership.unwrap()
     };
-    let from_afar = v1::RenewRequest {
+    let ahead = v1::RenewRequest {
         membership: Some(newer),
         ..request.clone()
     };
-    let reply = member.answers(&from_afar).await.unwrap();
+    let reply = member.handle_renewal(&ahead).await.unwrap();
     assert_eq!((reply.granted, &*reply.refusal), (false, "membership"));
 
-    member.changes_membership().await;
+    member.add_learner().await;
     request.membership = member.request().membership;
     // The sender is now known, and gets the usual reply after a membership change.
-    let reply = member.answers(&request).await.unwrap();
+    let reply = member.handle_renewal(&request).await.unwrap();
     assert_eq!(reply.refusal, "start_wait");
     for (store, text) in [("s9", "admitted with store s2"), ("", "from_store_id")] {
         let mut request = request.clone();
         request.identity.as_mut().unwrap().from_store_id = store.to_owned();
-        let status = member.answers(&request).await.unwrap_err();
+        let status = member.handle_renewal(&request).await.unwrap_err();
         assert!(status.message().contains(text), "{status}");
     }
     request.identity.as_mut().unwrap().to_store_id = "s-of-old".to_owned();
-    let status = member.answers(&request).await.unwrap_err();
+    let status = member.handle_renewal(&request).await.unwrap_err();
     assert!(status.message().contains("for store s-of-old"));
 }
 
 #[tokio::test]
-async fn an_epoch_beyond_belief_is_not_adopted() {
+async fn implausible_epoch_is_not_adopted() {
     let member = member().await;
-    member.changes_membership().await;
+    member.add_learner().await;
     let request = v1::RenewRequest {
         adopted_epoch: u64::MAX,
         ..member.request()
     };
-    let status = member.answers(&request).await.unwrap_err();
+    let status = member.handle_renewal(&request).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition);
     assert!(status.message().contains(&u64::MAX.to_string()), "{status}");
     assert_eq!(member.grants.adopted(), Epoch(0));
     assert_eq!(member.raft.store().adopted_epoch(), Epoch(0));
 }
 
-fn first_epoch(lone: &Lone) -> Vec<Command> {
-    let (store, addresses) = (lone.store.store_id(), Addresses::default());
+fn first_epoch(single: &SingleMember) -> Vec<Command> {
+    let (store, addresses) = (single.store.store_id(), Addresses::default());
     let member = pgha_core::Member::new(MemberKind::Data, RaftId(1), store, addresses);
     let create = Create {
         cluster: "main".to_owned(),
@@ -304,7 +307,7 @@ async fn a_voter_knows_that_it_never_granted_an_epoch_that_it_missed() {
     for (changes, remembers) in [(false, true), (true, false)] {
         let member = member_after(first_epoch).await;
         if changes {
-            member.changes_membership().await;
+            member.add_learner().await;
         }
         member.grants.adopt(Epoch(2)).await.unwrap();
         let view = member.grants.view(Epoch(1), timing());
@@ -316,14 +319,14 @@ async fn a_voter_knows_that_it_never_granted_an_epoch_that_it_missed() {
 #[tokio::test]
 async fn an_epoch_that_was_granted_is_on_disk() {
     let member = member().await;
-    member.grants_epoch_1().await;
+    member.grant_epoch_1().await;
     assert_eq!(member.raft.store().adopted_epoch(), Epoch(1));
 }
 
 #[tokio::test]
-async fn a_release_is_noted_once() {
+async fn release_is_recorded_once() {
     let member = member().await;
-    member.grants_epoch_1().await;
+    member.grant_epoch_1().await;
     let note = |why: &str| ReleaseNote {
         why: why.to_owned(),
         shutdown_lsn: None,
@@ -339,10 +342,10 @@ async fn a_release_is_noted_once() {
 }
 
 /// Reports every renewal that it receives, and answers none.
-struct Ear(mpsc::UnboundedSender<v1::RenewRequest>);
+struct SilentGrantor(mpsc::UnboundedSender<v1::RenewRequest>);
 
 #[tonic::async_trait]
-impl v1::lease_server::Lease for Ear {
+impl v1::lease_server::Lease for SilentGrantor {
     type RenewStream = tokio_stream::Pending<Result<v1::RenewReply, Status>>;
 
     async fn renew(
@@ -350,10 +353,10 @@ impl v1::lease_server::Lease for Ear {
         request: Request<Streaming<v1::RenewRequest>>,
     ) -> Result<Response<Self::RenewStream>, Status> {
         let mut requests = request.into_inner();
-        let heard = self.0.clone();
+        let received = self.0.clone();
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
-                let _ = heard.send(request);
+                let _ = received.send(request);
             }
         });
         Ok(Response::new(tokio_stream::pending()))
@@ -364,16 +367,16 @@ impl v1::lease_server::Lease for Ear {
 async fn a_learner_is_asked_and_does_not_count() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (heard, mut arrivals) = mpsc::unbounded_channel();
-    let service = v1::lease_server::LeaseServer::new(Ear(heard));
+    let (received, mut arrivals) = mpsc::unbounded_channel();
+    let service = v1::lease_server::LeaseServer::new(SilentGrantor(received));
     let server = tonic::transport::Server::builder().add_service(service);
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
 
     let member = member().await;
-    member.changes_membership_with(&address).await;
+    member.add_learner_at(&address).await;
     let holder = member.holder();
     holder.hold(Epoch(1), timing(), release_hash(b"secret"));
-    let renewal = timeout(PATIENCE, arrivals.recv()).await;
+    let renewal = timeout(TEST_TIMEOUT, arrivals.recv()).await;
     let renewal = renewal.unwrap().unwrap();
     assert_eq!((renewal.epoch, &*renewal.holder), (1, "n1"));
     assert_eq!(renewal.identity.unwrap().to_raft_id, 2);

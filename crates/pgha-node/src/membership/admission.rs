@@ -15,15 +15,15 @@ use pgha_guard::clock;
 use pgha_proto::v1;
 use pgha_raft::RaftNode;
 
-use crate::context::{Context, Joined, PROPOSE_MAX, wall_clock};
+use crate::context::{Context, Joined, PROPOSE_TIMEOUT, wall_clock};
 use crate::formation::join::{self, Refusal, refuse};
 use crate::formation::{member, resolve};
-use crate::peers::{ANSWER_MAX, Doors, ask_peers};
+use crate::peers::{HELLO_TIMEOUT, PeerAddresses, ask_peers};
 
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles a request to join or rejoin the cluster.
-pub async fn answer(
+pub async fn handle_rejoin(
     context: &Context,
     joined: &Joined,
     request: v1::RejoinRequest,
@@ -56,7 +56,7 @@ async fn admit(
     joined: &Joined,
     request: v1::RejoinRequest,
 ) -> anyhow::Result<(RaftId, Generation)> {
-    let view = joined.raft.confirm_quorum(PROPOSE_MAX).await;
+    let view = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
     let view = view.map_err(|error| Refusal::error(Reason::NoQuorum, error.to_string()))?;
     let state = &view.state;
     if request.cluster_id != state.cluster_id.0 {
@@ -65,17 +65,17 @@ async fn admit(
     let mut listed = request.member.context("no member in the request")?;
     pgha_proto::check_member(&listed)?;
     let name = MemberName(listed.name.clone());
-    let knows = Level::from_wire(request.knows_level);
-    if knows < state.level {
+    let supported_level = Level::from_wire(request.knows_level);
+    if supported_level < state.level {
         refuse!(
             VersionTooOld,
-            "{name} runs a program that knows feature level {knows}, the cluster is at {}: install the version that \
+            "{name} runs a program that knows feature level {supported_level}, the cluster is at {}: install the version that \
              the other members run",
             state.level
         );
     }
     let Some(known) = state.members.get(&name) else {
-        return newcomer(context, joined, state, name, listed, knows).await;
+        return admit_new_member(context, joined, state, name, listed, supported_level).await;
     };
     if known.store_id.0 == listed.store_id && state.is_ruled_out(known) {
         refuse!(
@@ -96,7 +96,15 @@ async fn admit(
                 addresses: now,
                 ..known.clone()
             };
-            put(joined, state, name, Some(known.raft_id), moved, knows).await?;
+            put_member(
+                joined,
+                state,
+                name,
+                Some(known.raft_id),
+                moved,
+                supported_level,
+            )
+            .await?;
         }
         return Ok((known.raft_id, state.generation));
     }
@@ -117,31 +125,39 @@ async fn admit(
         addresses: new.addresses,
         ..known.clone()
     };
-    put(joined, state, name, Some(known.raft_id), member, knows).await?;
+    put_member(
+        joined,
+        state,
+        name,
+        Some(known.raft_id),
+        member,
+        supported_level,
+    )
+    .await?;
     Ok((raft_id, state.generation))
 }
 
 /// Admits a member that is new to the cluster, if it is expected.
-async fn newcomer(
+async fn admit_new_member(
     context: &Context,
     joined: &Joined,
     state: &ClusterState,
     name: MemberName,
     mut listed: v1::FormMember,
-    knows: Level,
+    supported_level: Level,
 ) -> anyhow::Result<(RaftId, Generation)> {
     let is_admitted = state.admitted.contains(&name);
     let is_found = !is_admitted && is_discovered(context, &listed.address).await;
-    expect(state, &name, is_found)?;
+    check_expected(state, &name, is_found)?;
     if !is_admitted {
-        let order = Operation {
+        let operation = Operation {
             by: name.to_string(),
             at: wall_clock(),
             change: Change::Admit(name.clone()),
         };
         joined
             .raft
-            .propose(Command::Operation(order), PROPOSE_MAX)
+            .propose(Command::Operation(operation), PROPOSE_TIMEOUT)
             .await??;
     }
     if let Some(other) = state
@@ -156,15 +172,15 @@ async fn newcomer(
     }
     let raft_id = next_id(joined, state);
     listed.raft_id = raft_id.0;
-    put(joined, state, name, None, member(&listed), knows).await?;
+    put_member(joined, state, name, None, member(&listed), supported_level).await?;
     Ok((raft_id, state.generation))
 }
 
 /// Refuses a member unless an operator added it or DNS discovery found it (`is_found`).
-fn expect(state: &ClusterState, name: &MemberName, is_found: bool) -> anyhow::Result<()> {
+fn check_expected(state: &ClusterState, name: &MemberName, is_found: bool) -> anyhow::Result<()> {
     let removed = state.removed.iter().find(|removed| removed.name == *name);
     let may_return = removed.map_or(is_found, |removed| removed.may_return);
-    let (reason, what, way_in) = match removed {
+    let (reason, what, hint) = match removed {
         // Members of release 0.1.0 cannot read the entry that lets it join. It would cut them off,
         // and stop a primary among them.
         _ if state.level < Level::SECOND => (
@@ -178,7 +194,7 @@ fn expect(state: &ClusterState, name: &MemberName, is_found: bool) -> anyhow::Re
     };
     let names: Vec<&str> = state.members.keys().map(MemberName::as_str).collect();
     let text = format!(
-        "{name} is no member of cluster {:?} ({}): {what}. {way_in}`pgha-ctl member add {name}` on one of its members \
+        "{name} is no member of cluster {:?} ({}): {what}. {hint}`pgha-ctl member add {name}` on one of its members \
          ({}) lets it join",
         state.cluster,
         state.cluster_id,
@@ -200,13 +216,13 @@ async fn is_discovered(context: &Context, address: &str) -> bool {
     found.iter().any(|found| found.to_string() == address)
 }
 
-async fn put(
+async fn put_member(
     joined: &Joined,
     state: &ClusterState,
     name: MemberName,
     replaces: Option<RaftId>,
     member: Member,
-    knows: Level,
+    supported_level: Level,
 ) -> anyhow::Result<()> {
     let command = Command::PutMember {
         name,
@@ -214,25 +230,25 @@ async fn put(
         member,
         // Capped at the cluster's level: at the first level the field is not written, as release
         // 0.1.0 does not know it.
-        knows: knows.min(state.level),
+        knows: supported_level.min(state.level),
     };
-    joined.raft.propose(command, PROPOSE_MAX).await??;
+    joined.raft.propose(command, PROPOSE_TIMEOUT).await??;
     Ok(())
 }
 
 /// Whether the member is still running with the store that the cluster knows. Asks it directly if
 /// this process has no report from it, as it may be alive anyway.
 async fn is_alive(joined: &Joined, name: &MemberName, known: &Member) -> bool {
-    let heard = joined.peers.heard();
-    let lives = heard
+    let received = joined.peers.reports();
+    let is_reporting = received
         .get(name)
-        .is_some_and(|heard| heard.is_alive(clock::now()));
-    if lives || joined.peers.me() == name {
+        .is_some_and(|received| received.is_alive(clock::now()));
+    if is_reporting || joined.peers.me() == name {
         return true;
     }
     let address = known.addresses.raft.clone();
     let asked = BTreeMap::from([(name.clone(), address)]);
-    let replies = ask_peers(&asked, &v1::HelloRequest::default(), ANSWER_MAX).await;
+    let replies = ask_peers(&asked, &v1::HelloRequest::default(), HELLO_TIMEOUT).await;
     let mut replies = replies.into_values().flatten();
     replies.any(|reply| reply.store_id == known.store_id.0)
 }
@@ -249,7 +265,7 @@ fn next_id(joined: &Joined, state: &ClusterState) -> RaftId {
 
 /// Finds members that have moved while there is no quorum to store their addresses. An address
 /// counts only for a store that the Raft group knows.
-pub async fn watch(raft: Arc<RaftNode>, context: Arc<Context>) {
+pub async fn locate_moved_members(raft: Arc<RaftNode>, context: Arc<Context>) {
     let request = v1::HelloRequest {
         from_name: context.node.config.name.0.clone(),
         ..v1::HelloRequest::default()
@@ -259,20 +275,25 @@ pub async fn watch(raft: Arc<RaftNode>, context: Arc<Context>) {
         if role.wait_for(|role| !role.quorum_fresh).await.is_err() {
             return;
         }
-        let replies = ask_peers(&configured(&context).await, &request, ANSWER_MAX).await;
+        let replies = ask_peers(
+            &configured_addresses(&context).await,
+            &request,
+            HELLO_TIMEOUT,
+        )
+        .await;
         for reply in replies.into_values().flatten() {
             // Use the advertised address: the dialled one may be a load balancer's.
             if let Some(addresses) = reply.addresses {
                 raft.override_address(&StoreId(reply.store_id), &addresses.raft);
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// The addresses in `peers`, `join` and `discover`, which may be newer than the stored ones.
-async fn configured(context: &Context) -> Doors {
-    let mut addresses = context.formation.all_doors().await;
+async fn configured_addresses(context: &Context) -> PeerAddresses {
+    let mut addresses = context.formation.all_seeds().await;
     let peers = context.node.config.peers.iter();
     addresses.extend(peers.map(|(name, address)| (name.clone(), address.to_string())));
     addresses.remove(&context.node.config.name);
@@ -281,7 +302,7 @@ async fn configured(context: &Context) -> Doors {
 
 /// Announces this member's new addresses, trying each member in turn until the Raft leader has
 /// accepted them.
-pub async fn tell(context: &Context, state: &ClusterState) {
+pub async fn announce_addresses(context: &Context, state: &ClusterState) {
     let config = &context.node.config;
     let (member, store) = (context.formation.as_member(), &context.formation.store);
     tracing::info!(addresses = ?config.addresses(), "this member has other addresses by now: telling the others");
@@ -290,7 +311,8 @@ pub async fn tell(context: &Context, state: &ClusterState) {
         if let Some(joined) = context.node.joined()
             && joined.raft.role().borrow().is_leader
         {
-            let reply = answer(context, joined, join::request(&state.cluster_id, &member)).await;
+            let reply =
+                handle_rejoin(context, joined, join::request(&state.cluster_id, &member)).await;
             if reply.accepted {
                 return;
             }
@@ -299,9 +321,21 @@ pub async fn tell(context: &Context, state: &ClusterState) {
         let others = others.filter(|(name, _)| **name != config.name);
         let others = others.map(|(name, member)| (name.clone(), member.addresses.raft.clone()));
         // The others may have moved as well.
-        for (name, address) in configured(context).await.into_iter().chain(others) {
+        for (name, address) in configured_addresses(context)
+            .await
+            .into_iter()
+            .chain(others)
+        {
             let member = member.clone();
-            match join::ask(&address, &state.cluster_id, state.generation, member, store).await {
+            match join::request_admission(
+                &address,
+                &state.cluster_id,
+                state.generation,
+                member,
+                store,
+            )
+            .await
+            {
                 Ok(_) => return,
                 Err(error) => {
                     let error = format!("{error:#}");
@@ -309,7 +343,7 @@ pub async fn tell(context: &Context, state: &ClusterState) {
                 }
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -318,15 +352,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn below_the_level_of_new_members_none_comes_in_by_whatever_way() {
+    fn no_new_member_is_admitted_below_the_required_level() {
         let name = MemberName("n4".to_owned());
         let mut state = ClusterState::default();
-        let refused = expect(&state, &name, true).expect_err("members of 0.1.0 could not read it");
+        let refused =
+            check_expected(&state, &name, true).expect_err("members of 0.1.0 could not read it");
         assert!(refused.to_string().contains("upgrade --check"), "{refused}");
         state.level = Level::SECOND;
-        assert!(expect(&state, &name, true).is_ok());
-        assert!(expect(&state, &name, false).is_err());
+        assert!(check_expected(&state, &name, true).is_ok());
+        assert!(check_expected(&state, &name, false).is_err());
         state.admitted.insert(name.clone());
-        assert!(expect(&state, &name, false).is_ok());
+        assert!(check_expected(&state, &name, false).is_ok());
     }
 }

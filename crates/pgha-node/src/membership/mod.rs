@@ -4,4 +4,4 @@
 pub mod admission;
 mod reconcile;
 
-pub use reconcile::{follow_members, leave_the_lead};
+pub use reconcile::{hand_over_leadership, reconcile_membership};

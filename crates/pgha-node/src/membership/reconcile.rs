@@ -13,54 +13,56 @@ use pgha_raft::{MembershipChange, Peer, RaftNode, RoleView};
 
 use crate::context::{Context, Joined, wall_clock};
 
-const CHANGE_MAX: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between changes, and between checks of a learner awaiting its vote.
-const CHECK_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Poll interval while no change is needed, since a voter may disappear permanently.
-const IDLE_PAUSE: Duration = Duration::from_secs(10);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A learner supports no holder until its startup wait is over. After twice that time plus this
 /// margin, it becomes a voter regardless.
 const SUPPORT_MARGIN: Duration = Duration::from_secs(5);
 /// A voter that has been silent this long loses its vote to a responsive learner. This is longer
 /// than a host takes to boot.
-const GONE_AFTER: Duration = Duration::from_secs(60);
-const TRANSFER_MAX: Duration = Duration::from_secs(2);
+const VOTER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reconciles the Raft membership in an endless loop.
-pub async fn follow_members(raft: Arc<RaftNode>, context: Arc<Context>) {
+pub async fn reconcile_membership(raft: Arc<RaftNode>, context: Arc<Context>) {
     let mut state = raft.state();
     let mut role = raft.role();
-    let mut memory = Memory::default();
+    let mut reconciler = Reconciler::default();
     loop {
         let view = state.borrow_and_update().clone();
         let now_role = role.borrow_and_update().clone();
         if !now_role.is_leader {
-            memory = Memory::default();
+            reconciler = Reconciler::default();
         }
         let change = now_role
             .is_leader
-            .then(|| memory.next_change(&view.state, &now_role, context.node.joined()))
+            .then(|| reconciler.next_change(&view.state, &now_role, context.node.joined()))
             .flatten();
         if let Some((name, change)) = change {
             tracing::info!(?change, "changing the Raft membership");
-            memory.passed = None;
-            if let Err(error) = raft.change_membership(change, CHANGE_MAX).await {
+            reconciler.last_failed = None;
+            if let Err(error) = raft.change_membership(change, CHANGE_TIMEOUT).await {
                 tracing::warn!(%error, "the Raft membership was not changed");
-                memory.passed = Some(name);
+                reconciler.last_failed = Some(name);
             }
-            tokio::time::sleep(CHECK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        if let Some(change) = memory.overdue(&view.state, &now_role, context.node.joined()) {
-            take_out(&raft, change).await;
+        if let Some(change) =
+            reconciler.expired_member_removal(&view.state, &now_role, context.node.joined())
+        {
+            remove_expired_member(&raft, change).await;
             continue;
         }
         let pause = match now_role.learners.len() {
             _ if !now_role.is_leader => None,
-            0 if view.state.settings.member_ttl_ms > 0 => Some(IDLE_PAUSE),
+            0 if view.state.settings.member_ttl_ms > 0 => Some(IDLE_POLL_INTERVAL),
             0 => None,
-            _ if memory.learner_is_new() => Some(CHECK_PAUSE),
-            _ => Some(IDLE_PAUSE),
+            _ if reconciler.has_pending_learner() => Some(POLL_INTERVAL),
+            _ => Some(IDLE_POLL_INTERVAL),
         };
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
@@ -71,36 +73,39 @@ pub async fn follow_members(raft: Arc<RaftNode>, context: Arc<Context>) {
 }
 
 /// Removes a member that has been absent for longer than `member_ttl`.
-async fn take_out(raft: &RaftNode, change: Change) {
-    let order = Operation {
+async fn remove_expired_member(raft: &RaftNode, change: Change) {
+    let operation = Operation {
         by: "member_ttl".to_owned(),
         at: wall_clock(),
         change,
     };
-    match raft.propose(Command::Operation(order), CHANGE_MAX).await {
+    match raft
+        .propose(Command::Operation(operation), CHANGE_TIMEOUT)
+        .await
+    {
         Ok(Ok(())) => {
             tracing::warn!("a member was away for longer than member_ttl, and was taken out");
         }
         Ok(Err(refusal)) => tracing::warn!(%refusal, "a member that is away was not taken out"),
         Err(error) => tracing::warn!(%error, "a member that is away was not taken out"),
     }
-    tokio::time::sleep(CHECK_PAUSE).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
 }
 
 /// State that the Raft leader keeps between polls.
 #[derive(Default)]
-struct Memory {
+struct Reconciler {
     /// When this member became the Raft leader.
-    leads_since: Option<Mono>,
+    leader_since: Option<Mono>,
     /// When each learner was first seen as one.
-    learning: BTreeMap<RaftId, Mono>,
+    learner_since: BTreeMap<RaftId, Mono>,
     /// Learners that can vote at once.
     ready: BTreeMap<RaftId, bool>,
     /// The member whose change failed, so that the next one gets its turn.
-    passed: Option<MemberName>,
+    last_failed: Option<MemberName>,
 }
 
-impl Memory {
+impl Reconciler {
     fn next_change(
         &mut self,
         state: &ClusterState,
@@ -108,33 +113,36 @@ impl Memory {
         joined: Option<&Joined>,
     ) -> Option<(MemberName, MembershipChange)> {
         let now = clock::now();
-        let leads_since = *self.leads_since.get_or_insert(now);
-        let heard = joined
-            .map(|joined| joined.peers.heard())
+        let leader_since = *self.leader_since.get_or_insert(now);
+        let received = joined
+            .map(|joined| joined.peers.reports())
             .unwrap_or_default();
-        self.learning.retain(|id, _| role.learners.contains(id));
+        self.learner_since
+            .retain(|id, _| role.learners.contains(id));
         self.ready.clear();
         for id in &role.learners {
-            let since = *self.learning.entry(*id).or_insert(now);
-            let patient = now < since + state.settings.start_wait() * 2 + SUPPORT_MARGIN;
+            let since = *self.learner_since.entry(*id).or_insert(now);
+            let in_grace_period = now < since + state.settings.start_wait() * 2 + SUPPORT_MARGIN;
             // A learner that has not granted the lease would start as a voter that refuses the
             // primary for a whole lease period. As the second of two voters, it would cost the
             // primary its lease.
             let supports = state.primary().is_none_or(|record| {
-                heard.values().any(|heard| {
-                    let grant = &heard.report.grant;
-                    heard.report.raft_id == *id && grant.epoch == record.epoch && grant.promised
+                received.values().any(|received| {
+                    let grant = &received.report.grant;
+                    received.report.raft_id == *id && grant.epoch == record.epoch && grant.promised
                 })
             });
-            self.ready.insert(*id, supports || !patient);
+            self.ready.insert(*id, supports || !in_grace_period);
         }
-        let last_heard = |id: RaftId| {
-            let of = heard.values().find(|heard| heard.report.raft_id == id);
-            of.map_or(leads_since, |heard| heard.at.max(leads_since))
+        let last_seen = |id: RaftId| {
+            let of = received
+                .values()
+                .find(|received| received.report.raft_id == id);
+            of.map_or(leader_since, |received| received.at.max(leader_since))
         };
         let presence = |id: RaftId| Presence {
             ready: self.ready.get(&id).copied().unwrap_or_default(),
-            gone: now.since(last_heard(id)) > GONE_AFTER,
+            gone: now.since(last_seen(id)) > VOTER_ABSENCE_TIMEOUT,
         };
         let names = role.members.iter();
         let names = names.map(|(id, peer)| (*id, peer.name.clone())).collect();
@@ -144,45 +152,49 @@ impl Memory {
             names: &names,
             caught_up: role.is_caught_up(),
         };
-        if let Some(moved) = readdressed(state, role) {
+        if let Some(moved) = address_change(state, role) {
             return Some(moved);
         }
-        let (name, step) = next_change(state, &group, presence, self.passed.as_ref())?;
+        let (name, step) = next_change(state, &group, presence, self.last_failed.as_ref())?;
         let change = change(state, &name, step)?;
         Some((name, change))
     }
 
     /// The change that removes a member that has been absent too long. The timer restarts with each
     /// Raft leader.
-    fn overdue(
+    fn expired_member_removal(
         &self,
         state: &ClusterState,
         role: &RoleView,
         joined: Option<&Joined>,
     ) -> Option<Change> {
         let since = self
-            .leads_since
+            .leader_since
             .filter(|_| role.is_leader && role.quorum_fresh)?;
         let joined = joined?;
-        let heard = joined.peers.heard();
+        let received = joined.peers.reports();
         let now = clock::now();
         expired_member_removal(state, |name| {
             if joined.peers.me() == name {
                 return Duration::ZERO;
             }
-            now.since(heard.get(name).map_or(since, |heard| heard.at.max(since)))
+            now.since(
+                received
+                    .get(name)
+                    .map_or(since, |received| received.at.max(since)),
+            )
         })
     }
 
     /// Whether a learner is not ready yet but may be soon.
-    fn learner_is_new(&self) -> bool {
+    fn has_pending_learner(&self) -> bool {
         self.ready.values().any(|ready| !ready)
     }
 }
 
 /// The change for a Raft member whose address has changed. It has the same store, and so keeps its
 /// vote and grants.
-fn readdressed(state: &ClusterState, role: &RoleView) -> Option<(MemberName, MembershipChange)> {
+fn address_change(state: &ClusterState, role: &RoleView) -> Option<(MemberName, MembershipChange)> {
     state.members.iter().find_map(|(name, member)| {
         let known = role.members.get(&member.raft_id)?;
         let moved = known.address != member.addresses.raft && known.store_id == member.store_id;
@@ -228,7 +240,7 @@ fn change(
 
 /// Hands over the Raft leadership, if this member has it: the next leader is elected sooner if the
 /// old one asks for it.
-pub async fn leave_the_lead(joined: &Joined, me: &MemberName) {
+pub async fn hand_over_leadership(joined: &Joined, me: &MemberName) {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();
     let primary = view.state.primary().map(|record| &record.node);
@@ -238,7 +250,7 @@ pub async fn leave_the_lead(joined: &Joined, me: &MemberName) {
     // Prefer any other voter to the primary's node.
     others.sort_by_key(|(_, name)| Some(*name) == primary);
     for (id, _) in others.into_iter().filter(|_| role.is_leader) {
-        match joined.raft.transfer_leadership(id, TRANSFER_MAX).await {
+        match joined.raft.transfer_leadership(id, TRANSFER_TIMEOUT).await {
             Ok(()) => return,
             Err(error) => tracing::info!(%error, "the Raft leadership stays"),
         }

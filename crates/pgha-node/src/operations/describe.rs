@@ -40,11 +40,11 @@ pub fn change(change: &Change) -> String {
             };
             format!("{name} has {tags}")
         }
-        Change::Stop(names) => format!("PostgreSQL of {} is stopped", listed(names)),
-        Change::Start(names) => format!("PostgreSQL of {} starts again", listed(names)),
+        Change::Stop(names) => format!("PostgreSQL of {} is stopped", join_names(names)),
+        Change::Start(names) => format!("PostgreSQL of {} starts again", join_names(names)),
         Change::Pause { until: None } => "automatic changes of primary are off".to_owned(),
         Change::Pause { until: Some(until) } => {
-            let until = time(*until);
+            let until = format_time(*until);
             format!("automatic changes of primary are off until {until}")
         }
         Change::Resume => "automatic changes of primary are on".to_owned(),
@@ -53,7 +53,10 @@ pub fn change(change: &Change) -> String {
                 .to
                 .as_ref()
                 .map_or("the best replica", MemberName::as_str);
-            format!("a switchover to {to} is planned for {}", time(plan.at))
+            format!(
+                "a switchover to {to} is planned for {}",
+                format_time(plan.at)
+            )
         }
         Change::Unschedule { why } => format!("no switchover is planned any more: {why}"),
         Change::BeginScheduled { .. } => "the planned switchover begins".to_owned(),
@@ -76,18 +79,21 @@ pub fn change(change: &Change) -> String {
             made.slot, made.node, made.from
         ),
         Change::Settings(change) => {
-            let told = change.summary.iter();
-            let told = told.map(|(key, told)| {
-                let (from, to) = (shown(told.from.as_ref()), shown(told.to.as_ref()));
-                let why = told.why.as_ref();
+            let diff = change.summary.iter();
+            let diff = diff.map(|(key, diff)| {
+                let (from, to) = (
+                    value_or_unset(diff.from.as_ref()),
+                    value_or_unset(diff.to.as_ref()),
+                );
+                let why = diff.why.as_ref();
                 let why = why.map_or_else(String::new, |why| {
                     format!(", as PostgreSQL did not start with it: {why}")
                 });
                 format!("{key} {from} -> {to}{why}")
             });
-            let told: Vec<String> = told.collect();
+            let diff: Vec<String> = diff.collect();
             let version = change.expected_version + 1;
-            format!("settings, version {version}: {}", told.join(", "))
+            format!("settings, version {version}: {}", diff.join(", "))
         }
     }
 }
@@ -178,12 +184,12 @@ pub fn settings(change: &Change) -> Option<v1::ChangedSettings> {
     let Change::Settings(change) = change else {
         return None;
     };
-    let told = change.summary.iter();
-    let changes = told.map(|(key, told)| v1::ChangedSetting {
+    let diff = change.summary.iter();
+    let changes = diff.map(|(key, diff)| v1::ChangedSetting {
         key: key.clone(),
-        from: told.from.clone(),
-        to: told.to.clone(),
-        why: told.why.clone(),
+        from: diff.from.clone(),
+        to: diff.to.clone(),
+        why: diff.why.clone(),
     });
     Some(v1::ChangedSettings {
         version: change.expected_version + 1,
@@ -192,24 +198,27 @@ pub fn settings(change: &Change) -> Option<v1::ChangedSettings> {
 }
 
 /// Describes a setting that pgha reverted, for operators.
-pub fn taken_back((key, told): (&String, &ValueChange)) -> String {
-    let (from, to) = (shown(told.from.as_ref()), shown(told.to.as_ref()));
-    let why = told.why.as_deref().unwrap_or_default();
+pub fn reverted_setting((key, diff): (&String, &ValueChange)) -> String {
+    let (from, to) = (
+        value_or_unset(diff.from.as_ref()),
+        value_or_unset(diff.to.as_ref()),
+    );
+    let why = diff.why.as_deref().unwrap_or_default();
     format!(
         "{key} = {from} was taken back, and is {to} now: PostgreSQL did not start with it: {why}"
     )
 }
 
-fn shown(value: Option<&String>) -> &str {
+fn value_or_unset(value: Option<&String>) -> &str {
     value.map_or("unset", String::as_str)
 }
 
-fn listed(names: &BTreeSet<MemberName>) -> String {
+fn join_names(names: &BTreeSet<MemberName>) -> String {
     let names: Vec<&str> = names.iter().map(MemberName::as_str).collect();
     names.join(", ")
 }
 
-pub fn time(seconds: u64) -> String {
+pub fn format_time(seconds: u64) -> String {
     let at = i64::try_from(seconds).ok();
     let at = at.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
     at.map_or_else(|| seconds.to_string(), |at| at.to_string())

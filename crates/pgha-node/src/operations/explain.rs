@@ -55,10 +55,10 @@ fn commits(number: Option<u64>) -> String {
 /// The text for an epoch without a known loss. A replica promoted without a report from the old
 /// primary may lack what that primary wrote after its last renewal, which shows only once its data
 /// is back.
-fn nothing_known(entry: &JournalEntry) -> String {
-    let heard = entry.evidence.iter().any(|report| report.former_primary);
+fn no_known_loss_text(entry: &JournalEntry) -> String {
+    let has_reported = entry.evidence.iter().any(|report| report.former_primary);
     match &entry.previous_primary {
-        Some(previous) if entry.kind == Some(StartKind::Promotion) && !heard => format!(
+        Some(previous) if entry.kind == Some(StartKind::Promotion) && !has_reported => format!(
             "nothing is known to be lost; were the host of {previous} lost for ever, what it wrote \
              after its last renewal would be missing, and not told here"
         ),
@@ -76,8 +76,8 @@ fn cause(entry: &JournalEntry, hiccups: &[Hiccup]) -> String {
     };
     let waited = entry.steps.iter().find(|step| step.name == "seen");
     let waited = waited.map_or(0, |step| step.ms);
-    let is_it = |it: &&Hiccup| it.epoch + 1 == entry.epoch.0 && it.ms >= waited;
-    let time = match hiccups.iter().rfind(is_it) {
+    let matches_epoch = |it: &&Hiccup| it.epoch + 1 == entry.epoch.0 && it.ms >= waited;
+    let time = match hiccups.iter().rfind(matches_epoch) {
         Some(hiccup) => human_seconds(hiccup.ms),
         None => format!("at least {}", human_seconds(waited)),
     };
@@ -148,7 +148,7 @@ pub fn lines(entry: &JournalEntry, hiccups: &[Hiccup]) -> Vec<String> {
             let text = "what the lost members had beyond that is known only once they are back";
             lines.push(text.to_owned());
         }
-        None => lines.push(nothing_known(entry)),
+        None => lines.push(no_known_loss_text(entry)),
     }
     for step in &entry.steps {
         lines.push(format!("{:>6} ms {}", step.ms, step.name));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_heard_is_not_called_nothing() {
+    fn possible_loss_is_mentioned_if_the_old_primary_did_not_report() {
         let report = |former_primary| Evidence {
             member: "n2".into(),
             timeline: TimelineId(1),
@@ -213,14 +213,14 @@ mod tests {
                 evidence: vec![report(former_primary)],
                 ..JournalEntry::new(Epoch(2), cause, String::new())
             };
-            let mut said = lines(&entry, &[]).into_iter();
-            said.find(|line| line.contains("known to be lost"))
+            let mut output = lines(&entry, &[]).into_iter();
+            output.find(|line| line.contains("known to be lost"))
         };
-        let unheard = loss(StartKind::Promotion, false).unwrap_or_default();
-        assert!(unheard.contains("the host of n1"), "{unheard}");
-        for (kind, heard) in [(StartKind::Promotion, true), (StartKind::Restart, false)] {
-            let said = loss(kind, heard);
-            assert_eq!(said.as_deref(), Some("nothing is known to be lost"));
+        let unreported = loss(StartKind::Promotion, false).unwrap_or_default();
+        assert!(unreported.contains("the host of n1"), "{unreported}");
+        for (kind, has_reported) in [(StartKind::Promotion, true), (StartKind::Restart, false)] {
+            let output = loss(kind, has_reported);
+            assert_eq!(output.as_deref(), Some("nothing is known to be lost"));
         }
     }
 }

@@ -15,22 +15,22 @@ use crate::context::wall_clock;
 const BY_CHARS_MAX: usize = 100;
 
 /// Creates an operation. `by` is the requester, as stated by the client.
-pub fn ordered(by: &str, change: Change) -> Operation {
+pub fn new_operation(by: &str, change: Change) -> Operation {
     Operation {
-        by: signed(by),
+        by: sanitize_requester(by),
         at: wall_clock(),
         change,
     }
 }
 
 /// Shortens the requester's name to one printable line.
-pub fn signed(by: &str) -> String {
+pub fn sanitize_requester(by: &str) -> String {
     let by = by.chars().filter(|c| !c.is_control()).take(BY_CHARS_MAX);
     by.collect()
 }
 
 /// An operation's timeout in milliseconds. The client sends 0 for the default.
-pub fn within_ms(given: u64) -> u64 {
+pub fn timeout_or_default_ms(given: u64) -> u64 {
     const DEFAULT_MS: u64 = 60_000;
     if given == 0 { DEFAULT_MS } else { given }
 }

@@ -9,16 +9,18 @@ use pgha_proto::v1::outcome::Kind;
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
-use super::switchover::{NotDone, fail_over, switch};
-use crate::context::{Node, OtherMember};
-use crate::rpc::Answer;
-use crate::rpc::progress::{Progressing, Sender, events, outcome, refused};
+use super::switchover::{ChangeError, fail_over, switch_over};
+use crate::context::{Node, PeerConnection};
+use crate::rpc::RpcResult;
+use crate::rpc::progress::{
+    ProgressSender, ProgressStream, progress_response, send_outcome, send_refusal,
+};
 
 /// The Raft leadership moves once after a change of primary. If it keeps moving, an operator has to
 /// investigate first.
 const LEADERS_MAX: usize = 3;
 /// The Raft leader accepts an operation at once, and reports its progress later.
-const ACCEPTED_MAX: Duration = Duration::from_secs(5);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_MAX: usize = 32;
 
 /// A change of primary requested by an operator.
@@ -29,17 +31,17 @@ pub enum PrimaryChange {
 }
 
 impl PrimaryChange {
-    async fn submit(self, leader: OtherMember) -> Result<Streaming<v1::Progress>, Status> {
+    async fn submit(self, leader: PeerConnection) -> Result<Streaming<v1::Progress>, Status> {
         let answer = async {
             match self {
                 Self::Failover(request) => leader.forward(request).await,
                 Self::Switchover(request) => leader.forward(request).await,
             }
         };
-        let answer = tokio::time::timeout(ACCEPTED_MAX, answer).await;
+        let answer = tokio::time::timeout(ACCEPT_TIMEOUT, answer).await;
         let answer = answer.unwrap_or_else(|_| {
             let text = format!(
-                "the Raft leader has not answered within {ACCEPTED_MAX:?} and may carry the order out yet: see \
+                "the Raft leader has not answered within {ACCEPT_TIMEOUT:?} and may carry the order out yet: see \
                  `pgha-ctl status`"
             );
             Err(Status::deadline_exceeded(text))
@@ -48,45 +50,45 @@ impl PrimaryChange {
     }
 
     /// Starts the change on the Raft leader, and returns its progress.
-    pub async fn request(self, node: &Arc<Node>) -> Answer<Progressing> {
+    pub async fn request(self, node: &Arc<Node>) -> RpcResult<ProgressStream> {
         if let Some(leader) = node.leader().await? {
             let stream = self.submit(leader).await?;
             return Ok(Response::new(Box::pin(stream)));
         }
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let node = Arc::clone(node);
-        tokio::spawn(async move { self.carry_out(&node, &sender).await });
-        Ok(events(receiver))
+        tokio::spawn(async move { self.execute(&node, &sender).await });
+        Ok(progress_response(receiver))
     }
 
-    async fn carry_out(self, node: &Node, sender: &Sender) {
+    async fn execute(self, node: &Node, sender: &ProgressSender) {
         let mut moved = String::new();
         for _ in 0..LEADERS_MAX {
             let done = match self.clone() {
                 Self::Failover(request) => fail_over(node, request, sender).await,
-                Self::Switchover(request) => switch(node, request, sender).await,
+                Self::Switchover(request) => switch_over(node, request, sender).await,
             };
             match done {
                 Ok(()) => return,
-                Err(NotDone::Moved(text)) => moved = text,
-                Err(NotDone::Refused(why)) => return refused(sender, why).await,
-                Err(NotDone::Unknown(text)) => {
-                    return outcome(sender, Kind::TimedOut, text, None).await;
+                Err(ChangeError::LeaderChanged(text)) => moved = text,
+                Err(ChangeError::Refused(why)) => return send_refusal(sender, why).await,
+                Err(ChangeError::Unknown(text)) => {
+                    return send_outcome(sender, Kind::TimedOut, text, None).await;
                 }
             }
             match node.leader().await {
                 // The leadership moved back to this member.
                 Ok(None) => {}
-                Ok(Some(leader)) => return pass_on(self, leader, sender).await,
+                Ok(Some(leader)) => return forward(self, leader, sender).await,
                 Err(status) => moved = status.message().to_owned(),
             }
         }
-        refused(sender, moved.into()).await;
+        send_refusal(sender, moved.into()).await;
     }
 }
 
-async fn pass_on(order: PrimaryChange, leader: OtherMember, sender: &Sender) {
-    let mut stream = match order.submit(leader).await {
+async fn forward(change: PrimaryChange, leader: PeerConnection, sender: &ProgressSender) {
+    let mut stream = match change.submit(leader).await {
         Ok(stream) => stream,
         Err(status) => {
             let _ = sender.send(Err(status)).await;

@@ -12,20 +12,23 @@ const OTHER_MEMBER: &str = "name another member";
 /// The members that an operator may choose to replace `primary`.
 pub struct Targets<'a> {
     pub state: &'a ClusterState,
-    pub seen: &'a LatestReports,
+    pub reports: &'a LatestReports,
     pub primary: Option<&'a MemberName>,
 }
 
 impl Targets<'_> {
     /// Accepts a reachable data member that is not the primary. That is enough for a failover,
     /// which checks the rest from the members' reports.
-    pub fn answering(&self, target: &MemberName) -> Result<&MemberReport, Refused> {
+    pub fn check_reachable(&self, target: &MemberName) -> Result<&MemberReport, Refused> {
         let member = self.data_member(target)?;
         if Some(target) == self.primary {
-            let text = format!("{target} is the primary already: {}", self.others());
+            let text = format!(
+                "{target} is the primary already: {}",
+                self.alternatives_hint()
+            );
             return Err(Refused::because(RefusalCode::IsPrimary, text));
         }
-        self.seen.report(target).ok_or_else(|| {
+        self.reports.report(target).ok_or_else(|| {
             let address = &member.addresses.raft;
             let text =
                 format!("{target} does not answer at {address}: start it or mend the network");
@@ -35,8 +38,12 @@ impl Targets<'_> {
 
     /// Accepts a replica that can take over without data loss or a long wait. The LSN is the
     /// position that the primary has reported to its grantors.
-    pub fn ready(&self, target: &MemberName, told: Option<Lsn>) -> Result<(), Refused> {
-        let report = self.answering(target)?;
+    pub fn check_ready(
+        &self,
+        target: &MemberName,
+        reported_lsn: Option<Lsn>,
+    ) -> Result<(), Refused> {
+        let report = self.check_reachable(target)?;
         let member = self.state.members.get(target);
         if let Some(why) = member.and_then(Member::no_failover_reason) {
             let text = format!("{target} is not to become primary, {why}: change that");
@@ -44,11 +51,11 @@ impl Targets<'_> {
                 Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)
             );
         }
-        let damaged = report
+        let corrupt = report
             .integrity
             .corruption
             .map(|_| "it has damaged pages".to_owned());
-        if let Some(why) = report.promotion_blocker().or(damaged) {
+        if let Some(why) = report.promotion_blocker().or(corrupt) {
             let text = format!("{target} cannot take over, {why}");
             return Err(
                 Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)
@@ -63,17 +70,19 @@ impl Targets<'_> {
                 Refused::because(RefusalCode::NotStreaming, text).with_alternative(OTHER_MEMBER)
             );
         }
-        if let Some(copier) = self.copier_of(target) {
+        if let Some(cloner) = self.member_cloning_from(target) {
             let text = format!(
-                "{copier} is copying {target}'s data, which a change of primary would break off: wait until {copier} \
+                "{cloner} is copying {target}'s data, which a change of primary would break off: wait until {cloner} \
                  streams"
             );
             return Err(
                 Refused::because(RefusalCode::BeingCopied, text).with_alternative(OTHER_MEMBER)
             );
         }
-        let primary = self.primary.and_then(|primary| self.seen.report(primary));
-        let end = primary.and_then(|report| report.received).max(told);
+        let primary = self
+            .primary
+            .and_then(|primary| self.reports.report(primary));
+        let end = primary.and_then(|report| report.received).max(reported_lsn);
         let end = end.unwrap_or_default();
         let lag = report.replayed.unwrap_or_default().bytes_behind(end);
         let max = self.state.settings.max_lag_on_failover;
@@ -89,20 +98,23 @@ impl Targets<'_> {
     }
 
     /// The member that is cloning `target`, if any.
-    fn copier_of(&self, target: &MemberName) -> Option<&MemberName> {
-        let copies = |name: &&MemberName| {
-            let report = self.seen.report(name);
+    fn member_cloning_from(&self, target: &MemberName) -> Option<&MemberName> {
+        let is_cloning = |name: &&MemberName| {
+            let report = self.reports.report(name);
             report.is_some_and(|report| report.clones_from.as_ref() == Some(target))
         };
-        self.state.data_members().map(|(name, _)| name).find(copies)
+        self.state
+            .data_members()
+            .map(|(name, _)| name)
+            .find(is_cloning)
     }
 
     /// Succeeds if any replica is ready. Otherwise the error has the reason for each.
-    pub fn any_ready(&self, told: Option<Lsn>) -> Result<(), Refused> {
+    pub fn check_any_ready(&self, reported_lsn: Option<Lsn>) -> Result<(), Refused> {
         let others = self.state.data_members().map(|(name, _)| name);
         let mut refusals = Vec::new();
         for name in others.filter(|name| Some(*name) != self.primary) {
-            match self.ready(name, told) {
+            match self.check_ready(name, reported_lsn) {
                 Ok(()) => return Ok(()),
                 Err(refusal) => refusals.push(refusal.to_string()),
             }
@@ -115,7 +127,7 @@ impl Targets<'_> {
     }
 
     fn data_member(&self, target: &MemberName) -> Result<&Member, Refused> {
-        let others = self.others();
+        let others = self.alternatives_hint();
         match self.state.members.get(target) {
             Some(member) if member.has_data() => Ok(member),
             Some(_) => {
@@ -131,7 +143,7 @@ impl Targets<'_> {
     }
 
     /// A hint that lists the other data members, if there are any.
-    fn others(&self) -> String {
+    fn alternatives_hint(&self) -> String {
         let names = self.state.data_members().map(|(name, _)| name);
         let names = names.filter(|name| Some(*name) != self.primary);
         let names: Vec<&str> = names.map(MemberName::as_str).collect();

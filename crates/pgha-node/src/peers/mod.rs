@@ -18,25 +18,25 @@ use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
 use crate::access::require_secret;
-use crate::store_rollback::{OwnStore, Written};
+use crate::store_rollback::{RollbackDetector, StoreSequence};
 use crate::wake::Wake;
-use watch::{Table, Target, Watch, written_to};
+use watch::{Table, Target, Watch, store_sequence_of};
 
 /// Member addresses by name. An address whose member is not known yet serves as its own name.
-pub type Doors = BTreeMap<MemberName, String>;
+pub type PeerAddresses = BTreeMap<MemberName, String>;
 /// Hello replies by member; `None` if there was no reply in time.
 pub type Replies = BTreeMap<MemberName, Option<v1::HelloReply>>;
 
 /// Timeout for the reply to a Hello.
-pub const ANSWER_MAX: Duration = Duration::from_secs(1);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member that has not reported for this long counts as unreachable.
-pub const HEARD_MAX: Duration = Duration::from_millis(1500);
+pub const REPORT_MAX_AGE: Duration = Duration::from_millis(1500);
 
 /// The newest report of every other member.
 pub struct Peers {
     me: MemberName,
     raft: Arc<RaftNode>,
-    own_store: Arc<OwnStore>,
+    rollback_detector: Arc<RollbackDetector>,
     wake: Wake,
     table: Table,
     watchers: Mutex<BTreeMap<MemberName, Watcher>>,
@@ -54,11 +54,16 @@ impl Drop for Watcher {
 }
 
 impl Peers {
-    pub fn new(me: MemberName, raft: Arc<RaftNode>, own_store: Arc<OwnStore>, wake: Wake) -> Self {
+    pub fn new(
+        me: MemberName,
+        raft: Arc<RaftNode>,
+        rollback_detector: Arc<RollbackDetector>,
+        wake: Wake,
+    ) -> Self {
         Self {
             me,
             raft,
-            own_store,
+            rollback_detector,
             wake,
             table: Table::default(),
             watchers: Mutex::default(),
@@ -71,7 +76,7 @@ impl Peers {
     }
 
     /// Watches exactly the other members of `state`.
-    pub fn follow_members(&self, state: &ClusterState) {
+    pub fn watch_members(&self, state: &ClusterState) {
         let mut watchers = self.watchers.lock();
         watchers.retain(|name, _| state.members.contains_key(name));
         for (name, member) in &state.members {
@@ -87,7 +92,7 @@ impl Peers {
                 name: name.clone(),
                 target: target.clone(),
                 raft: Arc::clone(&self.raft),
-                own_store: Arc::clone(&self.own_store),
+                rollback_detector: Arc::clone(&self.rollback_detector),
                 wake: self.wake.clone(),
                 table: Arc::clone(&self.table),
             };
@@ -97,24 +102,24 @@ impl Peers {
     }
 
     /// The highest sequence reported for this store.
-    pub fn written(&self, store: &StoreId) -> Option<Written> {
-        written_to(&self.table, store)
+    pub fn store_sequence(&self, store: &StoreId) -> Option<StoreSequence> {
+        store_sequence_of(&self.table, store)
     }
 
     /// The last report of every member that has ever reported to this process.
-    pub fn heard(&self) -> BTreeMap<MemberName, ReceivedReport> {
+    pub fn reports(&self) -> BTreeMap<MemberName, ReceivedReport> {
         let table = self.table.lock();
         table
             .iter()
-            .filter_map(|(name, known)| {
-                let report = known.report.clone()?;
-                let heard = ReceivedReport {
+            .filter_map(|(name, peer)| {
+                let report = peer.report.clone()?;
+                let received = ReceivedReport {
                     report,
-                    at: known.at,
-                    since: known.since,
-                    refused_at: known.refused_at,
+                    at: peer.at,
+                    since: peer.since,
+                    refused_at: peer.refused_at,
                 };
-                Some((name.clone(), heard))
+                Some((name.clone(), received))
             })
             .collect()
     }
@@ -123,22 +128,21 @@ impl Peers {
     /// `age`.
     pub fn cluster_reason(&self, leader: &MemberName, age: Duration) -> Option<v1::ClusterReason> {
         let table = self.table.lock();
-        let known = table.get(leader)?;
-        if clock::now().since(known.at) >= age {
+        let peer = table.get(leader)?;
+        if clock::now().since(peer.at) >= age {
             return None;
         }
-        known
-            .cluster_reason
+        peer.cluster_reason
             .clone()
-            .filter(|_| known.refused_at.is_none())
+            .filter(|_| peer.refused_at.is_none())
     }
 
     /// The errors returned at the addresses of members that are not reporting.
-    pub fn answers(&self) -> BTreeMap<MemberName, String> {
+    pub fn peer_errors(&self) -> BTreeMap<MemberName, String> {
         let table = self.table.lock();
         let answers = table.iter();
         answers
-            .filter_map(|(name, known)| Some((name.clone(), known.answer.clone()?)))
+            .filter_map(|(name, peer)| Some((name.clone(), peer.last_error.clone()?)))
             .collect()
     }
 }
@@ -146,7 +150,11 @@ impl Peers {
 /// Sends a Hello to every listed peer. `within` limits the connection and then the reply. The reply
 /// timeout grows with the time taken to connect, so that a distant member is not mistaken for a
 /// silent one.
-pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Duration) -> Replies {
+pub async fn ask_peers(
+    peers: &PeerAddresses,
+    request: &v1::HelloRequest,
+    within: Duration,
+) -> Replies {
     let asks = peers.iter().map(|(name, address)| async move {
         let answer = async {
             let began = clock::now();
@@ -157,7 +165,7 @@ pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Durati
             answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
         };
         let answer = answer.await;
-        require_secret::note(address, &answer);
+        require_secret::record_auth_result(address, &answer);
         (name.clone(), answer.ok().map(Response::into_inner))
     });
     futures_util::future::join_all(asks)
@@ -169,7 +177,7 @@ pub async fn ask_peers(peers: &Doors, request: &v1::HelloRequest, within: Durati
 /// A snapshot of the latest report of each member.
 pub struct LatestReports {
     own: Option<MemberReport>,
-    heard: BTreeMap<MemberName, ReceivedReport>,
+    received: BTreeMap<MemberName, ReceivedReport>,
     /// The errors returned at the addresses of members that are not reporting.
     answers: BTreeMap<MemberName, String>,
 }
@@ -178,8 +186,8 @@ impl LatestReports {
     pub fn new(own: Option<MemberReport>, peers: &Peers) -> Self {
         Self {
             own,
-            heard: peers.heard(),
-            answers: peers.answers(),
+            received: peers.reports(),
+            answers: peers.peer_errors(),
         }
     }
 
@@ -189,14 +197,14 @@ impl LatestReports {
     }
 
     /// The error returned at the address of a member that is not reporting.
-    pub fn answer(&self, name: &MemberName) -> Option<&String> {
+    pub fn peer_error(&self, name: &MemberName) -> Option<&String> {
         self.answers.get(name)
     }
 
     /// The report of a member, if it is no older than `age`.
     pub fn report_within(&self, name: &MemberName, age: Duration) -> Option<&MemberReport> {
-        let heard = self.heard.get(name);
-        let old = heard.is_some_and(|heard| clock::now().since(heard.at) > age);
+        let received = self.received.get(name);
+        let old = received.is_some_and(|received| clock::now().since(received.at) > age);
         self.report(name).filter(|_| !old)
     }
 
@@ -205,14 +213,14 @@ impl LatestReports {
         if let Some(own) = self.own.as_ref().filter(|own| own.name == *name) {
             return Some(own);
         }
-        self.heard
+        self.received
             .get(name)
-            .filter(|heard| self.answers(heard))
-            .map(|heard| &heard.report)
+            .filter(|received| self.answers(received))
+            .map(|received| &received.report)
     }
 
-    fn answers(&self, heard: &ReceivedReport) -> bool {
-        heard.refused_at.is_none() && clock::now().since(heard.at) < HEARD_MAX
+    fn answers(&self, received: &ReceivedReport) -> bool {
+        received.refused_at.is_none() && clock::now().since(received.at) < REPORT_MAX_AGE
     }
 
     /// The member that reports an open gate for the newest epoch.
@@ -223,9 +231,9 @@ impl LatestReports {
     }
 
     /// The furthest WAL position of a standby cluster's source that any member has seen.
-    pub fn end_of_source(&self, state: &ClusterState) -> Option<Lsn> {
+    pub fn source_wal_end(&self, state: &ClusterState) -> Option<Lsn> {
         let reports = state.members.keys().filter_map(|name| self.report(name));
-        let heard = reports.filter_map(|report| report.source.as_ref());
-        heard.map(|source| source.end).max()
+        let received = reports.filter_map(|report| report.source.as_ref());
+        received.map(|source| source.end).max()
     }
 }

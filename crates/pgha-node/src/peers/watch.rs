@@ -16,169 +16,174 @@ use pgha_raft::RaftNode;
 use pgha_runtime::net;
 
 use crate::access::require_secret;
-use crate::store_rollback::{self, OwnStore, Written};
+use crate::store_rollback::{self, RollbackDetector, StoreSequence};
 use crate::wake::Wake;
 
 /// A stream that is idle for this long is reopened, as its connection may be dead.
-const SILENT_MAX: Duration = Duration::from_millis(1500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for opening a stream, excluding round trips.
-const OPEN_MAX: Duration = Duration::from_secs(1);
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The delay after an attempt that took `lasted`. An election waits for a dead member until its
 /// address refuses a connection, so the first retries after a broken stream are quick.
-fn next_pause(last: Duration, lasted: Duration) -> Duration {
-    match lasted > PAUSE_MAX {
-        true => PAUSE_MIN,
-        false => (last * 2).min(PAUSE_MAX),
+fn next_retry_delay(last: Duration, lasted: Duration) -> Duration {
+    match lasted > MAX_RETRY_DELAY {
+        true => MIN_RETRY_DELAY,
+        false => (last * 2).min(MAX_RETRY_DELAY),
     }
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct PeerState {
     pub(super) report: Option<MemberReport>,
     /// The highest store sequence that the member has reported.
-    written: Option<Written>,
+    store_sequence: Option<StoreSequence>,
     /// Its store is an old copy.
-    went_back: bool,
+    rolled_back: bool,
     pub(super) at: Mono,
     pub(super) since: Mono,
     pub(super) refused_at: Option<Mono>,
     /// The error returned at the member's address while it is not reporting. The address may now
     /// belong to another process.
-    pub(super) answer: Option<String>,
+    pub(super) last_error: Option<String>,
     /// What the member waits for or refuses as the Raft leader.
     pub(super) cluster_reason: Option<v1::ClusterReason>,
 }
 
-impl Known {
+impl PeerState {
     /// Records the store sequence, and refuses a report from an old copy of a store. The next
     /// stream, opened immediately, sends the remembered sequence to the member, whose next report
     /// decides.
-    fn follow_store(
+    fn check_store_sequence(
         &mut self,
         name: &MemberName,
-        news: Option<&MemberReport>,
+        update: Option<&MemberReport>,
     ) -> anyhow::Result<()> {
-        let Some(told) = news.and_then(Written::told) else {
+        let Some(reported) = update.and_then(StoreSequence::from_report) else {
             return Ok(());
         };
-        if let Some(before) = self.written.as_ref().filter(|known| known.is_above(&told)) {
-            if !std::mem::replace(&mut self.went_back, true) {
+        if let Some(before) = self
+            .store_sequence
+            .as_ref()
+            .filter(|peer| peer.is_ahead_of(&reported))
+        {
+            if !std::mem::replace(&mut self.rolled_back, true) {
                 tracing::error!(
-                    member = %name, told = before.times, is = told.times,
+                    member = %name, told = before.sequence, is = reported.sequence,
                     "its Raft store is older than the member reported before: an old copy was put back"
                 );
             }
             bail!("its Raft store is an old copy");
         }
-        self.went_back = false;
-        self.written = Some(told);
+        self.rolled_back = false;
+        self.store_sequence = Some(reported);
         Ok(())
     }
 }
 
-pub(super) type Table = Arc<Mutex<BTreeMap<MemberName, Known>>>;
+pub(super) type Table = Arc<Mutex<BTreeMap<MemberName, PeerState>>>;
 
 pub(super) struct Watch {
     pub(super) name: MemberName,
     pub(super) target: Target,
     pub(super) raft: Arc<RaftNode>,
-    pub(super) own_store: Arc<OwnStore>,
+    pub(super) rollback_detector: Arc<RollbackDetector>,
     pub(super) wake: Wake,
     pub(super) table: Table,
 }
 
 impl Watch {
     pub(super) async fn run(self) {
-        let mut pause = PAUSE_MAX;
+        let mut pause = MAX_RETRY_DELAY;
         loop {
             let began = clock::now();
-            if let Err(error) = self.follow().await {
+            if let Err(error) = self.receive_reports().await {
                 tracing::debug!(member = %self.name, %error, "no reports");
-                self.note(&error);
+                self.record_error(&error);
                 if net::is_refused(error.as_ref()) {
-                    self.refused();
+                    self.record_connection_refused();
                 }
             }
-            pause = next_pause(pause, clock::now().since(began));
+            pause = next_retry_delay(pause, clock::now().since(began));
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn follow(&self) -> anyhow::Result<()> {
+    async fn receive_reports(&self) -> anyhow::Result<()> {
         let channel = net::channel(&self.target.address)
             .ok_or_else(|| anyhow::anyhow!("{} is no address", self.target.address))?;
         let mut client = v1::member_client::MemberClient::new(channel);
         let identity = self
             .raft
             .identity_to(self.target.raft_id, Some(self.target.store_id.clone()));
-        let remembered = written_to(&self.table, &self.target.store_id);
-        let (your_store_sequence, your_nonce) = store_rollback::wire(remembered.as_ref());
+        let remembered = store_sequence_of(&self.table, &self.target.store_id);
+        let (your_store_sequence, your_nonce) = store_rollback::to_wire(remembered.as_ref());
         let request = v1::WatchRequest {
             identity: Some(identity),
             your_store_sequence,
             your_nonce,
         };
         // TCP, TLS and the call take one round trip each.
-        let within = OPEN_MAX + self.raft.round_trip(self.target.raft_id) * 4;
+        let within = OPEN_TIMEOUT + self.raft.round_trip(self.target.raft_id) * 4;
         let reports = tokio::time::timeout(within, client.watch(request)).await?;
-        require_secret::note(&self.target.address, &reports);
+        require_secret::record_auth_result(&self.target.address, &reports);
         let reports = reports?;
         let mut reports = reports.into_inner();
-        while let Some(report) = tokio::time::timeout(SILENT_MAX, reports.message()).await?? {
+        while let Some(report) = tokio::time::timeout(IDLE_TIMEOUT, reports.message()).await?? {
             let by = self.raft.check_identity(report.identity.as_ref())?;
-            self.take(&by, &report)?;
-            let told_by = Nonce(report.your_nonce);
-            self.own_store.hear(report.your_store_sequence, told_by);
+            self.handle_report(&by, &report)?;
+            let reporter = Nonce(report.your_nonce);
+            self.rollback_detector
+                .check_peer_sequence(report.your_store_sequence, reporter);
         }
         Ok(())
     }
 
-    fn take(&self, by: &Parties, report: &v1::Report) -> anyhow::Result<()> {
+    fn handle_report(&self, by: &Parties, report: &v1::Report) -> anyhow::Result<()> {
         let now = clock::now();
-        let news = self.target.report(&self.name, by, report)?;
+        let update = self.target.parse_report(&self.name, by, report)?;
         let mut table = self.table.lock();
-        let known = table.entry(self.name.clone()).or_default();
-        known.follow_store(&self.name, news.as_ref())?;
-        let refused = known.refused_at.is_some();
-        known.since = ReceivedReport::since_after(known.since, known.at, refused, now);
-        known.at = now;
-        known.answer = None;
-        known.cluster_reason.clone_from(&report.cluster_reason);
-        let came_back = known.refused_at.take().is_some();
-        let told = news.is_some();
-        if told {
-            known.report = news;
+        let peer = table.entry(self.name.clone()).or_default();
+        peer.check_store_sequence(&self.name, update.as_ref())?;
+        let refused = peer.refused_at.is_some();
+        peer.since = ReceivedReport::since_after(peer.since, peer.at, refused, now);
+        peer.at = now;
+        peer.last_error = None;
+        peer.cluster_reason.clone_from(&report.cluster_reason);
+        let came_back = peer.refused_at.take().is_some();
+        let has_update = update.is_some();
+        if has_update {
+            peer.report = update;
         }
         drop(table);
-        if told || came_back {
+        if has_update || came_back {
             self.wake.wake();
         }
         Ok(())
     }
 
-    fn note(&self, error: &anyhow::Error) {
+    fn record_error(&self, error: &anyhow::Error) {
         let status = error.downcast_ref::<tonic::Status>();
         status.inspect(|status| self.raft.observe_refusal(status));
         // An error with a source comes from the transport, so no member answered.
         let answer = status.filter(|status| std::error::Error::source(*status).is_none());
         let address = &self.target.address;
         let answer = answer.map(|status| format!("{address} answers: {}", status.message()));
-        let answer =
-            require_secret::of(address).map_or(answer, |why| Some(format!("{address}: {why}")));
+        let answer = require_secret::last_auth_error(address)
+            .map_or(answer, |why| Some(format!("{address}: {why}")));
         let mut table = self.table.lock();
-        table.entry(self.name.clone()).or_default().answer = answer;
+        table.entry(self.name.clone()).or_default().last_error = answer;
     }
 
-    fn refused(&self) {
+    fn record_connection_refused(&self) {
         let mut table = self.table.lock();
-        let known = table.entry(self.name.clone()).or_default();
-        let news = known.refused_at.is_none();
-        known.refused_at = Some(clock::now());
+        let peer = table.entry(self.name.clone()).or_default();
+        let is_first = peer.refused_at.is_none();
+        peer.refused_at = Some(clock::now());
         drop(table);
-        if news {
+        if is_first {
             // The member's process is gone. If it was the Raft leader, an election need not wait
             // for a timeout.
             self.raft.mark_leader_gone(self.target.raft_id);
@@ -197,25 +202,25 @@ pub(super) struct Target {
 impl Target {
     /// Parses the update in a report, and checks that it comes from the expected member. Another
     /// member may have the address by now, and its position must not count as this one's.
-    pub(super) fn report(
+    pub(super) fn parse_report(
         &self,
         name: &MemberName,
         by: &Parties,
         report: &v1::Report,
     ) -> anyhow::Result<Option<MemberReport>> {
-        self.expect(by.from, &by.from_store)?;
+        self.check_identity(by.from, &by.from_store)?;
         if report.report_json.is_empty() {
             return Ok(None);
         }
-        let news: MemberReport = serde_json::from_slice(&report.report_json)?;
-        if news.name != *name {
-            bail!("the report is of {}, and not of {name}", news.name);
+        let update: MemberReport = serde_json::from_slice(&report.report_json)?;
+        if update.name != *name {
+            bail!("the report is of {}, and not of {name}", update.name);
         }
-        self.expect(news.raft_id, &news.store_id)?;
-        Ok(Some(news))
+        self.check_identity(update.raft_id, &update.store_id)?;
+        Ok(Some(update))
     }
 
-    fn expect(&self, raft_id: RaftId, store_id: &StoreId) -> anyhow::Result<()> {
+    fn check_identity(&self, raft_id: RaftId, store_id: &StoreId) -> anyhow::Result<()> {
         if (raft_id, store_id) != (self.raft_id, &self.store_id) {
             bail!(
                 "raft id {raft_id} with store {store_id} reports, and not raft id {} with store {}",
@@ -227,11 +232,13 @@ impl Target {
     }
 }
 
-pub(super) fn written_to(table: &Table, store: &StoreId) -> Option<Written> {
+pub(super) fn store_sequence_of(table: &Table, store: &StoreId) -> Option<StoreSequence> {
     let table = table.lock();
-    let written = table.values().filter_map(|known| known.written.as_ref());
+    let written = table
+        .values()
+        .filter_map(|peer| peer.store_sequence.as_ref());
     let written = written.filter(|written| written.store == *store);
-    written.max_by_key(|written| written.times).cloned()
+    written.max_by_key(|written| written.sequence).cloned()
 }
 
 #[cfg(test)]
@@ -283,18 +290,18 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_stream_is_tried_again_soon_and_a_dead_member_seldom() {
-        let mut pause = PAUSE_MAX;
+    fn reconnects_quickly_then_backs_off() {
+        let mut pause = MAX_RETRY_DELAY;
         let pauses = [60_000, 1, 1, 1, 1, 1].map(|lasted_ms| {
-            pause = next_pause(pause, Duration::from_millis(lasted_ms));
+            pause = next_retry_delay(pause, Duration::from_millis(lasted_ms));
             pause.as_millis()
         });
         assert_eq!(pauses, [5, 10, 20, 40, 50, 50]);
     }
 
     #[test]
-    fn a_report_of_an_earlier_state_of_the_store_is_not_taken() {
-        let mut known = Known::default();
+    fn report_from_a_rolled_back_store_is_refused() {
+        let mut peer = PeerState::default();
         let name: MemberName = "n2".into();
         let mut follow = |store: &str, times| {
             let report = report_of("n2", 2, store);
@@ -303,8 +310,11 @@ mod tests {
                 store_sequence: times,
                 ..report
             };
-            let taken = known.follow_store(&name, Some(&report)).is_ok();
-            (taken, known.written.as_ref().map_or(0, |w| w.times))
+            let accepted = peer.check_store_sequence(&name, Some(&report)).is_ok();
+            (
+                accepted,
+                peer.store_sequence.as_ref().map_or(0, |w| w.sequence),
+            )
         };
         assert_eq!(follow("s2", 9), (true, 9));
         assert_eq!(follow("s2", 9), (true, 9));
@@ -314,16 +324,16 @@ mod tests {
         // From a version that reports no number.
         assert_eq!(follow("s2", 0), (true, 10));
         assert_eq!(follow("s3", 1), (true, 1));
-        assert!(known.follow_store(&name, None).is_ok());
+        assert!(peer.check_store_sequence(&name, None).is_ok());
     }
 
     #[test]
-    fn only_the_member_that_was_asked_reports() {
+    fn reports_from_other_members_are_refused() {
         let name: MemberName = "n2".into();
-        let take = |by: &Parties, report: &v1::Report| target().report(&name, by, report);
+        let take = |by: &Parties, report: &v1::Report| target().parse_report(&name, by, report);
         let asked = parties(2, "s2");
-        let taken = take(&asked, &report_of("n2", 2, "s2")).unwrap();
-        assert_eq!(taken.map(|report| report.name), Some(name.clone()));
+        let accepted = take(&asked, &report_of("n2", 2, "s2")).unwrap();
+        assert_eq!(accepted.map(|report| report.name), Some(name.clone()));
         assert_eq!(take(&asked, &v1::Report::default()).unwrap(), None);
 
         // The sender of an empty heartbeat is checked too.
@@ -342,7 +352,7 @@ mod tests {
         /// After a byte is changed or removed, a report is either invalid or still from the same
         /// member.
         #[test]
-        fn a_damaged_report_is_refused_or_of_the_member_that_was_asked(
+        fn corrupt_report_is_refused_or_from_the_expected_member(
             at: Index,
             byte in prop::option::of(prop_oneof![select(&b"\"{}[],:0123nst"[..]), any::<u8>()]),
             cut: bool,
@@ -355,7 +365,7 @@ mod tests {
             } else {
                 report.report_json.splice(at..=at, byte);
             }
-            let taken = target().report(&name, &parties(2, "s2"), &report);
+            let taken = target().parse_report(&name, &parties(2, "s2"), &report);
             if let Ok(Some(taken)) = taken {
                 prop_assert!(!cut);
                 prop_assert_eq!((taken.name, taken.raft_id, taken.store_id), (name, RaftId(2), "s2".into()));
@@ -363,9 +373,9 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_no_report(report_json in prop::collection::vec(any::<u8>(), 1..200)) {
+        fn random_bytes_are_refused(report_json in prop::collection::vec(any::<u8>(), 1..200)) {
             let report = v1::Report { report_json, ..v1::Report::default() };
-            prop_assert!(target().report(&"n2".into(), &parties(2, "s2"), &report).is_err());
+            prop_assert!(target().parse_report(&"n2".into(), &parties(2, "s2"), &report).is_err());
         }
     }
 }

@@ -28,7 +28,7 @@ impl LocalPostgres {
         let read = || files.each_ref().map(|file| std::fs::read(file).ok());
         let before = read();
         self.write_rules(state, &self.layout)?;
-        files::write(self)?;
+        files::ensure_certificate(self)?;
         let (passfile, user) = (
             self.layout.passfile(),
             &self.config.postgres.replication_user,
@@ -38,18 +38,18 @@ impl LocalPostgres {
             let passfile = self.layout.source_passfile();
             write_passfile(&passfile, &source.user, &source.password)?;
         }
-        self.has_written();
+        self.record_generated_files();
         Ok(before != read())
     }
 
     /// Rewrites the files before a start if they were modified externally or the superuser has
     /// changed.
-    pub fn renew_access(&self, state: &ClusterState) {
-        let is_another = self.finds_superuser();
+    pub fn refresh_access(&self, state: &ClusterState) {
+        let superuser_changed = self.detect_superuser();
         // With `local_trust` the rules depend on the data directory, which may be new.
         let depends_on_data = self.config.postgres.local_trust;
-        *self.known.has_own_role.lock() = None;
-        if (is_another || depends_on_data || self.is_written_over())
+        *self.cache.has_own_role.lock() = None;
+        if (superuser_changed || depends_on_data || self.are_generated_files_modified())
             && let Err(error) = self.write_access(state)
         {
             tracing::warn!(
@@ -60,13 +60,13 @@ impl LocalPostgres {
     }
 
     /// The layout for a trial, with the access rules of `state` in a directory of their own.
-    pub(super) fn layout_to_try(
+    pub(super) fn trial_layout(
         &self,
         state: &ClusterState,
-        there: &Path,
+        directory: &Path,
     ) -> anyhow::Result<Layout> {
         let layout = Layout {
-            conf_dir: there.to_owned(),
+            conf_dir: directory.to_owned(),
             ..self.layout.clone()
         };
         self.write_rules(state, &layout)?;
@@ -74,7 +74,7 @@ impl LocalPostgres {
     }
 
     fn write_rules(&self, state: &ClusterState, layout: &Layout) -> anyhow::Result<()> {
-        let options = self.rules(state)?;
+        let options = self.hba_options(state)?;
         let ports = match *layout == self.layout {
             true => self.port_rules(&options)?,
             // A trial.
@@ -87,7 +87,7 @@ impl LocalPostgres {
     }
 
     /// Collects the inputs for `pg_hba.conf`.
-    fn rules(&self, state: &ClusterState) -> anyhow::Result<HbaOptions> {
+    fn hba_options(&self, state: &ClusterState) -> anyhow::Result<HbaOptions> {
         let members = addresses(state)?;
         // A line that a membership change has made invalid must not lock the members out.
         let refused = refused_lines(state, &members);
@@ -99,8 +99,8 @@ impl LocalPostgres {
         }
         let lines = |prefix| {
             let lines = state.settings.lines_of(prefix);
-            let taken = lines.filter(|(key, _)| refused.iter().all(|error| error.key != *key));
-            taken.map(|(_, line)| line.to_owned()).collect()
+            let valid = lines.filter(|(key, _)| refused.iter().all(|error| error.key != *key));
+            valid.map(|(_, line)| line.to_owned()).collect()
         };
         // Without the preserved rules, anyone with a password could log in.
         let kept = read_adopted_access(&self.layout.data_dir)?;
@@ -131,7 +131,7 @@ impl LocalPostgres {
         // Operators may have edited these lines, and an invalid one must not keep PostgreSQL from
         // starting.
         let lint_for = (!by_address).then_some(members.as_slice());
-        user_lines.retain(|line| is_taken(line, lint_for));
+        user_lines.retain(|line| is_valid_line(line, lint_for));
         // Expand names from external files (`@/etc/admins`), so that they apply to a pooler too.
         let file = self.layout.hba_file();
         for line in user_lines.iter_mut().chain(&mut server_lines) {
@@ -140,11 +140,11 @@ impl LocalPostgres {
             }
         }
         if !server_lines.is_empty() {
-            server_lines = self.settle(server_lines);
+            server_lines = self.valid_or_previous_lines(server_lines);
         }
         Ok(HbaOptions {
             system_user: pgha_data::effective_user_name().unwrap_or_default(),
-            superuser: self.superuser_now(),
+            superuser: self.current_superuser(),
             replication_user: postgres.replication_user.clone(),
             source_user: state.source.as_ref().map(|source| source.user.clone()),
             require_tls: self.requires_tls(state),
@@ -164,8 +164,8 @@ impl LocalPostgres {
 
     /// Like PostgreSQL, keeps the previous lines while any new line is invalid. If there are no
     /// previous lines, omits the invalid ones.
-    fn settle(&self, lines: Vec<String>) -> Vec<String> {
-        let mut known = self.known.of_server.lock();
+    fn valid_or_previous_lines(&self, lines: Vec<String>) -> Vec<String> {
+        let mut known = self.cache.last_valid_hba.lock();
         let Err(error) = lint_hba(&lines, None) else {
             known.clone_from(&lines);
             return lines;
@@ -174,17 +174,17 @@ impl LocalPostgres {
             tracing::warn!("pg_hba.conf: {error}; the former rules stay in force");
             return known.clone();
         }
-        let taken = lines.into_iter().filter(|line| is_taken(line, None));
-        let taken: Vec<String> = taken.collect();
-        match taken.is_empty() {
+        let valid = lines.into_iter().filter(|line| is_valid_line(line, None));
+        let valid: Vec<String> = valid.collect();
+        match valid.is_empty() {
             true => vec!["host all all all reject".to_owned()],
-            false => taken,
+            false => valid,
         }
     }
 
     /// Reports lines in this member's configuration that are invalid or would admit every proxied
     /// client.
-    pub fn refused_own(&self, state: &ClusterState) -> Option<Finding> {
+    pub fn local_hba_finding(&self, state: &ClusterState) -> Option<Finding> {
         let members = addresses(state).ok()?;
         let members = (!state.settings.client_addresses).then_some(members.as_slice());
         if let Err(refused) = lint_hba(&self.config.postgres.hba, members) {
@@ -195,13 +195,13 @@ impl LocalPostgres {
         }
         let kept = read_adopted_access(&self.layout.data_dir).ok()?;
         let file = self.layout.data_dir.join("pgha.hba");
-        let way_out = |what: &str| format!("{what} in {}, then `pgha-ctl reload`", file.display());
+        let hint = |what: &str| format!("{what} in {}, then `pgha-ctl reload`", file.display());
         if let Err(refused) = lint_hba(&kept.rules, None) {
             return Some(Finding {
                 text: format!(
                     "{refused}; the rules before it stay in force, or else the line is left out"
                 ),
-                hint: way_out("correct it"),
+                hint: hint("correct it"),
             });
         }
         let is_widened = state.settings.client_addresses && !kept.widened.is_empty();
@@ -211,13 +211,13 @@ impl LocalPostgres {
                  here: `{}`",
                 kept.widened.join("`, `")
             ),
-            hint: way_out("write these addresses in the place of samehost"),
+            hint: hint("write these addresses in the place of samehost"),
         })
     }
 
     /// The rules for a pooler's clients, if clients are matched by their own addresses.
     pub fn pooler_rules(&self, state: &ClusterState) -> Option<Vec<Rule>> {
-        let options = self.rules(state).ok()?;
+        let options = self.hba_options(state).ok()?;
         let own = options.local_networks.as_ref()?;
         let others = options
             .server_lines
@@ -228,11 +228,11 @@ impl LocalPostgres {
 
     /// Reports lines that cannot match their intended clients because the proxy hides client
     /// addresses, and how to fix that.
-    pub fn hidden_clients(&self, state: &ClusterState) -> Option<Finding> {
+    pub fn client_address_finding(&self, state: &ClusterState) -> Option<Finding> {
         if state.settings.client_addresses {
             return None;
         }
-        let options = self.rules(state).ok()?;
+        let options = self.hba_options(state).ok()?;
         let kept = read_adopted_access(&self.layout.data_dir).unwrap_or_default();
         let lines = options.lines().into_iter().chain(kept.rules);
         let lines: BTreeSet<String> = lines.filter(|line| is_address_restricted(line)).collect();
@@ -252,7 +252,7 @@ impl LocalPostgres {
     }
 }
 
-fn is_taken(line: &String, members: Option<&[HbaAddress]>) -> bool {
+fn is_valid_line(line: &String, members: Option<&[HbaAddress]>) -> bool {
     match lint_hba(std::slice::from_ref(line), members) {
         Ok(()) => true,
         Err(error) => {
@@ -266,8 +266,8 @@ fn is_taken(line: &String, members: Option<&[HbaAddress]>) -> bool {
 /// checked again.
 pub fn check_lines(state: &ClusterState, before: &Settings) -> anyhow::Result<()> {
     let refused = refused_lines(state, &addresses(state)?).into_iter();
-    let mut news = refused.filter(|error| before.lines.get(&error.key) != Some(&error.value));
-    match news.next() {
+    let mut new_errors = refused.filter(|error| before.lines.get(&error.key) != Some(&error.value));
+    match new_errors.next() {
         Some(error) => Err(error.into()),
         None => Ok(()),
     }
@@ -275,7 +275,7 @@ pub fn check_lines(state: &ClusterState, before: &Settings) -> anyhow::Result<()
 
 /// Reports lines in the cluster settings that are not in effect here, because the members or pgha's
 /// rules have changed.
-pub fn idle_lines(state: &ClusterState) -> Option<Finding> {
+pub fn ineffective_lines(state: &ClusterState) -> Option<Finding> {
     let refused = refused_lines(state, &addresses(state).ok()?);
     let text: Vec<String> = refused.iter().map(ToString::to_string).collect();
     let keys: Vec<&str> = refused.iter().map(|error| error.key.as_str()).collect();

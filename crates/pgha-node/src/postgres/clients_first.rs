@@ -11,35 +11,38 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long the held clients get to log in.
-pub const CLIENTS_FIRST: Duration = Duration::from_millis(100);
+pub const CLIENTS_FIRST_DELAY: Duration = Duration::from_millis(100);
 /// A promotion that takes longer may be failing, and the next election needs the waiting member.
-const PROMOTION_MAX: Duration = Duration::from_millis(300);
+const PROMOTION_TIMEOUT: Duration = Duration::from_millis(300);
 /// A gate that stays closed longer may be waiting for a standby that needs a checkpoint to rewind.
-const OPENING_MAX: Duration = Duration::from_millis(300);
-const POLL: Duration = Duration::from_millis(10);
+const OPENING_TIMEOUT: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Delays a new primary's checkpoint so that its clients can log in. With synchronous replication,
 /// they can do so only once a standby follows.
-pub(super) async fn after_opening(open_epoch: &AtomicU64) {
-    let until = Instant::now() + OPENING_MAX;
+pub(super) async fn wait_for_opening(open_epoch: &AtomicU64) {
+    let until = Instant::now() + OPENING_TIMEOUT;
     while open_epoch.load(Ordering::Acquire) == 0 && Instant::now() < until {
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    sleep(CLIENTS_FIRST).await;
+    sleep(CLIENTS_FIRST_DELAY).await;
 }
 
 /// Delays the start of the standby `own` for a promotion in progress and its clients' logins.
 /// Members may share a host or storage, so starting PostgreSQL would slow both down. A standby that
 /// every commit needs starts immediately.
-pub(crate) async fn after_promotion(mut state: watch::Receiver<Arc<StateView>>, own: &MemberName) {
-    let holds_up = |view: &Arc<StateView>| {
+pub(crate) async fn wait_for_promotion(
+    mut state: watch::Receiver<Arc<StateView>>,
+    own: &MemberName,
+) {
+    let must_wait = |view: &Arc<StateView>| {
         let record = view.state.primary();
         record.is_some_and(|record| record.kind == StartKind::Promotion && !record.opened)
             && !view.state.sync_set().always_waits_for(own)
     };
-    if holds_up(&state.borrow()) {
-        let _ = timeout(PROMOTION_MAX, state.wait_for(|view| !holds_up(view))).await;
-        sleep(CLIENTS_FIRST).await;
+    if must_wait(&state.borrow()) {
+        let _ = timeout(PROMOTION_TIMEOUT, state.wait_for(|view| !must_wait(view))).await;
+        sleep(CLIENTS_FIRST_DELAY).await;
     }
 }
 
@@ -52,7 +55,7 @@ mod tests {
     use pgha_core::sync::{InForce, Method, SyncSet};
 
     use super::*;
-    use crate::fixtures::{PATIENCE, promotion};
+    use crate::fixtures::{TEST_TIMEOUT, promotion};
 
     fn view(opened: bool) -> Arc<StateView> {
         let mut view = StateView::default();
@@ -60,33 +63,35 @@ mod tests {
         Arc::new(view)
     }
 
-    async fn starts(state: watch::Receiver<Arc<StateView>>) {
-        after_promotion(state, &"n1".into()).await;
+    async fn delay_start(state: watch::Receiver<Arc<StateView>>) {
+        wait_for_promotion(state, &"n1".into()).await;
     }
 
     #[tokio::test]
-    async fn a_closed_gate_holds_a_checkpoint_up_and_not_for_ever() {
+    async fn closed_gate_delays_a_checkpoint_until_timeout() {
         let (closed, began) = (AtomicU64::new(0), Instant::now());
-        timeout(PATIENCE, after_opening(&closed)).await.unwrap();
-        assert!(began.elapsed() >= OPENING_MAX + CLIENTS_FIRST);
+        timeout(TEST_TIMEOUT, wait_for_opening(&closed))
+            .await
+            .unwrap();
+        assert!(began.elapsed() >= OPENING_TIMEOUT + CLIENTS_FIRST_DELAY);
 
         let open = AtomicU64::new(7);
-        let mut checkpoint = pin!(after_opening(&open));
+        let mut checkpoint = pin!(wait_for_opening(&open));
         assert!(checkpoint.as_mut().now_or_never().is_none());
-        sleep(CLIENTS_FIRST).await;
+        sleep(CLIENTS_FIRST_DELAY).await;
         assert!(checkpoint.now_or_never().is_some());
     }
 
     #[tokio::test]
-    async fn only_a_promotion_holds_a_start_up_and_not_for_ever() {
+    async fn only_a_promotion_delays_a_start_until_timeout() {
         for view in [Arc::default(), view(true)] {
             let (_state, watched) = watch::channel(view);
-            assert!(starts(watched).now_or_never().is_some());
+            assert!(delay_start(watched).now_or_never().is_some());
         }
         let (_state, watched) = watch::channel(view(false));
         let began = Instant::now();
-        timeout(PATIENCE, starts(watched)).await.unwrap();
-        assert!(began.elapsed() >= PROMOTION_MAX + CLIENTS_FIRST);
+        timeout(TEST_TIMEOUT, delay_start(watched)).await.unwrap();
+        assert!(began.elapsed() >= PROMOTION_TIMEOUT + CLIENTS_FIRST_DELAY);
     }
 
     #[tokio::test]
@@ -100,17 +105,17 @@ mod tests {
             since: String::new(),
         });
         let (_state, watched) = watch::channel(Arc::new(view));
-        assert!(starts(watched).now_or_never().is_some());
+        assert!(delay_start(watched).now_or_never().is_some());
     }
 
     #[tokio::test]
     async fn after_the_opening_a_start_waits_for_the_clients_only() {
         let (state, watched) = watch::channel(view(false));
-        let mut start = pin!(starts(watched));
+        let mut start = pin!(delay_start(watched));
         assert!(start.as_mut().now_or_never().is_none());
         state.send_replace(view(true));
         assert!(start.as_mut().now_or_never().is_none());
-        sleep(CLIENTS_FIRST).await;
+        sleep(CLIENTS_FIRST_DELAY).await;
         assert!(start.now_or_never().is_some());
     }
 }

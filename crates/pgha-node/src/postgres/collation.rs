@@ -8,24 +8,24 @@ use pgha_postgres::session::collation::Occasion;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::timeout;
 
-use super::{LocalPostgres, STATEMENT_MAX};
+use super::{LocalPostgres, STATEMENT_TIMEOUT};
 
 /// Short, because an election may wait for a comparison.
-const COMPARE_MAX: Duration = Duration::from_secs(2);
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a handover waits for the newest collations to be recorded.
-const RENEW_MAX: Duration = Duration::from_secs(1);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Long enough for a switchover. A forgotten acceptance must not allow a failover weeks later.
-const ACCEPTED_FOR: Duration = Duration::from_secs(600);
+const ACCEPTANCE_TTL: Duration = Duration::from_secs(600);
 
 impl LocalPostgres {
     /// The collations that mismatched on this host at the last comparison.
     pub fn differing_collations(&self) -> Vec<String> {
-        self.known.sorting.lock().differing.clone()
+        self.cache.collations.lock().differing.clone()
     }
 
     /// The warning while the last comparison has no result.
     pub fn collations_unchecked(&self) -> Option<Finding> {
-        let failure = self.known.sorting.lock().failure.clone()?;
+        let failure = self.cache.collations.lock().failure.clone()?;
         Some(Finding {
             text: format!(
                 "it is unknown whether this host's collations match the indexes: {failure}"
@@ -36,56 +36,63 @@ impl LocalPostgres {
 
     /// Records that a comparison has no result.
     pub fn set_collations_unchecked(&self, error: &SessionError) {
-        self.known.sorting.lock().failure = Some(error.to_string());
+        self.cache.collations.lock().failure = Some(error.to_string());
     }
 
     /// Lets this member become primary despite a collation mismatch. Returns for how long.
-    pub fn accept_sorting(&self) -> Duration {
-        *self.known.sorting_accepted_until.lock() = clock::now() + ACCEPTED_FOR;
-        ACCEPTED_FOR
+    pub fn accept_collation_mismatch(&self) -> Duration {
+        *self.cache.collation_accepted_until.lock() = clock::now() + ACCEPTANCE_TTL;
+        ACCEPTANCE_TTL
     }
 
-    pub(crate) fn is_sorting_accepted(&self) -> bool {
-        clock::now() < *self.known.sorting_accepted_until.lock()
+    pub(crate) fn is_collation_mismatch_accepted(&self) -> bool {
+        clock::now() < *self.cache.collation_accepted_until.lock()
     }
 
     /// Compares the collations again, as the host's libraries may have changed.
-    pub async fn compare_sorting(&self, session: &Session) -> Result<(), SessionError> {
-        let compared = session.compare_sorting(None, STATEMENT_MAX).await?;
-        *self.known.sorting.lock() = compared;
+    pub async fn compare_collations(&self, session: &Session) -> Result<(), SessionError> {
+        let compared = session.compare_sorting(None, STATEMENT_TIMEOUT).await?;
+        *self.cache.collations.lock() = compared;
         Ok(())
     }
 
     /// Compares the collations after a start, or if replay has brought a new collation record. On
     /// timeout the result is unknown, which does not block a promotion: a busy PostgreSQL must not
     /// prevent a failover.
-    pub(super) async fn follow_sorting(&self, session: &Session, has_started: bool) {
-        let last = Some(self.known.sorting.lock().clone()).filter(|_| !has_started);
-        match timeout(COMPARE_MAX, session.compare_sorting(last, STATEMENT_MAX)).await {
-            Ok(Ok(compared)) => *self.known.sorting.lock() = compared,
+    pub(super) async fn refresh_collations(&self, session: &Session, has_started: bool) {
+        let last = Some(self.cache.collations.lock().clone()).filter(|_| !has_started);
+        match timeout(
+            COMPARE_TIMEOUT,
+            session.compare_sorting(last, STATEMENT_TIMEOUT),
+        )
+        .await
+        {
+            Ok(Ok(compared)) => *self.cache.collations.lock() = compared,
             // PostgreSQL is stopping, and its next start compares again.
             Ok(Err(
                 SessionError::Refused(_) | SessionError::Starting(_) | SessionError::Closed(_),
             )) => {}
             Ok(Err(error)) => self.set_collations_unchecked(&error),
             Err(_) => self.set_collations_unchecked(&SessionError::Silent {
-                waited: COMPARE_MAX,
+                waited: COMPARE_TIMEOUT,
             }),
         }
     }
 
     /// Checks the collations of a cluster's initial data before any client writes to it.
-    pub(super) async fn examine_sorting(&self, session: &Session) {
-        let status = session.note_sorting(Occasion::MovesIn, STATEMENT_MAX).await;
+    pub(super) async fn check_initial_collations(&self, session: &Session) {
+        let status = session
+            .note_sorting(Occasion::MovesIn, STATEMENT_TIMEOUT)
+            .await;
         if let Some(error) = status.map_or_else(Some, |status| status.amcheck_error) {
             tracing::warn!(%error, "the order of the indexes is not checked yet; the check continues in the background");
         }
     }
 
     /// Updates the collation record, so that the next primary is compared on all collations.
-    pub(super) async fn renew_sorting(&self, session: &Session) {
-        let noted = session.note_sorting(Occasion::HandsOver, RENEW_MAX);
-        if !matches!(timeout(RENEW_MAX, noted).await, Ok(Ok(_))) {
+    pub(super) async fn update_collation_record(&self, session: &Session) {
+        let recorded = session.note_sorting(Occasion::HandsOver, RECORD_TIMEOUT);
+        if !matches!(timeout(RECORD_TIMEOUT, recorded).await, Ok(Ok(_))) {
             tracing::debug!("the handover goes by the collations that were noted before");
         }
     }

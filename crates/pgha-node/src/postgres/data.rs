@@ -15,8 +15,8 @@ use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline
 use super::LocalPostgres;
 
 /// How many times to try reading the directory when system errors occur.
-const LOOKS_MAX: u32 = 5;
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const MAX_INSPECT_ATTEMPTS: u32 = 5;
+const INSPECT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Marks a data directory as a cluster member's, so that a member that lost only its Raft store is
 /// not mistaken for a new one.
 const MARK_FILE: &str = "pgha.cluster";
@@ -29,7 +29,7 @@ const STOP_FILE: &str = "clean_stop";
 
 /// What is known about a primary that has exited.
 #[derive(Clone, Debug)]
-pub struct Ended {
+pub struct PrimaryRun {
     pub timeline: TimelineId,
     /// Where the timeline began, if the primary was promoted under an earlier sidecar.
     pub fork: Option<Fork>,
@@ -40,10 +40,10 @@ pub struct Ended {
     pub tail: Option<Arc<Mutex<WalTail>>>,
 }
 
-impl Ended {
+impl PrimaryRun {
     /// Whether the primary's last checkpoint can be on this timeline. If it exited soon after
     /// promotion, its last checkpoint is on the parent timeline.
-    fn may_be(&self, checkpointed: TimelineId) -> bool {
+    fn may_have_checkpoint_on(&self, checkpointed: TimelineId) -> bool {
         let parent = self.fork.as_ref().map(|fork| fork.parent);
         checkpointed == self.timeline || Some(checkpointed) == parent
     }
@@ -51,7 +51,7 @@ impl Ended {
 
 /// The result of inspecting a data directory.
 #[derive(Debug)]
-pub struct Found {
+pub struct Inspection {
     pub data: Data,
     /// Where the WAL of the primary ended.
     pub end: Option<(TimelineId, Lsn)>,
@@ -62,32 +62,35 @@ impl LocalPostgres {
     /// its directory was removed. `ran` means that this process has run PostgreSQL there, so a
     /// partly removed directory is its own. Blocks on subprocesses: do not call it on the runtime's
     /// threads.
-    pub fn inspect(&self, ended: Option<&Ended>, ran: bool) -> Found {
-        let mut data = self.look(ran);
+    pub fn inspect(&self, primary_run: Option<&PrimaryRun>, ran: bool) -> Inspection {
+        let mut data = self.inspect_with_retries(ran);
         if let Data::Cluster(cluster) = &mut data {
             cluster.stopped_epoch = self.stopped_epoch(cluster);
         }
-        let end = match (&mut data, ended) {
+        let end = match (&mut data, primary_run) {
             // The data has since been rewound, cloned or attached to another primary, whose WAL
             // does not count as lost.
-            (Data::Cluster(cluster), Some(ended))
-                if ended.flush.is_none() && !ended.may_be(cluster.timeline) =>
+            (Data::Cluster(cluster), Some(primary_run))
+                if primary_run.flush.is_none()
+                    && !primary_run.may_have_checkpoint_on(cluster.timeline) =>
             {
                 None
             }
-            (Data::Cluster(cluster), Some(ended)) => {
+            (Data::Cluster(cluster), Some(primary_run)) => {
                 if cluster.shutdown_lsn.is_none() {
-                    cluster.end_lsn = self.end_of(cluster, ended);
+                    cluster.end_lsn = self.wal_end(cluster, primary_run);
                 }
                 cluster.shutdown_lsn.or(cluster.end_lsn)
             }
-            (Data::Missing | Data::Unfinished | Data::Unusable(_), Some(ended)) => {
-                self.end_of_gone(ended)
+            (Data::Missing | Data::Unfinished | Data::Unusable(_), Some(primary_run)) => {
+                self.wal_end_of_removed(primary_run)
             }
             _ => None,
         };
-        let end = ended.zip(end).map(|(ended, end)| (ended.timeline, end));
-        Found { data, end }
+        let end = primary_run
+            .zip(end)
+            .map(|(primary_run, end)| (primary_run.timeline, end));
+        Inspection { data, end }
     }
 
     /// Records that the primary of `epoch` left `data`, if its shutdown was clean. The record is
@@ -111,21 +114,30 @@ impl LocalPostgres {
         text.strip_suffix(&checkpoint)?.parse().ok().map(Epoch)
     }
 
-    fn end_of(&self, cluster: &DataCluster, ended: &Ended) -> Option<Lsn> {
-        let began = ended.fork.as_ref().map_or(Lsn::ZERO, |fork| fork.fork_lsn);
-        let from = ended.flush.unwrap_or_else(|| cluster.redo_lsn.max(began));
+    fn wal_end(&self, cluster: &DataCluster, primary_run: &PrimaryRun) -> Option<Lsn> {
+        let began = primary_run
+            .fork
+            .as_ref()
+            .map_or(Lsn::ZERO, |fork| fork.fork_lsn);
+        let from = primary_run
+            .flush
+            .unwrap_or_else(|| cluster.redo_lsn.max(began));
         let data_dir = &self.layout.data_dir;
-        end_of_wal(&self.installation(), data_dir, ended.timeline, from)
+        end_of_wal(&self.installation(), data_dir, primary_run.timeline, from)
             .inspect_err(|error| tracing::warn!(%error, "the end of WAL is not known"))
             .ok()
             // Crash recovery begins at a record, so if there is none, this was the wrong starting
             // point.
-            .filter(|end| ended.flush.is_some() || *end > from)
+            .filter(|end| primary_run.flush.is_some() || *end > from)
     }
 
-    fn end_of_gone(&self, ended: &Ended) -> Option<Lsn> {
-        let tail = ended.tail.as_ref()?.lock();
-        match tail.end(&self.installation(), ended.timeline, ended.flush?) {
+    fn wal_end_of_removed(&self, primary_run: &PrimaryRun) -> Option<Lsn> {
+        let tail = primary_run.tail.as_ref()?.lock();
+        match tail.end(
+            &self.installation(),
+            primary_run.timeline,
+            primary_run.flush?,
+        ) {
             Ok(end) => {
                 tracing::warn!(%end, "the data directory is gone; its newest WAL was held open");
                 Some(end)
@@ -139,21 +151,21 @@ impl LocalPostgres {
 
     /// Inspects the data directory, retrying before it counts as unreadable. Running out of
     /// processes or file descriptors does not mean that the data is corrupt.
-    fn look(&self, ran: bool) -> Data {
-        for _ in 1..LOOKS_MAX {
-            match self.look_once(ran) {
+    fn inspect_with_retries(&self, ran: bool) -> Data {
+        for _ in 1..MAX_INSPECT_ATTEMPTS {
+            match self.inspect_once(ran) {
                 Ok(data) => return data,
                 Err(error) => tracing::warn!("the data directory cannot be looked into: {error:#}"),
             }
-            std::thread::sleep(LOOK_PAUSE);
+            std::thread::sleep(INSPECT_RETRY_DELAY);
         }
-        self.look_once(ran).unwrap_or_else(|error| {
+        self.inspect_once(ran).unwrap_or_else(|error| {
             tracing::error!("the data directory cannot be looked into: {error:#}");
             Data::Unusable(Reason::DataUnreadable)
         })
     }
 
-    fn look_once(&self, ran: bool) -> anyhow::Result<Data> {
+    fn inspect_once(&self, ran: bool) -> anyhow::Result<Data> {
         if Marker::exists(&self.layout.run_dir)? {
             return Ok(Data::Unfinished);
         }
@@ -217,7 +229,7 @@ impl LocalPostgres {
 
     /// The system identifier of the data directory, if there is a usable one.
     pub fn system_identifier(&self) -> Option<SystemIdentifier> {
-        match self.look(false) {
+        match self.inspect_with_retries(false) {
             Data::Cluster(cluster) => Some(cluster.system_identifier),
             Data::Unknown | Data::Missing | Data::Unfinished | Data::Unusable(_) => None,
         }
@@ -282,9 +294,9 @@ mod tests {
     /// Without the marker, a member that lost only its Raft store appears new, and helps to form a
     /// second cluster.
     #[test]
-    fn a_data_directory_that_a_released_version_marked_is_marked() {
+    fn recognizes_the_member_marker_of_earlier_releases() {
         let dir = tempfile::tempdir().expect("made");
-        let server = LocalPostgres::stand_in(dir.path());
+        let server = LocalPostgres::stub(dir.path());
         let path = server.layout.data_dir.join("pgha.cluster");
         assert!(!server.is_marked());
         fs::write(&path, MARK).expect("written");
@@ -302,7 +314,7 @@ mod tests {
     #[test]
     fn a_recorded_stop_holds_only_for_that_shutdown_checkpoint() {
         let dir = tempfile::tempdir().expect("made");
-        let server = LocalPostgres::stand_in(dir.path());
+        let server = LocalPostgres::stub(dir.path());
         let at = |shutdown_lsn| DataCluster {
             shutdown_lsn,
             ..DataCluster::default()
@@ -318,9 +330,9 @@ mod tests {
 
     /// Version 0.1.0 writes the file empty.
     #[test]
-    fn a_data_directory_that_a_released_version_made_is_fresh() {
+    fn recognizes_the_fresh_marker_of_earlier_releases() {
         let dir = tempfile::tempdir().expect("made");
-        let server = LocalPostgres::stand_in(dir.path());
+        let server = LocalPostgres::stub(dir.path());
         assert!(!server.is_fresh());
         fs::write(server.layout.data_dir.join("pgha.fresh"), "").expect("written");
         assert!(server.is_fresh());

@@ -13,19 +13,19 @@ use pgha_core::{ClusterState, Lsn};
 use pgha_postgres::Session;
 use pgha_postgres::session::SlotSpec;
 
-use super::slot_copies::SYNCS_SINCE;
-use super::{STATEMENT_MAX, Worker};
+use super::slot_copies::SLOT_SYNC_MIN_VERSION;
+use super::{STATEMENT_TIMEOUT, Worker};
 
 /// PostgreSQL's default for `max_replication_slots`.
-const ROOM: usize = 10;
+const DEFAULT_MAX_SLOTS: usize = 10;
 /// How many of the default slots the members may need.
-const MEMBERS_MAX: usize = 6;
+const MAX_MEMBER_SLOTS: usize = 6;
 /// `wal_keep_size` when no slots retain WAL for absent members, so that a host reboot does not
 /// require a re-clone.
-const KEPT_WITHOUT_SLOTS: &str = "1GB";
+const WAL_KEEP_SIZE_WITHOUT_SLOTS: &str = "1GB";
 /// How much WAL a primary may have written and sent to logical consumers since it last reported its
 /// position.
-const UNTOLD: u64 = 64 << 20;
+const MAX_UNREPORTED_WAL_BYTES: u64 = 64 << 20;
 
 /// The context of an error with which PostgreSQL refuses this logical slot.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,7 @@ fn slot_error(error: &anyhow::Error) -> SlotError {
 
 impl Worker {
     /// Drops and creates slots. Returns the logical slots created, and the first error.
-    pub async fn keep_declared(
+    pub async fn reconcile_declared_slots(
         &self,
         state: &ClusterState,
         keep: &BTreeMap<String, Option<Lsn>>,
@@ -58,42 +58,42 @@ impl Worker {
                 keep_from: *keep_from,
             })
             .collect();
-        let (mut made, mut failed) = (Vec::new(), None);
+        let (mut created, mut failed) = (Vec::new(), None);
         let mut dropped = Vec::new();
         for name in drop {
-            let is_over = match declared(name).filter(|_| keep.get(name) == Some(&None)) {
+            let is_obsolete = match declared(name).filter(|_| keep.get(name) == Some(&None)) {
                 Some(DeclaredSlot::Logical { database, plugin }) => {
                     self.can_replace(name, database, plugin).await
                 }
                 _ => Ok(true),
             };
-            match is_over {
+            match is_obsolete {
                 Ok(true) => dropped.push(name.clone()),
                 Ok(false) => {}
                 Err(error) => failed = failed.or(Some(error)),
             }
         }
-        if let Err(error) = self.keep_physical(&physical, &dropped).await {
+        if let Err(error) = self.reconcile_physical(&physical, &dropped).await {
             return (Vec::new(), Some(slot_error(&error)));
         }
         // On a replica a physical slot keeps the WAL for a logical one.
         let on_primary = keep.iter().filter(|(_, from)| from.is_none());
         for (name, _) in on_primary {
             if let Some(DeclaredSlot::Logical { database, plugin }) = declared(name) {
-                match self.make_logical(state, name, database, plugin).await {
-                    Ok(slot) => made.extend(slot),
+                match self.create_logical(state, name, database, plugin).await {
+                    Ok(slot) => created.extend(slot),
                     Err(error) => failed = failed.or(Some(error)),
                 }
             }
         }
-        (made, failed.as_ref().map(slot_error))
+        (created, failed.as_ref().map(slot_error))
     }
 
-    async fn keep_physical(&self, wanted: &[SlotSpec], drop: &[String]) -> anyhow::Result<()> {
+    async fn reconcile_physical(&self, wanted: &[SlotSpec], drop: &[String]) -> anyhow::Result<()> {
         let mut exclusive = self.exclusive().await;
         let session = exclusive.session().await?;
-        session.drop_idle_slots(drop, STATEMENT_MAX).await?;
-        session.ensure_slots(wanted, STATEMENT_MAX).await?;
+        session.drop_idle_slots(drop, STATEMENT_TIMEOUT).await?;
+        session.ensure_slots(wanted, STATEMENT_TIMEOUT).await?;
         Ok(())
     }
 
@@ -103,13 +103,13 @@ impl Worker {
         let mut exclusive = self.exclusive().await;
         let session = exclusive.session().await?;
         // The slot's database may have been renamed since the last probe.
-        let is = session.logical_slot(name, STATEMENT_MAX).await?;
-        if is.is_some_and(|is| is == (database.to_owned(), plugin.to_owned())) {
+        let existing = session.logical_slot(name, STATEMENT_TIMEOUT).await?;
+        if existing.is_some_and(|existing| existing == (database.to_owned(), plugin.to_owned())) {
             return Ok(false);
         }
         drop(exclusive);
         let options = self.server().session_options();
-        let tried = Session::try_logical_slot(&options, database, plugin, STATEMENT_MAX).await;
+        let tried = Session::try_logical_slot(&options, database, plugin, STATEMENT_TIMEOUT).await;
         tried.with_context(|| RefusedSlot(name.to_owned()))?;
         Ok(true)
     }
@@ -117,7 +117,7 @@ impl Worker {
     /// Creates a logical slot outside the shared session, because PostgreSQL waits for all running
     /// transactions. Returns `None` if the slot exists: the decision may be based on a probe from
     /// before its creation.
-    async fn make_logical(
+    async fn create_logical(
         &self,
         state: &ClusterState,
         name: &str,
@@ -125,13 +125,13 @@ impl Worker {
         plugin: &str,
     ) -> anyhow::Result<Option<SlotMade>> {
         let mut exclusive = self.exclusive().await;
-        let probe = exclusive.session().await?.probe(STATEMENT_MAX).await?;
+        let probe = exclusive.session().await?.probe(STATEMENT_TIMEOUT).await?;
         drop(exclusive);
         if probe.slots.iter().any(|slot| slot.name == *name) {
             return Ok(None);
         }
         let options = self.server().session_options();
-        let from = Session::make_logical_slot(&options, database, name, plugin, STATEMENT_MAX);
+        let from = Session::make_logical_slot(&options, database, name, plugin, STATEMENT_TIMEOUT);
         let from = from.await.with_context(|| RefusedSlot(name.to_owned()))?;
         if state.slots_made.contains_key(name) {
             tracing::warn!(
@@ -157,20 +157,23 @@ fn has_logical(state: &ClusterState) -> bool {
 /// The user-set PostgreSQL parameters, plus defaults that the declared slots need.
 pub(super) fn parameters(state: &ClusterState, major: u32) -> BTreeMap<String, String> {
     let mut parameters = state.settings.postgres_parameters.clone();
-    let mut needs = |name: &str, value: String| {
+    let mut set_default = |name: &str, value: String| {
         parameters.entry(name.to_owned()).or_insert(value);
     };
     let declared = state.settings.declared_slots().count();
-    if declared + MEMBERS_MAX > ROOM {
-        needs("max_replication_slots", (declared + ROOM).to_string());
+    if declared + MAX_MEMBER_SLOTS > DEFAULT_MAX_SLOTS {
+        set_default(
+            "max_replication_slots",
+            (declared + DEFAULT_MAX_SLOTS).to_string(),
+        );
     }
     if !state.settings.use_slots {
-        needs("wal_keep_size", KEPT_WITHOUT_SLOTS.to_owned());
+        set_default("wal_keep_size", WAL_KEEP_SIZE_WITHOUT_SLOTS.to_owned());
     }
     if has_logical(state) {
-        needs("hot_standby_feedback", "on".to_owned());
-        if major >= SYNCS_SINCE {
-            needs("sync_replication_slots", "on".to_owned());
+        set_default("hot_standby_feedback", "on".to_owned());
+        if major >= SLOT_SYNC_MIN_VERSION {
+            set_default("sync_replication_slots", "on".to_owned());
         }
     }
     // PostgreSQL does not start with a lower `wal_level` while a logical slot exists, and a slot
@@ -187,7 +190,7 @@ pub(super) fn parameters(state: &ClusterState, major: u32) -> BTreeMap<String, S
 
 /// Where a promoted member's WAL must begin, if a logical consumer may have received changes that
 /// were lost.
-pub(super) fn begins_after(state: &ClusterState, record: &PrimaryRecord) -> Option<Lsn> {
+pub(super) fn min_wal_start(state: &ClusterState, record: &PrimaryRecord) -> Option<Lsn> {
     let entry = state
         .journal
         .iter()
@@ -195,7 +198,7 @@ pub(super) fn begins_after(state: &ClusterState, record: &PrimaryRecord) -> Opti
         .find(|entry| entry.epoch == record.epoch);
     let is_planned = entry.is_some_and(|entry| entry.cause == Cause::Switchover);
     let known_end = record.lsn.max(record.known_end);
-    (has_logical(state) && !is_planned).then(|| Lsn(known_end.0 + UNTOLD))
+    (has_logical(state) && !is_planned).then(|| Lsn(known_end.0 + MAX_UNREPORTED_WAL_BYTES))
 }
 
 #[cfg(test)]
@@ -203,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_bring_what_they_need_and_users_have_the_last_word() {
+    fn slots_add_required_parameters_unless_overridden() {
         let mut state = ClusterState::default();
         assert!(parameters(&state, 17).is_empty());
         let mut set = |key: &str, value: &str| state.settings.set(key, value).expect("valid");

@@ -49,7 +49,7 @@ fn run(shared: &Weak<Mutex<Shared>>, data_dir: &Path, interval: Duration) {
             (shared.postgres_runs, shared.io.pending.is_some())
         };
         if runs || has_failed {
-            round(&mut test, &shared, data_dir, has_failed);
+            run_round(&mut test, &shared, data_dir, has_failed);
         } else {
             test = FlushTest::default();
             shared.lock().io = DiskIo::default();
@@ -58,7 +58,7 @@ fn run(shared: &Weak<Mutex<Shared>>, data_dir: &Path, interval: Duration) {
     }
 }
 
-fn round(test: &mut FlushTest, shared: &Mutex<Shared>, data_dir: &Path, has_failed: bool) {
+fn run_round(test: &mut FlushTest, shared: &Mutex<Shared>, data_dir: &Path, has_failed: bool) {
     let (mut began, mut slowest, mut at) = (clock::now(), Duration::ZERO, PathBuf::new());
     let outcome = test.run(data_dir, |directory| {
         slowest = slowest.max(clock::now().since(began));

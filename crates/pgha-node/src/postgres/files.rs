@@ -22,14 +22,14 @@ use pgha_postgres::{
 
 use super::LocalPostgres;
 
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LocalPostgres {
     /// Leaves out the configuration lines that PostgreSQL refuses. If it would still refuse a file,
     /// returns a command-line setting that starts it with only pgha's own file.
-    pub(super) fn reads_its_files(&self) -> Option<String> {
+    pub(super) fn sanitize_config_files(&self) -> Option<String> {
         let data_dir = &self.layout.data_dir;
-        let accepted = &self.known.accepted;
+        let accepted = &self.cache.accepted_fingerprint;
         if accepted.load(Ordering::Acquire) == fingerprint(data_dir) {
             return None;
         }
@@ -52,23 +52,23 @@ impl LocalPostgres {
     }
 
     /// Records the hash of the generated files in their expected state.
-    pub(super) fn has_written(&self) {
-        let written = &self.known.written;
-        written.store(self.hash_of_written(), Ordering::Release);
+    pub(super) fn record_generated_files(&self) {
+        let written = &self.cache.generated_hash;
+        written.store(self.hash_generated_files(), Ordering::Release);
     }
 
     /// Whether a generated file that PostgreSQL reads was changed, made inaccessible or removed.
-    pub(super) fn is_written_over(&self) -> bool {
-        self.has_not_written(self.hash_of_written())
+    pub(super) fn are_generated_files_modified(&self) -> bool {
+        self.differs_from_generated(self.hash_generated_files())
     }
 
-    /// Whether a result of [`Self::hash_of_written`] differs from the recorded hash.
-    pub fn has_not_written(&self, hash: u64) -> bool {
-        let written = self.known.written.load(Ordering::Acquire);
+    /// Whether a result of [`Self::hash_generated_files`] differs from the recorded hash.
+    pub fn differs_from_generated(&self, hash: u64) -> bool {
+        let written = self.cache.generated_hash.load(Ordering::Acquire);
         written != 0 && written != hash
     }
 
-    pub fn hash_of_written(&self) -> u64 {
+    pub fn hash_generated_files(&self) -> u64 {
         let layout = &self.layout;
         let files: [PathBuf; 6] = [
             layout.hba_file(),
@@ -89,32 +89,32 @@ impl LocalPostgres {
 
     /// The superuser that pgha logs in as when it lacks its own role. Operators may rename the
     /// configured one or disable its login.
-    pub(super) fn superuser_now(&self) -> String {
-        let known = self.known.superuser.lock().clone();
+    pub(super) fn current_superuser(&self) -> String {
+        let known = self.cache.superuser.lock().clone();
         known.unwrap_or_else(|| self.config.postgres.superuser.clone())
     }
 
     /// If the known role is no longer a superuser, finds one in the stopped server's files. Returns
     /// whether it did.
-    pub(super) fn finds_superuser(&self) -> bool {
-        let there = stored_superusers(&self.layout.data_dir);
-        if there.contains(&self.superuser_now()) {
+    pub(super) fn detect_superuser(&self) -> bool {
+        let superusers = stored_superusers(&self.layout.data_dir);
+        if superusers.contains(&self.current_superuser()) {
             return false;
         }
-        let first = there.into_iter().find(|name| name != SIDECAR_ROLE);
-        first.is_some_and(|name| self.knows_superuser(name))
+        let first = superusers.into_iter().find(|name| name != SIDECAR_ROLE);
+        first.is_some_and(|name| self.set_superuser(name))
     }
 
     /// Records the current superuser. Returns whether it changed.
-    pub fn knows_superuser(&self, name: String) -> bool {
-        let differs = self.superuser_now() != name;
-        *self.known.superuser.lock() = Some(name);
+    pub fn set_superuser(&self, name: String) -> bool {
+        let differs = self.current_superuser() != name;
+        *self.cache.superuser.lock() = Some(name);
         differs
     }
 
     /// Whether pgha's own role can log in, according to the last check or else the catalog on disk.
     pub(super) fn has_own_role(&self) -> bool {
-        let checked = *self.known.has_own_role.lock();
+        let checked = *self.cache.has_own_role.lock();
         checked.unwrap_or_else(|| {
             let superusers = stored_superusers(&self.layout.data_dir);
             superusers.iter().any(|name| name == SIDECAR_ROLE)
@@ -126,16 +126,16 @@ impl LocalPostgres {
         if !self.config.postgres.local_trust {
             return false;
         }
-        let found = session.has_own_role(ANSWER_MAX).await.ok();
-        let before = std::mem::replace(&mut *self.known.has_own_role.lock(), found);
+        let found = session.has_own_role(RESPONSE_TIMEOUT).await.ok();
+        let before = std::mem::replace(&mut *self.cache.has_own_role.lock(), found);
         found.is_none() || before != found
     }
 
     /// The certificate that pgha has made for this PostgreSQL.
     pub(super) fn certificate(&self) -> Option<ServerCertificate> {
         let (certificate, key) = (self.layout.certificate(), self.layout.certificate_key());
-        let is_there = self.config.authenticates_members() && certificate.exists() && key.exists();
-        is_there.then_some(ServerCertificate { certificate, key })
+        let exists = self.config.authenticates_members() && certificate.exists() && key.exists();
+        exists.then_some(ServerCertificate { certificate, key })
     }
 
     /// Whether replication between members requires TLS. All members have a certificate once the
@@ -145,7 +145,7 @@ impl LocalPostgres {
     }
 
     /// The user's server certificate file, if these parameters enable TLS.
-    pub fn users_certificate(&self, parameters: &UserParameters) -> Option<PathBuf> {
+    pub fn user_certificate(&self, parameters: &UserParameters) -> Option<PathBuf> {
         let file = parameters.get("ssl_cert_file").unwrap_or("server.crt");
         let is_on = parameters.get("ssl").and_then(parse_pg_bool) == Some(true);
         is_on.then(|| self.layout.data_dir.join(file))
@@ -153,8 +153,8 @@ impl LocalPostgres {
 
     /// Why members could not replicate over TLS with these parameters, even though PostgreSQL would
     /// accept them.
-    pub async fn refuses_certificate(&self, parameters: &UserParameters) -> Option<String> {
-        let file = self.users_certificate(parameters);
+    pub async fn certificate_problem(&self, parameters: &UserParameters) -> Option<String> {
+        let file = self.user_certificate(parameters);
         let file = file.filter(|_| self.config.authenticates_members())?;
         let key = parameters.get("ssl_key_file").unwrap_or("server.key");
         let why = turns_members_away(&file, &self.layout.data_dir.join(key)).await?;
@@ -166,7 +166,7 @@ impl LocalPostgres {
 
     /// Why no member can clone this PostgreSQL, found by logging in as they do. Reports nothing if
     /// the server is down or its own host cannot reach its advertised address.
-    pub async fn turns_members_away(&self, state: &ClusterState) -> Option<String> {
+    pub async fn replication_login_problem(&self, state: &ClusterState) -> Option<String> {
         let source = SourceOptions {
             host: self.config.advertised.postgres.host().to_owned(),
             port: self.config.advertised.postgres.port(),
@@ -175,7 +175,7 @@ impl LocalPostgres {
             require_tls: self.requires_tls(state),
             slot: None,
         };
-        match log_in_to_source(&source, ANSWER_MAX).await {
+        match log_in_to_source(&source, RESPONSE_TIMEOUT).await {
             Err(SourceError::Session(
                 error @ (SessionError::Server { .. } | SessionError::Unexpected(_)),
             )) => Some(format!("no member can copy the data here: {error}")),
@@ -185,13 +185,13 @@ impl LocalPostgres {
 }
 
 /// Generates the certificate if it is missing or corrupt.
-pub(super) fn write(server: &LocalPostgres) -> anyhow::Result<()> {
-    let is_whole = |path: &Path| {
+pub(super) fn ensure_certificate(server: &LocalPostgres) -> anyhow::Result<()> {
+    let is_intact = |path: &Path| {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         text.contains("-----BEGIN ") && text.contains("-----END ")
     };
     let files = server.certificate();
-    let files = files.filter(|files| is_whole(&files.certificate) && is_whole(&files.key));
+    let files = files.filter(|files| is_intact(&files.certificate) && is_intact(&files.key));
     if !server.config.authenticates_members() || files.is_some() {
         return Ok(());
     }

@@ -21,7 +21,7 @@ use pgha_postgres::session::{Identified, SessionOptions};
 use pgha_runtime::scripts::ScriptHook;
 use tokio::sync::Notify;
 
-use super::STATEMENT_MAX;
+use super::STATEMENT_TIMEOUT;
 
 /// The PostgreSQL of this member.
 #[derive(Debug)]
@@ -30,18 +30,18 @@ pub struct LocalPostgres {
     /// The binaries for the data's version, followed by those found for other versions.
     installations: Mutex<Vec<Installation>>,
     /// Locks the shadow instance's directories.
-    pub twin: tokio::sync::Mutex<()>,
+    pub shadow_lock: tokio::sync::Mutex<()>,
     pub layout: Layout,
     /// This member's own parameters, which override the cluster's.
     pub own_parameters: UserParameters,
     /// Parameters with which PostgreSQL here does not start, with their values.
     pub(super) unusable: Mutex<BTreeMap<String, String>>,
-    pub(super) known: Known,
+    pub(super) cache: CachedState,
 }
 
 /// Finds the binaries for the data's major version, or else the configured or newest ones. A major
 /// upgrade changes the data's version without changing the configuration.
-pub fn find_programs(config: &PostgresConfig) -> Result<Installation, InstallationError> {
+pub fn find_binaries(config: &PostgresConfig) -> Result<Installation, InstallationError> {
     let newest = Installation::find(config.bin_dir.as_deref())?;
     let other = major_version(&config.data_dir).filter(|major| *major != newest.version.major);
     let found = other.and_then(|major| newest.find_major(major));
@@ -56,7 +56,7 @@ impl LocalPostgres {
         Self {
             config: config.clone(),
             installations: Mutex::new(vec![installation]),
-            twin: tokio::sync::Mutex::default(),
+            shadow_lock: tokio::sync::Mutex::default(),
             layout: Layout {
                 // Resolve links: a job that replaces the data has to rename the directory, not a
                 // link to it on another disk.
@@ -71,7 +71,7 @@ impl LocalPostgres {
                 None => postgres.parameters.clone(),
             },
             unusable: Mutex::default(),
-            known: Known::default(),
+            cache: CachedState::default(),
         }
     }
 
@@ -80,15 +80,15 @@ impl LocalPostgres {
         self.installations.lock()[0].clone()
     }
 
-    pub(super) fn knows_syncfs(&self) -> bool {
+    pub(super) fn supports_syncfs(&self) -> bool {
         self.installation().version.major >= 14
     }
 
     /// The binaries of a major version. Cached, because a search is too slow during a cutover.
-    pub fn programs(&self, major: u32) -> anyhow::Result<Installation> {
+    pub fn binaries(&self, major: u32) -> anyhow::Result<Installation> {
         let known = self.installations.lock().clone();
-        let is_meant = |it: &&Installation| it.version.major == major && it.bin_dir.exists();
-        if let Some(found) = known.iter().find(is_meant) {
+        let is_match = |it: &&Installation| it.version.major == major && it.bin_dir.exists();
+        if let Some(found) = known.iter().find(is_match) {
             return Ok(found.clone());
         }
         let named = Installation::find(self.config.postgres.bin_dir.as_deref()).ok();
@@ -109,10 +109,10 @@ impl LocalPostgres {
 
     /// Switches to the binaries of this major version. PostgreSQL must not be running.
     pub(super) fn use_major(&self, major: u32) -> anyhow::Result<()> {
-        let programs = self.programs(major)?;
+        let binaries = self.binaries(major)?;
         let mut known = self.installations.lock();
-        known.retain(|other| *other != programs);
-        known.insert(0, programs);
+        known.retain(|other| *other != binaries);
+        known.insert(0, binaries);
         Ok(())
     }
 
@@ -140,16 +140,16 @@ impl LocalPostgres {
         SessionOptions {
             socket_dir: self.layout.socket_dir.clone(),
             port: self.config.postgres.listen.port(),
-            superuser: self.superuser_now(),
+            superuser: self.current_superuser(),
             major: self.installation().version.major,
             postgres: self.installation().binary("postgres"),
-            identified: self.known.identified.clone(),
+            identified: self.cache.identified.clone(),
         }
     }
 
     /// Removes values with which the local PostgreSQL does not start anyway, as they are irrelevant
     /// when checking a change to other parameters.
-    pub fn usable(&self, parameters: &UserParameters) -> UserParameters {
+    pub fn without_unusable(&self, parameters: &UserParameters) -> UserParameters {
         let unusable = self.unusable.lock();
         let left_out = unusable
             .iter()
@@ -159,46 +159,57 @@ impl LocalPostgres {
 
     /// Sets the WAL limits for the next time that parameters are applied. Returns whether they
     /// changed.
-    pub fn bound_wal(&self, bounds: WalBounds) -> bool {
-        std::mem::replace(&mut *self.known.wal_bounds.lock(), bounds) != bounds
+    pub fn set_wal_bounds(&self, bounds: WalBounds) -> bool {
+        std::mem::replace(&mut *self.cache.wal_bounds.lock(), bounds) != bounds
     }
 
     /// The environment variables that load the reserve library. `None` if it does not work, in
     /// which case PostgreSQL starts without it.
-    pub(super) fn floor(&self) -> Option<pgha_reserve::Variables> {
+    pub(super) fn reserve_library_env(&self) -> Option<pgha_reserve::Variables> {
         let provided = pgha_reserve::install(&self.layout.run_dir, self.config.reserve?);
-        let known = self.known.loads_floor.lock().clone();
+        let known = self.cache.reserve_library_status.lock().clone();
         let tried = provided.and_then(|variables| {
             if known != Some(Ok(())) {
                 pgha_reserve::check_loads(&self.installation().binary("postgres"), &variables)?;
             }
             Ok(variables)
         });
-        *self.known.loads_floor.lock() = Some(tried.clone().map(drop));
+        *self.cache.reserve_library_status.lock() = Some(tried.clone().map(drop));
         tried.ok()
     }
 
     /// Why PostgreSQL was last started without the reserve library.
-    pub fn lacks_floor(&self) -> Option<String> {
-        self.known.loads_floor.lock().clone()?.err()
+    pub fn reserve_library_error(&self) -> Option<String> {
+        self.cache.reserve_library_status.lock().clone()?.err()
     }
 
     /// Whether PostgreSQL's own configuration files set an archive command.
     pub(super) async fn archives_by_file(&self) -> Option<bool> {
-        has_archiver_in_files(&self.installation(), &self.layout.data_dir, STATEMENT_MAX).await
+        has_archiver_in_files(
+            &self.installation(),
+            &self.layout.data_dir,
+            STATEMENT_TIMEOUT,
+        )
+        .await
     }
 
     /// Has PostgreSQL check the parameters, since one that it refuses would prevent its next start.
     pub async fn check_parameters(&self, parameters: &UserParameters) -> Result<(), CheckError> {
         let data_dir = &self.layout.data_dir;
-        check_parameters(&self.installation(), data_dir, parameters, STATEMENT_MAX).await
+        check_parameters(
+            &self.installation(),
+            data_dir,
+            parameters,
+            STATEMENT_TIMEOUT,
+        )
+        .await
     }
 }
 
 #[cfg(test)]
 impl LocalPostgres {
     /// A test stub in an empty directory, with a nonexistent installation.
-    pub fn stand_in(dir: &std::path::Path) -> Self {
+    pub fn stub(dir: &std::path::Path) -> Self {
         let layout = Layout {
             data_dir: dir.join("postgres"),
             run_dir: dir.join("run"),
@@ -223,37 +234,37 @@ impl LocalPostgres {
 
 /// Cached state of one PostgreSQL instance.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct CachedState {
     /// Fingerprint of the configuration files when PostgreSQL last accepted them.
-    pub(super) accepted: AtomicU64,
+    pub(super) accepted_fingerprint: AtomicU64,
     /// Hash of the generated files as pgha wrote them.
-    pub(super) written: AtomicU64,
+    pub(super) generated_hash: AtomicU64,
     /// A superuser who can log in.
     pub(super) superuser: Mutex<Option<String>>,
     /// Whether pgha's own role can log in. None: not checked since PostgreSQL started.
     pub(super) has_own_role: Mutex<Option<bool>>,
     /// The last fully valid `pg_hba.conf` lines taken over from a former server.
-    pub(super) of_server: Mutex<Vec<String>>,
+    pub(super) last_valid_hba: Mutex<Vec<String>>,
     /// The WAL limits that the free disk space allows.
     pub(super) wal_bounds: Mutex<WalBounds>,
     /// Whether PostgreSQL loads the reserve library. `None` before the first start.
-    pub(super) loads_floor: Mutex<Option<Result<(), String>>>,
+    pub(super) reserve_library_status: Mutex<Option<Result<(), String>>>,
     /// The result of this host's last collation comparison.
-    pub(super) sorting: Mutex<Compared>,
+    pub(super) collations: Mutex<Compared>,
     /// Until when this member may become primary despite a collation mismatch.
-    pub(super) sorting_accepted_until: Mutex<Mono>,
+    pub(super) collation_accepted_until: Mutex<Mono>,
     /// Rules for proxied clients.
-    pub(super) rules: KnownRules,
+    pub(super) rules: PortRuleTracker,
     identified: Identified,
 }
 
 /// Tracks the rules that this process has written for proxied clients.
 #[derive(Debug, Default)]
-pub(crate) struct KnownRules {
+pub(crate) struct PortRuleTracker {
     pub(super) rules: Mutex<Rules>,
     pub(super) written: Notify,
     /// PostgreSQL has begun to answer.
-    pub(super) answers: Notify,
+    pub(super) postgres_ready: Notify,
 }
 
 #[derive(Debug, Default)]

@@ -16,19 +16,19 @@ use tokio::time::timeout;
 
 use super::LocalPostgres;
 
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many attempts in a row have to go unanswered. A single one proves nothing: this process may
 /// have been paused in the middle of it.
-const TRIES_MIN: u32 = 3;
+const MIN_ATTEMPTS: u32 = 3;
 /// A full login reads the catalogs and takes a connection slot, so only every third round makes one
 /// while all is well.
-const FULL_EVERY: u64 = 3;
+const FULL_LOGIN_EVERY: u64 = 3;
 
 /// Consecutive login attempts that a stuck postmaster has not answered.
 #[derive(Clone, Debug)]
-pub struct Shut {
+pub struct LoginHang {
     /// The number of attempts.
-    tries: u32,
+    attempts: u32,
     /// When the first attempt began.
     pub since: Mono,
     /// The last attempt's error.
@@ -37,7 +37,7 @@ pub struct Shut {
 
 /// Tests logins until it is dropped.
 pub(super) struct LoginProbe {
-    shut: watch::Receiver<Option<Shut>>,
+    hang: watch::Receiver<Option<LoginHang>>,
     is_primary: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
@@ -49,14 +49,14 @@ impl LoginProbe {
         server: Arc<LocalPostgres>,
         report: impl Fn(Option<String>) + Send + 'static,
     ) -> Self {
-        let (tell, shut) = watch::channel(None);
+        let (hang_sender, hang) = watch::channel(None);
         let is_primary = Arc::new(AtomicBool::new(false));
         let each_round = Arc::clone(&is_primary);
         let task = tokio::spawn(async move {
             let (mut fails, mut full) = (false, None);
             for round in 1_u64.. {
                 tick::next(Health::interval(server.config.primary_hang)).await;
-                let is_full = fails || round % FULL_EVERY == 0;
+                let is_full = fails || round % FULL_LOGIN_EVERY == 0;
                 if !is_full && !each_round.load(Ordering::Relaxed) {
                     continue;
                 }
@@ -73,10 +73,10 @@ impl LoginProbe {
                 if std::mem::replace(&mut fails, error.is_some()) || fails {
                     report(error);
                 }
-                tell.send_modify(|known: &mut Option<Shut>| {
-                    let before = known.as_ref().map_or((0, began), |s| (s.tries, s.since));
-                    *known = unanswered.map(|error| Shut {
-                        tries: before.0 + 1,
+                hang_sender.send_modify(|known: &mut Option<LoginHang>| {
+                    let before = known.as_ref().map_or((0, began), |s| (s.attempts, s.since));
+                    *known = unanswered.map(|error| LoginHang {
+                        attempts: before.0 + 1,
                         since: before.1,
                         error: format!("no new client is let in: {error}"),
                     });
@@ -84,7 +84,7 @@ impl LoginProbe {
             }
         });
         Self {
-            shut,
+            hang,
             is_primary,
             task,
         }
@@ -96,9 +96,9 @@ impl LoginProbe {
     }
 
     /// Set while the postmaster of a primary is stuck.
-    pub(super) fn shut(&self) -> Option<Shut> {
-        let shut = self.shut.borrow().clone();
-        shut.filter(|shut| shut.tries >= TRIES_MIN && self.is_primary.load(Ordering::Relaxed))
+    pub(super) fn hang(&self) -> Option<LoginHang> {
+        let hang = self.hang.borrow().clone();
+        hang.filter(|hang| hang.attempts >= MIN_ATTEMPTS && self.is_primary.load(Ordering::Relaxed))
     }
 }
 
@@ -116,12 +116,12 @@ async fn attempt(
     full: &mut Option<BoxFuture<'static, LoginAnswer>>,
 ) -> LoginAnswer {
     let options = server.session_options();
-    let answer = try_login(&options, ANSWER_MAX).await;
+    let answer = try_login(&options, LOGIN_TIMEOUT).await;
     if answer != LoginAnswer::Answered || !is_full && full.is_none() {
         return answer;
     }
     let login = full.get_or_insert_with(|| Box::pin(async move { log_in(&options).await }));
-    let Ok(answer) = timeout(ANSWER_MAX, login).await else {
+    let Ok(answer) = timeout(LOGIN_TIMEOUT, login).await else {
         return LoginAnswer::Answered;
     };
     *full = None;

@@ -29,24 +29,24 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-pub use access::{check_lines, idle_lines};
-pub use clients_first::CLIENTS_FIRST;
-pub(crate) use clients_first::after_promotion;
-pub use data::{Ended, Found};
+pub use access::{check_lines, ineffective_lines};
+pub use clients_first::CLIENTS_FIRST_DELAY;
+pub(crate) use clients_first::wait_for_promotion;
+pub use data::{Inspection, PrimaryRun};
 pub use disk_monitor::DiskMonitor;
-pub use jobs::{CatchUp, JobContext, own_copy, reaches, run_job};
-pub use local::{LocalPostgres, find_programs};
+pub use jobs::{CatchUp, JobContext, check_clone_source, local_clone_options, run_job};
+pub use local::{LocalPostgres, find_binaries};
 pub use prober::{ProbeReport, Prober};
 pub use scoped_parameters::{check_own_parameters, check_scoped};
-pub use settings::opened_here;
-pub use slot_copies::SYNCS_SINCE;
-pub use source::{SourceWatch, ask_each};
-pub use start::Running;
-pub use trial::{StartJudged, missing_folder, room};
+pub use settings::opened_timeline;
+pub use slot_copies::SLOT_SYNC_MIN_VERSION;
+pub use source::{SourceWatch, probe_source_addresses};
+pub use start::AdoptedStandby;
+pub use trial::{StartDiagnosis, free_space, missing_tablespace_dir};
 pub use worker::{ExclusiveSession, Worker};
 
 /// Timeout for the worker's modifying statements.
-pub const STATEMENT_MAX: Duration = Duration::from_secs(10);
+pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Splits a PostgreSQL address into host and port, removing the brackets of an IPv6 address.
 fn host_and_port(address: &str) -> anyhow::Result<(String, u16)> {

@@ -17,26 +17,26 @@ use pgha_runtime::net::reachable;
 use tokio::time::{Instant, timeout};
 
 use super::LocalPostgres;
-use super::local::{KnownRules, Rules};
+use super::local::{PortRuleTracker, Rules};
 
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-const AGAIN_FIRST: Duration = Duration::from_millis(5);
-const AGAIN_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A running PostgreSQL reloads its files well within this time.
-const READ_WITHIN: Duration = Duration::from_secs(15);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
-impl KnownRules {
+impl PortRuleTracker {
     /// Triggers an immediate check of whether a newly responsive PostgreSQL has loaded the rules,
     /// because clients are waiting for that.
-    pub(super) fn postgres_answers(&self) {
-        self.answers.notify_one();
+    pub(super) fn notify_postgres_ready(&self) {
+        self.postgres_ready.notify_one();
     }
 
     /// Sleeps before the next check, and returns the following delay.
-    async fn next_pause(&self, pause: Duration) -> Duration {
-        match timeout(pause, self.answers.notified()).await {
-            Ok(()) => AGAIN_FIRST,
-            Err(_) => (pause * 2).min(AGAIN_MAX),
+    async fn back_off(&self, pause: Duration) -> Duration {
+        match timeout(pause, self.postgres_ready.notified()).await {
+            Ok(()) => MIN_RETRY_DELAY,
+            Err(_) => (pause * 2).min(MAX_RETRY_DELAY),
         }
     }
 
@@ -55,7 +55,7 @@ impl KnownRules {
 impl LocalPostgres {
     /// The rules to write, the newest first.
     pub(super) fn port_rules(&self, options: &HbaOptions) -> Result<Vec<Arc<PortRules>>, HbaError> {
-        let known = &self.known.rules;
+        let known = &self.cache.rules;
         let mut rules = known.lock();
         let Some(own) = &options.local_networks else {
             *rules = Rules::default();
@@ -106,8 +106,8 @@ impl LocalPostgres {
     }
 
     /// The clients' alias addresses under the rules that PostgreSQL has loaded.
-    pub fn stand_ins(&self) -> Option<Arc<AliasMap>> {
-        let rules = self.known.rules.lock();
+    pub fn aliases(&self) -> Option<Arc<AliasMap>> {
+        let rules = self.cache.rules.lock();
         rules
             .in_force
             .as_ref()
@@ -116,14 +116,18 @@ impl LocalPostgres {
 
     /// Waits until PostgreSQL has loaded new rules. Calls `is_late` with true while that is
     /// overdue.
-    pub async fn has_read_rules(&self, is_late: impl Fn(bool)) {
-        let known = &self.known.rules;
+    pub async fn wait_for_rules_loaded(&self, is_late: impl Fn(bool)) {
+        let known = &self.cache.rules;
         known.written.notified().await;
-        let (began, mut pause) = (Instant::now(), AGAIN_FIRST);
+        let (began, mut pause) = (Instant::now(), MIN_RETRY_DELAY);
         while let Some(rules) = known.unread() {
             let from = rules.aliases.alias_for(None, None);
-            let asked =
-                asks_for_password(reachable(self.config.postgres.listen), from, ANSWER_MAX).await;
+            let asked = asks_for_password(
+                reachable(self.config.postgres.listen),
+                from,
+                RESPONSE_TIMEOUT,
+            )
+            .await;
             if let Ok(true) = asked {
                 let mut now = known.lock();
                 // The file may have changed again since the check.
@@ -132,15 +136,15 @@ impl LocalPostgres {
                 }
                 continue;
             }
-            is_late(began.elapsed() > READ_WITHIN);
-            pause = known.next_pause(pause).await;
+            is_late(began.elapsed() > RELOAD_TIMEOUT);
+            pause = known.back_off(pause).await;
         }
         is_late(false);
     }
 
     /// Whether this host's addresses have changed since the rules were written.
-    pub fn has_moved(&self) -> bool {
-        let rules = self.known.rules.lock();
+    pub fn has_new_addresses(&self) -> bool {
+        let rules = self.cache.rules.lock();
         rules.newest.is_some() && LocalNetworks::read().is_ok_and(|own| own != rules.own)
     }
 }
@@ -150,12 +154,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn clients_do_not_wait_for_the_next_question_once_postgresql_answers() {
-        let known = KnownRules::default();
-        assert_eq!(known.next_pause(AGAIN_FIRST).await, AGAIN_FIRST * 2);
+    async fn backoff_is_interrupted_once_postgres_is_ready() {
+        let known = PortRuleTracker::default();
+        assert_eq!(known.back_off(MIN_RETRY_DELAY).await, MIN_RETRY_DELAY * 2);
         let began = Instant::now();
-        known.postgres_answers();
-        assert_eq!(known.next_pause(AGAIN_MAX).await, AGAIN_FIRST);
-        assert!(began.elapsed() < AGAIN_MAX);
+        known.notify_postgres_ready();
+        assert_eq!(known.back_off(MAX_RETRY_DELAY).await, MIN_RETRY_DELAY);
+        assert!(began.elapsed() < MAX_RETRY_DELAY);
     }
 }

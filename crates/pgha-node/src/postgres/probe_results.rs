@@ -10,7 +10,7 @@ use pgha_postgres::Session;
 use pgha_postgres::session::{self, SessionFilter};
 
 /// One slow response is not a hang; the next probe is sent immediately.
-pub(super) const PROBE_MAX: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tracks a standby without a WAL receiver. If its upstream lacks the next WAL, receivers start and
@@ -19,34 +19,34 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Detached {
     since: Option<Mono>,
     /// The receiver that ran since the last probe.
-    seen: Option<session::Receiver>,
+    last_receiver: Option<session::Receiver>,
 }
 
 impl Detached {
     /// Polling starts only after this, when a failover is over. A failover must not wait for a busy
     /// session.
-    const LOOKS_AFTER: Duration = Duration::from_secs(2);
+    const POLL_DELAY: Duration = Duration::from_secs(2);
 
     /// If the probe has no receiver, fills in the one that ran just before it.
-    pub(super) fn complete(&mut self, probe: &mut session::Probe, asked: Mono) {
+    pub(super) fn fill_in_receiver(&mut self, probe: &mut session::Probe, asked: Mono) {
         let before = std::mem::take(self);
         if probe.in_recovery && probe.receiver.is_none() {
             self.since = before.since.or(Some(asked));
-            probe.receiver = before.seen;
+            probe.receiver = before.last_receiver;
         }
     }
 
     /// Has PostgreSQL poll for a receiver instead of sleeping between probes. Returns whether it
     /// did.
-    pub(super) async fn looks_for(&mut self, span: Duration, session: &Session) -> bool {
+    pub(super) async fn poll_for_receiver(&mut self, span: Duration, session: &Session) -> bool {
         if self
             .since
-            .is_none_or(|since| clock::now() < since + Self::LOOKS_AFTER)
+            .is_none_or(|since| clock::now() < since + Self::POLL_DELAY)
         {
             return false;
         }
-        let seen = session.await_receiver(span, PROBE_MAX).await;
-        seen.map(|seen| self.seen = seen).is_ok()
+        let seen = session.await_receiver(span, PROBE_TIMEOUT).await;
+        seen.map(|seen| self.last_receiver = seen).is_ok()
     }
 }
 
@@ -54,19 +54,19 @@ impl Detached {
 /// its primary may have written more.
 pub(super) fn lag(probe: &session::Probe) -> Option<u64> {
     let receiver = probe.receiver.as_ref()?;
-    let heard = receiver
+    let is_recent = receiver
         .silent_ms
         .map(|ms| Duration::from_millis(ms.try_into().unwrap_or(0)))?
         < PROBE_INTERVAL;
-    let end = receiver.upstream_end.filter(|_| heard)?;
+    let end = receiver.upstream_end.filter(|_| is_recent)?;
     Some(probe.replay?.bytes_behind(end))
 }
 
 /// The lag to report. An idle primary contacts its replica only occasionally, so the lag is known
 /// at one probe and not at the next. Each change of the report wakes every member, so zero lag is
 /// omitted while replay is idle; it can still be derived from the primary's position.
-pub(super) fn worth_telling(lag: Option<u64>, rests: bool) -> Option<u64> {
-    lag.filter(|lag| *lag > 0 || !rests)
+pub(super) fn reportable_lag(lag: Option<u64>, is_idle: bool) -> Option<u64> {
+    lag.filter(|lag| *lag > 0 || !is_idle)
 }
 
 pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe {
@@ -129,7 +129,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
 /// Whether a receiver uses a member's name without being one. A member streams through its own
 /// slot, and an external receiver through a slot with its own name. Between timelines a walsender
 /// is in `startup`, where it has no slot and confirms nothing.
-fn is_stranger(sender: &session::WalSender, slots: &[session::Slot]) -> bool {
+fn is_impostor(sender: &session::WalSender, slots: &[session::Slot]) -> bool {
     let has_own_slot = slots.iter().any(|slot| {
         let is_own = is_member_slot(&slot.name) || slot.name == sender.application_name;
         slot.active_pid == Some(sender.pid) && is_own
@@ -139,24 +139,24 @@ fn is_stranger(sender: &session::WalSender, slots: &[session::Slot]) -> bool {
 
 /// Terminates the walsenders of impostors. Otherwise a standby that no failover can use would
 /// confirm commits.
-pub(super) async fn end_strangers(session: &mut Session, probe: &session::Probe) {
+pub(super) async fn terminate_impostors(session: &mut Session, probe: &session::Probe) {
     let mut senders = probe.walsenders.iter();
-    if !senders.any(|sender| is_stranger(sender, &probe.slots)) {
+    if !senders.any(|sender| is_impostor(sender, &probe.slots)) {
         return;
     }
     // A probe reads the slots after the walsenders, and a member may have reached the end of a
     // timeline in between.
-    let again = session.probe(PROBE_MAX).await;
+    let again = session.probe(PROBE_TIMEOUT).await;
     let probe = again.as_ref().unwrap_or(probe);
     let senders = probe.walsenders.iter();
-    for sender in senders.filter(|sender| is_stranger(sender, &probe.slots)) {
+    for sender in senders.filter(|sender| is_impostor(sender, &probe.slots)) {
         let name = &sender.application_name;
         tracing::warn!(
             name,
             "a receiver that is no member's is ended, as commits would wait for it: give it another application_name"
         );
-        let ended = SessionFilter::WalSender(sender.pid);
-        if let Err(error) = session.terminate_sessions(&ended, PROBE_MAX).await {
+        let filter = SessionFilter::WalSender(sender.pid);
+        if let Err(error) = session.terminate_sessions(&filter, PROBE_TIMEOUT).await {
             tracing::warn!(%error, name, "it is still there");
         }
     }
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_walsender_without_a_slot_is_a_stranger_but_between_two_timelines() {
+    fn walsender_without_a_slot_is_an_impostor_except_in_startup() {
         for state in ["startup", "catchup", "streaming", "stopping"] {
             let sender = session::WalSender {
                 pid: 7,
@@ -189,14 +189,14 @@ mod tests {
                 sync_priority: 1,
                 started_at_micros: 0,
             };
-            assert_eq!(is_stranger(&sender, &[]), state != "startup", "{state}");
+            assert_eq!(is_impostor(&sender, &[]), state != "startup", "{state}");
         }
     }
 
     #[test]
     fn the_report_of_an_idle_replica_does_not_change() {
-        assert_eq!(worth_telling(Some(0), true), worth_telling(None, true));
-        assert_eq!(worth_telling(Some(0), false), Some(0));
-        assert_eq!(worth_telling(Some(7), true), Some(7));
+        assert_eq!(reportable_lag(Some(0), true), reportable_lag(None, true));
+        assert_eq!(reportable_lag(Some(0), false), Some(0));
+        assert_eq!(reportable_lag(Some(7), true), Some(7));
     }
 }

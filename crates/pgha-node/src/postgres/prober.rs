@@ -17,12 +17,12 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::LocalPostgres;
-use super::logins::{LoginProbe, Shut};
+use super::logins::{LoginHang, LoginProbe};
 use super::probe_results::{
-    Detached, PROBE_INTERVAL, PROBE_MAX, end_strangers, lag, translate, worth_telling,
+    Detached, PROBE_INTERVAL, PROBE_TIMEOUT, lag, reportable_lag, terminate_impostors, translate,
 };
 use super::recovery::Recovery;
-use super::slot_copies::SYNCS_SINCE;
+use super::slot_copies::SLOT_SYNC_MIN_VERSION;
 use crate::lease::HolderShared;
 
 /// Probe interval for a streaming standby. Only its WAL position may change, and an election
@@ -31,17 +31,17 @@ const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
 /// Probe interval while a standby has no WAL receiver.
 const DETACHED_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay between attempts to connect to a PostgreSQL that is starting.
-const CONNECT_PAUSE: Duration = Duration::from_millis(10);
-const CONNECT_PAUSE_MAX: Duration = Duration::from_millis(100);
+const MIN_CONNECT_DELAY: Duration = Duration::from_millis(10);
+const MAX_CONNECT_DELAY: Duration = Duration::from_millis(100);
 /// A login or probe is abandoned and retried after this time.
-const SLOW_MAX: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the prober saw.
 #[derive(Clone, Debug)]
 pub enum ProbeReport {
     /// PostgreSQL answered on the existing session. Includes the login hang if a primary admits no
     /// new clients.
-    Answer(Box<Probe>, Option<Shut>),
+    Answer(Box<Probe>, Option<LoginHang>),
     /// PostgreSQL is alive but refused a session or query with this message.
     Refusal(String),
     /// PostgreSQL is running but has not answered since the given time.
@@ -49,7 +49,7 @@ pub enum ProbeReport {
     /// A test login failed with this system error, or logins work again.
     Login(Option<String>),
     /// PostgreSQL does not accept sessions yet, and its recovery has advanced to this step.
-    Recovers(String),
+    RecoveryProgress(String),
     /// `standby.signal` is gone: PostgreSQL is being promoted, or was no standby.
     LeftRecovery,
     /// The data directory is gone.
@@ -57,7 +57,7 @@ pub enum ProbeReport {
 }
 
 /// Receives the prober's reports.
-type Reports = Arc<dyn Fn(ProbeReport) + Send + Sync>;
+type ReportCallback = Arc<dyn Fn(ProbeReport) + Send + Sync>;
 
 /// A running prober. It stops when dropped.
 pub struct Prober {
@@ -68,12 +68,12 @@ pub struct Prober {
 /// What the tasks of a prober and the agent share. Times are in nanoseconds.
 struct Shared {
     holder: Arc<HolderShared>,
-    again: Notify,
+    probe_requested: Notify,
     tail: Arc<Mutex<WalTail>>,
     flush_interval: AtomicU64,
     probe_interval: AtomicU64,
     /// When the primary last reported how far it has flushed.
-    heard: AtomicU64,
+    flush_read_at: AtomicU64,
 }
 
 impl Prober {
@@ -83,36 +83,36 @@ impl Prober {
         server: &Arc<LocalPostgres>,
         holder: Arc<HolderShared>,
         flush_interval: Duration,
-        moves_in: bool,
+        is_first_primary: bool,
         reports: impl Fn(ProbeReport) + Send + Sync + 'static,
     ) -> Self {
-        let reports: Reports = Arc::new(reports);
+        let reports: ReportCallback = Arc::new(reports);
         let shared = Arc::new(Shared {
             holder,
-            again: Notify::new(),
+            probe_requested: Notify::new(),
             tail: Arc::new(Mutex::new(WalTail::new(&server.layout))),
             flush_interval: AtomicU64::new(nanos(flush_interval)),
             probe_interval: AtomicU64::new(nanos(PROBE_INTERVAL)),
-            heard: AtomicU64::default(),
+            flush_read_at: AtomicU64::default(),
         });
         let mut tasks = JoinSet::new();
-        let (there, tell) = (Arc::clone(server), Arc::clone(&reports));
+        let (watched, report) = (Arc::clone(server), Arc::clone(&reports));
         tasks.spawn(async move {
-            wait_for_removal(&there.layout.data_dir).await;
-            tell(ProbeReport::Removed);
+            wait_for_removal(&watched.layout.data_dir).await;
+            report(ProbeReport::Removed);
         });
-        let tell = Arc::clone(&reports);
-        let run = Run {
+        let report = Arc::clone(&reports);
+        let run = ProbeLoop {
             logins: LoginProbe::start(Arc::clone(server), move |error| {
-                tell(ProbeReport::Login(error));
+                report(ProbeReport::Login(error));
             }),
             server: Arc::clone(server),
             shared: Arc::clone(&shared),
             reports,
-            moves_in,
+            needs_collation_check: is_first_primary,
             silent_since: None,
             refusal: None,
-            reading: JoinSet::new(),
+            wal_reader: JoinSet::new(),
             recovery: JoinSet::new(),
         };
         tasks.spawn(run.run());
@@ -124,19 +124,19 @@ impl Prober {
 
     /// Sets how often a primary is probed for its standbys' positions. Commits may be waiting on
     /// the result.
-    pub fn probes_every(&self, interval: Option<Duration>) {
+    pub fn set_probe_interval(&self, interval: Option<Duration>) {
         let interval = nanos(interval.unwrap_or(PROBE_INTERVAL));
         if self.shared.probe_interval.swap(interval, Ordering::AcqRel) > interval {
-            self.look_again();
+            self.probe_now();
         }
     }
 
     /// Sets the lease renewal interval. The flush position that a primary reports to its voters
     /// must be at least that fresh (P3).
-    pub fn renews_every(&self, interval: Duration) {
+    pub fn set_renew_interval(&self, interval: Duration) {
         let interval = nanos(interval);
         if self.shared.flush_interval.swap(interval, Ordering::AcqRel) != interval {
-            self.look_again();
+            self.probe_now();
         }
     }
 
@@ -146,8 +146,8 @@ impl Prober {
     }
 
     /// Asks for a probe at once, as something has changed.
-    pub fn look_again(&self) {
-        self.shared.again.notify_one();
+    pub fn probe_now(&self) {
+        self.shared.probe_requested.notify_one();
     }
 }
 
@@ -155,44 +155,48 @@ fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
-struct Run {
+struct ProbeLoop {
     server: Arc<LocalPostgres>,
     shared: Arc<Shared>,
-    reports: Reports,
+    reports: ReportCallback,
     logins: LoginProbe,
     /// The cluster's initial data has not been checked for a collation mismatch yet.
-    moves_in: bool,
+    needs_collation_check: bool,
     /// When the first of the currently unanswered queries was sent.
     silent_since: Option<Mono>,
     /// The refusal that was last reported to the agent.
     refusal: Option<String>,
     /// Reads the flush position from the WAL files while a primary does not answer. Empty for a
     /// replica.
-    reading: JoinSet<()>,
+    wal_reader: JoinSet<()>,
     /// Notices that `standby.signal` is gone.
     recovery: JoinSet<()>,
 }
 
-impl Run {
+impl ProbeLoop {
     async fn run(mut self) {
         let (began, mut recovery) = (clock::now(), Recovery::new());
         loop {
-            let (asked, options) = (clock::now(), self.server.session_options());
+            let (sent_at, options) = (clock::now(), self.server.session_options());
             // Each attempt costs a process and a line in PostgreSQL's log, so back off during a
             // long recovery.
-            let mut pause = (asked.since(began) / 100).clamp(CONNECT_PAUSE, CONNECT_PAUSE_MAX);
-            match self.answer(Session::connect(&options, SLOW_MAX)).await {
+            let mut pause =
+                (sent_at.since(began) / 100).clamp(MIN_CONNECT_DELAY, MAX_CONNECT_DELAY);
+            match self
+                .await_response(Session::connect(&options, ATTEMPT_TIMEOUT))
+                .await
+            {
                 Ok(session) => self.watch(session).await,
                 Err(SessionError::Refused(_)) => {}
                 Err(error) => {
                     if matches!(error, SessionError::Starting(_)) {
-                        if let Some(step) = recovery.advance(&self.server.layout.data_dir) {
-                            (self.reports)(ProbeReport::Recovers(step));
+                        if let Some(step) = recovery.poll_progress(&self.server.layout.data_dir) {
+                            (self.reports)(ProbeReport::RecoveryProgress(step));
                         }
                     } else if matches!(error, SessionError::Server { .. }) {
                         pause = PROBE_INTERVAL;
                     }
-                    self.fails(&error, asked, None);
+                    self.report_failure(&error, sent_at, None);
                 }
             }
             tokio::time::sleep(pause).await;
@@ -201,14 +205,18 @@ impl Run {
 
     /// Waits for a response, reporting the silence every second. Giving up and retrying would never
     /// succeed on a disk so slow that every response takes longer.
-    async fn answer<T>(&mut self, answer: impl Future<Output = T>) -> T {
-        let (asked, mut answer) = (clock::now(), std::pin::pin!(answer));
+    async fn await_response<T>(&mut self, answer: impl Future<Output = T>) -> T {
+        let (sent_at, mut answer) = (clock::now(), std::pin::pin!(answer));
         loop {
-            if let Ok(answer) = tokio::time::timeout(PROBE_MAX, &mut answer).await {
+            if let Ok(answer) = tokio::time::timeout(PROBE_TIMEOUT, &mut answer).await {
                 return answer;
             }
-            let waited = clock::now().since(asked);
-            self.fails(&SessionError::Silent { waited }, asked, self.logins.shut());
+            let waited = clock::now().since(sent_at);
+            self.report_failure(
+                &SessionError::Silent { waited },
+                sent_at,
+                self.logins.hang(),
+            );
         }
     }
 
@@ -225,37 +233,39 @@ impl Run {
     }
 
     async fn watch(&mut self, mut session: Session) {
-        self.server.known.rules.postgres_answers();
+        self.server.cache.rules.notify_postgres_ready();
         self.watch_recovery();
         // Do this before the first probe result, without which no client is admitted (P13).
-        if std::mem::take(&mut self.moves_in) {
-            self.server.examine_sorting(&session).await;
+        if std::mem::take(&mut self.needs_collation_check) {
+            self.server.check_initial_collations(&session).await;
         }
-        self.server.follow_sorting(&session, true).await;
+        self.server.refresh_collations(&session, true).await;
         let catches_up_until = clock::now() + CATCH_UP_TIMEOUT;
         let mut replayed = None;
         let mut detached = Detached::default();
         loop {
             let mut interval = PROBE_INTERVAL;
-            let asked = clock::now();
-            let probed = self.answer(session.probe_within(SLOW_MAX, PROBE_MAX)).await;
+            let sent_at = clock::now();
+            let probed = self
+                .await_response(session.probe_within(ATTEMPT_TIMEOUT, PROBE_TIMEOUT))
+                .await;
             let sees_all = probed.as_ref().is_ok_and(|probe| !probe.misses_processes);
             let primary = match probed {
                 Ok(mut probe) => {
-                    detached.complete(&mut probe, asked);
+                    detached.fill_in_receiver(&mut probe, sent_at);
                     self.silent_since = None;
                     self.refusal = None;
                     let primary = (!probe.in_recovery).then_some(probe.timeline);
-                    end_strangers(&mut session, &probe).await;
+                    terminate_impostors(&mut session, &probe).await;
                     if let Some(flush) = probe.flush {
-                        self.flushed(probe.timeline, flush, asked);
+                        self.record_flush_lsn(probe.timeline, flush, sent_at);
                     }
                     match &probe.receiver {
                         _ if primary.is_some() => {}
                         None => interval = DETACHED_INTERVAL,
                         // Probe often until the standby has caught up, as its lag is shown from
                         // then on.
-                        Some(_) if asked < catches_up_until && lag(&probe) != Some(0) => {
+                        Some(_) if sent_at < catches_up_until && lag(&probe) != Some(0) => {
                             interval = DETACHED_INTERVAL;
                         }
                         Some(receiver) if receiver.status == "streaming" => {
@@ -264,43 +274,47 @@ impl Run {
                         Some(_) => {}
                     }
                     self.logins.set_primary(primary.is_some());
-                    let shut = self.logins.shut();
+                    let login_hang = self.logins.hang();
                     let too_low = probe.replay_paused && self.settings_too_low(&session).await;
                     if probe.replay_paused && probe.receiver.is_none() && !too_low {
                         // PostgreSQL does not connect to a primary while replay is paused.
                         tracing::warn!(
                             "replay goes on, as this replica has to follow another primary"
                         );
-                        if let Err(error) = session.resume_replay(PROBE_MAX).await {
+                        if let Err(error) = session.resume_replay(PROBE_TIMEOUT).await {
                             tracing::warn!(%error, "replay stays paused");
                         }
                     }
-                    let rests = asked >= catches_up_until && replayed == probe.replay;
+                    let is_idle = sent_at >= catches_up_until && replayed == probe.replay;
                     replayed = probe.replay;
                     let mut answer = Box::new(translate(probe, too_low));
-                    answer.syncs_slots = self.server.installation().version.major >= SYNCS_SINCE;
+                    answer.syncs_slots =
+                        self.server.installation().version.major >= SLOT_SYNC_MIN_VERSION;
                     if answer.in_recovery && answer.receiver.is_none() {
                         let (data_dir, own) = (&self.server.layout.data_dir, answer.timeline);
                         answer.history_ahead =
                             blocking_io(|| timeline::history_ahead(data_dir, own));
                     }
-                    answer.lag = worth_telling(answer.lag, rests);
-                    (self.reports)(ProbeReport::Answer(answer, shut));
+                    answer.lag = reportable_lag(answer.lag, is_idle);
+                    (self.reports)(ProbeReport::Answer(answer, login_hang));
                     primary
                 }
                 Err(error) => {
                     detached = Detached::default();
-                    self.fails(&error, asked, self.logins.shut());
+                    self.report_failure(&error, sent_at, self.logins.hang());
                     None
                 }
             };
             // A session that has lost its privileges would see no standbys.
-            if session.is_closed() || !sees_all && session.has_lost_rights(PROBE_MAX).await {
+            if session.is_closed() || !sees_all && session.has_lost_rights(PROBE_TIMEOUT).await {
                 return;
             }
             if let Some(timeline) = primary {
-                self.follow_flush(&session, timeline).await;
-            } else if !detached.looks_for(DETACHED_INTERVAL, &session).await {
+                self.poll_flush_lsn(&session, timeline).await;
+            } else if !detached
+                .poll_for_receiver(DETACHED_INTERVAL, &session)
+                .await
+            {
                 self.pause(tick::until_next(interval)).await;
             }
         }
@@ -313,7 +327,7 @@ impl Run {
         let read = move || ControlData::read(&server.installation(), &server.layout.data_dir);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(control)) => session
-                .is_below(control.standby_minimums, PROBE_MAX)
+                .is_below(control.standby_minimums, PROBE_TIMEOUT)
                 .await
                 .unwrap_or(false),
             Ok(Err(_)) | Err(_) => false,
@@ -321,7 +335,7 @@ impl Run {
     }
 
     /// Reads the flush position of a primary for each renewal of the lease, until the next probe.
-    async fn follow_flush(&mut self, session: &Session, timeline: TimelineId) {
+    async fn poll_flush_lsn(&mut self, session: &Session, timeline: TimelineId) {
         let began = clock::now();
         loop {
             let interval = Duration::from_nanos(self.shared.flush_interval.load(Ordering::Acquire));
@@ -332,12 +346,12 @@ impl Run {
             if self.pause(interval.min(rest)).await || rest <= interval {
                 return;
             }
-            let asked = clock::now();
-            match session.flush_lsn(PROBE_MAX).await {
-                Ok(flush) => self.flushed(timeline, flush, asked),
+            let sent_at = clock::now();
+            match session.flush_lsn(PROBE_TIMEOUT).await {
+                Ok(flush) => self.record_flush_lsn(timeline, flush, sent_at),
                 Err(_) => {
                     // If the next probe is not answered either, it reports the silence.
-                    self.silent_since.get_or_insert(asked);
+                    self.silent_since.get_or_insert(sent_at);
                     return;
                 }
             }
@@ -346,30 +360,38 @@ impl Run {
 
     /// Waits for `span`, or until another probe is asked for. Returns true in the second case.
     async fn pause(&self, span: Duration) -> bool {
-        tokio::time::timeout(span, self.shared.again.notified())
+        tokio::time::timeout(span, self.shared.probe_requested.notified())
             .await
             .is_ok()
     }
 
-    fn flushed(&mut self, timeline: TimelineId, flush: Lsn, asked: Mono) {
+    fn record_flush_lsn(&mut self, timeline: TimelineId, flush: Lsn, sent_at: Mono) {
         let shared = &self.shared;
         shared.holder.flush_lsn.store(flush.0, Ordering::Release);
-        shared.heard.store(asked.as_nanos(), Ordering::Release);
+        shared
+            .flush_read_at
+            .store(sent_at.as_nanos(), Ordering::Release);
         // Do not wait for the lock: its holder may be waiting for a disk, and this thread serves
         // the whole sidecar.
         if let Some(mut tail) = shared.tail.try_lock() {
             tail.hold(timeline, flush);
         }
-        if self.reading.is_empty() {
-            self.reading.spawn(read_on(Arc::clone(shared)));
+        if self.wal_reader.is_empty() {
+            self.wal_reader
+                .spawn(read_flush_lsn_from_wal(Arc::clone(shared)));
         }
     }
 
     /// Reports that a query got no usable response. A long recovery, exhausted connection slots or
     /// a user's access rule count as a refusal, not as silence: killing PostgreSQL would only make
     /// it refuse again.
-    fn fails(&mut self, error: &SessionError, asked: Mono, shut: Option<Shut>) {
-        if let Some(refusal) = error.refusal().filter(|_| shut.is_none()) {
+    fn report_failure(
+        &mut self,
+        error: &SessionError,
+        sent_at: Mono,
+        login_hang: Option<LoginHang>,
+    ) {
+        if let Some(refusal) = error.refusal().filter(|_| login_hang.is_none()) {
             let ends_silence = self.silent_since.take().is_some();
             if ends_silence || self.refusal.as_deref() != Some(refusal) {
                 let refusal = refusal.to_owned();
@@ -378,8 +400,8 @@ impl Run {
             }
             return;
         }
-        let since = *self.silent_since.get_or_insert(asked);
-        let since = shut.map_or(since, |shut| shut.since.min(since));
+        let since = *self.silent_since.get_or_insert(sent_at);
+        let since = login_hang.map_or(since, |login_hang| login_hang.since.min(since));
         (self.reports)(ProbeReport::Silent {
             since,
             error: error.to_string(),
@@ -390,11 +412,11 @@ impl Run {
 /// Reads the flush position from the WAL files while the primary does not answer the prober. Such a
 /// primary may serve all the same, and its lease is still renewed. The position that the voters get
 /// limits what a failover may lose, so it must not become older than two intervals (P3).
-async fn read_on(shared: Arc<Shared>) {
+async fn read_flush_lsn_from_wal(shared: Arc<Shared>) {
     loop {
         let now = clock::now();
         let age_max = Duration::from_nanos(shared.flush_interval.load(Ordering::Acquire)) * 2;
-        let due = Mono::from_nanos(shared.heard.load(Ordering::Acquire)) + age_max;
+        let due = Mono::from_nanos(shared.flush_read_at.load(Ordering::Acquire)) + age_max;
         if now < due {
             tokio::time::sleep(due.since(now)).await;
             continue;
@@ -409,6 +431,8 @@ async fn read_on(shared: Arc<Shared>) {
                 .flush_lsn
                 .fetch_max(written.0, Ordering::AcqRel);
         }
-        shared.heard.fetch_max(now.as_nanos(), Ordering::AcqRel);
+        shared
+            .flush_read_at
+            .fetch_max(now.as_nanos(), Ordering::AcqRel);
     }
 }

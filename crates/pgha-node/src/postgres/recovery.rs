@@ -27,7 +27,7 @@ impl Recovery {
     }
 
     /// Describes the current step if recovery has advanced since the last poll.
-    pub(super) fn advance(&mut self, data_dir: &Path) -> Option<String> {
+    pub(super) fn poll_progress(&mut self, data_dir: &Path) -> Option<String> {
         if clock::now() < self.polled + POLL_INTERVAL {
             return None;
         }

@@ -10,7 +10,7 @@ use pgha_core::{ClusterState, MemberName, Settings};
 use pgha_data::Installation;
 use pgha_data::config::{CheckError, ParameterTrust, UserParameters, check_parameters, is_shared};
 
-use super::{LocalPostgres, STATEMENT_MAX};
+use super::{LocalPostgres, STATEMENT_TIMEOUT};
 
 /// Merges the parameters for this member and its role into the cluster's `parameters`.
 pub(super) fn with_scoped(
@@ -30,16 +30,16 @@ impl LocalPostgres {
     /// The parameters for the local PostgreSQL under `state`, without those that cannot take
     /// effect.
     pub fn parameters(&self, state: &ClusterState) -> UserParameters {
-        self.parameters_with(state, self.fitted(state))
+        self.parameters_with(state, self.fitted_sizes(state))
     }
 
     /// Like [`Self::parameters`], but without the sizes fitted to the host, which take a dozen file
     /// reads.
-    pub fn given_parameters(&self, state: &ClusterState) -> UserParameters {
+    pub fn explicit_parameters(&self, state: &ClusterState) -> UserParameters {
         self.parameters_with(state, BTreeMap::new())
     }
 
-    /// Like [`Self::parameters`], with sizes already obtained from [`Self::fitted`].
+    /// Like [`Self::parameters`], with sizes already obtained from [`Self::fitted_sizes`].
     pub fn parameters_with(
         &self,
         state: &ClusterState,
@@ -50,7 +50,7 @@ impl LocalPostgres {
         let cluster = with_scoped(state, &self.config.name, cluster);
         let (cluster, _) =
             UserParameters::filter_valid(&cluster, ParameterTrust::from(&state.settings));
-        self.usable(&cluster.overridden_by(&self.own_parameters))
+        self.without_unusable(&cluster.overridden_by(&self.own_parameters))
     }
 }
 
@@ -65,39 +65,39 @@ pub async fn check_scoped(
     let is_new = |(key, value): &(&String, &String)| before.get(*key) != Some(*value);
     for (key, value) in changed.scoped_parameters.iter().filter(is_new) {
         let refused = |why: String| format!("{key} = {value:?} is refused: {why}");
-        let name = name_meant(state, key).map_err(refused)?;
+        let name = parameter_name_in_key(state, key).map_err(refused)?;
         UserParameters::from_override(&name, value)
             .map_err(|error| refused(error.why.to_string()))?;
         let Some(server) = server else { continue };
         let (cluster, _) =
             UserParameters::filter_valid(&changed.postgres_parameters, changed.into());
-        let cluster = server.usable(&cluster);
-        let judged = server.check_parameters(&cluster.with(&name, value)).await;
-        judged.map_err(|error| refused(error.to_string()))?;
+        let cluster = server.without_unusable(&cluster);
+        let checked = server.check_parameters(&cluster.with(&name, value)).await;
+        checked.map_err(|error| refused(error.to_string()))?;
     }
     Ok(())
 }
 
 /// The name of the parameter in a key.
-fn name_meant(state: &ClusterState, key: &str) -> Result<String, String> {
+fn parameter_name_in_key(state: &ClusterState, key: &str) -> Result<String, String> {
     if let Some(rest) = key.strip_prefix(ROLE_PREFIX) {
         let name = rest.split_once('.').map_or(rest, |(_, name)| name);
         return parameter_name(name).map_err(|error| error.to_string());
     }
     let known: Vec<&MemberName> = state.members.keys().chain(&state.admitted).collect();
-    let mut meant = matching_members(key, known.iter().copied());
+    let mut candidates = matching_members(key, known.iter().copied());
     let listed = |names: &[&MemberName]| {
         let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
         names.join(", ")
     };
-    match meant.len() {
-        1 => Ok(meant.remove(0).1),
+    match candidates.len() {
+        1 => Ok(candidates.remove(0).1),
         0 => Err(format!(
             "it names no member and parameter; accepted is {MEMBER_PREFIX}MEMBER.NAME, and members are {}",
             listed(&known)
         )),
         _ => {
-            let names: Vec<&MemberName> = meant.iter().map(|(member, _)| *member).collect();
+            let names: Vec<&MemberName> = candidates.iter().map(|(member, _)| *member).collect();
             Err(format!(
                 "it could be a parameter of each of {}: set it in postgres.parameters of that member's configuration",
                 listed(&names)
@@ -125,7 +125,7 @@ pub fn check_own_parameters(config: &Config) -> Result<(), ConfigError> {
     };
     // Any directory that has no configuration files.
     let nowhere = Path::new("/");
-    let check = check_parameters(&installation, nowhere, parameters, STATEMENT_MAX);
+    let check = check_parameters(&installation, nowhere, parameters, STATEMENT_TIMEOUT);
     match runtime.block_on(check) {
         Err(CheckError::Refused(what)) => Err(ConfigError::Refused {
             key: "postgres.parameters",

@@ -11,22 +11,22 @@ use pgha_data::config::{self, CheckError, ParameterTrust, Trial, UserParameters}
 use pgha_data::files::blocking_io;
 
 use super::scoped_parameters::with_scoped;
-use super::slot_copies::SYNCS_SINCE;
-use super::{ExclusiveSession, STATEMENT_MAX, declared_slots, host_and_port};
+use super::slot_copies::SLOT_SYNC_MIN_VERSION;
+use super::{ExclusiveSession, STATEMENT_TIMEOUT, declared_slots, host_and_port};
 
 /// The longest time before changes reach the backup repository.
 const ARCHIVE_TIMEOUT: &str = "5min";
-const KEEP: &str = "wal_keep_size";
+const WAL_KEEP_SIZE: &str = "wal_keep_size";
 
 /// The parameters with which PostgreSQL starts, and those that had to be left out, by name.
 #[derive(Default)]
 pub(super) struct Startable {
-    pub(super) good: UserParameters,
+    pub(super) accepted: UserParameters,
     pub(super) left_out: BTreeMap<String, RejectedParameter>,
 }
 
 /// See [`config::ManagedSettings::opened_timeline`].
-pub fn opened_here(state: &ClusterState, name: &MemberName) -> Option<TimelineId> {
+pub fn opened_timeline(state: &ClusterState, name: &MemberName) -> Option<TimelineId> {
     let record = state
         .primary()
         .filter(|record| record.opened && record.node == *name);
@@ -41,24 +41,27 @@ impl ExclusiveSession {
         self.source.clone_from(&state.source);
         self.settings.apply_delay_ms = own.map_or(0, |member| member.tags.apply_delay_ms);
         self.settings.max_slot_wal = Some(state.settings.max_slot_wal);
-        self.settings.opened_timeline = opened_here(state, &self.server.config.name);
-        self.settings.supports_syncfs = self.server.knows_syncfs();
+        self.settings.opened_timeline = opened_timeline(state, &self.server.config.name);
+        self.settings.supports_syncfs = self.server.supports_syncfs();
         self.settings.version = Some(self.server.installation().version);
         self.settings.certificate = blocking_io(|| self.server.certificate());
         self.settings.require_tls = self.server.requires_tls(state);
         let mut given = declared_slots::parameters(state, self.server.installation().version.major);
-        self.settings.wal_bounds = *self.server.known.wal_bounds.lock();
-        let is_given = state.settings.postgres_parameters.contains_key(KEEP);
+        self.settings.wal_bounds = *self.server.cache.wal_bounds.lock();
+        let is_given = state
+            .settings
+            .postgres_parameters
+            .contains_key(WAL_KEEP_SIZE);
         if self.settings.wal_bounds.wal_keep_size.is_some() && !is_given {
             // The value derived from `use_slots` is only a default too.
-            given.remove(KEEP);
+            given.remove(WAL_KEEP_SIZE);
         }
         if self.server.config.backup.is_some() {
             given
                 .entry("archive_timeout".to_owned())
                 .or_insert_with(|| ARCHIVE_TIMEOUT.to_owned());
         }
-        let fitted = self.server.fitted(state);
+        let fitted = self.server.fitted_sizes(state);
         self.settings.auto_tuned = fitted.keys().cloned().collect();
         given.extend(fitted);
         let given = &with_scoped(state, &self.server.config.name, given);
@@ -69,59 +72,64 @@ impl ExclusiveSession {
             .collect();
         // The parameters were checked before they were stored, but perhaps by a more lenient
         // version.
-        let (of_cluster, refused) =
+        let (from_cluster, refused) =
             UserParameters::filter_valid(given, ParameterTrust::from(&state.settings));
-        let mut taken = of_cluster.overridden_by(&self.server.own_parameters);
-        self.of_cluster = of_cluster;
-        let mut idle: Vec<(String, String)> = refused
+        let mut merged = from_cluster.overridden_by(&self.server.own_parameters);
+        self.cluster_parameters = from_cluster;
+        let mut ineffective: Vec<(String, String)> = refused
             .into_iter()
-            .chain(taken.overridden_error())
-            .map(|error| (self.way_out(&error.name, &error.value), error.to_string()))
+            .chain(merged.overridden_error())
+            .map(|error| {
+                (
+                    self.removal_hint(&error.name, &error.value),
+                    error.to_string(),
+                )
+            })
             .collect();
-        if let Some(mode) = taken.archive_mode().map(str::to_owned)
-            && !taken.has_archiver()
+        if let Some(mode) = merged.archive_mode().map(str::to_owned)
+            && !merged.has_archiver()
             && self.server.archives_by_file().await == Some(false)
         {
             // PostgreSQL would keep all WAL until the disk is full.
-            taken = taken.without(["archive_mode"]);
+            merged = merged.without(["archive_mode"]);
             let text = format!(
                 "archive_mode = {mode}: PostgreSQL here has no archive_command, so no WAL is archived"
             );
-            idle.push((self.way_out("archive_mode", &mode), text));
+            ineffective.push((self.removal_hint("archive_mode", &mode), text));
         }
-        if self.judged.as_ref() != Some(&taken) {
+        if self.checked_parameters.as_ref() != Some(&merged) {
             self.left_out
-                .retain(|name, left_out| taken.get(name) == Some(&left_out.value));
-            let tried = self.without_left_out(&taken);
-            let startable = self.startable(&tried, None).await;
-            self.judged = startable.is_some().then_some(taken);
+                .retain(|name, left_out| merged.get(name) == Some(&left_out.value));
+            let tried = self.without_left_out(&merged);
+            let startable = self.find_startable(&tried, None).await;
+            self.checked_parameters = startable.is_some().then_some(merged);
             let startable = startable.unwrap_or_else(|| Startable {
-                good: tried,
+                accepted: tried,
                 left_out: BTreeMap::new(),
             });
-            self.settings.parameters = startable.good;
+            self.settings.parameters = startable.accepted;
             self.unreadable = startable.left_out;
         }
         let unreadable = self.unreadable.iter();
-        idle.extend(unreadable.map(|(name, RejectedParameter { value, why })| {
+        ineffective.extend(unreadable.map(|(name, RejectedParameter { value, why })| {
             (
-                self.way_out(name, value),
+                self.removal_hint(name, value),
                 format!("{name} = {value}: {why}"),
             )
         }));
-        self.note_unusable();
-        let (ways_out, texts): (Vec<String>, Vec<String>) = idle.into_iter().unzip();
+        self.record_unusable();
+        let (hints, texts): (Vec<String>, Vec<String>) = ineffective.into_iter().unzip();
         (!texts.is_empty()).then(|| Finding {
             text: format!(
                 "not in force here, while all others are: {}",
                 texts.join("; and ")
             ),
-            hint: ways_out.join(", "),
+            hint: hints.join(", "),
         })
     }
 
     /// Records the unusable values, so that checks of other setting changes ignore them.
-    pub(super) fn note_unusable(&self) {
+    pub(super) fn record_unusable(&self) {
         let known = self.left_out.iter().chain(&self.unreadable);
         let known = known.map(|(name, left_out)| (name.clone(), left_out.value.clone()));
         *self.server.unusable.lock() = known.collect();
@@ -129,11 +137,11 @@ impl ExclusiveSession {
 
     /// Removes the parameters with which PostgreSQL did not start, so that changing others does not
     /// reintroduce them.
-    fn without_left_out(&self, taken: &UserParameters) -> UserParameters {
-        let mut without = taken.without(self.left_out.keys().map(String::as_str));
+    fn without_left_out(&self, merged: &UserParameters) -> UserParameters {
+        let mut without = merged.without(self.left_out.keys().map(String::as_str));
         for (name, left_out) in &self.left_out {
-            let of_cluster = self.of_cluster.get(name);
-            if let Some(other) = of_cluster.filter(|other| *other != left_out.value) {
+            let from_cluster = self.cluster_parameters.get(name);
+            if let Some(other) = from_cluster.filter(|other| *other != left_out.value) {
                 without = without.with(name, other);
             }
         }
@@ -146,27 +154,27 @@ impl ExclusiveSession {
     /// witness acting as Raft leader has no PostgreSQL. Returns `None` if PostgreSQL cannot check
     /// them yet (without a data directory it refuses everything), or refuses one that is never left
     /// out.
-    pub(super) async fn startable(
+    pub(super) async fn find_startable(
         &self,
-        taken: &UserParameters,
+        merged: &UserParameters,
         trial: Option<Trial>,
     ) -> Option<Startable> {
-        if taken.iter().next().is_none() {
+        if merged.iter().next().is_none() {
             return Some(Startable::default());
         }
         if !blocking_io(|| self.server.layout.data_dir.join("PG_VERSION").exists()) {
             return None;
         }
-        if self.refuses(taken, trial).await.is_none() {
+        if self.rejection_reason(merged, trial).await.is_none() {
             return Some(Startable {
-                good: taken.clone(),
+                accepted: merged.clone(),
                 left_out: BTreeMap::new(),
             });
         }
         // Without a configured library, PostgreSQL would serve without an extension, auditing or a
         // password policy. So these parameters are never left out.
-        let (mut good, others) = taken.split_code();
-        if self.refuses(&good, trial).await.is_some() {
+        let (mut accepted, others) = merged.split_code();
+        if self.rejection_reason(&accepted, trial).await.is_some() {
             return None;
         }
         // Parameters can depend on each other: `ssl` needs the file that `ssl_cert_file` names. So
@@ -177,10 +185,10 @@ impl ExclusiveSession {
             let before = untried.len();
             let mut refused = Vec::new();
             for (name, value) in untried {
-                let tried = good.with(name, value);
-                match self.refuses(&tried, trial).await {
+                let tried = accepted.with(name, value);
+                match self.rejection_reason(&tried, trial).await {
                     None => {
-                        good = tried;
+                        accepted = tried;
                         left_out.remove(name);
                     }
                     Some(why) => {
@@ -199,25 +207,28 @@ impl ExclusiveSession {
             }
         }
         for (name, RejectedParameter { value, why }) in &left_out {
-            let way_out = self.way_out(name, value);
+            let hint = self.removal_hint(name, value);
             tracing::error!(
                 why,
-                "PostgreSQL here does not start with {name} = {value}; it is not applied, the others are. Mend the cause and run `pgha-ctl reload`, or give the value up: {way_out}"
+                "PostgreSQL here does not start with {name} = {value}; it is not applied, the others are. Mend the cause and run `pgha-ctl reload`, or give the value up: {hint}"
             );
             // Fall back from the member's own value to the cluster's.
-            let of_cluster = self.of_cluster.get(name).filter(|other| other != value);
-            if let Some(value) = of_cluster {
-                let tried = good.with(name, value);
-                if self.refuses(&tried, trial).await.is_none() {
-                    good = tried;
+            let from_cluster = self
+                .cluster_parameters
+                .get(name)
+                .filter(|other| other != value);
+            if let Some(value) = from_cluster {
+                let tried = accepted.with(name, value);
+                if self.rejection_reason(&tried, trial).await.is_none() {
+                    accepted = tried;
                 }
             }
         }
-        Some(Startable { good, left_out })
+        Some(Startable { accepted, left_out })
     }
 
     /// How an operator can remove a parameter with this value.
-    fn way_out(&self, name: &str, value: &str) -> String {
+    fn removal_hint(&self, name: &str, value: &str) -> String {
         if self.server.own_parameters.get(name) == Some(value) {
             return format!("change postgres.parameters.{name} in this member's configuration");
         }
@@ -236,7 +247,11 @@ impl ExclusiveSession {
 
     /// Why PostgreSQL refuses the parameters, if it does. Only parses them unless `trial` is set,
     /// which runs a slower trial start.
-    async fn refuses(&self, parameters: &UserParameters, trial: Option<Trial>) -> Option<String> {
+    async fn rejection_reason(
+        &self,
+        parameters: &UserParameters,
+        trial: Option<Trial>,
+    ) -> Option<String> {
         let outcome = match trial {
             Some(trial) => self.server.try_start(parameters, trial).await,
             None => self.server.check_parameters(parameters).await,
@@ -252,14 +267,14 @@ impl ExclusiveSession {
     pub async fn reload(&mut self) -> anyhow::Result<BTreeMap<String, PendingValue>> {
         let server = Arc::clone(&self.server);
         self.session().await?;
-        let database = self.database_to_name();
+        let database = self.receiver_database();
         if let Some(upstream) = &mut self.settings.upstream {
             upstream.database = database;
         }
         let settings = self.settings.clone();
         let session = self.session().await?;
         let report = session
-            .apply(&server.layout.data_dir, &settings, STATEMENT_MAX)
+            .apply(&server.layout.data_dir, &settings, STATEMENT_TIMEOUT)
             .await?;
         for name in &report.refused {
             tracing::warn!(name, "PostgreSQL does not accept this parameter's value");
@@ -270,7 +285,11 @@ impl ExclusiveSession {
     /// The parameters that wait for a restart. If a standby runs with higher values than
     /// configured, to match its primary, they appear after its first reload.
     pub async fn pending_restart(&mut self) -> anyhow::Result<BTreeMap<String, PendingValue>> {
-        Ok(self.session().await?.pending_restart(STATEMENT_MAX).await?)
+        Ok(self
+            .session()
+            .await?
+            .pending_restart(STATEMENT_TIMEOUT)
+            .await?)
     }
 
     /// Points the receiver to an upstream.
@@ -285,7 +304,7 @@ impl ExclusiveSession {
         let mut settings = self.settings.clone();
         let session = self.session().await?;
         session
-            .set_upstream(&data_dir, &mut settings, Some(wanted), STATEMENT_MAX)
+            .set_upstream(&data_dir, &mut settings, Some(wanted), STATEMENT_TIMEOUT)
             .await?;
         self.settings = settings;
         Ok(())
@@ -300,7 +319,7 @@ impl ExclusiveSession {
             port,
             major: server.installation().version.major,
             user: server.config.postgres.replication_user.clone(),
-            database: self.database_to_name(),
+            database: self.receiver_database(),
             application_name: server.config.name.0.clone(),
             slot: Some(upstream.slot.clone()),
             passfile: server.layout.passfile(),
@@ -326,8 +345,8 @@ impl ExclusiveSession {
 
     /// The database in the WAL receiver's connection string. Only PostgreSQL 17 and later use it,
     /// and changing it restarts the receiver.
-    fn database_to_name(&self) -> String {
-        match self.server.installation().version.major >= SYNCS_SINCE {
+    fn receiver_database(&self) -> String {
+        match self.server.installation().version.major >= SLOT_SYNC_MIN_VERSION {
             true => self.database.clone(),
             false => "postgres".to_owned(),
         }
@@ -341,9 +360,9 @@ mod tests {
 
     /// An older version may have stored the bad parameter.
     #[tokio::test]
-    async fn a_bad_parameter_is_named_and_does_not_keep_the_others_out() {
+    async fn bad_parameter_is_reported_and_the_others_apply() {
         let dir = tempfile::tempdir().expect("a directory");
-        let worker = Worker::new(Arc::new(LocalPostgres::stand_in(dir.path())));
+        let worker = Worker::new(Arc::new(LocalPostgres::stub(dir.path())));
         let mut state = ClusterState::default();
         for (name, value) in [
             ("archive_command", "cp %p /x"),
@@ -354,13 +373,16 @@ mod tests {
             parameters.insert(name.to_owned(), value.to_owned());
         }
         let mut exclusive = worker.exclusive().await;
-        let idle = exclusive.set_parameters(&state).await;
-        let taken: Vec<_> = exclusive.settings.parameters.iter().collect();
+        let ineffective = exclusive.set_parameters(&state).await;
+        let merged: Vec<_> = exclusive.settings.parameters.iter().collect();
         // It is unknown here whether PostgreSQL's own files set an archive command.
-        assert_eq!(taken, [("archive_mode", "on"), ("work_mem", "8MB")]);
-        let idle = idle.expect("one is not in force");
-        assert!(idle.text.contains("archive_command"), "{idle:?}");
-        let way_out = "`pgha-ctl settings set --unset postgres.parameters.archive_command`";
-        assert_eq!(idle.hint, way_out);
+        assert_eq!(merged, [("archive_mode", "on"), ("work_mem", "8MB")]);
+        let ineffective = ineffective.expect("one is not in force");
+        assert!(
+            ineffective.text.contains("archive_command"),
+            "{ineffective:?}"
+        );
+        let hint = "`pgha-ctl settings set --unset postgres.parameters.archive_command`";
+        assert_eq!(ineffective.hint, hint);
     }
 }

@@ -15,7 +15,7 @@ use super::{LocalPostgres, host_and_port};
 
 impl LocalPostgres {
     /// The parameters that pgha fits to this host under `state`.
-    pub fn fitted(&self, state: &ClusterState) -> BTreeMap<String, String> {
+    pub fn fitted_sizes(&self, state: &ClusterState) -> BTreeMap<String, String> {
         if state.settings.sizes != Sizes::Host {
             return BTreeMap::new();
         }

@@ -8,11 +8,11 @@ use pgha_core::decide::Upstream;
 use pgha_postgres::SessionError;
 use pgha_postgres::slot_sync::{LogicalPosition, SlotSource};
 
-use super::{LocalPostgres, STATEMENT_MAX, host_and_port};
+use super::{LocalPostgres, STATEMENT_TIMEOUT, host_and_port};
 
 /// The results of this process's slot comparisons.
 #[derive(Default)]
-pub(super) struct Comparing {
+pub(super) struct SlotComparison {
     source: Option<(Upstream, SlotSource)>,
     /// The positions of the primary's slots when their local copies were last found safe.
     pub(super) done: BTreeMap<String, LogicalPosition>,
@@ -20,9 +20,9 @@ pub(super) struct Comparing {
     failed: BTreeMap<String, String>,
 }
 
-impl Comparing {
+impl SlotComparison {
     /// Logs an error once.
-    pub(super) fn notes(&mut self, name: &str, error: Option<&SessionError>) {
+    pub(super) fn log_error_once(&mut self, name: &str, error: Option<&SessionError>) {
         let Some(error) = error.map(ToString::to_string) else {
             self.failed.remove(name);
             return;
@@ -58,7 +58,7 @@ impl Comparing {
                     &state.replication_secret,
                     server.config.name.as_str(),
                     server.requires_tls(state),
-                    STATEMENT_MAX,
+                    STATEMENT_TIMEOUT,
                 )
                 .await?
             }

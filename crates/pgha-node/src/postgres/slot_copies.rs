@@ -10,18 +10,18 @@ use pgha_core::settings::DeclaredSlot;
 use pgha_postgres::slot_sync::{LogicalPosition, SlotFile, install};
 use pgha_postgres::{Session, SessionError};
 
-use super::{ExclusiveSession, LocalPostgres, STATEMENT_MAX, Worker};
+use super::{ExclusiveSession, LocalPostgres, STATEMENT_TIMEOUT, Worker};
 
 /// Advancing a slot reads all WAL consumed since the last advance, which can be a lot after an
 /// outage.
-const MOVE_MAX: Duration = Duration::from_secs(120);
+const ADVANCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// From this major version on, PostgreSQL synchronizes slots itself.
-pub const SYNCS_SINCE: u32 = 17;
+pub const SLOT_SYNC_MIN_VERSION: u32 = 17;
 
 impl Worker {
     /// Advances `copies` to the positions of the slots on `upstream`, and fetches the files of the
     /// slots in `load`. Copies that were safe are rechecked once their consumer has advanced.
-    pub async fn compare_copies(
+    pub async fn compare_slot_copies(
         &self,
         state: &ClusterState,
         upstream: &Upstream,
@@ -30,30 +30,30 @@ impl Worker {
         safe_before: &BTreeSet<String>,
     ) -> anyhow::Result<SlotComparison> {
         let database = self.exclusive().await.database.clone();
-        let mut comparing = self.comparing.lock().await;
-        let source = comparing.source(self.server(), state, upstream, &database);
+        let mut comparison = self.slot_comparison.lock().await;
+        let source = comparison.source(self.server(), state, upstream, &database);
         let source = source.await?;
-        let (there, held) = source.positions(&upstream.slot, STATEMENT_MAX).await?;
+        let (upstream_slots, held) = source.positions(&upstream.slot, STATEMENT_TIMEOUT).await?;
         let mut files = Vec::new();
         for name in load {
-            files.extend(source.slot(name, STATEMENT_MAX).await?);
+            files.extend(source.slot(name, STATEMENT_TIMEOUT).await?);
         }
         let ready = files.iter().map(|file| file.name.clone()).collect();
-        *self.loaded.lock() = files;
+        *self.loaded_slots.lock() = files;
         let mut safe = BTreeSet::new();
         for name in copies {
-            let Some(original) = there.get(name).copied() else {
+            let Some(original) = upstream_slots.get(name).copied() else {
                 continue;
             };
             let was_safe = held.is_some() && safe_before.contains(name);
-            let is_done = was_safe && comparing.done.get(name) == Some(&original);
+            let is_done = was_safe && comparison.done.get(name) == Some(&original);
             let is_good = match is_done {
                 true => Ok(true),
-                false => self.moves(name, original, held).await,
+                false => self.advance_copy(name, original, held).await,
             };
-            comparing.notes(name, is_good.as_ref().err());
+            comparison.log_error_once(name, is_good.as_ref().err());
             if is_good.unwrap_or(false) {
-                comparing.done.insert(name.clone(), original);
+                comparison.done.insert(name.clone(), original);
                 safe.insert(name.clone());
             }
         }
@@ -65,7 +65,7 @@ impl Worker {
     }
 
     /// Advances one slot copy. Returns true if a consumer can resume from it.
-    async fn moves(
+    async fn advance_copy(
         &self,
         name: &str,
         original: LogicalPosition,
@@ -73,20 +73,20 @@ impl Worker {
     ) -> Result<bool, SessionError> {
         let options = self.server().session_options();
         let to = original.confirmed;
-        let moved = Session::move_logical_copy(&options, name, to, MOVE_MAX);
+        let moved = Session::move_logical_copy(&options, name, to, ADVANCE_TIMEOUT);
         let moved = moved.await?;
         Ok(moved.is_some_and(|copy| copy.has_all_of(original, held)))
     }
 
     /// Takes the files that were read for the next start.
     pub(super) fn take_loaded(&self) -> Vec<SlotFile> {
-        std::mem::take(&mut self.loaded.lock())
+        std::mem::take(&mut self.loaded_slots.lock())
     }
 }
 
 /// Installs slot copies in the data directory of a replica that is about to start. On failure it
 /// starts without them.
-pub(super) fn take_over(server: &LocalPostgres, files: &[SlotFile]) {
+pub(super) fn install_slot_copies(server: &LocalPostgres, files: &[SlotFile]) {
     for file in files {
         let name = &file.name;
         match install(&server.layout.data_dir, file) {
@@ -105,7 +105,7 @@ impl ExclusiveSession {
         state: &ClusterState,
         copies: &SlotCopies,
     ) -> anyhow::Result<()> {
-        if self.server.installation().version.major >= SYNCS_SINCE {
+        if self.server.installation().version.major >= SLOT_SYNC_MIN_VERSION {
             return Ok(());
         }
         let declared = state.settings.declared_slots();
@@ -113,7 +113,7 @@ impl ExclusiveSession {
         let lacking = logical.filter(|(name, _)| !copies.is_usable(name));
         let names: Vec<String> = lacking.map(|(name, _)| name.clone()).collect();
         let session = self.session().await?;
-        session.drop_slots(&names, STATEMENT_MAX).await?;
+        session.drop_slots(&names, STATEMENT_TIMEOUT).await?;
         Ok(())
     }
 }

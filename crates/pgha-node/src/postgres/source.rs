@@ -13,12 +13,12 @@ use tokio::task::JoinHandle;
 
 use super::host_and_port;
 
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-const INTERVAL: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How much WAL an unread slot may retain before it is advanced, which costs a session.
-const UNREAD_MAX: u64 = 16 << 20;
+const MAX_UNREAD_BYTES: u64 = 16 << 20;
 /// The receiver has to be gone before its slot can be dropped.
-const DROP_TRIES: u32 = 15;
+const DROP_ATTEMPTS: u32 = 15;
 
 /// Polls the source until dropped.
 pub struct SourceWatch {
@@ -31,36 +31,37 @@ impl SourceWatch {
     /// Starts polling. The callback gets each reply with the operation's Raft index, and returns
     /// whether to continue. `relayed` gives the local end of WAL while streaming through another
     /// member: the slot is unread then, and would fill the source's disk.
-    pub fn begin(
+    pub fn start(
         source: Source,
         slot: Option<String>,
         relayed: impl Fn() -> Option<Lsn> + Send + 'static,
-        hears: impl Fn(u64, Result<ObservedSource, String>) -> bool + Send + 'static,
+        on_reply: impl Fn(u64, Result<ObservedSource, String>) -> bool + Send + 'static,
     ) -> Self {
         let (mut asked, own_slot) = (source.clone(), slot.clone());
         let task = tokio::spawn(async move {
             let mut released = Lsn::ZERO;
             loop {
-                let answer = ask(&asked, own_slot.as_deref()).await;
+                let answer = probe(&asked, own_slot.as_deref()).await;
                 if let Ok(seen) = &answer {
                     // Try this address first from now on, so that the stream need not switch when
                     // another member returns.
                     asked
                         .addresses
                         .sort_by_key(|address| *address != seen.address);
-                    let end = relayed().filter(|end| released.bytes_behind(*end) > UNREAD_MAX);
+                    let end =
+                        relayed().filter(|end| released.bytes_behind(*end) > MAX_UNREAD_BYTES);
                     if let Some(end) = end {
-                        match release(&asked, seen, end).await {
+                        match advance_slot(&asked, seen, end).await {
                             Ok(()) => released = end,
                             Err(error) => tracing::debug!(%error, "the slot at the source stays"),
                         }
                     }
                 }
                 let answer = answer.map_err(|error| format!("{error:#}"));
-                if !hears(asked.index, answer) {
+                if !on_reply(asked.index, answer) {
                     return;
                 }
-                tokio::time::sleep(INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         Self { source, slot, task }
@@ -73,19 +74,19 @@ impl SourceWatch {
 
     /// Stops polling and drops the slot, so that the source can remove the WAL retained for this
     /// member.
-    pub fn end(self) {
+    pub fn stop_and_drop_slot(self) {
         self.task.abort();
         let (Some(slot), source) = (self.slot.clone(), self.source.clone()) else {
             return;
         };
         tokio::spawn(async move {
-            for _ in 0..DROP_TRIES {
-                tokio::time::sleep(INTERVAL).await;
+            for _ in 0..DROP_ATTEMPTS {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 for address in &source.addresses {
                     let Ok(options) = options(&source, address, None) else {
                         continue;
                     };
-                    match drop_source_slot(&options, &slot, ANSWER_MAX).await {
+                    match drop_source_slot(&options, &slot, RESPONSE_TIMEOUT).await {
                         // Stop here: a later operation may create a slot with the same name.
                         Ok(true) => return,
                         Ok(false) => {}
@@ -105,21 +106,21 @@ impl Drop for SourceWatch {
     }
 }
 
-async fn release(source: &Source, seen: &ObservedSource, end: Lsn) -> anyhow::Result<()> {
+async fn advance_slot(source: &Source, seen: &ObservedSource, end: Lsn) -> anyhow::Result<()> {
     if let Some(slot) = &seen.slot {
         let options = options(source, &seen.address, None)?;
-        advance_source_slot(&options, (slot, end), ANSWER_MAX).await?;
+        advance_source_slot(&options, (slot, end), RESPONSE_TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// Probes the source. Returns the first writable address, or else the first that answers.
-async fn ask(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSource> {
+async fn probe(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSource> {
     let mut found: Option<ObservedSource> = None;
     let mut failed = None;
     for address in &source.addresses {
         let options = options(source, address, slot.map(str::to_owned))?;
-        match ask_source(&options, ANSWER_MAX).await {
+        match ask_source(&options, RESPONSE_TIMEOUT).await {
             Ok(answer) if answer.line.system_identifier != source.system_identifier => {
                 failed = Some(anyhow::anyhow!(
                     "{address} has another system identifier than the source that was named: {} instead of {}",
@@ -129,7 +130,7 @@ async fn ask(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSour
             }
             Ok(answer) => {
                 let is_writable = answer.is_writable;
-                let seen = seen(address, answer, slot.filter(|_| is_writable));
+                let seen = to_status(address, answer, slot.filter(|_| is_writable));
                 if is_writable {
                     return Ok(seen);
                 }
@@ -141,7 +142,7 @@ async fn ask(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSour
     found.ok_or_else(|| failed.unwrap_or_else(|| anyhow::anyhow!("no address was named")))
 }
 
-fn seen(address: &str, answer: SourceAnswer, slot: Option<&str>) -> ObservedSource {
+fn to_status(address: &str, answer: SourceAnswer, slot: Option<&str>) -> ObservedSource {
     ObservedSource {
         address: address.to_owned(),
         status: SourceStatus {
@@ -172,10 +173,17 @@ pub(crate) fn options(
 }
 
 /// Probes every address of the source.
-pub async fn ask_each(source: &Source) -> Vec<(String, Result<SourceAnswer, SourceError>)> {
+pub async fn probe_source_addresses(
+    source: &Source,
+) -> Vec<(String, Result<SourceAnswer, SourceError>)> {
     let asked = source.addresses.iter().filter_map(|address| {
         let options = options(source, address, None).ok()?;
-        Some(async move { (address.clone(), ask_source(&options, ANSWER_MAX).await) })
+        Some(async move {
+            (
+                address.clone(),
+                ask_source(&options, RESPONSE_TIMEOUT).await,
+            )
+        })
     });
     futures_util::future::join_all(asked).await
 }

@@ -24,12 +24,12 @@ use pgha_data::{
 use pgha_guard::{AdoptError, Adopted, Refusal, Start, StartRole, clock};
 use pgha_postgres::Session;
 
-use super::slot_copies::take_over;
+use super::slot_copies::install_slot_copies;
 use super::{LocalPostgres, Worker};
 
 /// Variables that PostgreSQL gets from the sidecar's environment; nothing else, as there may be
 /// secrets in it.
-const ENV_KEPT: [&str; 10] = [
+const INHERITED_ENV: [&str; 10] = [
     "LOCPATH",
     "LOCALE_ARCHIVE",
     "HOME",
@@ -44,10 +44,10 @@ const ENV_KEPT: [&str; 10] = [
     "TZ",
 ];
 /// A PostgreSQL that does not answer within this time is not taken over.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a child that the earlier sidecar was spawning may still hold that sidecar's sockets.
-const SIDECAR_MAX: Duration = Duration::from_millis(300);
-const PAUSE: Duration = Duration::from_millis(10);
+const OLD_SIDECAR_TIMEOUT: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 impl Worker {
     /// Prepares the data directory and the command line, and sends the start command. The directory
@@ -56,10 +56,10 @@ impl Worker {
         &self,
         role: StartRole,
         recovery: (Option<TimelineId>, Option<Upstream>),
-        order: impl FnOnce(Start) -> anyhow::Result<()>,
+        send_start: impl FnOnce(Start) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let _directory = self.directory().await?;
-        order(self.plan_start(role, recovery).await?)
+        send_start(self.plan_start(role, recovery).await?)
     }
 
     /// Plans a start without a WAL receiver, as the data is compared first. Only rewound data
@@ -72,7 +72,7 @@ impl Worker {
         let mut exclusive = self.exclusive().await;
         exclusive.session = None;
         exclusive.settings.pinned_timeline = pinned;
-        exclusive.settings.supports_syncfs = self.server().knows_syncfs();
+        exclusive.settings.supports_syncfs = self.server().supports_syncfs();
         exclusive.settings.upstream = None;
         if let Some(upstream) = upstream {
             exclusive.settings.upstream = Some(exclusive.upstream(&upstream)?);
@@ -86,7 +86,7 @@ impl Worker {
             let planned = plan(&server, &settings, role)?;
             // With a lower `wal_level`, PostgreSQL refuses to start if a logical slot exists.
             if is_logical && matches!(planned.role, StartRole::Standby { .. }) {
-                take_over(&server, &copies);
+                install_slot_copies(&server, &copies);
             }
             Ok(planned)
         };
@@ -106,7 +106,7 @@ fn plan(
     let data_dir = &server.layout.data_dir;
     tablespaces::require_all(data_dir, server.installation().version.major)
         .map_err(anyhow::Error::msg)?;
-    let floor = match role {
+    let minimums = match role {
         StartRole::Primary { .. } => {
             prepare_primary(data_dir)?;
             server
@@ -130,16 +130,16 @@ fn plan(
     };
     fs::create_dir_all(&server.layout.socket_dir)?;
     settings.write(data_dir)?;
-    let mut command = server.command(floor, settings.parameters.clone())?;
-    if let Some(own_file) = server.reads_its_files() {
+    let mut command = server.command(minimums, settings.parameters.clone())?;
+    if let Some(own_file) = server.sanitize_config_files() {
         command.args.extend(["-c".to_owned(), own_file]);
     }
-    let mut env: BTreeMap<String, String> = ENV_KEPT
+    let mut env: BTreeMap<String, String> = INHERITED_ENV
         .iter()
         .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)))
         .collect();
     env.insert("LC_ALL".to_owned(), "C.UTF-8".to_owned());
-    env.extend(server.floor().into_iter().flatten());
+    env.extend(server.reserve_library_env().into_iter().flatten());
     let socket_lock = format!(".s.PGSQL.{}.lock", server.config.postgres.listen.port());
     let socket_lock = server.layout.socket_dir.join(socket_lock);
     remove_corrupt_lock_files(data_dir, &socket_lock)?;
@@ -160,10 +160,10 @@ impl LocalPostgres {
     /// PostgreSQL's command line.
     pub(super) fn command(
         &self,
-        floor: Option<StandbyMinimums>,
+        minimums: Option<StandbyMinimums>,
         parameters: UserParameters,
     ) -> Result<PostgresCommand, StartError> {
-        let options = self.start_options(floor, parameters);
+        let options = self.start_options(minimums, parameters);
         postgres_command(&self.installation(), &self.layout, &options)
     }
 
@@ -184,7 +184,7 @@ impl LocalPostgres {
     /// Takes over the guard of a running standby; `None` if there is no guard. An error gives the
     /// reason to restart PostgreSQL instead: this sidecar only adopts a standby whose state it can
     /// verify.
-    pub async fn adopt(&self, epoch: Epoch) -> anyhow::Result<Option<Running>> {
+    pub async fn adopt(&self, epoch: Epoch) -> anyhow::Result<Option<AdoptedStandby>> {
         let layout = &self.layout;
         let options = self.guard_options()?;
         if !options.run_dir.join(pgha_guard::SOCKET).exists() {
@@ -196,31 +196,31 @@ impl LocalPostgres {
             rewound_to(&layout.run_dir)?.is_none(),
             "its data was rewound and has not been consistent since"
         );
-        let until = clock::now() + SIDECAR_MAX;
+        let until = clock::now() + OLD_SIDECAR_TIMEOUT;
         let adopted = loop {
             match pgha_guard::adopt(&options, epoch) {
                 Err(AdoptError::NoGuard) => return Ok(None),
                 Err(AdoptError::Refused(Refusal::SidecarLives)) if clock::now() < until => {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 outcome => break outcome?,
             }
         };
-        self.judge_running(adopted.standby.pid).await?;
+        self.check_adoptable(adopted.standby.pid).await?;
         let data = self.inspect(None, true).data;
         ensure!(
             matches!(data, Data::Cluster(_)),
             "its data directory cannot be judged"
         );
-        Ok(Some(Running { adopted, data }))
+        Ok(Some(AdoptedStandby { adopted, data }))
     }
 
-    async fn judge_running(&self, postmaster: u32) -> anyhow::Result<()> {
+    async fn check_adoptable(&self, postmaster: u32) -> anyhow::Result<()> {
         let data_dir = &self.layout.data_dir;
-        let there = fs::metadata(format!("/proc/{postmaster}/cwd"))?;
-        let here = fs::metadata(data_dir)?;
+        let postmaster_cwd = fs::metadata(format!("/proc/{postmaster}/cwd"))?;
+        let configured = fs::metadata(data_dir)?;
         ensure!(
-            (there.dev(), there.ino()) == (here.dev(), here.ino()),
+            (postmaster_cwd.dev(), postmaster_cwd.ino()) == (configured.dev(), configured.ino()),
             "another directory is at {} by now",
             data_dir.display()
         );
@@ -229,19 +229,19 @@ impl LocalPostgres {
         let running: Vec<String> = running
             .map(|arg| String::from_utf8_lossy(arg).into_owned())
             .collect();
-        let floor = ControlData::read(&self.installation(), data_dir)?.standby_minimums;
-        let command = self.command(Some(floor), UserParameters::default())?;
+        let minimums = ControlData::read(&self.installation(), data_dir)?.standby_minimums;
+        let command = self.command(Some(minimums), UserParameters::default())?;
         if let Some(name) = changed_argument(&running, &command) {
             bail!("{name} is to be another one than it was started with");
         }
         let options = self.session_options();
-        let mut session = Session::connect(&options, ANSWER_MAX).await;
+        let mut session = Session::connect(&options, RESPONSE_TIMEOUT).await;
         let session = session.as_mut().map_err(|error| anyhow::anyhow!("{error}"));
         let session = session.context("it does not answer")?;
-        let probe = session.probe(ANSWER_MAX).await?;
+        let probe = session.probe(RESPONSE_TIMEOUT).await?;
         ensure!(probe.in_recovery, "it is no standby any more");
         ensure!(
-            !session.is_pinned(ANSWER_MAX).await?,
+            !session.is_pinned(RESPONSE_TIMEOUT).await?,
             "it is kept on its timeline"
         );
         Ok(())
@@ -258,7 +258,7 @@ fn listen_addresses(ip: IpAddr) -> String {
 }
 
 /// A running standby taken over from an earlier sidecar, and the state of its data.
-pub struct Running {
+pub struct AdoptedStandby {
     pub adopted: Adopted,
     pub data: Data,
 }
@@ -278,7 +278,7 @@ mod tests {
 
     const STANDBY: StartRole = StartRole::Standby { epoch: Epoch(1) };
     /// Nothing in these tests takes longer than this unless it is broken.
-    const PATIENCE: Duration = Duration::from_secs(15);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
     fn primary() -> StartRole {
         StartRole::Primary(PrimaryEpoch {
@@ -296,7 +296,7 @@ mod tests {
     /// A worker over an empty data directory.
     fn worker() -> (TempDir, Worker) {
         let dir = tempfile::tempdir().expect("a directory");
-        let server = LocalPostgres::stand_in(dir.path());
+        let server = LocalPostgres::stub(dir.path());
         (dir, Worker::new(Arc::new(server)))
     }
 
@@ -304,52 +304,52 @@ mod tests {
     async fn a_start_waits_for_a_cancelled_job() {
         let (_dir, worker) = worker();
         let job = worker.directory().await.expect("nobody else");
-        let ordered = Cell::new(false);
-        let order = |_| {
-            ordered.set(true);
+        let sent = Cell::new(false);
+        let send_start = |_| {
+            sent.set(true);
             Ok(())
         };
-        let mut start = Box::pin(worker.start(primary(), (None, None), order));
+        let mut start = Box::pin(worker.start(primary(), (None, None), send_start));
         assert!(start.as_mut().now_or_never().is_none());
-        assert!(!ordered.get());
+        assert!(!sent.get());
         // The start could also be pending because it is still preparing. But the directory lock is
         // fair, so it is taken now only if the start was waiting for it.
         drop(job);
         let turn = worker.directory().now_or_never();
         assert!(turn.is_none(), "the start did not wait for the job");
         start.await.expect("the directory is free");
-        assert!(ordered.get());
+        assert!(sent.get());
     }
 
     #[tokio::test]
-    async fn a_start_does_not_wait_for_ever() {
+    async fn start_times_out_waiting_for_the_directory() {
         let (_dir, mut worker) = worker();
-        worker.patience = Duration::from_millis(1);
+        worker.directory_timeout = Duration::from_millis(1);
         let _job = worker.directory().await.expect("nobody else");
-        let order = |_| anyhow::bail!("ordered, with a job on the data");
-        let start = worker.start(primary(), (None, None), order);
-        let start = tokio::time::timeout(PATIENCE, start).await;
+        let send_start = |_| anyhow::bail!("ordered, with a job on the data");
+        let start = worker.start(primary(), (None, None), send_start);
+        let start = tokio::time::timeout(TEST_TIMEOUT, start).await;
         let refused = start.expect("it waits for ever");
         let why = refused.expect_err("it is not free").to_string();
         assert!(why.contains("has not ended"), "{why}");
     }
 
     #[tokio::test]
-    async fn no_job_begins_between_the_look_at_the_marker_and_the_order() {
+    async fn no_job_starts_between_marker_check_and_start_command() {
         let (_dir, worker) = worker();
         let other = worker.clone();
-        let order = |_| {
+        let send_start = |_| {
             let turn = other.directory().now_or_never();
             anyhow::ensure!(turn.is_none(), "a job could begin here");
             Ok(())
         };
-        let started = worker.start(primary(), (None, None), order).await;
+        let started = worker.start(primary(), (None, None), send_start).await;
         started.expect("held until the order is given");
         worker.directory().await.expect("and free afterwards");
     }
 
     #[tokio::test]
-    async fn under_the_marker_nothing_is_written_before_the_start_is_refused() {
+    async fn start_refused_by_the_marker_writes_nothing() {
         let (_dir, worker) = worker();
         let layout = &worker.server().layout;
         drop(Marker::begin(&layout.run_dir, JobKind::Rewind, Epoch(1)).expect("a marker"));

@@ -17,24 +17,24 @@ use super::settings::Startable;
 use super::{ExclusiveSession, LocalPostgres};
 
 /// Timeout for everything before recovery, including loading users' libraries.
-const TRIAL_MAX: Duration = Duration::from_secs(10);
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Total timeout for the trials that find the parameters preventing a start. The next start waits
 /// for them.
-const TRIALS_MAX: Duration = Duration::from_secs(30);
-const LOGIN_MAX: Duration = Duration::from_secs(2);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much of the log a message about a failed start quotes.
 const TAIL_LINES: usize = 3;
 const TAIL_BYTES_MAX: u64 = 16 * 1024;
 /// Appears in PostgreSQL's first log line of each start.
-const STARTS: &str = "LOG:  starting PostgreSQL";
+const START_LOG_MARKER: &str = "LOG:  starting PostgreSQL";
 /// Appears in PostgreSQL's error for clients that connect too early.
-const REFUSES_CLIENTS: &str = "FATAL:  the database system is ";
+const NOT_READY_LOG_MARKER: &str = "FATAL:  the database system is ";
 
 /// The cause of a failed start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StartJudged {
+pub enum StartDiagnosis {
     /// The data is the cause: a trial start gets as far as reading it.
-    ByData,
+    CausedByData,
     /// PostgreSQL fails for this reason before it reads its data.
     Prevented(String),
     /// These parameters are the cause: without them, PostgreSQL gets as far as reading its data.
@@ -52,7 +52,7 @@ impl LocalPostgres {
     }
 
     /// Runs a trial start with the access rules of `state`, which PostgreSQL does not have yet.
-    pub async fn try_start_under(
+    pub async fn try_start_with_rules(
         &self,
         state: &ClusterState,
         parameters: &UserParameters,
@@ -62,11 +62,11 @@ impl LocalPostgres {
             program: self.installation().binary("postgres"),
             reason: format!("{error:#}"),
         };
-        let there = tempfile::Builder::new()
+        let rules_dir = tempfile::Builder::new()
             .prefix("trial-rules-")
             .tempdir_in(&self.layout.run_dir)
             .map_err(|error| cannot(error.into()))?;
-        let layout = self.layout_to_try(state, there.path()).map_err(cannot)?;
+        let layout = self.trial_layout(state, rules_dir.path()).map_err(cannot)?;
         self.try_start_in(&layout, parameters, trial).await
     }
 
@@ -82,12 +82,20 @@ impl LocalPostgres {
             ..ManagedSettings::default()
         };
         let installation = &self.installation();
-        try_start(installation, layout, &options, &settings, trial, TRIAL_MAX).await
+        try_start(
+            installation,
+            layout,
+            &options,
+            &settings,
+            trial,
+            TRIAL_TIMEOUT,
+        )
+        .await
     }
 
     /// Which of the differing parameters and of `others` take effect only after a restart. Requires
     /// a running PostgreSQL.
-    pub async fn need_restart(
+    pub async fn parameters_needing_restart(
         &self,
         current: &UserParameters,
         wanted: &UserParameters,
@@ -99,11 +107,11 @@ impl LocalPostgres {
             .filter(differs)
             .chain(others.iter().map(String::as_str));
         let names: Vec<&str> = names.collect();
-        let Ok(session) = Session::connect(&self.session_options(), LOGIN_MAX).await else {
+        let Ok(session) = Session::connect(&self.session_options(), LOGIN_TIMEOUT).await else {
             return Vec::new();
         };
         session
-            .need_restart(&names, LOGIN_MAX)
+            .need_restart(&names, LOGIN_TIMEOUT)
             .await
             .unwrap_or_default()
     }
@@ -120,7 +128,7 @@ impl LocalPostgres {
             }
             Err(error @ CheckError::CannotRun { .. }) => untried = Some(error.to_string()),
         }
-        if let Err(error) = Session::connect(&self.session_options(), LOGIN_MAX).await {
+        if let Err(error) = Session::connect(&self.session_options(), LOGIN_TIMEOUT).await {
             found.push(format!("pgha cannot log in: {error}"));
         }
         (found, untried)
@@ -141,46 +149,46 @@ impl LocalPostgres {
             file.read_to_end(&mut bytes)?;
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
-        reason(&tail().unwrap_or_default())
+        failure_reason(&tail().unwrap_or_default())
     }
 }
 
 /// Free bytes on the directory's file system.
-pub fn room(directory: &Path) -> Option<u64> {
+pub fn free_space(directory: &Path) -> Option<u64> {
     pgha_reserve::free_space::free_bytes(directory)
 }
 
 impl ExclusiveSession {
     /// Finds the cause of a failed start, and leaves out the parameters that prevent one. Call this
     /// only while no PostgreSQL runs and no other task starts one.
-    pub async fn judge_start(&mut self) -> StartJudged {
-        let wanted = self.judged.clone();
+    pub async fn diagnose_start(&mut self) -> StartDiagnosis {
+        let wanted = self.checked_parameters.clone();
         let wanted = wanted.unwrap_or_else(|| self.settings.parameters.clone());
         let Err(CheckError::Refused(why)) = self.server.try_start(&wanted, Trial::InPlace).await
         else {
-            return StartJudged::ByData;
+            return StartDiagnosis::CausedByData;
         };
-        let startable = self.startable(&wanted, Some(Trial::InPlace));
-        match tokio::time::timeout(TRIALS_MAX, startable)
+        let startable = self.find_startable(&wanted, Some(Trial::InPlace));
+        match tokio::time::timeout(DIAGNOSIS_TIMEOUT, startable)
             .await
             .ok()
             .flatten()
         {
-            Some(Startable { good, left_out }) if good != wanted => {
-                self.settings.parameters = good;
-                self.judged = Some(wanted);
+            Some(Startable { accepted, left_out }) if accepted != wanted => {
+                self.settings.parameters = accepted;
+                self.checked_parameters = Some(wanted);
                 self.left_out.clone_from(&left_out);
-                self.note_unusable();
-                StartJudged::LeftOut(left_out)
+                self.record_unusable();
+                StartDiagnosis::LeftOut(left_out)
             }
-            Some(_) | None => StartJudged::Prevented(self.blame(&wanted, why).await),
+            Some(_) | None => StartDiagnosis::Prevented(self.explain_failure(&wanted, why).await),
         }
     }
 
     /// Restores the left-out parameters if PostgreSQL now starts with them. Returns whether it
     /// does.
-    pub async fn takes_left_out(&mut self) -> bool {
-        let Some(wanted) = &self.judged else {
+    pub async fn retry_left_out(&mut self) -> bool {
+        let Some(wanted) = &self.checked_parameters else {
             return false;
         };
         let tried = self
@@ -189,14 +197,14 @@ impl ExclusiveSession {
         let starts = tried.await.is_ok();
         if starts {
             self.left_out.clear();
-            self.judged = None;
+            self.checked_parameters = None;
         }
         starts
     }
 
     /// Extends `why` with this member's parameters that are never left out, if they are what
     /// prevents the start.
-    async fn blame(&self, wanted: &UserParameters, why: String) -> String {
+    async fn explain_failure(&self, wanted: &UserParameters, why: String) -> String {
         let (code, others) = wanted.split_code();
         let code: Vec<String> = code
             .redacted()
@@ -221,13 +229,15 @@ impl ExclusiveSession {
 
 /// The error that ended the last start, with the lines that PostgreSQL adds to it; the last lines
 /// if there is no error.
-fn reason(text: &str) -> String {
+fn failure_reason(text: &str) -> String {
     let lines: Vec<&str> = text.lines().collect();
-    let start = lines.iter().rposition(|line| line.contains(STARTS));
+    let start = lines
+        .iter()
+        .rposition(|line| line.contains(START_LOG_MARKER));
     let lines = &lines[start.unwrap_or(0)..];
     let is_cause = |line: &&str| {
         let is_fatal = line.contains("FATAL:  ") || line.contains("PANIC:  ");
-        is_fatal && !line.contains(REFUSES_CLIENTS)
+        is_fatal && !line.contains(NOT_READY_LOG_MARKER)
     };
     let cause = lines.iter().position(is_cause);
     let from = cause.unwrap_or_else(|| lines.len().saturating_sub(TAIL_LINES));
@@ -236,7 +246,7 @@ fn reason(text: &str) -> String {
 }
 
 /// The tablespace directory that a replica lacks, if that made the start fail.
-pub fn missing_folder(reason: &str) -> Option<PathBuf> {
+pub fn missing_tablespace_dir(reason: &str) -> Option<PathBuf> {
     let (_, rest) = reason.split_once("FATAL:  directory \"")?;
     let (folder, rest) = rest.split_once("\" does not exist")?;
     rest.contains("for the tablespace").then(|| folder.into())
@@ -247,21 +257,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_folder_is_found_in_the_words_of_postgresql() {
+    fn missing_tablespace_directory_is_parsed_from_the_log() {
         let log = "[1] LOG:  starting PostgreSQL 15.1\n\
                    [4] FATAL:  directory \"/data/fast disk\" does not exist\n\
                    [4] HINT:  Create this directory for the tablespace before restarting the server.\n\
                    [4] CONTEXT:  WAL redo at 0/4000060 for Tablespace/CREATE: 16384 \"/data/fast disk\"\n";
-        let folder = missing_folder(&reason(log));
+        let folder = missing_tablespace_dir(&failure_reason(log));
         assert_eq!(folder.as_deref(), Some("/data/fast disk".as_ref()));
         assert_eq!(
-            missing_folder("FATAL:  directory \"/x\" does not exist"),
+            missing_tablespace_dir("FATAL:  directory \"/x\" does not exist"),
             None
         );
     }
 
     #[test]
-    fn a_failed_start_is_told_by_its_error() {
+    fn failed_start_quotes_its_error() {
         let log = "[1] FATAL:  an earlier one\n\
                    [2] LOG:  starting PostgreSQL 15.1\n\
                    [3] FATAL:  the database system is starting up\n\
@@ -270,14 +280,17 @@ mod tests {
                    [4] HINT:  Restart\n\
                    [2] LOG:  startup process (PID 4) exited with exit code 1\n\
                    [2] LOG:  database system is shut down\n";
-        let said = reason(log);
-        assert!(said.starts_with("[4] FATAL:  recovery aborted"), "{said}");
-        assert!(said.ends_with("[4] HINT:  Restart"), "{said}");
+        let quoted = failure_reason(log);
+        assert!(
+            quoted.starts_with("[4] FATAL:  recovery aborted"),
+            "{quoted}"
+        );
+        assert!(quoted.ends_with("[4] HINT:  Restart"), "{quoted}");
     }
 
     #[test]
     fn without_an_error_the_last_lines_are_quoted() {
-        assert_eq!(reason("a\nb\nc\nd\n"), "b | c | d");
-        assert_eq!(reason(""), "");
+        assert_eq!(failure_reason("a\nb\nc\nd\n"), "b | c | d");
+        assert_eq!(failure_reason(""), "");
     }
 }

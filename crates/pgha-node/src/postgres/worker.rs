@@ -15,20 +15,20 @@ use pgha_postgres::slot_sync::SlotFile;
 use pgha_postgres::{Session, SessionError};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};
 
-use super::slot_comparison::Comparing;
-use super::{LocalPostgres, STATEMENT_MAX};
+use super::slot_comparison::SlotComparison;
+use super::{LocalPostgres, STATEMENT_TIMEOUT};
 
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// If PostgreSQL does not answer within this time, the existing session is kept.
-const RIGHTS_MAX: Duration = Duration::from_millis(500);
+const PRIVILEGE_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for a task that should have released the data directory. A killed subprocess is
 /// gone within half of this time.
-const DIRECTORY_MAX: Duration = Duration::from_secs(10);
+const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A built-in PostgreSQL subscriber confirms within three rounds of its WAL writer.
-const CONSUMERS_MAX: Duration = Duration::from_millis(700);
-const CONSUMERS_SEEN: Duration = Duration::from_millis(40);
+const CONSUMERS_TIMEOUT: Duration = Duration::from_millis(700);
+const CONSUMERS_SETTLE_DELAY: Duration = Duration::from_millis(40);
 /// Long, because a checkpoint writes all dirty buffers.
-const BARRIER_MAX: Duration = Duration::from_secs(600);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Serializes all changes to PostgreSQL.
 #[derive(Clone)]
@@ -38,11 +38,11 @@ pub struct Worker {
     directory: Arc<Mutex<()>>,
     /// How many writes of the access rules were requested, and how many have finished.
     access_writes: watch::Sender<(u64, u64)>,
-    pub(super) comparing: Arc<Mutex<Comparing>>,
+    pub(super) slot_comparison: Arc<Mutex<SlotComparison>>,
     /// The files of logical slots that wait for the next start of PostgreSQL.
-    pub(super) loaded: Arc<parking_lot::Mutex<Vec<SlotFile>>>,
+    pub(super) loaded_slots: Arc<parking_lot::Mutex<Vec<SlotFile>>>,
     /// How long to wait for the data directory.
-    pub(super) patience: Duration,
+    pub(super) directory_timeout: Duration,
 }
 
 /// The session and settings, held by one task at a time.
@@ -57,11 +57,11 @@ pub struct ExclusiveSession {
     pub settings: ManagedSettings,
     /// The cluster's parameters alone, as a fallback if PostgreSQL does not start with the member's
     /// own.
-    pub(super) of_cluster: UserParameters,
+    pub(super) cluster_parameters: UserParameters,
     /// The setting keys of parameters scoped to this member or its role, by parameter name.
     pub(super) scoped_keys: BTreeMap<String, String>,
     /// The parameters that PostgreSQL checked last.
-    pub(super) judged: Option<UserParameters>,
+    pub(super) checked_parameters: Option<UserParameters>,
     /// Parameters with which PostgreSQL did not start, by name.
     pub(super) left_out: BTreeMap<String, RejectedParameter>,
     /// Parameters that PostgreSQL does not understand, by name.
@@ -78,9 +78,9 @@ impl Worker {
             is_checked: false,
             database: "postgres".to_owned(),
             settings: ManagedSettings::default(),
-            of_cluster: UserParameters::default(),
+            cluster_parameters: UserParameters::default(),
             scoped_keys: BTreeMap::new(),
-            judged: None,
+            checked_parameters: None,
             left_out: BTreeMap::new(),
             unreadable: BTreeMap::new(),
             source: None,
@@ -90,9 +90,9 @@ impl Worker {
             exclusive: Arc::new(Mutex::new(exclusive)),
             directory: Arc::default(),
             access_writes: watch::Sender::default(),
-            comparing: Arc::default(),
-            loaded: Arc::default(),
-            patience: DIRECTORY_MAX,
+            slot_comparison: Arc::default(),
+            loaded_slots: Arc::default(),
+            directory_timeout: DIRECTORY_LOCK_TIMEOUT,
         }
     }
 
@@ -101,18 +101,18 @@ impl Worker {
     }
 
     pub async fn exclusive(&self) -> MutexGuard<'_, ExclusiveSession> {
-        let mut turn = self.exclusive.lock().await;
-        turn.is_checked = false;
-        turn
+        let mut guard = self.exclusive.lock().await;
+        guard.is_checked = false;
+        guard
     }
 
     /// Locks the data directory. A start holds the lock until its command is sent; a job that
     /// replaces the data holds it until it has finished, even if cancelled. So no such job begins
     /// between the marker check (P8) and the start that relies on it.
     pub async fn directory(&self) -> anyhow::Result<OwnedMutexGuard<()>> {
-        let limit = self.patience;
-        let turn = Arc::clone(&self.directory).lock_owned();
-        tokio::time::timeout(limit, turn).await.with_context(|| {
+        let limit = self.directory_timeout;
+        let guard = Arc::clone(&self.directory).lock_owned();
+        tokio::time::timeout(limit, guard).await.with_context(|| {
             format!(
                 "{} is still being worked on after {limit:?}: an earlier clone, rewind, \
                      initdb or start has not ended",
@@ -123,7 +123,7 @@ impl Worker {
 
     /// Runs `write` on a thread that may block, after the writes of the access rules that were
     /// requested before.
-    pub fn write_in_turn(&self, write: impl FnOnce(&LocalPostgres) + Send + 'static) {
+    pub fn queue_access_write(&self, write: impl FnOnce(&LocalPostgres) + Send + 'static) {
         let (writes, server) = (self.access_writes.clone(), Arc::clone(&self.server));
         let mut before = 0;
         writes.send_modify(|(requested, _)| before = std::mem::replace(requested, *requested + 1));
@@ -138,7 +138,7 @@ impl Worker {
     }
 
     /// Waits until no write of the access rules is pending.
-    pub async fn access_written(&self) {
+    pub async fn wait_for_access_writes(&self) {
         let mut writes = self.access_writes.subscribe();
         let _ = writes.wait_for(|(requested, done)| requested == done).await;
     }
@@ -161,11 +161,11 @@ impl Worker {
             exclusive
                 .session()
                 .await?
-                .await_consumers(CONSUMERS_MAX)
+                .await_consumers(CONSUMERS_TIMEOUT)
                 .await
         };
-        if let Ok(Ok(true)) = tokio::time::timeout(CONSUMERS_MAX * 2, confirmed).await {
-            tokio::time::sleep(CONSUMERS_SEEN).await;
+        if let Ok(Ok(true)) = tokio::time::timeout(CONSUMERS_TIMEOUT * 2, confirmed).await {
+            tokio::time::sleep(CONSUMERS_SETTLE_DELAY).await;
         }
     }
 
@@ -174,24 +174,24 @@ impl Worker {
     /// stop its receiver immediately.
     pub async fn await_backends(&self) -> anyhow::Result<()> {
         let options = self.server().session_options();
-        let session = Session::connect(&options, STATEMENT_MAX).await?;
-        Ok(session.synchronous_barrier(BARRIER_MAX).await?)
+        let session = Session::connect(&options, STATEMENT_TIMEOUT).await?;
+        Ok(session.synchronous_barrier(BARRIER_TIMEOUT).await?)
     }
 }
 
 impl ExclusiveSession {
     /// Returns the session, reconnecting if it was lost or its role was dropped.
     pub async fn session(&mut self) -> Result<&mut Session, SessionError> {
-        let serves = match &self.session {
+        let is_usable = match &self.session {
             Some(session) if !session.is_closed() => {
-                self.is_checked || !session.has_lost_rights(RIGHTS_MAX).await
+                self.is_checked || !session.has_lost_rights(PRIVILEGE_CHECK_TIMEOUT).await
             }
             Some(_) | None => false,
         };
         self.is_checked = true;
-        if !serves {
+        if !is_usable {
             self.session = None;
-            let opened = Session::connect(&self.server.session_options(), CONNECT_MAX).await?;
+            let opened = Session::connect(&self.server.session_options(), CONNECT_TIMEOUT).await?;
             opened.database().clone_into(&mut self.database);
             self.session = Some(opened);
         }
@@ -201,14 +201,14 @@ impl ExclusiveSession {
     }
 
     /// Creates and drops replication slots, so that pgha's slots are exactly `names`.
-    pub async fn keep_slots(&mut self, names: &[String]) -> Result<(), SessionError> {
-        let wanted = slots(names.iter().cloned());
+    pub async fn reconcile_slots(&mut self, names: &[String]) -> Result<(), SessionError> {
+        let wanted = slot_specs(names.iter().cloned());
         let keep = names.iter().cloned().collect();
         let session = self.session().await?;
         session
-            .ensure_slots_in_place(&wanted, STATEMENT_MAX)
+            .ensure_slots_in_place(&wanted, STATEMENT_TIMEOUT)
             .await?;
-        session.drop_slots_except(&keep, STATEMENT_MAX).await?;
+        session.drop_slots_except(&keep, STATEMENT_TIMEOUT).await?;
         Ok(())
     }
 
@@ -216,38 +216,38 @@ impl ExclusiveSession {
     pub async fn advance_slots(&mut self, slots: &[(String, Lsn)]) -> Result<(), SessionError> {
         let session = self.session().await?;
         for (name, to) in slots {
-            session.advance_slot(name, *to, STATEMENT_MAX).await?;
+            session.advance_slot(name, *to, STATEMENT_TIMEOUT).await?;
         }
         Ok(())
     }
 
     /// The addresses from which clients are logged in.
     pub async fn logged_in(&mut self) -> Result<HashSet<SocketAddr>, SessionError> {
-        self.session().await?.logged_in(STATEMENT_MAX).await
+        self.session().await?.logged_in(STATEMENT_TIMEOUT).await
     }
 
     /// Creates pgha's own role, and the replication role with the cluster's secret. Returns the
-    /// resulting [`Self::roles_as_they_are`].
+    /// resulting [`Self::describe_roles`].
     pub async fn ensure_roles(
         &mut self,
         state: &ClusterState,
     ) -> Result<Option<String>, SessionError> {
         let name = self.server.config.postgres.replication_user.clone();
         let session = self.session().await?;
-        session.ensure_own_role(STATEMENT_MAX).await?;
+        session.ensure_own_role(STATEMENT_TIMEOUT).await?;
         session
-            .ensure_replication_role(&name, &state.replication_secret, STATEMENT_MAX)
+            .ensure_replication_role(&name, &state.replication_secret, STATEMENT_TIMEOUT)
             .await?;
-        self.roles_as_they_are().await
+        self.describe_roles().await
     }
 
     /// Describes both roles. If the text differs from an earlier one, another session has changed a
     /// role.
-    pub async fn roles_as_they_are(&mut self) -> Result<Option<String>, SessionError> {
+    pub async fn describe_roles(&mut self) -> Result<Option<String>, SessionError> {
         let name = self.server.config.postgres.replication_user.clone();
         let session = self.session().await?;
         session
-            .roles_as_they_are(&[SIDECAR_ROLE, &name], STATEMENT_MAX)
+            .roles_as_they_are(&[SIDECAR_ROLE, &name], STATEMENT_TIMEOUT)
             .await
     }
 
@@ -258,9 +258,9 @@ impl ExclusiveSession {
         let (server, settings) = (Arc::clone(&self.server), self.settings.clone());
         let session = self.session().await?;
         session
-            .apply_quickly(&server.layout.data_dir, &settings, STATEMENT_MAX)
+            .apply_quickly(&server.layout.data_dir, &settings, STATEMENT_TIMEOUT)
             .await?;
-        Ok(session.clock_micros(STATEMENT_MAX).await?)
+        Ok(session.clock_micros(STATEMENT_TIMEOUT).await?)
     }
 
     /// Terminates the streams of these standbys, so that they reconnect.
@@ -268,14 +268,16 @@ impl ExclusiveSession {
         let session = self.session().await?;
         for standby in standbys {
             let senders = SessionFilter::WalSenders(standby.0.clone());
-            session.terminate_sessions(&senders, STATEMENT_MAX).await?;
+            session
+                .terminate_sessions(&senders, STATEMENT_TIMEOUT)
+                .await?;
         }
         Ok(())
     }
 }
 
 /// Specifications for slots that need not retain earlier WAL.
-pub(super) fn slots(names: impl Iterator<Item = String>) -> Vec<SlotSpec> {
+pub(super) fn slot_specs(names: impl Iterator<Item = String>) -> Vec<SlotSpec> {
     let slot = |name| SlotSpec {
         name,
         keep_from: None,

@@ -24,46 +24,46 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::context::{Context, Joined};
-use crate::postgres::{LocalPostgres, STATEMENT_MAX};
-use crate::rpc::tunnel::{CHUNKS, RemoteStream, bytes, send};
+use crate::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
+use crate::rpc::tunnel::{CHUNKS_IN_FLIGHT, RemoteStream, bytes, send};
 
 const NAME: &str = "prewarm";
 /// How soon a change of `prewarm.every` takes effect.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A snapshot of many databases is slow, so the interval is at least this multiple of its duration.
-const SHARE: u32 = 20;
+const INTERVAL_FACTOR: u32 = 20;
 /// With fewer pages read and rows written, the last snapshot is kept, because a new one would write
 /// WAL.
 const WORK_MIN: u64 = 1000;
 /// Enough for the snapshot of several terabytes of data.
-const NOTE_BYTES_MAX: usize = 256 << 20;
-const CHUNK_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn path(server: &LocalPostgres) -> PathBuf {
     server.layout.run_dir.join("hot_pages")
 }
 
 /// Runs until the process exits.
-pub async fn keep(context: Arc<Context>) {
+pub async fn run(context: Arc<Context>) {
     let (Some(server), Some(joined)) = (&context.node.server, context.node.joined()) else {
         return;
     };
-    let mut primary = Primary::default();
+    let mut primary = SnapshotWriter::default();
     let (mut since, mut took) = (Instant::now(), Duration::ZERO);
     loop {
-        tick::next(LOOK).await;
+        tick::next(POLL_INTERVAL).await;
         let view = joined.raft.state().borrow().clone();
         let every = Duration::from_millis(view.state.settings.prewarm_every_ms);
         let Some(record) = view.state.primary().filter(|_| !every.is_zero()) else {
-            context.node.troubles.warn(NAME, None);
+            context.node.findings.warn(NAME, None);
             continue;
         };
-        if since.elapsed() < every.max(took * SHARE) {
+        if since.elapsed() < every.max(took * INTERVAL_FACTOR) {
             continue;
         }
         let began = Instant::now();
         let done = match context.gate.open_epoch() {
-            Some(epoch) => primary.note(server, joined, epoch).await,
+            Some(epoch) => primary.write_snapshot(server, joined, epoch).await,
             None => warm(server, joined, &view.state, &record.node).await,
         };
         (since, took) = (Instant::now(), primary.took.take().unwrap_or_default());
@@ -71,7 +71,7 @@ pub async fn keep(context: Arc<Context>) {
             .as_ref()
             .err()
             .filter(|error| error.to_string().contains("pg_buffercache"));
-        context.node.troubles.warn(NAME, lacks.map(|error| Finding {
+        context.node.findings.warn(NAME, lacks.map(|error| Finding {
             text: format!("replicas do not know which pages to keep in memory: {error}"),
             hint: "install PostgreSQL's contrib package, or `pgha-ctl settings set prewarm.every=0`".to_owned(),
         }));
@@ -80,41 +80,41 @@ pub async fn keep(context: Arc<Context>) {
 }
 
 #[derive(Default)]
-struct Primary {
+struct SnapshotWriter {
     /// The epoch in which the tables of the last snapshot were analyzed.
-    counted: Epoch,
+    analyzed_epoch: Epoch,
     /// [`Session::work_done`] at the last snapshot.
     work: u64,
     took: Option<Duration>,
 }
 
-impl Primary {
-    async fn note(
+impl SnapshotWriter {
+    async fn write_snapshot(
         &mut self,
         server: &LocalPostgres,
         joined: &Joined,
         epoch: Epoch,
     ) -> anyhow::Result<()> {
-        let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
+        let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
         let path = path(server);
-        if self.counted != epoch {
-            count_anew(&session, &path).await?;
-            (self.counted, self.work) = (epoch, 0);
+        if self.analyzed_epoch != epoch {
+            analyze_tables(&session, &path).await?;
+            (self.analyzed_epoch, self.work) = (epoch, 0);
         }
-        let work = session.work_done(STATEMENT_MAX).await?;
-        let has_room = joined
+        let work = session.work_done(STATEMENT_TIMEOUT).await?;
+        let has_free_space = joined
             .published
             .borrow()
             .report
             .as_ref()
             .is_some_and(|it| it.free_space.is_enough());
-        if work.abs_diff(self.work) < WORK_MIN || !has_room {
+        if work.abs_diff(self.work) < WORK_MIN || !has_free_space {
             return Ok(());
         }
         let (new, began) = (path.with_extension("new"), Instant::now());
         session.write_buffers(&new).await?;
         let mut tables = String::new();
-        for (database, table) in session.changed_tables(STATEMENT_MAX).await? {
+        for (database, table) in session.changed_tables(STATEMENT_TIMEOUT).await? {
             writeln!(tables, "{database}\t{table}")?;
         }
         (self.work, self.took) = (work, Some(began.elapsed()));
@@ -129,11 +129,13 @@ impl Primary {
     }
 }
 
-async fn count_anew(session: &Session, path: &Path) -> anyhow::Result<()> {
+async fn analyze_tables(session: &Session, path: &Path) -> anyhow::Result<()> {
     let path = path.to_owned();
     let mut count = 0;
     for (database, tables) in spawn_blocking(move || snapshot::tables(&path)).await? {
-        count += session.count_anew(database, &tables, STATEMENT_MAX).await?;
+        count += session
+            .count_anew(database, &tables, STATEMENT_TIMEOUT)
+            .await?;
     }
     if count > 0 {
         tracing::info!(
@@ -158,11 +160,11 @@ async fn warm(
     }
     let path = path(server);
     fetch(joined, primary, &path).await?;
-    let session = Session::connect(&server.session_options(), STATEMENT_MAX).await?;
-    let data = snapshot::Data {
+    let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
+    let data = snapshot::DataFiles {
         directory: server.layout.data_dir.clone(),
         major: session.version().major,
-        format: session.page_format(STATEMENT_MAX).await?,
+        format: session.page_format(STATEMENT_TIMEOUT).await?,
     };
     drop(session);
     let rate = state.settings.prewarm_max_rate;
@@ -170,18 +172,18 @@ async fn warm(
 }
 
 async fn fetch(joined: &Joined, primary: &MemberName, path: &Path) -> anyhow::Result<()> {
-    let member = joined.reach(primary).await?;
+    let member = joined.connect_to_member(primary).await?;
     let request = v1::HotPagesRequest::default();
-    let mut chunks = timeout(CHUNK_MAX, member.forward(request))
+    let mut chunks = timeout(CHUNK_TIMEOUT, member.forward(request))
         .await??
         .into_inner();
     let (new, mut length) = (path.with_extension("new"), 0);
     let mut file = tokio::fs::File::create(&new).await?;
-    while let Some(chunk) = timeout(CHUNK_MAX, chunks.message()).await?? {
+    while let Some(chunk) = timeout(CHUNK_TIMEOUT, chunks.message()).await?? {
         length += chunk.data.len();
         ensure!(
-            length <= NOTE_BYTES_MAX,
-            "the note has more than {NOTE_BYTES_MAX} bytes"
+            length <= SNAPSHOT_BYTES_MAX,
+            "the note has more than {SNAPSHOT_BYTES_MAX} bytes"
         );
         file.write_all(&chunk.data).await?;
     }
@@ -195,7 +197,7 @@ async fn fetch(joined: &Joined, primary: &MemberName, path: &Path) -> anyhow::Re
 pub async fn serve(server: &LocalPostgres) -> Result<RemoteStream, Status> {
     let file = tokio::fs::File::open(path(server)).await;
     let file = file.map_err(|_| Status::not_found("there is no note yet"))?;
-    let (sender, receiver) = mpsc::channel(CHUNKS);
+    let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     tokio::spawn(async move { send(file, &sender, |data| Ok(bytes(data))).await });
     Ok(Box::pin(ReceiverStream::new(receiver)))
 }

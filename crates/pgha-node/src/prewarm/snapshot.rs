@@ -15,8 +15,8 @@ const GLOBAL_TABLESPACE: i64 = 1664;
 /// File suffixes by fork number. The fourth fork, of unlogged tables, is left out.
 const FORKS: [&str; 3] = ["", "_fsm", "_vm"];
 
-fn lines<const N: usize>(note: File) -> impl Iterator<Item = [i64; N]> {
-    BufReader::new(note)
+fn lines<const N: usize>(snapshot: File) -> impl Iterator<Item = [i64; N]> {
+    BufReader::new(snapshot)
         .lines()
         .map_while(Result::ok)
         .filter_map(|line| {
@@ -27,9 +27,9 @@ fn lines<const N: usize>(note: File) -> impl Iterator<Item = [i64; N]> {
 }
 
 /// The listed tables by database. Empty without a snapshot.
-pub(super) fn tables(note: &Path) -> BTreeMap<u32, Vec<u32>> {
+pub(super) fn tables(snapshot: &Path) -> BTreeMap<u32, Vec<u32>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for numbers in File::open(note).into_iter().flat_map(lines) {
+    for numbers in File::open(snapshot).into_iter().flat_map(lines) {
         if let [Ok(database), Ok(table)] = numbers.map(u32::try_from) {
             all.entry(database).or_default().push(table);
         }
@@ -38,22 +38,22 @@ pub(super) fn tables(note: &Path) -> BTreeMap<u32, Vec<u32>> {
 }
 
 /// The files of a replica.
-pub(super) struct Data {
+pub(super) struct DataFiles {
     pub(super) directory: PathBuf,
     pub(super) major: u32,
     pub(super) format: PageFormat,
 }
 
-impl Data {
+impl DataFiles {
     /// Reads the listed pages into the kernel's page cache, leaving PostgreSQL's buffers to the
     /// replica's readers. Only actual disk reads count towards `rate`. Blocks.
-    pub(super) fn read_pages(&self, note: &Path, rate: u64) -> io::Result<()> {
+    pub(super) fn read_pages(&self, snapshot: &Path, rate: u64) -> io::Result<()> {
         let (per_file, page_bytes) = (
             i64::from(self.format.pages_per_file),
             self.format.page_bytes as u64,
         );
         let (mut open, mut read) = (None, read_bytes());
-        for [space, database, file, fork, first, bits] in lines(File::open(note)?) {
+        for [space, database, file, fork, first, bits] in lines(File::open(snapshot)?) {
             let key = [space, database, file, fork, first / per_file];
             if open.as_ref().is_none_or(|(known, _)| *known != key) {
                 // The table may be dropped, or not replayed yet.
@@ -64,7 +64,7 @@ impl Data {
             };
             let offset =
                 |page: u32| (first % per_file + i64::from(page)) * page_bytes.cast_signed();
-            for (from, to) in runs(bits.cast_unsigned()) {
+            for (from, to) in bit_runs(bits.cast_unsigned()) {
                 let length = offset(to) - offset(from);
                 posix_fadvise(
                     file,
@@ -108,7 +108,7 @@ impl Data {
 }
 
 /// The start and end of each run of set bits.
-fn runs(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
+fn bit_runs(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
     std::iter::from_fn(move || {
         let from = (bits != 0).then(|| bits.trailing_zeros())?;
         let to = from + (bits >> from).trailing_ones();
@@ -131,14 +131,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_noted_pages_come_from_the_disk_and_no_others() {
+    fn only_the_listed_pages_are_read_from_disk() {
         // The usual place for temporary files may be in memory.
-        let program = std::env::current_exe().unwrap();
-        let disk = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
-        let (table, note) = (disk.path().join("base/5/77.1"), disk.path().join("note"));
+        let binary = std::env::current_exe().unwrap();
+        let disk = tempfile::tempdir_in(binary.parent().unwrap()).unwrap();
+        let (table, snapshot) = (disk.path().join("base/5/77.1"), disk.path().join("note"));
         fs::create_dir_all(table.parent().unwrap()).unwrap();
         fs::write(&table, vec![1; 256 << 13]).unwrap();
-        fs::write(&note, "1663\t5\t77\t0\t320\t255\n").unwrap();
+        fs::write(&snapshot, "1663\t5\t77\t0\t320\t255\n").unwrap();
         let file = File::open(&table).unwrap();
         file.sync_all().unwrap();
         let from_disk = |work: &dyn Fn()| {
@@ -146,16 +146,15 @@ mod tests {
             work();
             read_bytes().unwrap_or_default() - before
         };
-        let read_noted = || file.read_exact_at(&mut vec![0; 8 << 13], 64 << 13).unwrap();
-        let forget =
-            || posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+        let read_listed = || file.read_exact_at(&mut vec![0; 8 << 13], 64 << 13).unwrap();
+        let evict = || posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).unwrap();
-        forget();
-        if from_disk(&read_noted) == 0 {
+        evict();
+        if from_disk(&read_listed) == 0 {
             return eprintln!("SKIPPED: this kernel does not count what the disk reads");
         }
-        forget();
-        let data = Data {
+        evict();
+        let data = DataFiles {
             directory: disk.path().to_owned(),
             major: 15,
             format: PageFormat {
@@ -164,14 +163,14 @@ mod tests {
                 checksums: false,
             },
         };
-        let warmed = from_disk(&|| data.read_pages(&note, 0).unwrap());
+        let warmed = from_disk(&|| data.read_pages(&snapshot, 0).unwrap());
         assert!((8 << 13..128 << 13).contains(&warmed), "{warmed}");
-        assert!(from_disk(&read_noted) < 1 << 13);
+        assert!(from_disk(&read_listed) < 1 << 13);
     }
 
     #[test]
     fn neighbours_are_read_together() {
-        let of = |bits| runs(bits).collect::<Vec<_>>();
+        let of = |bits| bit_runs(bits).collect::<Vec<_>>();
         assert_eq!(of(0), []);
         assert_eq!(of(u64::MAX), [(0, 64)]);
         assert_eq!(of(0b1101 | 1 << 63), [(0, 1), (2, 4), (63, 64)]);

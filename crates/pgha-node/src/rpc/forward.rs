@@ -11,9 +11,9 @@ use pgha_proto::v1::upgrade_client::UpgradeClient;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-use super::{Answer, ReplyStream};
+use super::{ReplyStream, RpcResult};
 use crate::access::Sender;
-use crate::context::{Joined, Node, OtherMember};
+use crate::context::{Joined, Node, PeerConnection};
 
 /// A request that one member may send to another.
 pub trait Forwardable {
@@ -23,7 +23,7 @@ pub trait Forwardable {
 
 /// The gRPC method that takes this request and returns `Reply`.
 pub trait Call<Reply>: Forwardable {
-    fn send(self, channel: Channel) -> impl Future<Output = Answer<Reply>> + Send;
+    fn send(self, channel: Channel) -> impl Future<Output = RpcResult<Reply>> + Send;
 }
 
 macro_rules! calls {
@@ -35,7 +35,7 @@ macro_rules! calls {
         }
 
         $(impl Call<$reply> for v1::$request {
-            async fn send(self, channel: Channel) -> Answer<$reply> {
+            async fn send(self, channel: Channel) -> RpcResult<$reply> {
                 $client::new(channel).$method(self).await
             }
         })+
@@ -62,9 +62,9 @@ calls! {
     TestNotifyRequest.passed_on_by: OperateClient::test_notify -> v1::TestNotifyReply;
 }
 
-impl OtherMember {
+impl PeerConnection {
     /// Sends the request to this member.
-    pub async fn forward<Reply>(self, mut request: impl Call<Reply>) -> Answer<Reply> {
+    pub async fn forward<Reply>(self, mut request: impl Call<Reply>) -> RpcResult<Reply> {
         *request.identity() = Some(self.identity);
         request.send(self.channel).await
     }
@@ -76,8 +76,8 @@ impl Joined {
         &self,
         to: &MemberName,
         request: impl Call<Reply>,
-    ) -> Answer<Reply> {
-        self.reach(to).await?.forward(request).await
+    ) -> RpcResult<Reply> {
+        self.connect_to_member(to).await?.forward(request).await
     }
 
     /// Like [`Self::forward`], but returns the member's replies as a stream for the original
@@ -86,7 +86,7 @@ impl Joined {
         &self,
         to: &MemberName,
         request: impl Call<Streaming<Reply>>,
-    ) -> Answer<ReplyStream<Reply>> {
+    ) -> RpcResult<ReplyStream<Reply>> {
         let replies = self.forward(to, request).await?.into_inner();
         Ok(tonic::Response::new(Box::pin(replies)))
     }
@@ -107,7 +107,7 @@ impl Node {
         let sender = Sender::of(&request);
         let mut request = request.into_inner();
         if let Some(identity) = request.identity() {
-            sender.must_be_member()?;
+            sender.require_member()?;
             let raft = &self.require_joined()?.raft;
             raft.check_sender(sender.names(), Some(identity))?;
         }

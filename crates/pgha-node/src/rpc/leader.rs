@@ -8,26 +8,26 @@ use pgha_guard::clock;
 use pgha_raft::RoleView;
 use tonic::{Code, Status};
 
-use crate::context::{Joined, Node, OtherMember};
-use crate::rpc::{Answer, RefusalCode, Refused};
+use crate::context::{Joined, Node, PeerConnection};
+use crate::rpc::{RefusalCode, Refused, RpcResult};
 
 /// A Raft election finishes within this time.
-const LEADER_MAX: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// With all voters reachable a leader does get elected, but busy hosts may need several rounds.
 /// `pgha-ctl` waits for 10 s.
-const ELECTIONS_MAX: Duration = Duration::from_secs(7);
+const REPEATED_ELECTIONS_TIMEOUT: Duration = Duration::from_secs(7);
 
-const LEADER_PAUSE: Duration = Duration::from_millis(100);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum attempts of a change while the Raft leadership keeps moving.
-const LEADS_MAX: u32 = 5;
+const LEADER_ATTEMPTS_MAX: u32 = 5;
 
 impl Node {
     /// The Raft leader, or `None` if this member is the leader. Waits for an election, for
-    /// [`LEADER_MAX`] at the most, or [`ELECTIONS_MAX`] while all voters answer, and fails without
+    /// [`LEADER_TIMEOUT`] at the most, or [`REPEATED_ELECTIONS_TIMEOUT`] while all voters answer, and fails without
     /// a quorum.
-    pub async fn leader(&self) -> Result<Option<OtherMember>, Status> {
+    pub async fn leader(&self) -> Result<Option<PeerConnection>, Status> {
         let joined = self.require_joined()?;
         let began = clock::now();
         loop {
@@ -42,33 +42,35 @@ impl Node {
             {
                 let peer = role.members.get(&leader.raft_id);
                 let store_id = peer.map(|peer| peer.store_id.clone());
-                return Ok(Some(OtherMember {
+                return Ok(Some(PeerConnection {
                     channel,
                     identity: joined.raft.identity_to(leader.raft_id, store_id),
                 }));
             }
             let now = clock::now();
-            if now >= began + LEADER_MAX {
+            if now >= began + LEADER_TIMEOUT {
                 let (voters, silent) = voters(joined, &role);
-                if !silent.is_empty() || now >= began + ELECTIONS_MAX {
-                    let text = without_quorum(voters, &silent);
+                if !silent.is_empty() || now >= began + REPEATED_ELECTIONS_TIMEOUT {
+                    let text = no_quorum_message(voters, &silent);
                     return Err(Refused::because(RefusalCode::NoQuorum, text).into());
                 }
             }
-            tokio::time::sleep(LEADER_PAUSE).await;
+            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 }
 
 /// Runs a change on the current Raft leader, and retries if the leadership moved before anything
 /// was proposed.
-pub async fn with_leader<T, F: Future<Output = Answer<T>>>(attempt: impl Fn() -> F) -> Answer<T> {
+pub async fn with_leader<T, F: Future<Output = RpcResult<T>>>(
+    attempt: impl Fn() -> F,
+) -> RpcResult<T> {
     let mut tries = 1;
     loop {
         match attempt().await {
-            Err(refusal) if tries < LEADS_MAX && is_not_ordered(&refusal) => {
+            Err(refusal) if tries < LEADER_ATTEMPTS_MAX && is_safe_to_retry(&refusal) => {
                 tries += 1;
-                tokio::time::sleep(LEADER_PAUSE).await;
+                tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
             // The client would mistake a transport error for a refusal by this member.
             Err(refusal) if refusal.source().is_some() => {
@@ -83,13 +85,13 @@ pub async fn with_leader<T, F: Future<Output = Answer<T>>>(attempt: impl Fn() ->
 }
 
 /// Whether a member answered that it proposed nothing. After a transport error that is unknown.
-fn is_not_ordered(refusal: &Status) -> bool {
+fn is_safe_to_retry(refusal: &Status) -> bool {
     refusal.code() == Code::Unavailable && refusal.source().is_none()
 }
 
 /// The number of voters, and the names of those that do not answer.
 fn voters(joined: &Joined, role: &RoleView) -> (usize, Vec<MemberName>) {
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let voters = role.voters.iter().filter_map(|id| role.members.get(id));
     let names: Vec<&MemberName> = voters.map(|peer| &peer.name).collect();
     let silent = names.iter().filter(|name| seen.report(name).is_none());
@@ -97,7 +99,7 @@ fn voters(joined: &Joined, role: &RoleView) -> (usize, Vec<MemberName>) {
 }
 
 /// Names the voters that have to come back.
-fn without_quorum(voters: usize, silent: &[MemberName]) -> String {
+fn no_quorum_message(voters: usize, silent: &[MemberName]) -> String {
     let names: Vec<&str> = silent.iter().map(MemberName::as_str).collect();
     if names.is_empty() {
         let text = "the members answer and elect a Raft leader: try again in a moment";

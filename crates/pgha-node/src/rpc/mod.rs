@@ -17,7 +17,7 @@ pub use leader::with_leader;
 pub use refusal::{RefusalCode, Refused};
 
 /// The result of a gRPC call.
-pub type Answer<T> = Result<Response<T>, Status>;
+pub type RpcResult<T> = Result<Response<T>, Status>;
 
 /// The replies of a streaming call.
 pub type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

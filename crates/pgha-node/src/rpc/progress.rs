@@ -9,34 +9,41 @@ use tonic::{Response, Status};
 use super::Refused;
 use crate::rpc::ReplyStream;
 
-pub type Progressing = ReplyStream<v1::Progress>;
-pub type Sender = mpsc::Sender<Result<v1::Progress, Status>>;
+pub type ProgressStream = ReplyStream<v1::Progress>;
+pub type ProgressSender = mpsc::Sender<Result<v1::Progress, Status>>;
 
-pub fn events(receiver: mpsc::Receiver<Result<v1::Progress, Status>>) -> Response<Progressing> {
+pub fn progress_response(
+    receiver: mpsc::Receiver<Result<v1::Progress, Status>>,
+) -> Response<ProgressStream> {
     Response::new(Box::pin(ReceiverStream::new(receiver)))
 }
 
-pub async fn outcome(sender: &Sender, kind: Kind, text: String, entry: Option<v1::HistoryEntry>) {
+pub async fn send_outcome(
+    sender: &ProgressSender,
+    kind: Kind,
+    text: String,
+    entry: Option<v1::HistoryEntry>,
+) {
     let outcome = v1::Outcome {
         kind: kind.into(),
         text,
         entry,
         ..v1::Outcome::default()
     };
-    ended(sender, outcome).await;
+    send_final(sender, outcome).await;
 }
 
-pub async fn refused(sender: &Sender, why: Refused) {
+pub async fn send_refusal(sender: &ProgressSender, why: Refused) {
     let outcome = v1::Outcome {
         kind: Kind::Refused.into(),
         text: why.to_string(),
         reason: why.code.as_str().to_owned(),
         ..v1::Outcome::default()
     };
-    ended(sender, outcome).await;
+    send_final(sender, outcome).await;
 }
 
-async fn ended(sender: &Sender, outcome: v1::Outcome) {
+async fn send_final(sender: &ProgressSender, outcome: v1::Outcome) {
     let last = v1::Progress {
         text: String::new(),
         outcome: Some(outcome),
@@ -44,7 +51,7 @@ async fn ended(sender: &Sender, outcome: v1::Outcome) {
     let _ = sender.send(Ok(last)).await;
 }
 
-pub async fn progress(sender: &Sender, text: String) {
+pub async fn send_progress(sender: &ProgressSender, text: String) {
     let outcome = None;
     let _ = sender.send(Ok(v1::Progress { text, outcome })).await;
 }

@@ -6,7 +6,7 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 /// The metadata key for a refusal's reason code. `pgha-ctl` prints it.
-const WORD: &str = "pgha-reason";
+const REASON_HEADER: &str = "pgha-reason";
 
 /// The reason codes that docs/reference/pgha-ctl.md lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl From<Refused> for Status {
     fn from(refused: Refused) -> Self {
         let mut status = Self::failed_precondition(refused.to_string());
         let word = MetadataValue::from_static(refused.code.as_str());
-        status.metadata_mut().insert(WORD, word);
+        status.metadata_mut().insert(REASON_HEADER, word);
         status
     }
 }

@@ -9,7 +9,7 @@ use crate::rpc::ReplyStream;
 
 pub const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of queued chunks.
-pub const CHUNKS: usize = 16;
+pub const CHUNKS_IN_FLIGHT: usize = 16;
 
 /// The stream sent to the other member.
 pub type RemoteStream = ReplyStream<v1::RemoteBytes>;

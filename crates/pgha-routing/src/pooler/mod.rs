@@ -15,7 +15,7 @@ use pgha_config::{Config, PoolMode, PoolerConfig};
 use pgha_core::alias_address::POOLED;
 use pgha_core::report::{Finding, PoolReport};
 use pgha_node::context::Event;
-use pgha_node::rundir::end_stray;
+use pgha_node::rundir::kill_stray_process;
 use pgha_postgres::Session;
 use pgha_proxy::{PoolerFence, PortKind};
 use pgha_runtime::net::reachable;
@@ -39,7 +39,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 pub async fn stop_orphans(config: &Config) {
     for port in [PortKind::ReadWrite, PortKind::ReadOnly] {
         let directory = directory(config, port);
-        if let Err(error) = end_stray(&directory.join(PID_FILE), &directory.join(INI_FILE)).await {
+        if let Err(error) =
+            kill_stray_process(&directory.join(PID_FILE), &directory.join(INI_FILE)).await
+        {
             tracing::warn!("{error:#}");
         }
     }
@@ -122,7 +124,7 @@ impl Pooler {
                     hint: "mend what it names; pgha starts it again by itself".to_owned(),
                 }));
             }
-            self.send_event(Event::PoolEnded {
+            self.send_event(Event::PoolExited {
                 read_only: self.is_read_only(),
             });
             if began.elapsed() > RETRY_DELAY_MAX {
@@ -204,7 +206,7 @@ impl Pooler {
             true => "read-only pooler",
             false => "pooler",
         };
-        self.routing.node.troubles.note(name, finding);
+        self.routing.node.findings.set(name, finding);
     }
 
     /// PgBouncer keeps running without the configuration that it rejects, so new users or databases

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::Context as _;
-use pgha_node::rundir::end_stray;
+use pgha_node::rundir::kill_stray_process;
 use tokio::process::{Child, Command};
 
 use crate::pgbouncer::PoolerFiles;
@@ -23,7 +23,7 @@ pub(super) struct PoolerProcess {
 impl PoolerProcess {
     pub(super) async fn start(binary: &Path, files: &PoolerFiles) -> anyhow::Result<Self> {
         // A stray PgBouncer would still hold the port.
-        end_stray(&files.pid(), &files.ini()).await?;
+        kill_stray_process(&files.pid(), &files.ini()).await?;
         // PgBouncer itself would keep running if it could not bind the port.
         let port = std::net::TcpListener::bind(files.listen);
         port.with_context(|| {

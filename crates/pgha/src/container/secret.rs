@@ -75,9 +75,9 @@ pub(crate) fn watch(context: &Arc<Context>) {
     let context = Arc::clone(context);
     tokio::spawn(async move {
         loop {
-            context.node.troubles.note(
+            context.node.findings.set(
                 FINDING_NAME,
-                default_secret_finding(&context.node.access.marks()),
+                default_secret_finding(&context.node.access.fingerprints()),
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -12,10 +12,10 @@ use pgha_core::Mono;
 use pgha_data::{Marker, write_atomically};
 use pgha_guard::tree;
 use pgha_node::access::Access;
-use pgha_node::adopt::{self, Existing};
+use pgha_node::adopt::{self, ExistingCluster};
 use pgha_node::context::Context;
 use pgha_node::formation::Formation;
-use pgha_node::postgres::{LocalPostgres, find_programs};
+use pgha_node::postgres::{LocalPostgres, find_binaries};
 use pgha_node::rundir;
 use pgha_raft::{Store, StoreError};
 
@@ -34,7 +34,7 @@ pub(super) struct Claimed {
     pub(super) store: Store,
     /// An earlier store was quarantined, and this one is new.
     was_quarantined: bool,
-    existing: Existing,
+    existing: ExistingCluster,
     pub(super) leftovers: Leftovers,
 }
 
@@ -77,7 +77,7 @@ impl Claimed {
             }
         }
         let (postgres, is_member) = (server.clone(), adopted.is_some());
-        let inspect = move || Existing::look(postgres.as_ref(), is_member);
+        let inspect = move || ExistingCluster::inspect(postgres.as_ref(), is_member);
         let existing = tokio::task::spawn_blocking(inspect).await??;
         rundir::write_pid(config)?;
         Ok(Self {
@@ -109,7 +109,7 @@ impl Claimed {
         let visits = self.bound.track_clients(&config);
         let context = Context::new(config, started, access, formation, server, stats);
         if let Some(visits) = visits {
-            let _ = context.visits.set(visits);
+            let _ = context.client_sessions.set(visits);
         }
         Ok(context)
     }
@@ -120,7 +120,7 @@ fn local_postgres(config: &Config) -> anyhow::Result<Option<Arc<LocalPostgres>>>
     if config.witness {
         return Ok(None);
     }
-    let installation = find_programs(&config.postgres)?;
+    let installation = find_binaries(&config.postgres)?;
     let server = Arc::new(LocalPostgres::new(config, installation));
     rundir::check_data_dir(&server)?;
     adopt::refuse_managers(&server)?;

@@ -32,11 +32,11 @@ pub(super) fn start(
         features.notify_targets.clone(),
         Doctor(Arc::clone(health)),
     )?;
-    local_operations::begin(node);
+    local_operations::publish_stored(node);
     tokio::spawn(facts::watch(Arc::clone(node), pgha_disk::start(node)));
-    tokio::spawn(hba_reload::watch_rules(Arc::clone(node)));
-    tokio::spawn(prewarm::keep(Arc::clone(context)));
-    pgha_health::tasks::start(health, context.visits.get().cloned());
+    tokio::spawn(hba_reload::watch_hba_reload(Arc::clone(node)));
+    tokio::spawn(prewarm::run(Arc::clone(context)));
+    pgha_health::tasks::start(health, context.client_sessions.get().cloned());
     pgha_major_upgrade::start(node);
     pooler::start(&routing, pooler_fence);
     if let Some(backups) = &features.backups {

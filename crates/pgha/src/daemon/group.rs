@@ -10,7 +10,7 @@ use pgha_core::settings::{KEYS, Sizes};
 use pgha_core::{Command, Level, Secret, Settings};
 use pgha_data::config::memory_tuning::Memory;
 use pgha_node::context::Context;
-use pgha_node::formation::Entry;
+use pgha_node::formation::MemberStartup;
 use pgha_node::lease::{
     ElectorateWatch, Grants, HolderHandle, HolderThread, LeaseService, LeaseSlot,
 };
@@ -32,7 +32,7 @@ impl RaftGroup {
     pub(super) async fn start(
         store: &Store,
         service: &RaftService,
-        entry: Entry,
+        entry: MemberStartup,
     ) -> anyhow::Result<Self> {
         let raft = RaftNode::start(store.clone(), entry.in_doubt, service).await?;
         tokio::spawn(log_primary_changes(raft.state()));
@@ -85,7 +85,7 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
     let (mut state, mut role) = (raft.state(), raft.role());
     while !state.borrow_and_update().state.is_created() {
         let is_leader = role.borrow_and_update().is_leader;
-        if let (true, Some(agreed)) = (is_leader, context.formation.agreed()) {
+        if let (true, Some(agreed)) = (is_leader, context.formation.read_record()) {
             let binding = raft.store().binding();
             let Some(binding) = binding else { return };
             let mut settings = context.node.config.initial.clone();
@@ -163,7 +163,7 @@ impl Lease {
         let (me, own) = (binding.raft_id, Arc::clone(&grants));
         store.watch_membership(move |log| {
             let has_others = log.voters.iter().flatten().any(|id| *id != me);
-            own.note_others(has_others);
+            own.set_has_other_voters(has_others);
         });
         let holder = thread.start().context("no thread for the lease")?;
         Ok(Self { grants, holder })

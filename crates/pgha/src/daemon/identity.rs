@@ -75,7 +75,7 @@ pub(super) async fn wait_for_mismatch(
                 return format!("{name} is known to the others with {what}");
             }
             if is_moved {
-                admission::tell(context, &known).await;
+                admission::announce_addresses(context, &known).await;
             }
         }
         if state.changed().await.is_err() {

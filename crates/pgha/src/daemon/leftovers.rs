@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pgha_config::Config;
 use pgha_core::Epoch;
 use pgha_guard::{Retire, TakeOver};
-use pgha_node::postgres::{LocalPostgres, Running};
+use pgha_node::postgres::{AdoptedStandby, LocalPostgres};
 use pgha_node::rundir;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -30,7 +30,7 @@ const RETIRE: Retire = Retire {
 #[derive(Clone)]
 pub(super) struct Leftovers {
     outcome: watch::Receiver<Option<Result<(), String>>>,
-    running: Arc<Mutex<Option<Running>>>,
+    running: Arc<Mutex<Option<AdoptedStandby>>>,
     stop_target: Option<(Arc<Config>, Arc<LocalPostgres>)>,
 }
 
@@ -69,7 +69,7 @@ impl Leftovers {
 
     /// Waits until none of the old processes runs, except for the standby that is returned. Only
     /// then may PostgreSQL be started.
-    pub(super) async fn wait(&self) -> anyhow::Result<Option<Running>> {
+    pub(super) async fn wait(&self) -> anyhow::Result<Option<AdoptedStandby>> {
         let mut view = self.outcome.clone();
         let outcome = view.wait_for(Option::is_some).await?.clone();
         outcome.unwrap_or(Ok(())).map_err(|why| anyhow!(why))?;
@@ -90,13 +90,13 @@ impl Leftovers {
         tokio::task::spawn_blocking(move || stop_processes(&config, &server, false)).await?
     }
 
-    fn take_running(&self) -> Option<Running> {
+    fn take_running(&self) -> Option<AdoptedStandby> {
         let mut running = self.running.lock();
         running.take()
     }
 }
 
-async fn adopt_standby(server: &LocalPostgres, epoch: Epoch) -> Option<Running> {
+async fn adopt_standby(server: &LocalPostgres, epoch: Epoch) -> Option<AdoptedStandby> {
     match server.adopt(epoch).await {
         Ok(running) => running,
         Err(why) => {

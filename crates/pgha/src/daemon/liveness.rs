@@ -67,7 +67,7 @@ pub(super) async fn check_watchdog_device(context: Arc<Context>) {
             hint: "load the module of the device, for example `modprobe softdog`, and let this user write to it"
                 .to_owned(),
         });
-        context.node.troubles.note("watchdog", finding);
+        context.node.findings.set("watchdog", finding);
         tokio::time::sleep(WATCHDOG_POLL_INTERVAL).await;
     }
 }

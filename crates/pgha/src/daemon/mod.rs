@@ -26,11 +26,11 @@ use pgha_guard::clock;
 use pgha_node::access::{self, SecretFile};
 use pgha_node::agent::Agent;
 use pgha_node::context::{Context, Joined};
-use pgha_node::formation::join::note_name;
-use pgha_node::membership::{admission, follow_members};
-use pgha_node::postgres::Running;
+use pgha_node::formation::join::save_name;
+use pgha_node::membership::{admission, reconcile_membership};
+use pgha_node::postgres::AdoptedStandby;
 use pgha_node::rundir;
-use pgha_node::store_rollback::OwnStore;
+use pgha_node::store_rollback::RollbackDetector;
 use pgha_notify::callbacks::Callbacks;
 use pgha_raft::RaftNode;
 use pgha_routing::{pooler, virtual_ip};
@@ -133,7 +133,7 @@ async fn run_member(
     );
     if let Ok(file) = SecretFile::of(config) {
         let context = Arc::clone(context);
-        file.follow(move |secrets| context.node.use_secrets(secrets))?;
+        file.watch(move |secrets| context.node.use_secrets(secrets))?;
     }
     if let Some(why) = config.initial_error.as_ref().filter(|_| is_new) {
         bail!("{why}; no cluster is formed with it");
@@ -148,17 +148,17 @@ async fn run_member(
     let entry =
         retire_store::keep_or_retire(outcome, config.raft_dir(), retire_store::STARTUP_TIMEOUT)
             .await;
-    note_name(&config.data_dir, &config.name);
+    save_name(&config.data_dir, &config.name);
     let group = RaftGroup::start(&claimed.store, &frontend.raft, entry).await?;
     let set_waiting =
         |reason, text: &str| context.node.waiting.send_replace((reason, text.to_owned()));
     set_waiting(Reason::Forming, "the Raft group is starting");
     let (raft, binding) = (&group.raft, &group.binding);
     let (own_raft, own_context) = (|| Arc::clone(raft), || Arc::clone(context));
-    access::follow(&context.node.access, raft, &config.data_dir);
+    access::watch_settings(&context.node.access, raft, &config.data_dir);
     tokio::spawn(group::create_cluster(own_raft(), own_context()));
-    tokio::spawn(follow_members(own_raft(), own_context()));
-    tokio::spawn(admission::watch(own_raft(), own_context()));
+    tokio::spawn(reconcile_membership(own_raft(), own_context()));
+    tokio::spawn(admission::locate_moved_members(own_raft(), own_context()));
     let stall_watch = stall::watch(own_raft(), binding.raft_id, own_context());
     tokio::spawn(stall_watch);
     let lease = Lease::start(context, &claimed.store, &group, &frontend.lease)?;
@@ -173,7 +173,7 @@ async fn run_member(
     let replaced =
         retire_store::retire_when_replaced(own_raft(), own_context(), holder(), entry.is_known);
     tokio::spawn(replaced);
-    let own_store = Arc::new(OwnStore::new(own_raft(), context.node.nonce));
+    let own_store = Arc::new(RollbackDetector::new(own_raft(), context.node.nonce));
     let rolled_back =
         retire_store::retire_when_rolled_back(own_store.proof(), own_context(), holder());
     tokio::spawn(rolled_back);
@@ -186,9 +186,9 @@ async fn run_member(
     let mut agent = build_agent(context, raft, own_store, lease, running, shutdown.clone())?;
     if let Some(backups) = &features.backups {
         let catch_up = pgha_backup::catch_up(&context.node, backups);
-        agent.spares_the_primary(pgha_backup::copies(&context.node, backups), catch_up);
+        agent.set_restore_sources(pgha_backup::copies(&context.node, backups), catch_up);
     }
-    context.node.obeys(agent.events());
+    context.node.set_agent(agent.events());
     let routing = features::start(context, &features, &pooler_fence)?;
     secret::watch(context);
     let callbacks = Callbacks::start(&context.node);
@@ -212,9 +212,9 @@ async fn run_member(
 fn build_agent(
     context: &Arc<Context>,
     raft: &Arc<RaftNode>,
-    own_store: Arc<OwnStore>,
+    own_store: Arc<RollbackDetector>,
     lease: Lease,
-    running: Option<Running>,
+    running: Option<AdoptedStandby>,
     shutdown: watch::Receiver<bool>,
 ) -> anyhow::Result<Agent> {
     let (publish, published) = watch::channel(Arc::default());
@@ -234,8 +234,8 @@ fn build_agent(
         shutdown,
     );
     if let Some(running) = running {
-        agent.go_on_with(running)?;
+        agent.adopt_running_standby(running)?;
     }
-    context.node.join(joined);
+    context.node.set_joined(joined);
     Ok(agent)
 }

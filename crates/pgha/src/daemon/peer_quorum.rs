@@ -61,7 +61,7 @@ pub(super) async fn wait_for_peer_quorum(joined: &Joined, me: &MemberName) -> an
 fn check_peers(joined: &Joined, me: &MemberName) -> PeerQuorum {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();
-    let received = joined.peers.heard();
+    let received = joined.peers.reports();
     let (now, lease) = (clock::now(), view.state.settings.lease().lease());
     let epoch = view.state.primary().filter(|record| record.opened);
     let epoch = epoch.map(|record| record.epoch);

@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use pgha_core::report::MemberState;
 use pgha_core::{Epoch, MemberName};
 use pgha_node::context::{Context, Joined};
-use pgha_node::membership::leave_the_lead;
+use pgha_node::membership::hand_over_leadership;
 use pgha_node::operations::primary_change::PrimaryChange;
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
@@ -57,7 +57,7 @@ async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
     }
     await_replica(joined, was_primary).await?;
     wait_for_peer_quorum(joined, me).await?;
-    leave_the_lead(joined, me).await;
+    hand_over_leadership(joined, me).await;
     ensure!(!is_shutdown_requested(), "it was asked to end");
     ensure!(
         primary_epoch(joined, me).is_none(),
@@ -76,7 +76,7 @@ fn primary_epoch(joined: &Joined, me: &MemberName) -> Option<Epoch> {
 /// Hands over like a manual switchover to a named replica, which waits for that replica even on a
 /// busy machine and promotes no other. A refusal changes nothing, so the next replica is tried.
 async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()> {
-    let received = joined.peers.heard();
+    let received = joined.peers.reports();
     let reports = received.values().map(|received| &received.report);
     let mut replicas: Vec<_> = reports
         .filter(|report| report.state == MemberState::Streaming)

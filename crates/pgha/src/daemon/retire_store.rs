@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use pgha_core::Generation;
 use pgha_node::context::Context;
-use pgha_node::formation::{Entry, Outcome};
+use pgha_node::formation::{MemberStartup, Outcome};
 use pgha_node::lease::HolderHandle;
-use pgha_node::store_rollback::WentBack;
+use pgha_node::store_rollback::StoreRollback;
 use pgha_raft::{RaftNode, Store};
 use pgha_runtime::restart;
 use tokio::sync::watch;
@@ -32,11 +32,15 @@ async fn fence_and_retire(why: Outcome, context: &Context, lease: &HolderHandle)
 
 /// Returns the member's entry if it may keep its store. Otherwise logs why, moves the store aside
 /// and restarts. On failure the process exits, and the next one decides about the same store again.
-pub(super) async fn keep_or_retire(outcome: Outcome, raft_dir: PathBuf, within: Duration) -> Entry {
+pub(super) async fn keep_or_retire(
+    outcome: Outcome,
+    raft_dir: PathBuf,
+    within: Duration,
+) -> MemberStartup {
     let mut ruled_out = None;
     match outcome {
         Outcome::Member(entry) => return entry,
-        Outcome::RuledOut(newer) => {
+        Outcome::Superseded(newer) => {
             tracing::error!(
                 generation = %newer,
                 "the quorum was lost and recovered without this member: it stops, moves its Raft store aside \
@@ -49,9 +53,9 @@ pub(super) async fn keep_or_retire(outcome: Outcome, raft_dir: PathBuf, within: 
             %was,
             "this member was taken out of the cluster: its PostgreSQL stops, its data stays where it is"
         ),
-        Outcome::WentBack(WentBack { told, is }) => tracing::error!(
-            told,
-            is,
+        Outcome::RolledBack(StoreRollback { reported, actual }) => tracing::error!(
+            told = reported,
+            is = actual,
             "the Raft store is older than what this member told others of it: an old copy was put back, or \
              the disk lost what it had acknowledged. It is moved aside, and this member comes back under a \
              new raft id"
@@ -93,12 +97,12 @@ const PARTITION_DELAY: Duration = Duration::from_secs(5);
 /// votes since then, so it rejoins as if it had lost its store (P9). Waits indefinitely for another
 /// member's proof: those that remember a later state may have been unreachable at startup.
 pub(super) async fn retire_when_rolled_back(
-    mut proof: watch::Receiver<Option<WentBack>>,
+    mut proof: watch::Receiver<Option<StoreRollback>>,
     context: Arc<Context>,
     lease: HolderHandle,
 ) {
     if let Ok(Some(proof)) = proof.wait_for(Option::is_some).await.map(|proof| *proof) {
-        fence_and_retire(Outcome::WentBack(proof), &context, &lease).await;
+        fence_and_retire(Outcome::RolledBack(proof), &context, &lease).await;
     }
 }
 
@@ -123,7 +127,7 @@ pub(super) async fn retire_when_replaced(
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        match context.formation.resumed().await {
+        match context.formation.resume().await {
             Outcome::Member(entry) => is_known |= entry.is_known,
             other => break other,
         }
@@ -141,6 +145,6 @@ pub(super) async fn retire_when_superseded(
 ) {
     let mut seen = raft.generation_seen();
     if let Ok(newer) = seen.wait_for(|seen| *seen > mine).await.map(|seen| *seen) {
-        fence_and_retire(Outcome::RuledOut(newer), &context, &lease).await;
+        fence_and_retire(Outcome::Superseded(newer), &context, &lease).await;
     }
 }

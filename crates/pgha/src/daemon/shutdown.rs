@@ -62,7 +62,7 @@ pub(super) async fn forward_repeated_requests(
     events: mpsc::UnboundedSender<Event>,
 ) {
     while repeats.changed().await.is_ok() {
-        let _ = events.send(Event::Hurry);
+        let _ = events.send(Event::ForceShutdown);
     }
 }
 

@@ -33,7 +33,9 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
             None => "does not run yet",
         };
         tracing::error!("the agent {what}: the Raft lead is handed over");
-        let last_seen = runs.map(|joined| joined.peers.heard()).unwrap_or_default();
+        let last_seen = runs
+            .map(|joined| joined.peers.reports())
+            .unwrap_or_default();
         let last_seen = last_seen
             .into_iter()
             .map(|(name, last_seen)| (name, last_seen.at));

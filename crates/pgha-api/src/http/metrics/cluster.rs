@@ -6,21 +6,21 @@ use pgha_core::drill::DrillReport;
 use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_node::context::Joined;
-use pgha_node::lag::{end_of_primary, lag_of};
+use pgha_node::lag::{lag_of, primary_wal_end};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{Sample, gauge, labelled};
 
 pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
     let view = joined.raft.state().borrow().clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let members = view.state.data_members();
     let members: Vec<_> = members
         .map(|(name, _)| (name.as_str(), seen.report(name)))
         .collect();
     let mut families = replication(&view.state, &members);
     families.extend(last_change(&view.state.journal));
-    families.extend(last_rehearsal(joined.rehearsal().as_ref()));
+    families.extend(last_rehearsal(joined.last_drill().as_ref()));
     families.push(gauge(
         "pgha_commits_wait_for",
         "How many replicas have to confirm a commit.",
@@ -43,7 +43,7 @@ pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
 type Members<'a> = [(&'a str, Option<&'a MemberReport>)];
 
 fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily> {
-    let end = end_of_primary(state, members.iter().filter_map(|(_, report)| *report));
+    let end = primary_wal_end(state, members.iter().filter_map(|(_, report)| *report));
     let primary = state.primary().map(|record| record.node.as_str());
     let replicas = members.iter().filter(|(name, report)| {
         report.map_or(Some(*name) != primary, |report| {

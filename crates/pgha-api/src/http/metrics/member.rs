@@ -2,7 +2,7 @@
 
 use pgha_core::report::{Disk, PoolReport, Role};
 use pgha_node::context::Context;
-use pgha_node::postgres::room;
+use pgha_node::postgres::free_space;
 use pgha_proxy::Stats;
 use prometheus::proto::{MetricFamily, MetricType};
 
@@ -106,7 +106,10 @@ const CLIENTS_MAX: usize = 10;
 
 /// The clients with the most sessions on this member's PostgreSQL.
 pub(super) fn of_the_clients(http: &HttpState) -> MetricFamily {
-    let busiest = http.visits.get().map(|visits| visits.busiest(CLIENTS_MAX));
+    let busiest = http
+        .client_sessions
+        .get()
+        .map(|visits| visits.busiest(CLIENTS_MAX));
     let busiest = busiest.unwrap_or_default().into_iter();
     let samples = busiest.map(|(client, count)| (vec![client.to_string()], count as f64));
     labelled(
@@ -246,7 +249,7 @@ pub(super) fn of_the_backups(http: &Context) -> Vec<MetricFamily> {
     add(
         "pgha_backup_free_bytes",
         "Room in the repository, where it is a directory.",
-        directory.and_then(|directory| room(directory.as_ref())),
+        directory.and_then(|directory| free_space(directory.as_ref())),
     );
     if let Some(kept) = &report.kept {
         let (first, last) = (kept.started, kept.ended);

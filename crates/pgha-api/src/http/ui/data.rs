@@ -105,7 +105,7 @@ impl Data {
             settings: page.settings().await,
             backups: Backups::of(&page.context),
             rehearsal: page.context.node.joined().and_then(|joined| {
-                let last = joined.rehearsal()?;
+                let last = joined.last_drill()?;
                 Some((last.at, last.summary()))
             }),
             status,
@@ -130,7 +130,10 @@ impl Backups {
     /// None where no member has a repository.
     fn of(context: &Context) -> Option<Self> {
         let joined = context.node.joined()?;
-        let (seen, view) = (joined.latest(), joined.raft.state().borrow().clone());
+        let (seen, view) = (
+            joined.latest_reports(),
+            joined.raft.state().borrow().clone(),
+        );
         let members = view.state.members.keys();
         let reports = members.filter_map(|name| seen.report(name)?.backup.as_ref());
         Self::told(&reports.collect::<Vec<_>>())

@@ -11,8 +11,8 @@ use pgha_health::doctor;
 use pgha_node::context::Context;
 use pgha_node::operations::explain;
 use pgha_node::operations::primary_change::PrimaryChange;
-use pgha_node::rpc::progress::Progressing;
-use pgha_node::rpc::{Answer, with_leader};
+use pgha_node::rpc::progress::ProgressStream;
+use pgha_node::rpc::{RpcResult, with_leader};
 use pgha_node::{access, status};
 use pgha_proto::v1;
 use pgha_proto::v1::admin_server::Admin;
@@ -33,7 +33,10 @@ pub struct AdminService {
 
 impl AdminService {
     /// Changes the settings on the Raft leader, forwarding the request if necessary.
-    async fn change_settings(&self, request: v1::SetSettingsRequest) -> Answer<v1::SettingsReply> {
+    async fn change_settings(
+        &self,
+        request: v1::SetSettingsRequest,
+    ) -> RpcResult<v1::SettingsReply> {
         let joined = self.context.node.require_joined()?;
         if let Some(leader) = self.context.node.leader().await? {
             let reply = leader.forward::<v1::SettingsReply>(request).await?;
@@ -70,14 +73,14 @@ impl AdminService {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
-    type SwitchoverStream = Progressing;
-    type FailoverStream = Progressing;
+    type SwitchoverStream = ProgressStream;
+    type FailoverStream = ProgressStream;
 
-    async fn status(&self, _request: Request<v1::StatusRequest>) -> Answer<v1::StatusReply> {
+    async fn status(&self, _request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusReply> {
         Ok(Response::new(status::status(&self.context)))
     }
 
-    async fn history(&self, _request: Request<v1::HistoryRequest>) -> Answer<v1::HistoryReply> {
+    async fn history(&self, _request: Request<v1::HistoryRequest>) -> RpcResult<v1::HistoryReply> {
         let view = self
             .context
             .node
@@ -91,9 +94,12 @@ impl Admin for AdminService {
         }))
     }
 
-    async fn explain(&self, request: Request<v1::ExplainRequest>) -> Answer<v1::ExplainReply> {
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::ExplainReply> {
         let joined = self.context.node.require_joined()?;
-        let (view, seen) = (joined.raft.state().borrow().clone(), joined.latest());
+        let (view, seen) = (
+            joined.raft.state().borrow().clone(),
+            joined.latest_reports(),
+        );
         let wanted = request.into_inner().epoch.map(Epoch);
         let mut journal = view.state.journal.iter().rev();
         let entry = journal.find(|entry| wanted.is_none_or(|epoch| entry.epoch == epoch));
@@ -110,11 +116,14 @@ impl Admin for AdminService {
         }))
     }
 
-    async fn doctor(&self, _request: Request<v1::DoctorRequest>) -> Answer<v1::DoctorReply> {
+    async fn doctor(&self, _request: Request<v1::DoctorRequest>) -> RpcResult<v1::DoctorReply> {
         Ok(Response::new(doctor::doctor(&self.features.health).await))
     }
 
-    async fn settings(&self, request: Request<v1::SettingsRequest>) -> Answer<v1::SettingsReply> {
+    async fn settings(
+        &self,
+        request: Request<v1::SettingsRequest>,
+    ) -> RpcResult<v1::SettingsReply> {
         let joined = self.context.node.require_joined()?;
         let mut reply = settings::settings(joined);
         if request.into_inner().sizes {
@@ -126,18 +135,18 @@ impl Admin for AdminService {
     async fn set_settings(
         &self,
         request: Request<v1::SetSettingsRequest>,
-    ) -> Answer<v1::SettingsReply> {
+    ) -> RpcResult<v1::SettingsReply> {
         let (sender, mut request) = self.context.node.accept(request)?;
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         with_leader(|| self.change_settings(request.clone())).await
     }
 
     async fn try_settings(
         &self,
         request: Request<v1::SetSettingsRequest>,
-    ) -> Answer<v1::TrySettingsReply> {
+    ) -> RpcResult<v1::TrySettingsReply> {
         let (sender, mut request) = self.context.node.accept(request)?;
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         if let Some(leader) = self.context.node.leader().await? {
             return leader.forward(request).await;
         }
@@ -154,26 +163,29 @@ impl Admin for AdminService {
         Ok(Response::new(v1::TrySettingsReply { restarts }))
     }
 
-    async fn switchover(&self, request: Request<v1::SwitchoverRequest>) -> Answer<Progressing> {
+    async fn switchover(
+        &self,
+        request: Request<v1::SwitchoverRequest>,
+    ) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         PrimaryChange::Switchover(request)
             .request(&self.context.node)
             .await
     }
 
-    async fn failover(&self, request: Request<v1::FailoverRequest>) -> Answer<Progressing> {
+    async fn failover(&self, request: Request<v1::FailoverRequest>) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
         if request.allow_data_loss {
-            sender.must_be(Role::Admin)?;
+            sender.require_role(Role::Admin)?;
         }
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         PrimaryChange::Failover(request)
             .request(&self.context.node)
             .await
     }
 
-    async fn quorum(&self, _request: Request<v1::QuorumRequest>) -> Answer<v1::QuorumReply> {
+    async fn quorum(&self, _request: Request<v1::QuorumRequest>) -> RpcResult<v1::QuorumReply> {
         Ok(Response::new(
             quorum::view(&self.context, self.context.node.require_joined()?).await,
         ))
@@ -182,7 +194,7 @@ impl Admin for AdminService {
     async fn recover_quorum(
         &self,
         request: Request<v1::RecoverQuorumRequest>,
-    ) -> Answer<v1::RecoverQuorumReply> {
+    ) -> RpcResult<v1::RecoverQuorumReply> {
         let reply = quorum::recover(
             &self.context,
             self.context.node.require_joined()?,

@@ -13,8 +13,8 @@ use pgha_core::{ClusterState, Command, Level, MemberName, Refusal, Settings};
 use pgha_guard::clock;
 use pgha_health::HealthMonitor;
 use pgha_health::doctor::examine;
-use pgha_node::context::{Joined, PROPOSE_MAX};
-use pgha_node::operations::ordered;
+use pgha_node::context::{Joined, PROPOSE_TIMEOUT};
+use pgha_node::operations::new_operation;
 use pgha_node::peers::LatestReports;
 use pgha_proto::v1;
 use pgha_raft::{COMMAND_BYTES_MAX, ProposeError, RaftNode};
@@ -32,7 +32,7 @@ pub(super) async fn current(
     let mut view = joined.raft.state().borrow().clone();
     if expected.is_some_and(|expected| expected > view.state.settings.version) {
         // Another member has shown a version that this one has not applied yet.
-        let newest = joined.raft.confirm_quorum(PROPOSE_MAX).await;
+        let newest = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
         view = newest.map_err(|error| Status::unavailable(error.to_string()))?;
     }
     check_version(&view.state.settings, expected)?;
@@ -60,7 +60,7 @@ pub(super) fn command(
     let command = state.settings.change_to(changed, state.level);
     let command = match command.map_err(refused)? {
         Command::ChangeSettings(change) if state.level >= Level::SECOND => {
-            Command::Operation(ordered(by, Change::Settings(Box::new(change))))
+            Command::Operation(new_operation(by, Change::Settings(Box::new(change))))
         }
         older => older,
     };
@@ -134,7 +134,7 @@ pub(super) async fn wait_until_shown(joined: &Joined, restarts: &Restarts) {
         })
     };
     let end = clock::now() + SHOWN_MAX;
-    while clock::now() < end && !is_shown(&joined.latest()) {
+    while clock::now() < end && !is_shown(&joined.latest_reports()) {
         tokio::time::sleep(SHOWN_PAUSE).await;
     }
 }
@@ -179,7 +179,7 @@ pub(super) async fn propose(
 }
 
 async fn proposed(raft: &RaftNode, command: Command) -> Result<bool, Status> {
-    match raft.propose(command, PROPOSE_MAX).await {
+    match raft.propose(command, PROPOSE_TIMEOUT).await {
         Ok(Ok(())) => Ok(true),
         Err(ProposeError::NotLeader { .. }) => Ok(false),
         Ok(Err(refusal)) => Err(refused(refusal)),
@@ -215,7 +215,7 @@ pub(super) fn settings(joined: &Joined) -> v1::SettingsReply {
 
 /// The parameters that reachable members set in their own configuration.
 fn own_parameters(joined: &Joined, state: &ClusterState) -> Vec<v1::OwnParameters> {
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let reports = state.members.keys().filter_map(|name| seen.report(name));
     let reports = reports.filter(|report| !report.own_parameters.is_empty());
     let own = reports.map(|report| v1::OwnParameters {
@@ -228,7 +228,7 @@ fn own_parameters(joined: &Joined, state: &ClusterState) -> Vec<v1::OwnParameter
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::single_member::Lone;
+    use crate::single_member::SingleMember;
 
     fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
@@ -253,7 +253,7 @@ mod tests {
     #[tokio::test]
     async fn without_a_wait_the_answer_comes_before_the_outcome() {
         let dir = tempfile::tempdir().expect("a directory");
-        let raft = Lone::bound(&dir).await.raft;
+        let raft = SingleMember::bound(&dir).await.raft;
         let command = || Command::SetSettings {
             expected_version: 0,
             set: map(&[("lease_ms", "2000")]),

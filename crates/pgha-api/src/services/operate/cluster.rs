@@ -7,9 +7,9 @@ use pgha_core::operation::{Change, Scheduled};
 use pgha_core::settings::SyncMode;
 use pgha_core::{ClusterState, Command, Member, MemberName, RaftId, Refusal};
 use pgha_major_upgrade::operation;
-use pgha_node::context::{Joined, PROPOSE_MAX};
-use pgha_node::membership::leave_the_lead;
-use pgha_node::operations::{describe, ordered};
+use pgha_node::context::{Joined, PROPOSE_TIMEOUT};
+use pgha_node::membership::hand_over_leadership;
+use pgha_node::operations::{describe, new_operation};
 use pgha_node::rpc::{RefusalCode, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change as Wanted;
@@ -23,7 +23,7 @@ pub(super) async fn carry_out(
     joined: &Joined,
     request: v1::OrderRequest,
 ) -> Result<String, Status> {
-    let view = joined.raft.confirm_quorum(PROPOSE_MAX).await;
+    let view = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
     let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
     let wanted = request.change;
     let wanted = wanted.ok_or_else(|| Status::invalid_argument("no change was given"))?;
@@ -49,14 +49,14 @@ pub(super) async fn carry_out(
     let removed = removed_by(&change);
     if let Some((name, _)) = removed.filter(|(name, _)| *name == joined.peers.me()) {
         // The leader cannot remove its own vote. The next Raft leader runs the operation.
-        leave_the_lead(joined, name).await;
+        hand_over_leadership(joined, name).await;
         return Err(Status::unavailable(format!(
             "{name} is the Raft leader, and no other member could take that over: try again in a moment"
         )));
     }
     let removed = removed.map(|(name, id)| (name.clone(), id));
-    let order = Command::Operation(ordered(&request.by, change));
-    match joined.raft.propose(order, PROPOSE_MAX).await {
+    let order = Command::Operation(new_operation(&request.by, change));
+    match joined.raft.propose(order, PROPOSE_TIMEOUT).await {
         Ok(Ok(())) | Ok(Err(Refusal::Unchanged)) => {
             if let Some((name, id)) = removed {
                 await_vote(joined, &name, id).await?;
@@ -87,7 +87,7 @@ fn keeps_standbys(state: &ClusterState, change: &Change) -> Result<(), String> {
         return Ok(());
     }
     let mut after = state.clone();
-    let _refused = after.apply(0, &Command::Operation(ordered("", change.clone())));
+    let _refused = after.apply(0, &Command::Operation(new_operation("", change.clone())));
     match after.standby_shortage() {
         Some(lacks) => Err(format!(
             "{lacks}: no commit would end any more; add a data member first, or lower sync.count"
@@ -130,14 +130,16 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
         Wanted::Pause(pause) => {
             let ended = pause.until.filter(|until| *until <= seconds_now());
             match ended {
-                Some(until) => Err(format!("{} is in the past", describe::time(until)).into()),
+                Some(until) => {
+                    Err(format!("{} is in the past", describe::format_time(until)).into())
+                }
                 None => Ok(Change::Pause { until: pause.until }),
             }
         }
         Wanted::Resume(_) => Ok(Change::Resume),
         Wanted::Schedule(plan) => {
             if plan.at <= seconds_now() {
-                return Err(format!("{} is in the past", describe::time(plan.at)).into());
+                return Err(format!("{} is in the past", describe::format_time(plan.at)).into());
             }
             let to = plan.to.map(|name| data_member(state, name)).transpose()?;
             Ok(Change::Schedule(Scheduled { at: plan.at, to }))
@@ -282,7 +284,7 @@ fn remove(joined: &Joined, state: &ClusterState, name: &MemberName) -> Result<Ch
         _ => return Err("there is no primary now, and the member's data may be the best that there is: wait for one".into()),
     }
     let role = joined.raft.role().borrow().clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let left = role.voters.iter().filter(|id| **id != member.raft_id);
     let left: BTreeSet<RaftId> = left.copied().collect();
     let answers = |id: &&RaftId| {

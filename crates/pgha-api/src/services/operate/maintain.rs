@@ -10,10 +10,12 @@ use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_health::state::Verifying;
 use pgha_health::{HealthMonitor, checks, tasks};
 use pgha_node::context::{Context, Event, Joined, Published, wall_clock};
-use pgha_node::operations::{local_operations, signed, within_ms};
+use pgha_node::operations::{local_operations, sanitize_requester, timeout_or_default_ms};
 use pgha_node::postgres::LocalPostgres;
-use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
-use pgha_node::rpc::{Answer, RefusalCode, Refused};
+use pgha_node::rpc::progress::{
+    ProgressSender, ProgressStream, progress_response, send_outcome, send_progress,
+};
+use pgha_node::rpc::{RefusalCode, Refused, RpcResult};
 use pgha_postgres::{Session, SessionError};
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
@@ -49,7 +51,7 @@ pub(super) async fn own(
     monitor: &Arc<HealthMonitor>,
     joined: &Joined,
     request: &v1::MaintainRequest,
-) -> Answer<Progressing> {
+) -> RpcResult<ProgressStream> {
     let refused = |text: String| Err(Refused::from(text).into());
     let is_primary = |text: String| Err(Refused::because(RefusalCode::IsPrimary, text).into());
     let name = &context.node.config.name;
@@ -65,7 +67,7 @@ pub(super) async fn own(
         return refused(stopped_text(name));
     }
     let view = joined.raft.state().borrow().clone();
-    let within_ms = within_ms(request.timeout_ms);
+    let within_ms = timeout_or_default_ms(request.timeout_ms);
     let within = Duration::from_millis(within_ms);
     let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
     let here = Here {
@@ -123,8 +125,8 @@ pub(super) async fn own(
     }
     if request.dry_run {
         let text = format!("nothing speaks against it on {name}");
-        outcome(&sender, Kind::Done, text, None).await;
-        return Ok(events(receiver));
+        send_outcome(&sender, Kind::Done, text, None).await;
+        return Ok(progress_response(receiver));
     }
     if context.node.agent().is_none() {
         return Err(Status::unavailable("the agent is starting"));
@@ -132,12 +134,12 @@ pub(super) async fn own(
     let order = LocalOperation {
         index: view.applied_index(),
         at: wall_clock(),
-        by: signed(&request.by),
+        by: sanitize_requester(&request.by),
         kind: word(request.what()),
         text: format!("PostgreSQL of {name} {does}"),
     };
     tracing::info!(by = order.by, "an operator ordered: {}", order.text);
-    local_operations::note_order(&context.node, order).await;
+    local_operations::record_operation(&context.node, order).await;
     tokio::spawn(async move {
         let ended = timeout(within, work).await;
         let (kind, text) = ended.unwrap_or_else(|_| {
@@ -145,9 +147,9 @@ pub(super) async fn own(
                 format!("no outcome within {within_ms} ms; it goes on: see `pgha-ctl status`");
             (Kind::TimedOut, text)
         });
-        outcome(&sender, kind, text, None).await;
+        send_outcome(&sender, kind, text, None).await;
     });
-    Ok(events(receiver))
+    Ok(progress_response(receiver))
 }
 
 /// The operation's machine-readable kind in `pgha-ctl events`.
@@ -182,7 +184,7 @@ struct Here {
     monitor: Arc<HealthMonitor>,
     server: Arc<LocalPostgres>,
     published: watch::Receiver<Arc<Published>>,
-    sender: Sender,
+    sender: ProgressSender,
 }
 
 impl Here {
@@ -192,7 +194,7 @@ impl Here {
 
     /// Sends an operation to the agent. Returns how many it had received before.
     fn order(&self, event: Event) -> u64 {
-        let before = self.published.borrow().orders;
+        let before = self.published.borrow().operations_accepted;
         if let Some(agent) = self.context.node.agent() {
             let _ = agent.send(event);
         }
@@ -204,7 +206,7 @@ impl Here {
         let before = self.order(Event::Reload);
         let is_read = |now: &Arc<Published>| {
             let is_busy = now.report.as_ref().is_some_and(|report| report.is_busy);
-            now.orders > before && !is_busy
+            now.operations_accepted > before && !is_busy
         };
         let read = timeout(RELOAD_MAX, self.published.wait_for(is_read)).await;
         let state_now = read.ok().and_then(|now| Some(now.ok()?.why.state));
@@ -239,7 +241,7 @@ impl Here {
     async fn checkpoint(self, within: Duration) -> Ended {
         let postgres = format!("PostgreSQL of {}", self.name());
         // Acknowledge the request, so that a caller that does not wait can disconnect.
-        progress(
+        send_progress(
             &self.sender,
             format!("{postgres} writes everything to disk"),
         )
@@ -256,12 +258,14 @@ impl Here {
     async fn verify(self) -> Ended {
         let name = self.name();
         // Acknowledge the request, so that a caller that does not wait can disconnect.
-        progress(&self.sender, format!("{name} reads its pages")).await;
+        send_progress(&self.sender, format!("{name} reads its pages")).await;
         let (listener, mut heard) = mpsc::channel(PROGRESS_MAX);
         self.monitor.verify(listener).await;
         while let Some(news) = heard.recv().await {
             match news {
-                Verifying::Progress(text) => progress(&self.sender, format!("{name} {text}")).await,
+                Verifying::Progress(text) => {
+                    send_progress(&self.sender, format!("{name} {text}")).await
+                }
                 Verifying::Clean(text) => return done(format!("{name} {text}")),
                 Verifying::Failed(text) => return (Kind::Failed, format!("{name} {text}")),
             }
@@ -284,11 +288,13 @@ impl Here {
                 Role::Replica => now.why.state == MemberState::Streaming,
                 Role::None | Role::Witness => false,
             };
-            if now.orders > before && now.why.reason == Some(Reason::StoppedByOperator) {
+            if now.operations_accepted > before && now.why.reason == Some(Reason::StoppedByOperator)
+            {
                 return (Kind::Failed, stopped_text(&name));
             }
             stopped |= !serves;
-            let is_over = now.orders > before && now.maintenance.is_none() && serves && stopped;
+            let is_over =
+                now.operations_accepted > before && now.maintenance.is_none() && serves && stopped;
             if let Some(why) = now.gave_up.as_ref().filter(|_| is_over) {
                 let text = format!(
                     "{name} could not be copied, and goes on with the data that it had: {why}"
@@ -302,7 +308,7 @@ impl Here {
             let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
             let text = format!("{name} is {}{detail}", now.why.state);
             if text != told && stopped {
-                progress(&self.sender, text.clone()).await;
+                send_progress(&self.sender, text.clone()).await;
                 told = text;
             }
             if self.published.changed().await.is_err() {

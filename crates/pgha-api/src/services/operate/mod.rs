@@ -13,10 +13,10 @@ use std::sync::Arc;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::access;
-use pgha_node::context::{Context, Joined, Node, PROPOSE_MAX};
+use pgha_node::context::{Context, Joined, Node, PROPOSE_TIMEOUT};
 use pgha_node::operations::describe;
-use pgha_node::rpc::progress::Progressing;
-use pgha_node::rpc::{Answer, RefusalCode, Refused, with_leader};
+use pgha_node::rpc::progress::ProgressStream;
+use pgha_node::rpc::{RefusalCode, Refused, RpcResult, with_leader};
 use pgha_node::status::status;
 use pgha_proto::v1;
 use pgha_proto::v1::operate_server::Operate;
@@ -36,7 +36,7 @@ pub struct OperateService {
 
 impl OperateService {
     /// Sends the test notification from the current Raft leader, like all other notifications.
-    async fn notify_by_leader(&self) -> Answer<v1::TestNotifyReply> {
+    async fn notify_by_leader(&self) -> RpcResult<v1::TestNotifyReply> {
         if let Some(leader) = self.context.node.leader().await? {
             return leader.forward(v1::TestNotifyRequest::default()).await;
         }
@@ -59,7 +59,7 @@ impl OperateService {
 pub(crate) async fn order_by_leader(
     node: &Node,
     request: v1::OrderRequest,
-) -> Answer<v1::OrderReply> {
+) -> RpcResult<v1::OrderReply> {
     if let Some(leader) = node.leader().await? {
         return leader.forward(request).await;
     }
@@ -115,21 +115,21 @@ fn own_orders(report: MemberReport) -> impl Iterator<Item = v1::Event> {
 
 #[tonic::async_trait]
 impl Operate for OperateService {
-    type MaintainStream = Progressing;
-    type RotateSecretStream = Progressing;
+    type MaintainStream = ProgressStream;
+    type RotateSecretStream = ProgressStream;
 
-    async fn order(&self, request: Request<v1::OrderRequest>) -> Answer<v1::OrderReply> {
+    async fn order(&self, request: Request<v1::OrderRequest>) -> RpcResult<v1::OrderReply> {
         let (sender, mut request) = self.context.node.accept(request)?;
         if let Some(change) = &request.change {
-            sender.must_be(access::needed_for(change))?;
+            sender.require_role(access::required_role(change))?;
         }
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         with_leader(|| order_by_leader(&self.context.node, request.clone())).await
     }
 
-    async fn maintain(&self, request: Request<v1::MaintainRequest>) -> Answer<Progressing> {
+    async fn maintain(&self, request: Request<v1::MaintainRequest>) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         let joined = self.context.node.require_joined()?;
         let name = MemberName(request.name.clone());
         if name == self.context.node.config.name {
@@ -142,27 +142,27 @@ impl Operate for OperateService {
     async fn rotate_secret(
         &self,
         request: Request<v1::RotateSecretRequest>,
-    ) -> Answer<Progressing> {
+    ) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
         check_level(self.context.node.require_joined()?)?;
-        request.by = sender.signature(&request.by);
+        request.by = sender.audit_name(&request.by);
         rotate::rotate(self, request).await
     }
 
     async fn test_notify(
         &self,
         request: Request<v1::TestNotifyRequest>,
-    ) -> Answer<v1::TestNotifyReply> {
+    ) -> RpcResult<v1::TestNotifyReply> {
         self.context.node.accept(request)?;
         with_leader(|| self.notify_by_leader()).await
     }
 
-    async fn settled(&self, request: Request<v1::SettledRequest>) -> Answer<v1::SettledReply> {
+    async fn settled(&self, request: Request<v1::SettledRequest>) -> RpcResult<v1::SettledReply> {
         let (_, request) = self.context.node.accept(request)?;
         settled(self, request).await
     }
 
-    async fn events(&self, _request: Request<v1::EventsRequest>) -> Answer<v1::EventsReply> {
+    async fn events(&self, _request: Request<v1::EventsRequest>) -> RpcResult<v1::EventsReply> {
         let joined = self.context.node.require_joined()?;
         let view = joined.raft.state().borrow().clone();
         let events = view.state.events.iter().map(|event| v1::Event {
@@ -175,7 +175,11 @@ impl Operate for OperateService {
             member: describe::member(&event.operation.change).map(ToString::to_string),
         });
         // Include members that are unreachable now.
-        let heard = joined.peers.heard().into_values().map(|heard| heard.report);
+        let heard = joined
+            .peers
+            .reports()
+            .into_values()
+            .map(|heard| heard.report);
         let reports = heard.chain(joined.published.borrow().report.clone());
         let mut events: Vec<_> = events.chain(reports.flat_map(own_orders)).collect();
         // A local operation has the index of the preceding Raft entry.
@@ -188,7 +192,7 @@ impl Operate for OperateService {
 async fn settled(
     service: &OperateService,
     request: v1::SettledRequest,
-) -> Answer<v1::SettledReply> {
+) -> RpcResult<v1::SettledReply> {
     let node = &service.context.node;
     let awaits = match node.leader().await {
         Ok(Some(_)) if request.passed_on_by.is_some() => {
@@ -197,7 +201,7 @@ async fn settled(
         Ok(Some(leader)) => return leader.forward(request).await,
         Ok(None) => {
             let joined = node.require_joined()?;
-            let view = joined.raft.confirm_quorum(PROPOSE_MAX).await;
+            let view = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
             let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
             awaited(joined, &view)
         }
@@ -219,7 +223,7 @@ fn awaited(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
     let leaving = leaving.filter(|removed| voters.contains(&removed.raft_id));
     let leaving = leaving.map(|removed| of_cluster(format!("{} has a vote still", removed.name)));
     let ordered = state.events.last().map_or(0, |event| event.index);
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let reports = state.members.keys().filter_map(|name| seen.report(name));
     let members = reports.filter_map(|report| {
         let text = match report.applied_index < ordered {

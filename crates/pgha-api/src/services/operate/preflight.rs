@@ -7,7 +7,7 @@ use pgha_core::report::Finding;
 use pgha_data::config::{CheckError, Trial, UserParameters};
 use pgha_data::{check_replaceable, staging_dir};
 use pgha_node::context::Context;
-use pgha_node::postgres::{LocalPostgres, reaches, room};
+use pgha_node::postgres::{LocalPostgres, check_clone_source, free_space};
 use pgha_postgres::Session;
 use pgha_proto::v1::maintain_request::What;
 
@@ -69,7 +69,11 @@ async fn cannot_copy(server: &LocalPostgres, state: &ClusterState) -> Option<Str
         let session = Session::connect(&server.session_options(), ASK_MAX).await;
         session.ok()?.data_bytes(ASK_MAX).await.ok()
     };
-    if let Some((has, left)) = has.await.zip(room(around)).filter(|(has, left)| has > left) {
+    if let Some((has, left)) = has
+        .await
+        .zip(free_space(around))
+        .filter(|(has, left)| has > left)
+    {
         return Some(format!(
             "{name} keeps its data until the copy is complete, and there is no room for both: {} MiB are free in {}, the data has {}",
             left >> 20,
@@ -78,7 +82,7 @@ async fn cannot_copy(server: &LocalPostgres, state: &ClusterState) -> Option<Str
         ));
     }
     let primary = &state.primary()?.node;
-    let reached = reaches(server, state, primary).await;
+    let reached = check_clone_source(server, state, primary).await;
     let why = reached.err()?;
     Some(format!("{name} cannot copy from {primary}: {why}"))
 }
@@ -95,5 +99,5 @@ pub fn tell_what_cannot_be_copied(context: &Context) {
         ),
         hint: "make that link, and restart the sidecar".to_owned(),
     });
-    context.node.troubles.note(COPY, trouble);
+    context.node.findings.set(COPY, trouble);
 }

@@ -9,8 +9,10 @@ use std::time::Duration;
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::access::SecretFile;
 use pgha_node::context::Joined;
-use pgha_node::rpc::progress::{Progressing, Sender, events, outcome, progress};
-use pgha_node::rpc::{Answer, with_leader};
+use pgha_node::rpc::progress::{
+    ProgressSender, ProgressStream, progress_response, send_outcome, send_progress,
+};
+use pgha_node::rpc::{RpcResult, with_leader};
 use pgha_proto::v1;
 use pgha_proto::v1::member_client::MemberClient;
 use pgha_proto::v1::order_request::Change;
@@ -32,13 +34,13 @@ const READ_WITHIN: Duration = Duration::from_millis(500);
 pub(super) async fn rotate(
     service: &OperateService,
     request: v1::RotateSecretRequest,
-) -> Answer<Progressing> {
+) -> RpcResult<ProgressStream> {
     let refused = Status::failed_precondition;
     let context = &service.context;
     let node = &service.context.node;
     let joined = node.require_joined()?;
     let state = joined.raft.state().borrow().state.clone();
-    if context.node.access.marks().is_empty() {
+    if context.node.access.fingerprints().is_empty() {
         let why = "this member has no secret: see `pgha secret new`";
         return Err(refused(why.to_owned()));
     }
@@ -72,8 +74,8 @@ pub(super) async fn rotate(
         let names = found.members.iter().map(|(name, _)| name.as_str());
         let names = names.collect::<Vec<_>>().join(", ");
         let text = format!("{names} would get a new secret, in three steps");
-        outcome(&sender, Kind::Done, text, None).await;
-        return Ok(events(receiver));
+        send_outcome(&sender, Kind::Done, text, None).await;
+        return Ok(progress_response(receiver));
     }
     if state.next_secret.as_ref() != Some(&new.mark()) {
         let order = v1::OrderRequest {
@@ -98,12 +100,12 @@ pub(super) async fn rotate(
             Ok(text) => (Kind::Done, text),
             Err(text) => (Kind::Failed, text),
         };
-        outcome(&sender, kind, text, None).await;
+        send_outcome(&sender, kind, text, None).await;
         // The connection that carries the progress may have been authenticated with the old secret.
         tokio::time::sleep(READ_WITHIN).await;
         rotation.use_file();
     });
-    Ok(events(receiver))
+    Ok(progress_response(receiver))
 }
 
 /// Forwards the request to a member that has the new secret, to resume the rotation.
@@ -112,7 +114,7 @@ async fn pass_on(
     found: &Survey,
     mark: &String,
     request: v1::RotateSecretRequest,
-) -> Answer<Progressing> {
+) -> RpcResult<ProgressStream> {
     let has_it = found.members.iter().find(|(_, marks)| marks.contains(mark));
     let has_it = has_it.ok_or_else(|| Status::not_found("no member has the new secret"))?;
     joined.relay(&has_it.0, request).await
@@ -133,7 +135,7 @@ impl Rotation {
         used.unwrap_or_else(|why| tracing::warn!("the secret before stays in use: {why}"));
     }
 
-    async fn run(&self, sender: &Sender) -> Result<String, String> {
+    async fn run(&self, sender: &ProgressSender) -> Result<String, String> {
         let node = &self.service.context.node;
         let joined = node.require_joined();
         let joined = joined.map_err(|refusal| refusal.message().to_owned())?;
@@ -160,7 +162,7 @@ impl Rotation {
                     let given = self.give(joined, &state, &name, &secrets).await;
                     given.map_err(|why| self.by_hand(step, &name, &why))?;
                 }
-                progress(sender, format!("{name} {}", step.done())).await;
+                send_progress(sender, format!("{name} {}", step.done())).await;
             }
         }
         let left_out: Vec<&str> = self.without.iter().map(MemberName::as_str).collect();

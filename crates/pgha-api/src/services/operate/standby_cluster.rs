@@ -4,7 +4,7 @@
 use pgha_core::operation::Change;
 use pgha_core::{ClusterState, Level, Lsn, Secret, Source, SystemIdentifier};
 use pgha_node::context::Joined;
-use pgha_node::postgres::ask_each;
+use pgha_node::postgres::probe_source_addresses;
 use pgha_postgres::{SourceAnswer, SourceError};
 use pgha_proto::v1;
 use pgha_raft::StateView;
@@ -29,7 +29,7 @@ pub(super) async fn demote(
     }
     let mut source = checked(wanted)?;
     let name = source.name();
-    let answers = ask_each(&source).await;
+    let answers = probe_source_addresses(&source).await;
     let found = best(&answers);
     let own = state.system_identifier.unwrap_or_default();
     let text = match found {
@@ -66,7 +66,7 @@ pub(super) async fn promote(
         return Err(why.to_owned());
     };
     let name = source.name();
-    let answers = ask_each(source).await;
+    let answers = probe_source_addresses(source).await;
     let writable = answers.iter().find_map(|(address, answer)| {
         let answer = answer.as_ref().ok()?;
         answer.is_writable.then_some(address)
@@ -85,13 +85,13 @@ pub(super) async fn promote(
              it for certain and repeat this with --source-is-down"
         ));
     }
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let reports = state.members.keys().filter_map(|name| seen.report(name));
     let best = reports.filter_map(|report| report.received).max();
     let answered = answers
         .iter()
         .filter_map(|(_, answer)| Some(answer.as_ref().ok()?.end));
-    let end = answered.max().or_else(|| seen.end_of_source(state));
+    let end = answered.max().or_else(|| seen.source_wal_end(state));
     let lacks = match best.zip(end) {
         Some((best, end)) => {
             let lacks = best.bytes_behind(end);
@@ -105,7 +105,7 @@ pub(super) async fn promote(
 
 /// Fails if a member's data directory cannot be replaced by a re-clone.
 fn can_be_copied(joined: &Joined, state: &ClusterState) -> Result<(), String> {
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let trouble = state.members.keys().find_map(|name| {
         let trouble = seen.report(name)?.findings.get(COPY)?;
         Some(format!("{name}: {}: {}", trouble.text, trouble.hint))
@@ -197,7 +197,7 @@ fn given_up(joined: &Joined, view: &StateView, name: &str, answer: &SourceAnswer
             "all data of this cluster is replaced by a copy of that of {name}, and each member keeps the old data aside"
         );
     }
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let primary = state.primary().and_then(|record| seen.report(&record.node));
     let Some(end) = primary.and_then(|primary| primary.received) else {
         return format!("how much it has that {name} lacks is not known");

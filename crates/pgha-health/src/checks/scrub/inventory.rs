@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pgha_data::tablespaces;
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -99,12 +99,12 @@ impl Inventory {
 
 async fn scan(server: &LocalPostgres, missing: &mut Missing) -> anyhow::Result<()> {
     let session = connect(server).await?;
-    let format = session.page_format(STATEMENT_MAX).await?;
+    let format = session.page_format(STATEMENT_TIMEOUT).await?;
     let (found, failure) = sql::relations::missing::missing_files(
         &session,
         &server.layout.data_dir,
         format,
-        STATEMENT_MAX,
+        STATEMENT_TIMEOUT,
     )
     .await;
     missing.extend(found);

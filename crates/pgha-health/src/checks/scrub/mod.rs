@@ -18,8 +18,8 @@ use pgha_core::text::human_bytes;
 use pgha_data::FileError;
 use pgha_data::pages::{PageFormat, RelationFile};
 use pgha_node::context::Event;
-use pgha_node::findings::PAGES;
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX, room};
+use pgha_node::findings::CORRUPT_PAGES;
+use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT, free_space};
 use pgha_postgres::SessionError;
 use pgha_runtime::tick;
 use tokio::sync::mpsc;
@@ -162,7 +162,7 @@ impl Pages {
         let session = scan::connect(&self.server).await?;
         Ok(*self
             .format
-            .insert(session.page_format(STATEMENT_MAX).await?))
+            .insert(session.page_format(STATEMENT_TIMEOUT).await?))
     }
 
     async fn look(&mut self) -> anyhow::Result<()> {
@@ -401,11 +401,11 @@ impl Pages {
             anyhow::Ok(
                 scan::connect(&self.server)
                     .await?
-                    .data_bytes(STATEMENT_MAX)
+                    .data_bytes(STATEMENT_TIMEOUT)
                     .await?,
             )
         };
-        let sizes = has.await.ok().zip(room(&self.server.layout.data_dir));
+        let sizes = has.await.ok().zip(free_space(&self.server.layout.data_dir));
         sizes.is_some_and(|(has, left)| has > left)
     }
 
@@ -420,12 +420,12 @@ impl Pages {
         let mut flaws = self.flaws.clone();
         // A re-clone would fill the disk below the empty mount point.
         flaws.lacks_space_for_clone |= known.may_be_unmounted();
-        monitor.node.send(Event::Pages(flaws));
+        monitor.node.send(Event::Integrity(flaws));
         let count =
             known.files.values().map(|file| file.count).sum::<u64>() + known.missing.len() as u64;
         monitor.checks.damaged_pages.store(count, Relaxed);
         monitor.checks.verified_at.store(known.verified_at, Relaxed);
-        monitor.node.troubles.note(PAGES, self.trouble());
+        monitor.node.findings.set(CORRUPT_PAGES, self.trouble());
         let failure = self
             .inventory
             .failure
@@ -435,7 +435,7 @@ impl Pages {
             text: format!("not all files and pages are checked: {why}"),
             hint: "fix that, then run `pgha-ctl verify`".to_owned(),
         });
-        monitor.node.troubles.warn_unchecked(PAGES, warning);
+        monitor.node.findings.warn_unchecked(CORRUPT_PAGES, warning);
     }
 
     fn trouble(&self) -> Option<Finding> {
@@ -480,7 +480,7 @@ impl Pages {
             .monitor
             .node
             .joined()
-            .map(|joined| joined.peers.heard());
+            .map(|joined| joined.peers.reports());
         let now = pgha_guard::clock::now();
         let living = heard
             .iter()

@@ -10,7 +10,7 @@ use std::time::Duration;
 use pgha_data::pages::{
     CheckedPages, PageFormat, RelationFile, check_pages, relation_files, replayed_blocks,
 };
-use pgha_node::postgres::{LocalPostgres, STATEMENT_MAX};
+use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
 use pgha_postgres::Session;
 use tokio::task::spawn_blocking;
 
@@ -130,7 +130,8 @@ impl Pass {
             return Ok(checked);
         }
         let flushed = async {
-            let session = Session::connect(&self.server.session_options(), STATEMENT_MAX).await?;
+            let session =
+                Session::connect(&self.server.session_options(), STATEMENT_TIMEOUT).await?;
             sql::relations::flush_recovered_pages(&session, CHECKPOINT_TIMEOUT).await
         };
         let unflushed = match flushed.await {
@@ -165,14 +166,16 @@ pub(super) async fn check(
 }
 
 pub(super) async fn connect(server: &LocalPostgres) -> anyhow::Result<Session> {
-    Ok(Session::connect(&server.session_options(), STATEMENT_MAX).await?)
+    Ok(Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?)
 }
 
 /// Names the relation that owns the file, or `None` if there is none. The lookup may fail because
 /// the catalog itself is corrupt.
 async fn relation(server: &LocalPostgres, file: &RelationFile) -> Option<String> {
     let asked = async {
-        anyhow::Ok(sql::relations::relation_of(&connect(server).await?, file, STATEMENT_MAX).await?)
+        anyhow::Ok(
+            sql::relations::relation_of(&connect(server).await?, file, STATEMENT_TIMEOUT).await?,
+        )
     };
     let unknown = |_| Some("a relation that PostgreSQL cannot name".to_owned());
     asked.await.unwrap_or_else(unknown)

@@ -5,14 +5,14 @@ use std::time::Duration;
 use pgha_core::decide::Releasable;
 use pgha_guard::{self as guard, EmptyReport, GuardCommand, clock};
 
-use crate::agent::execute::order;
+use crate::agent::execute::send_command;
 use crate::agent::{Agent, Event};
 
 /// Timeout for one attempt to kill the processes that a guard left. Failed attempts are retried.
-const EMPTY_MAX: Duration = Duration::from_secs(5);
+const KILL_TREE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Agent {
-    pub(super) fn take_guard(&mut self, event: guard::Event) {
+    pub(super) fn handle_guard_event(&mut self, event: guard::Event) {
         match event {
             guard::Event::Ready { pid, memory_lock } => {
                 tracing::debug!(pid, ?memory_lock, "the guard is ready");
@@ -25,13 +25,13 @@ impl Agent {
                 tracing::info!(pid, %epoch, primary, "PostgreSQL was started");
                 // If this PostgreSQL is not wanted any more, the next decision stops it.
                 self.local.confirm_start();
-                self.ran = true;
-                if self.busy.hurried {
-                    self.hurry();
+                self.has_run_postgres = true;
+                if self.in_flight.forced_shutdown {
+                    self.force_shutdown();
                 }
             }
             guard::Event::Assumed { epoch } => {
-                self.busy.assuming = None;
+                self.in_flight.assuming = None;
                 self.local.assume_primary(epoch, clock::now());
             }
             guard::Event::Suspended { epoch } => {
@@ -63,7 +63,7 @@ impl Agent {
             }
             guard::Event::Refused { command, why } => {
                 tracing::error!(order = command, %why, "the guard refused an order");
-                if command == "assume" && self.busy.assuming.take().is_some() {
+                if command == "assume" && self.in_flight.assuming.take().is_some() {
                     // The epoch's secret went to the guard with the command, so the sidecar cannot
                     // release the epoch. Without renewals the lease expires, which is sooner than
                     // the promotion would time out.
@@ -73,15 +73,15 @@ impl Agent {
                 // command because the start has not reached it yet.
                 if self.local.starting && command == "start" {
                     self.count_start_failure(why.to_string());
-                    self.tree_is_empty();
+                    self.handle_tree_empty();
                 }
             }
-            guard::Event::Empty(report) => self.take_empty(report),
+            guard::Event::Empty(report) => self.handle_empty_report(report),
             guard::Event::Stuck {
                 since_us,
                 processes,
             } => {
-                self.busy.stuck = true;
+                self.in_flight.stuck = true;
                 tracing::error!(
                     since_us,
                     ?processes,
@@ -93,22 +93,22 @@ impl Agent {
             }
             guard::Event::GuardGone { status } => {
                 tracing::error!(status, "the guard is gone: its tree is killed");
-                self.bury_guard();
+                self.kill_guard();
             }
         }
     }
 
-    fn take_empty(&mut self, report: EmptyReport) {
+    fn handle_empty_report(&mut self, report: EmptyReport) {
         tracing::info!(
             epoch = %report.epoch, cause = %report.cause,
             fenced_us = report.seen_to_fenced_us, empty_us = report.seen_to_empty_us,
             "no process of PostgreSQL is left"
         );
         self.context.gate.server_ended(report.epoch);
-        self.note_failed_start();
+        self.check_failed_start();
         if report.secret.is_some() {
             let cause = self.local.health_cause();
-            let cause = cause.unwrap_or_else(|| self.describe_end(&report));
+            let cause = cause.unwrap_or_else(|| self.describe_exit(&report));
             self.local.set_releasable(Releasable {
                 epoch: report.epoch,
                 cause,
@@ -116,15 +116,15 @@ impl Agent {
             });
             if let Some(guard) = &self.guard {
                 let epoch = report.epoch;
-                order(guard, &GuardCommand::Ack { epoch });
+                send_command(guard, &GuardCommand::Ack { epoch });
             }
             self.secrets.take_back(report);
         }
-        self.part_with_adopted_guard();
-        self.tree_is_empty();
+        self.drop_adopted_guard();
+        self.handle_tree_empty();
     }
 
-    fn describe_end(&self, report: &EmptyReport) -> String {
+    fn describe_exit(&self, report: &EmptyReport) -> String {
         let lease = self
             .local
             .lease
@@ -152,8 +152,8 @@ impl Agent {
         }
     }
 
-    pub(super) fn take_emptied(&mut self, outcome: Result<(), String>) {
-        self.busy.guard = false;
+    pub(super) fn handle_guard_killed(&mut self, outcome: Result<(), String>) {
+        self.in_flight.killing_guard = false;
         match outcome {
             // The epoch's secret is lost with the guard, so the lease has to expire.
             Ok(()) => {
@@ -162,21 +162,21 @@ impl Agent {
                 // would mark a running tree as empty, and this member would report the end of its
                 // WAL while still receiving more.
                 self.guard_number += 1;
-                self.tree_is_empty();
+                self.handle_tree_empty();
             }
             Err(error) => {
                 tracing::error!(error, "what the guard left cannot be killed: trying again");
-                self.bury_guard();
+                self.kill_guard();
             }
         }
     }
 
     /// Kills a dead or stalled guard's processes. The outcome arrives as [`Event::Emptied`].
-    pub(in crate::agent) fn bury_guard(&mut self) {
+    pub(in crate::agent) fn kill_guard(&mut self) {
         let Some(guard) = self.guard.clone() else {
             return;
         };
-        if std::mem::replace(&mut self.busy.guard, true) {
+        if std::mem::replace(&mut self.in_flight.killing_guard, true) {
             return;
         }
         // No client may write while no guard watches the tree.
@@ -184,7 +184,7 @@ impl Agent {
         self.lease.drop_lease();
         let events = self.events.0.clone();
         tokio::task::spawn_blocking(move || {
-            let outcome = guard.kill_and_empty(clock::now() + EMPTY_MAX);
+            let outcome = guard.kill_and_empty(clock::now() + KILL_TREE_TIMEOUT);
             let outcome = outcome.map(|_| ()).map_err(|error| error.to_string());
             let _ = events.send(Event::Emptied(outcome));
         });

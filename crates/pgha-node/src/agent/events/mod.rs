@@ -6,33 +6,35 @@ mod tree;
 
 use pgha_guard::clock;
 
-use crate::agent::execute::Order;
+use crate::agent::execute::ReplicationTask;
 use crate::agent::{Agent, Event};
-use crate::postgres::Found;
+use crate::postgres::Inspection;
 
 impl Agent {
-    pub(in crate::agent) fn take(&mut self, event: Event) {
-        if let Some(order) = Order::ended_by(&event) {
-            self.busy.orders.remove(&order);
+    pub(in crate::agent) fn handle_event(&mut self, event: Event) {
+        if let Some(operation) = ReplicationTask::finished_by(&event) {
+            self.in_flight.replication_tasks.remove(&operation);
         }
         match event {
-            Event::Guard(number, event) if number == self.guard_number => self.take_guard(event),
+            Event::Guard(number, event) if number == self.guard_number => {
+                self.handle_guard_event(event)
+            }
             Event::Guard(_, event) => tracing::debug!(?event, "a guard of the past says something"),
-            Event::Emptied(outcome) => self.take_emptied(outcome),
+            Event::Emptied(outcome) => self.handle_guard_killed(outcome),
             Event::Probe(report) => {
                 // How the probe's standby information is interpreted depends on whether the lease
                 // is being renewed.
                 self.local.lease = self.lease.view();
-                self.take_probe(report);
+                self.handle_probe(report);
             }
-            Event::Job(kind, outcome) => self.take_job(kind, outcome),
+            Event::Job(kind, outcome) => self.handle_job_result(kind, outcome),
             Event::Progress(text) => {
                 if let Some(job) = &mut self.local.job {
                     job.progress = Some(text);
                     self.local.health.record_progress(None, clock::now());
                 }
             }
-            Event::Inspected(Found { data, end }) => {
+            Event::Inspected(Inspection { data, end }) => {
                 self.local.set_data(data);
                 if let Some((timeline, end)) = end {
                     self.local.record_wal_end(timeline, end);
@@ -50,60 +52,67 @@ impl Agent {
                     self.local.record_start_blocked(error.clone());
                 }
                 self.count_start_failure(error);
-                self.tree_is_empty();
+                self.handle_tree_empty();
             }
-            Event::StartJudged(failures, judged) => self.take_judged_start(failures, judged),
-            Event::StartsWithAll => {
+            Event::StartDiagnosed(failures, diagnosis) => {
+                self.handle_start_diagnosis(failures, diagnosis)
+            }
+            Event::LeftOutUsable => {
                 self.left_out.clear();
                 self.local.left_out.clear();
-                self.seen.parameters = 0;
+                self.handled.parameters = 0;
             }
             Event::FollowFailed(upstream, error) => {
                 tracing::warn!(upstream = %upstream.node, error, "the receiver was not pointed");
                 self.local.record_follow_failure(&upstream);
             }
-            Event::Synchronized(told) => self.take_synchronized(told),
-            Event::Reconnected => self.look_again(),
+            Event::Synchronized(applied) => self.handle_synchronized(applied),
+            Event::Reconnected => self.probe_now(),
             Event::Slots(outcome) => {
                 if let Err(error) = outcome {
                     tracing::warn!(error, "replication slots are not what they should be");
                 }
-                self.look_again();
+                self.probe_now();
             }
-            Event::SlotsMade(made) => self.local.record_created_slots(made),
-            Event::Declared(error) => {
-                if let Some(error) = error.as_ref().filter(|_| self.seen.declared != error) {
+            Event::SlotsCreated(created) => self.local.record_created_slots(created),
+            Event::DeclaredSlots(error) => {
+                if let Some(error) = error
+                    .as_ref()
+                    .filter(|_| self.handled.declared_slots_error != error)
+                {
                     tracing::warn!(
                         error = error.text,
                         "a slot that was declared by slots.NAME is not there"
                     );
                 }
-                self.seen.declared = error;
-                self.look_again();
+                self.handled.declared_slots_error = error;
+                self.probe_now();
             }
-            Event::Compared(upstream, outcome) => self.take_compared(upstream, outcome),
-            Event::RolesTried(epoch) => self.busy.roles = Some((epoch, true)),
-            Event::Proposed => self.busy.proposing = false,
+            Event::SlotCopiesCompared(upstream, outcome) => {
+                self.handle_slot_comparison(upstream, outcome)
+            }
+            Event::RolesTried(epoch) => self.in_flight.roles = Some((epoch, true)),
+            Event::Proposed => self.in_flight.proposing = false,
             Event::Adopted(epoch) => {
-                if self.busy.adopting == Some(epoch) {
-                    self.busy.adopting = None;
+                if self.in_flight.adopting == Some(epoch) {
+                    self.in_flight.adopting = None;
                 }
             }
             Event::Reloaded(pending) => self.restart_pending = pending,
             // No hash is 0, so the next iteration reapplies the parameters or rewrites the access
             // rules.
-            Event::ApplyParameters => self.seen.parameters = 0,
+            Event::ApplyParameters => self.handled.parameters = 0,
             Event::Altered(altered) => self.altered = altered,
-            Event::WriteAccess => self.seen.members = 0,
-            Event::Hurry => self.hurry(),
+            Event::WriteAccess => self.handled.members = 0,
+            Event::ForceShutdown => self.force_shutdown(),
             Event::Pool(report) => self.local.set_pool_report(report),
             Event::Backup(report) => self.local.backup = Some(*report),
-            Event::Facts(facts) => self.keep(|published| published.facts = facts),
-            Event::Room(room, absent_wal_max) => {
+            Event::Facts(facts) => self.update_silently(|published| published.facts = facts),
+            Event::FreeSpace(free_space, absent_wal_max) => {
                 self.local
-                    .set_free_space(room, absent_wal_max, clock::now());
+                    .set_free_space(free_space, absent_wal_max, clock::now());
             }
-            Event::Pages(flaws) => self.local.integrity = flaws,
+            Event::Integrity(integrity) => self.local.integrity = integrity,
             // Until PostgreSQL answers, this may refer to its previous run.
             Event::Binaries(_) if self.local.probe.is_none() => {}
             Event::Binaries(binaries) => {
@@ -111,19 +120,21 @@ impl Agent {
                 self.binaries = binaries;
             }
             Event::Profile(hash) => self.profile = Some(hash),
-            Event::Twin(twin) => self.local.shadow = twin,
-            Event::OwnOrders(orders) => self.keep(|published| published.own_orders = orders),
-            Event::PoolEnded { read_only } => self.local.remove_pool_report(read_only),
-            Event::Source(index, answer) => self.take_source(index, answer),
-            Event::Maintain(order) => {
-                self.local.request_maintenance(order);
-                self.orders += 1;
+            Event::Shadow(shadow) => self.local.shadow = shadow,
+            Event::LocalOperations(operations) => {
+                self.update_silently(|published| published.local_operations = operations)
+            }
+            Event::PoolExited { read_only } => self.local.remove_pool_report(read_only),
+            Event::Source(index, answer) => self.handle_source_reply(index, answer),
+            Event::Maintain(operation) => {
+                self.local.request_maintenance(operation);
+                self.operations_accepted += 1;
             }
             Event::Reload => {
-                self.try_left_out();
-                self.seen.parameters = 0;
-                self.seen.members = 0;
-                self.orders += 1;
+                self.retry_left_out();
+                self.handled.parameters = 0;
+                self.handled.members = 0;
+                self.operations_accepted += 1;
             }
         }
     }

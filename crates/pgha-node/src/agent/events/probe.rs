@@ -13,10 +13,10 @@ use crate::agent::Agent;
 use crate::postgres::ProbeReport;
 
 impl Agent {
-    pub(super) fn take_probe(&mut self, report: ProbeReport) {
+    pub(super) fn handle_probe(&mut self, report: ProbeReport) {
         match report {
-            ProbeReport::Answer(mut probe, shut) => {
-                if !self.runs() {
+            ProbeReport::Answer(mut probe, login_hang) => {
+                if !self.is_postgres_running() {
                     return;
                 }
                 if self.local.probe.is_none()
@@ -24,36 +24,37 @@ impl Agent {
                 {
                     worker.warm_up();
                 }
-                match shut {
-                    Some(shut) => self.take_silence(shut.since, &shut.error),
-                    None => self.end_silence(),
+                match login_hang {
+                    Some(login_hang) => self.handle_silence(login_hang.since, &login_hang.error),
+                    None => self.clear_hung(),
                 }
                 if self.local.rewound.is_some() {
-                    self.noted_rewind.store(true, Ordering::Release);
+                    self.has_rewind_marker.store(true, Ordering::Release);
                 }
-                if self.noted_rewind.swap(false, Ordering::AcqRel) {
-                    self.is_consistent();
+                if self.has_rewind_marker.swap(false, Ordering::AcqRel) {
+                    self.remove_rewind_marker();
                 }
                 self.refusal = None;
                 probe.restart_pending = self.restart_pending.keys().cloned().collect();
-                self.sift_senders(&mut probe);
+                self.filter_senders(&mut probe);
                 self.local.record_probe(*probe);
             }
             ProbeReport::Refusal(text) => {
-                self.end_silence();
+                self.clear_hung();
                 self.refusal = Some(text);
             }
-            ProbeReport::Silent { since, error } => self.take_silence(since, &error),
-            ProbeReport::Login(_) | ProbeReport::Recovers(_) if !self.runs() => {}
+            ProbeReport::Silent { since, error } => self.handle_silence(since, &error),
+            ProbeReport::Login(_) | ProbeReport::RecoveryProgress(_)
+                if !self.is_postgres_running() => {}
             ProbeReport::Login(error) => self.local.health.record_login(error, clock::now()),
             // On a full disk recovery polls for space.
-            ProbeReport::Recovers(_) if self.local.free_space == FreeSpace::Exhausted => {}
-            ProbeReport::Recovers(step) => {
+            ProbeReport::RecoveryProgress(_) if self.local.free_space == FreeSpace::Exhausted => {}
+            ProbeReport::RecoveryProgress(step) => {
                 self.local.health.record_progress(Some(step), clock::now())
             }
             ProbeReport::LeftRecovery => {
                 self.local.record_recovery_exit(clock::now());
-                self.look_again();
+                self.probe_now();
             }
             ProbeReport::Removed => {
                 tracing::error!("the data directory is gone: PostgreSQL is stopped");
@@ -64,28 +65,31 @@ impl Agent {
 
     /// Removes the rewind marker. The data is consistent now, so the next start need not attach
     /// PostgreSQL to a primary before it answers.
-    fn is_consistent(&self) {
+    fn remove_rewind_marker(&self) {
         let Some(worker) = &self.worker else {
             return;
         };
         let run_dir = worker.server().layout.run_dir.clone();
-        let noted = Arc::clone(&self.noted_rewind);
+        let has_marker = Arc::clone(&self.has_rewind_marker);
         tokio::task::spawn_blocking(move || {
             if let Err(error) = clear_rewound(&run_dir) {
                 // Retry after the next successful probe.
-                noted.store(true, Ordering::Release);
+                has_marker.store(true, Ordering::Release);
                 tracing::warn!(%error, "the note of a rewind stays: the next start may clone for nothing");
             }
         });
     }
 
     /// Returns true while PostgreSQL runs or is being started.
-    fn runs(&self) -> bool {
+    fn is_postgres_running(&self) -> bool {
         matches!(self.local.tree, Tree::Standby { .. } | Tree::Primary { .. })
     }
 
     pub(in crate::agent) fn tick_health(&mut self) {
-        let io = self.disks.as_ref().map(|disks| disks.poll(self.runs()));
+        let io = self
+            .disks
+            .as_ref()
+            .map(|disks| disks.poll(self.is_postgres_running()));
         let suspended = self.context.holder.suspended.load(Ordering::Acquire);
         let health = &mut self.local.health;
         health.tick(clock::now(), suspended, &io.unwrap_or_default());
@@ -94,15 +98,15 @@ impl Agent {
     pub(in crate::agent) fn abandon(&mut self) {
         self.local.abandon();
         let problem = self.local.abandoned.clone().unwrap_or_default();
-        self.share_hung(&problem);
+        self.publish_hung(&problem);
     }
 
-    fn end_silence(&mut self) {
+    fn clear_hung(&mut self) {
         self.local.set_hung(false);
-        self.share_hung("");
+        self.publish_hung("");
     }
 
-    fn take_silence(&mut self, since: Mono, error: &str) {
+    fn handle_silence(&mut self, since: Mono, error: &str) {
         // This may be the first event after a pause.
         self.tick_health();
         let is_primary = matches!(self.local.tree, Tree::Primary { .. });
@@ -113,21 +117,21 @@ impl Agent {
             .is_silent_too_long(since, is_primary, clock::now())
         {
             self.local.set_hung(true);
-            self.share_hung(error);
+            self.publish_hung(error);
         }
     }
 
     /// Publishes to the lease thread whether PostgreSQL is hung.
-    fn share_hung(&self, error: &str) {
+    fn publish_hung(&self, error: &str) {
         let hung = self.local.hung;
         if !self.context.holder.hung.swap(hung, Ordering::AcqRel) && hung {
             tracing::error!(error, "PostgreSQL hangs: its lease is not renewed any more");
         }
     }
 
-    pub(in crate::agent) fn look_again(&self) {
+    pub(in crate::agent) fn probe_now(&self) {
         if let Some(prober) = &self.prober {
-            prober.look_again();
+            prober.probe_now();
         }
     }
 }

@@ -8,40 +8,40 @@ use pgha_core::decide::{Data, Failures, Tree};
 use pgha_core::{Lsn, Mono};
 use pgha_guard::clock;
 
-use crate::adopt::started_by_others;
+use crate::adopt::describe_foreign_server;
 use crate::agent::{Agent, Event};
 use crate::context::Binaries;
-use crate::postgres::{Ended, Prober, StartJudged, missing_folder};
+use crate::postgres::{PrimaryRun, Prober, StartDiagnosis, missing_tablespace_dir};
 
 /// Time between two inspections of unusable data.
-const UNUSABLE_LOOK: Duration = Duration::from_secs(5);
+const UNUSABLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Agent {
     /// Checks whether PostgreSQL's exit was a failed start, in which case the next start is
     /// delayed.
-    pub(super) fn note_failed_start(&mut self) {
+    pub(super) fn check_failed_start(&mut self) {
         // A stalled disk explains it, and reading the log would block the loop.
         if self.local.has_failed_to_start(clock::now()) && !self.local.health.io_stalls() {
             let server = self.worker.as_ref().map(|worker| worker.server());
-            let other = server.and_then(|server| started_by_others(server).ok().flatten());
+            let other = server.and_then(|server| describe_foreign_server(server).ok().flatten());
             if let Some(other) = other {
                 // The port and lock file mentioned in the log belong to the foreign server.
                 self.count_start_failure(other.clone());
                 return self.local.record_start_blocked(other);
             }
             let tail = server.map(|server| server.log_tail()).unwrap_or_default();
-            if let Some(folder) = missing_folder(&tail) {
-                return self.make_folder(&folder);
+            if let Some(folder) = missing_tablespace_dir(&tail) {
+                return self.create_tablespace_dir(&folder);
             }
             self.count_start_failure(tail);
-            self.judge_start();
+            self.diagnose_start();
         }
     }
 
     /// Creates the directory for a tablespace created on the primary, so that replay can continue.
     /// If that fails, an operator has to do it: the data is intact, and a re-clone would need the
     /// directory too.
-    fn make_folder(&mut self, folder: &Path) {
+    fn create_tablespace_dir(&mut self, folder: &Path) {
         let path = folder.display();
         if let Err(error) = std::fs::create_dir_all(folder) {
             let why = format!(
@@ -57,7 +57,7 @@ impl Agent {
 
     /// Determines whether the data caused the failed start, so that a missing certificate or a lack
     /// of memory does not trigger a re-clone.
-    fn judge_start(&self) {
+    fn diagnose_start(&self) {
         let Some(worker) = self.worker.clone() else {
             return;
         };
@@ -67,24 +67,24 @@ impl Agent {
             let Ok(_directory) = worker.directory().await else {
                 return;
             };
-            let judged = worker.exclusive().await.judge_start().await;
-            let _ = events.send(Event::StartJudged(failures, judged));
+            let diagnosis = worker.exclusive().await.diagnose_start().await;
+            let _ = events.send(Event::StartDiagnosed(failures, diagnosis));
         });
     }
 
     /// Handles the diagnosis made after `failures` failed starts. It is stale if the count has
     /// changed, because another start has failed or PostgreSQL has answered.
-    pub(super) fn take_judged_start(&mut self, failures: u32, judged: StartJudged) {
+    pub(super) fn handle_start_diagnosis(&mut self, failures: u32, diagnosis: StartDiagnosis) {
         if failures != self.local.start_failures.count {
             return;
         }
-        match judged {
-            StartJudged::ByData => self.local.start_failures.unrelated_to_data = false,
-            StartJudged::Prevented(why) => {
+        match diagnosis {
+            StartDiagnosis::CausedByData => self.local.start_failures.unrelated_to_data = false,
+            StartDiagnosis::Prevented(why) => {
                 tracing::error!(why, "PostgreSQL does not start here, whatever its data is");
                 self.local.record_start_blocked(why);
             }
-            StartJudged::LeftOut(parameters) => {
+            StartDiagnosis::LeftOut(parameters) => {
                 let own = &self.local.own_parameters;
                 let of_cluster = parameters
                     .iter()
@@ -105,14 +105,14 @@ impl Agent {
 
     /// Called when no PostgreSQL process is left. Discards the run's state and inspects the data
     /// directory again.
-    pub(super) fn tree_is_empty(&mut self) {
-        self.ended = self.ended_primary();
+    pub(super) fn handle_tree_empty(&mut self) {
+        self.last_primary_run = self.exited_primary_run();
         self.unrecorded_stop = self
             .local
             .note_planned_stop(&self.state.borrow().state, &self.me.name);
         self.local.record_exit();
-        self.busy.assuming = None;
-        self.busy.stuck = false;
+        self.in_flight.assuming = None;
+        self.in_flight.stuck = false;
         self.prober = None;
         // Parameters that wait for a restart take effect at the next start.
         self.restart_pending.clear();
@@ -124,13 +124,13 @@ impl Agent {
     }
 
     /// What is known about the PostgreSQL that just exited, if it was a primary.
-    fn ended_primary(&self) -> Option<Ended> {
+    fn exited_primary_run(&self) -> Option<PrimaryRun> {
         let timeline = match (&self.local.tree, &self.local.probe) {
             (Tree::Primary { .. }, Some(probe)) if !probe.in_recovery => probe.timeline,
             _ => return None,
         };
         let flush = self.context.holder.flush_lsn.load(Ordering::Acquire);
-        (flush > 0).then(|| Ended {
+        (flush > 0).then(|| PrimaryRun {
             timeline,
             fork: None,
             flush: Some(Lsn(flush)),
@@ -140,14 +140,14 @@ impl Agent {
 
     /// The primary that an earlier sidecar of this member ran. Returned only after a failed start,
     /// because reading its WAL is slow and must not delay the first start.
-    fn ended_before(&self) -> Option<Ended> {
+    fn earlier_primary_run(&self) -> Option<PrimaryRun> {
         let state = &self.state.borrow().state;
         let mut entries = state.journal.iter().rev();
         let own = entries.find(|entry| entry.primary.as_ref() == Some(&self.me.name))?;
         // The entry counts even if the epoch is not marked as opened: this member may have served
         // without a quorum learning of it.
         let timeline = own.timeline?;
-        (self.local.start_failures.count > 0).then(|| Ended {
+        (self.local.start_failures.count > 0).then(|| PrimaryRun {
             timeline,
             fork: state.lineage.forks.get(&timeline).cloned(),
             flush: None,
@@ -157,7 +157,7 @@ impl Agent {
 
     /// Inspects the data directory, treating its contents as unknown until the result arrives.
     pub(in crate::agent) fn inspect(&mut self) {
-        if self.look() {
+        if self.spawn_inspection() {
             self.local.data = Data::Unknown;
         }
     }
@@ -165,24 +165,29 @@ impl Agent {
     /// Inspects unusable data again from time to time, so that an operator who moves a foreign
     /// directory away need not restart the sidecar as well.
     pub(in crate::agent) fn inspect_unusable(&mut self, now: Mono) {
-        if matches!(self.local.data, Data::Unusable(_)) && now >= self.data_look {
-            self.look();
+        if matches!(self.local.data, Data::Unusable(_)) && now >= self.next_data_check {
+            self.spawn_inspection();
         }
     }
 
     /// Starts a background inspection unless PostgreSQL is running. Returns whether one was
     /// started.
-    fn look(&mut self) -> bool {
+    fn spawn_inspection(&mut self) -> bool {
         let Some(worker) = &self.worker else {
             return false;
         };
         if !matches!(self.local.tree, Tree::Empty) {
             return false;
         }
-        self.data_look = clock::now() + UNUSABLE_LOOK;
+        self.next_data_check = clock::now() + UNUSABLE_POLL_INTERVAL;
         let server = worker.server().clone();
         let events = self.events.0.clone();
-        let (ended, ran) = (self.ended.clone().or_else(|| self.ended_before()), self.ran);
+        let (ended, ran) = (
+            self.last_primary_run
+                .clone()
+                .or_else(|| self.earlier_primary_run()),
+            self.has_run_postgres,
+        );
         let stop = self.unrecorded_stop.take();
         tokio::task::spawn_blocking(move || {
             let mut found = server.inspect(ended.as_ref(), ran);

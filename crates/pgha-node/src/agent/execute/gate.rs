@@ -13,18 +13,18 @@ use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_proxy::Gate;
 
 use crate::agent::{Agent, Event};
-use crate::postgres::{CLIENTS_FIRST, Worker};
+use crate::postgres::{CLIENTS_FIRST_DELAY, Worker};
 
-const ROLE_PAUSE: Duration = Duration::from_millis(500);
+const ROLE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval between role checks, and so the longest that a starting replica waits if a role was
 /// altered.
-const ROLE_CHECK: Duration = Duration::from_secs(5);
+const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for sessions to drain before stopping PostgreSQL.
-const DRAIN_MAX: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a stop waits for logins in progress, as no other server can continue their handshakes.
 /// Only a client stalled mid-handshake takes longer.
-const LOGIN_MAX: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(2);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Agent {
     pub(super) fn open_gate(&mut self, epoch: Epoch) {
@@ -36,7 +36,7 @@ impl Agent {
         if view.epoch != epoch || self.guard.as_ref().is_some_and(has_ended) {
             return;
         }
-        if !self.may_be_copied(epoch) {
+        if !self.prepare_roles(epoch) {
             return;
         }
         let setting = GateSetting {
@@ -58,7 +58,7 @@ impl Agent {
                     .open_epoch
                     .store(epoch.0, Ordering::Release);
                 self.local.gate_open = Some(epoch);
-                self.busy.unconfirmed = self.unconfirmed();
+                self.in_flight.unconfirmed = self.unconfirmed();
                 self.local.gate_opened_at = Some(clock::now());
                 self.context.node.wake.wake();
                 self.mark_data();
@@ -82,13 +82,13 @@ impl Agent {
     /// Starts creating the replication role, and returns whether the gate may open. Only a
     /// cluster's first primary waits for the role: the other members clone it as soon as the gate
     /// opens, and would be refused.
-    fn may_be_copied(&mut self, epoch: Epoch) -> bool {
+    fn prepare_roles(&mut self, epoch: Epoch) -> bool {
         let view = Arc::clone(&self.state.borrow());
         let is_first =
             matches!(&view.state.phase, Phase::Primary(r) if r.kind == StartKind::Initial);
-        let begun = self.busy.roles.filter(|(of, _)| *of == epoch);
+        let begun = self.in_flight.roles.filter(|(of, _)| *of == epoch);
         if begun.is_none() {
-            self.busy.roles = Some((epoch, false));
+            self.in_flight.roles = Some((epoch, false));
             self.ensure_roles(epoch, is_first);
         }
         !is_first || begun.is_some_and(|(_, tried)| tried)
@@ -103,7 +103,7 @@ impl Agent {
         };
         let state = self.state.borrow().clone();
         let (events, newest) = (self.events.0.clone(), self.state.clone());
-        let serves = move || {
+        let is_current_epoch = move || {
             newest
                 .borrow()
                 .state
@@ -112,17 +112,17 @@ impl Agent {
         };
         tokio::spawn(async move {
             if !is_first {
-                tokio::time::sleep(CLIENTS_FIRST).await;
+                tokio::time::sleep(CLIENTS_FIRST_DELAY).await;
             }
-            let mut made: Option<String> = None;
-            let mut pause = ROLE_PAUSE;
-            while serves() {
+            let mut expected: Option<String> = None;
+            let mut pause = ROLE_RETRY_DELAY;
+            while is_current_epoch() {
                 let mut exclusive = worker.exclusive().await;
-                if made.is_some() {
-                    let found = exclusive.roles_as_they_are().await.ok().flatten();
-                    if found.is_none() || found == made {
+                if expected.is_some() {
+                    let found = exclusive.describe_roles().await.ok().flatten();
+                    if found.is_none() || found == expected {
                         drop(exclusive);
-                        tokio::time::sleep(ROLE_CHECK).await;
+                        tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
                         continue;
                     }
                     tracing::warn!(
@@ -134,11 +134,11 @@ impl Agent {
                 // Report failed attempts too, so that clients do not wait for a retry.
                 let _ = events.send(Event::RolesTried(epoch));
                 match outcome {
-                    Ok(now) => made = now,
+                    Ok(now) => expected = now,
                     Err(error) => tracing::warn!(%error, "pgha's roles are not made yet"),
                 }
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(ROLE_CHECK);
+                pause = (pause * 2).min(ROLE_CHECK_INTERVAL);
             }
         });
     }
@@ -157,7 +157,7 @@ impl Agent {
         &self,
         epoch: Epoch,
         guard: Arc<GuardHandle>,
-        order: GuardCommand,
+        command: GuardCommand,
     ) {
         let gate = Arc::clone(&self.context.gate);
         let worker = self.worker.clone();
@@ -168,15 +168,15 @@ impl Agent {
             .cutover_in_progress()
             .map(|it| it.in_place);
         tokio::spawn(async move {
-            drained(&gate, epoch).await;
-            let logins = logged_in(&gate, epoch, worker.as_ref());
-            if tokio::time::timeout(LOGIN_MAX, logins).await.is_err() {
+            wait_for_drain(&gate, epoch).await;
+            let logins = wait_for_logins(&gate, epoch, worker.as_ref());
+            if tokio::time::timeout(LOGIN_TIMEOUT, logins).await.is_err() {
                 tracing::warn!("PostgreSQL is stopped while clients are logging in");
             }
             if let Some(worker) = worker.as_ref().filter(|_| in_place.is_some()) {
                 worker.await_consumers().await;
             }
-            super::order(&guard, &order);
+            super::send_command(&guard, &command);
             if let Some(worker) = worker {
                 let server = worker.server();
                 let mut spared = vec![server.config.postgres.replication_user.as_str()];
@@ -189,30 +189,30 @@ impl Agent {
     }
 }
 
-async fn drained(gate: &Gate, epoch: Epoch) {
-    let until = clock::now() + DRAIN_MAX;
+async fn wait_for_drain(gate: &Gate, epoch: Epoch) {
+    let until = clock::now() + DRAIN_TIMEOUT;
     while gate.sessions(epoch) > 0 && clock::now() < until {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until no login is in progress. New sessions are already being held.
-async fn logged_in(gate: &Gate, epoch: Epoch, worker: Option<&Worker>) {
+async fn wait_for_logins(gate: &Gate, epoch: Epoch, worker: Option<&Worker>) {
     let Some(worker) = worker else { return };
     loop {
-        let under_way = gate.logins(epoch);
-        if under_way.is_empty() {
+        let pending = gate.logins(epoch);
+        if pending.is_empty() {
             return;
         }
         // The proxy cannot see when an encrypted login completes, so ask PostgreSQL.
         match worker.exclusive().await.logged_in().await {
-            Ok(known) if under_way.iter().all(|from| known.contains(from)) => return,
+            Ok(known) if pending.iter().all(|from| known.contains(from)) => return,
             Ok(_) => {}
             Err(error) => {
                 tracing::warn!(%error, "it is not known whether clients are logging in");
                 return;
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -14,15 +14,15 @@ use pgha_proto::v1;
 use pgha_raft::StateView;
 
 use crate::agent::{Agent, Event};
-use crate::postgres::Running;
+use crate::postgres::AdoptedStandby;
 use crate::release;
 
 /// Delay between attempts to write an epoch to a failing disk.
-const ADOPT_PAUSE: Duration = Duration::from_millis(500);
+const ADOPT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Agent {
     /// Returns the guard, and starts one if there is none.
-    pub(super) fn guard(&mut self) -> Option<Arc<GuardHandle>> {
+    pub(super) fn ensure_guard(&mut self) -> Option<Arc<GuardHandle>> {
         if self.guard.is_none() {
             let server = Arc::clone(self.worker.as_ref()?.server());
             let on_event = self.on_guard_event();
@@ -31,7 +31,7 @@ impl Agent {
                 .map_err(anyhow::Error::from)
                 .and_then(|options| Ok(GuardHandle::spawn(&options, on_event)?));
             match spawned {
-                Ok(guard) => self.has_guard(guard),
+                Ok(guard) => self.set_guard(guard),
                 Err(error) => {
                     tracing::error!(%error, "the guard cannot be started");
                     self.count_start_failure(format!("{error:#}"));
@@ -50,7 +50,7 @@ impl Agent {
     }
 
     /// Installs a new guard. From now on the lease thread writes to this guard's board.
-    fn has_guard(&mut self, guard: GuardHandle) {
+    fn set_guard(&mut self, guard: GuardHandle) {
         let lease = self.state.borrow().state.settings.lease().lease();
         guard.board().set_lease(lease);
         *self.context.holder.board.lock() = Some(guard.board().clone());
@@ -59,20 +59,20 @@ impl Agent {
     }
 
     /// Takes over the standby that an earlier sidecar left running, together with its guard.
-    pub fn go_on_with(&mut self, running: Running) -> anyhow::Result<()> {
+    pub fn adopt_running_standby(&mut self, running: AdoptedStandby) -> anyhow::Result<()> {
         let worker = self.worker.as_ref().context("a witness has none")?;
         let options = worker.server().guard_options()?;
-        let Running { adopted, data } = running;
+        let AdoptedStandby { adopted, data } = running;
         tracing::info!(
             pid = adopted.standby.pid, epoch = %adopted.standby.epoch, guard = adopted.standby.version,
             "PostgreSQL runs on as an earlier sidecar left it"
         );
         let since = adopted.standby.since;
         let guard = GuardHandle::from_adopted(adopted, &options, self.on_guard_event())?;
-        self.has_guard(guard);
+        self.set_guard(guard);
         self.local.adopt_standby(since);
         self.local.set_data(data);
-        self.ran = true;
+        self.has_run_postgres = true;
         self.watch_postgres();
         Ok(())
     }
@@ -80,7 +80,7 @@ impl Agent {
     /// Drops a guard started by an earlier sidecar once its PostgreSQL has exited, so that the next
     /// start uses a guard of this version. The old guard treats the closed connection as its
     /// sidecar's exit, and exits too.
-    pub(in crate::agent) fn part_with_adopted_guard(&mut self) {
+    pub(in crate::agent) fn drop_adopted_guard(&mut self) {
         if self.guard.as_ref().is_some_and(|guard| guard.is_adopted()) {
             self.guard = None;
             self.guard_number += 1;
@@ -95,7 +95,7 @@ impl Agent {
         }
     }
 
-    pub(super) fn route(&self, view: &StateView) -> ReleaseRoute {
+    pub(super) fn release_route(&self, view: &StateView) -> ReleaseRoute {
         ReleaseRoute {
             cluster_id: view.state.cluster_id.clone(),
             generation: view.state.generation,
@@ -117,28 +117,28 @@ impl Agent {
 
     pub(in crate::agent) fn reroute_guard(&self, view: &StateView) {
         if let (Some(guard), Tree::Primary { epoch, .. }) = (&self.guard, &self.local.tree) {
-            let (epoch, route) = (*epoch, self.route(view));
-            order(guard, &GuardCommand::Route { epoch, route });
+            let (epoch, route) = (*epoch, self.release_route(view));
+            send_command(guard, &GuardCommand::Route { epoch, route });
         }
     }
 
-    pub(super) fn adopt(&mut self, epoch: Epoch) {
-        if self.busy.adopting.is_some_and(|busy| busy >= epoch) {
+    pub(super) fn adopt_epoch(&mut self, epoch: Epoch) {
+        if self.in_flight.adopting.is_some_and(|busy| busy >= epoch) {
             return;
         }
-        self.busy.adopting = Some(epoch);
+        self.in_flight.adopting = Some(epoch);
         let grants = Arc::clone(&self.joined.grants);
-        self.beside(async move {
+        self.spawn_task(async move {
             if let Err(error) = grants.adopt(epoch).await {
                 tracing::error!(%error, %epoch, "an epoch was not adopted: trying again");
-                tokio::time::sleep(ADOPT_PAUSE).await;
+                tokio::time::sleep(ADOPT_RETRY_DELAY).await;
             }
             Event::Adopted(epoch)
         });
     }
 
     pub(super) fn release(&mut self, epoch: Epoch, why: &str) {
-        if self.busy.released >= epoch {
+        if self.in_flight.released >= epoch {
             self.local.releasable = None;
             return;
         }
@@ -146,13 +146,13 @@ impl Agent {
             self.local.releasable = None;
             return;
         };
-        self.busy.released = epoch;
+        self.in_flight.released = epoch;
         self.local.record_release(epoch);
         let shutdown_lsn = match &self.local.data {
             Data::Cluster(cluster) => cluster.shutdown_lsn,
             _ => None,
         };
-        let route = self.route(&self.state.borrow());
+        let route = self.release_route(&self.state.borrow());
         let took_us = |us: fn(&EmptyReport) -> u64| report.as_ref().map_or(0, us);
         let request = v1::ReleaseRequest {
             cluster_id: route.cluster_id.0,
@@ -176,8 +176,8 @@ impl Agent {
 
 /// Sends a command to the guard. If that fails, `GuardGone` follows and the agent kills what is
 /// left.
-pub(in crate::agent) fn order(guard: &GuardHandle, order: &GuardCommand) {
-    if let Err(error) = guard.send(order) {
+pub(in crate::agent) fn send_command(guard: &GuardHandle, command: &GuardCommand) {
+    if let Err(error) = guard.send(command) {
         tracing::error!(%error, "an order did not reach the guard");
     }
 }
@@ -185,16 +185,16 @@ pub(in crate::agent) fn order(guard: &GuardHandle, order: &GuardCommand) {
 /// Epoch secrets not yet handed to a guard, and those that a guard returned once its tree was
 /// empty.
 #[derive(Default)]
-pub(in crate::agent) struct Secrets {
-    drawn: BTreeMap<Epoch, Secret>,
-    given_back: BTreeMap<Epoch, (Secret, EmptyReport)>,
+pub(in crate::agent) struct EpochSecrets {
+    generated: BTreeMap<Epoch, Secret>,
+    returned: BTreeMap<Epoch, (Secret, EmptyReport)>,
 }
 
-impl Secrets {
+impl EpochSecrets {
     /// Generates the secret of an epoch and returns its hash.
-    pub(super) fn draw(&mut self, epoch: Epoch) -> ReleaseHash {
+    pub(super) fn generate(&mut self, epoch: Epoch) -> ReleaseHash {
         let secret = self
-            .drawn
+            .generated
             .entry(epoch)
             .or_insert_with(|| Secret::new(rand::random()));
         release_hash(secret.bytes())
@@ -202,22 +202,22 @@ impl Secrets {
 
     /// Hands the secret to the guard, which returns it only when its tree is empty.
     pub(super) fn hand_over(&mut self, epoch: Epoch) -> Option<Secret> {
-        self.drawn.remove(&epoch)
+        self.generated.remove(&epoch)
     }
 
     /// Takes a secret back from a guard that has found its tree empty.
     pub(in crate::agent) fn take_back(&mut self, report: EmptyReport) {
         if let Some(secret) = report.secret.clone() {
-            self.given_back.insert(report.epoch, (secret, report));
+            self.returned.insert(report.epoch, (secret, report));
         }
     }
 
     /// The secret for a release: given back by a guard, or never given to one because nothing was
     /// started in this epoch.
     pub(super) fn release(&mut self, epoch: Epoch) -> Option<(Secret, Option<EmptyReport>)> {
-        if let Some((secret, report)) = self.given_back.remove(&epoch) {
+        if let Some((secret, report)) = self.returned.remove(&epoch) {
             return Some((secret, Some(report)));
         }
-        self.drawn.remove(&epoch).map(|secret| (secret, None))
+        self.generated.remove(&epoch).map(|secret| (secret, None))
     }
 }

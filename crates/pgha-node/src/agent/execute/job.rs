@@ -19,7 +19,7 @@ pub(in crate::agent) struct RunningJob {
 }
 
 impl Agent {
-    pub(super) fn begin(&mut self, kind: JobKind) {
+    pub(super) fn start_job(&mut self, kind: JobKind) {
         let Some(worker) = self.worker.clone() else {
             return;
         };
@@ -28,7 +28,7 @@ impl Agent {
         }
         let quiet = matches!(kind, JobKind::DetachAndReadEnd | JobKind::Checkpoint { .. });
         if !quiet {
-            tracing::info!("{}", texts(&kind)[0]);
+            tracing::info!("{}", log_phrases(&kind)[0]);
         }
         if matches!(kind, JobKind::Promote { .. }) {
             // Disconnect read-only sessions: once PostgreSQL is promoted, they could write and
@@ -52,8 +52,8 @@ impl Agent {
             restored: match &kind {
                 // A backup may have the same corruption.
                 JobKind::Clone { from, .. } if self.local.integrity.corruption.is_none() => {
-                    let spares = self.spares.as_ref();
-                    spares.and_then(|spares| spares(from))
+                    let restore = self.restore_source.as_ref();
+                    restore.and_then(|restore| restore(from))
                 }
                 _ => None,
             },
@@ -77,7 +77,7 @@ impl Agent {
     }
 
     pub(super) fn cancel_job(&mut self) {
-        let doing = self.job_kind().map(|kind| texts(kind)[0].clone());
+        let doing = self.job_kind().map(|kind| log_phrases(kind)[0].clone());
         if !self.local.cancel_job() {
             return;
         }
@@ -93,12 +93,16 @@ impl Agent {
         }
     }
 
-    pub(in crate::agent) fn take_job(&mut self, kind: JobKind, outcome: anyhow::Result<JobDone>) {
+    pub(in crate::agent) fn handle_job_result(
+        &mut self,
+        kind: JobKind,
+        outcome: anyhow::Result<JobDone>,
+    ) {
         if self.job_kind() != Some(&kind) {
             return;
         }
         self.job = None;
-        let [doing, did] = texts(&kind);
+        let [doing, did] = log_phrases(&kind);
         match outcome {
             Ok(done) => {
                 let began = self.local.job.as_ref().map(|job| job.since);
@@ -113,18 +117,18 @@ impl Agent {
                     done,
                     JobDone::Initialized | JobDone::Replaced { .. } | JobDone::Exchanged(_)
                 );
-                let told = matches!(done, JobDone::Promoted(..) | JobDone::Checkpointed(_));
+                let needs_probe = matches!(done, JobDone::Promoted(..) | JobDone::Checkpointed(_));
                 self.local.finish_job(done);
                 if replaced {
-                    self.ended = None;
+                    self.last_primary_run = None;
                     self.inspect();
                 }
-                if told {
-                    self.look_again();
+                if needs_probe {
+                    self.probe_now();
                 }
             }
             // A retry would fail too: the user has to fix the scripts.
-            Err(error) if is_of_scripts(&error) => self.broken = Some(error),
+            Err(error) if is_init_script_error(&error) => self.fatal_error = Some(error),
             Err(error) => {
                 let detail = format!("{error:#}");
                 if self.local.job.as_ref().is_some_and(|job| job.cancelled) {
@@ -139,13 +143,13 @@ impl Agent {
     }
 }
 
-fn is_of_scripts(error: &anyhow::Error) -> bool {
+fn is_init_script_error(error: &anyhow::Error) -> bool {
     let error = error.downcast_ref::<JobError>();
     matches!(error, Some(JobError::Filling(_)))
 }
 
 /// Log phrases for a job: one while it runs, one after it succeeds.
-fn texts(kind: &JobKind) -> [String; 2] {
+fn log_phrases(kind: &JobKind) -> [String; 2] {
     let (does, did, what) = match kind {
         JobKind::Initialize => ("making", "made", "a new data directory".to_owned()),
         JobKind::DetachAndReadEnd => (

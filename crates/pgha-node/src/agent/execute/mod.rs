@@ -16,24 +16,24 @@ use pgha_guard::clock;
 use pgha_raft::ProposeError;
 
 use super::{Agent, Event};
-use crate::context::PROPOSE_MAX;
+use crate::context::PROPOSE_TIMEOUT;
 
-pub(super) use guard::{Secrets, order};
+pub(super) use guard::{EpochSecrets, send_command};
 pub(super) use job::RunningJob;
-pub(super) use replication::Order;
+pub(super) use replication::ReplicationTask;
 
-const TRANSFER_MAX: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Without a quorum Raft refuses proposals immediately, so a leader short of CPU would spend what
 /// it has on retries.
-const NO_QUORUM_PAUSE: Duration = Duration::from_millis(100);
+const NO_QUORUM_DELAY: Duration = Duration::from_millis(100);
 
 impl Agent {
     pub(super) fn execute(&mut self, action: &Action) {
         match action {
-            Action::Adopt(epoch) => self.adopt(*epoch),
+            Action::Adopt(epoch) => self.adopt_epoch(*epoch),
             Action::HoldLease(epoch) => {
                 let timing = self.state.borrow().state.settings.lease();
-                let hash = self.secrets.draw(*epoch);
+                let hash = self.secrets.generate(*epoch);
                 self.lease.hold(*epoch, timing, hash);
             }
             Action::DropLease => self.lease.drop_lease(),
@@ -48,25 +48,25 @@ impl Agent {
             Action::Assume(epoch) => self.assume(*epoch),
             Action::Stop(mode) => self.stop(*mode),
             Action::Follow(upstream) => self.follow(upstream),
-            Action::Begin(kind) => self.begin(kind.clone()),
+            Action::Begin(kind) => self.start_job(kind.clone()),
             Action::CancelJob => self.cancel_job(),
             Action::Abandon => self.abandon(),
-            Action::KeepSlots(names) => self.keep_slots(names),
+            Action::KeepSlots(names) => self.reconcile_slots(names),
             Action::AdvanceSlots(slots) => self.advance_slots(slots),
-            Action::KeepDeclared { keep, drop } => self.keep_declared(keep, drop),
+            Action::KeepDeclared { keep, drop } => self.reconcile_declared_slots(keep, drop),
             Action::CompareCopies {
                 upstream,
                 copies,
                 load,
-            } => self.compare_copies(upstream, copies, load),
+            } => self.compare_slot_copies(upstream, copies, load),
             Action::Synchronize { set, barrier } => self.synchronize(set, *barrier),
             Action::ReconnectStandbys(standbys) => self.reconnect(standbys),
             Action::GiveTurn(name) => self.local.set_clone_turn(name.clone(), clock::now()),
-            Action::Repair(damage) => {
+            Action::Repair(corruption) => {
                 tracing::warn!(
                     "the data has damaged pages, and is copied anew from a clean member"
                 );
-                self.local.request_repair(*damage);
+                self.local.request_repair(*corruption);
                 self.context.node.wake.wake();
             }
             Action::RequestFetch(fetch) => self.local.request_fetch(fetch.clone(), clock::now()),
@@ -78,20 +78,20 @@ impl Agent {
     }
 
     pub(super) fn propose(&mut self, command: &Command) {
-        if std::mem::replace(&mut self.busy.proposing, true) {
+        if std::mem::replace(&mut self.in_flight.proposing, true) {
             return;
         }
         self.noticed.record_proposal(command, clock::now());
         let (raft, command) = (Arc::clone(&self.joined.raft), command.clone());
-        self.beside(async move {
+        self.spawn_task(async move {
             tracing::debug!(?command, "proposed");
-            match raft.propose(command, PROPOSE_MAX).await {
+            match raft.propose(command, PROPOSE_TIMEOUT).await {
                 Ok(Ok(())) => {}
                 Ok(Err(refusal)) => tracing::info!(%refusal, "a proposal was refused"),
                 Err(error) => {
                     tracing::warn!(%error, "a proposal has no outcome");
                     if matches!(error, ProposeError::NoQuorum { .. }) {
-                        tokio::time::sleep(NO_QUORUM_PAUSE).await;
+                        tokio::time::sleep(NO_QUORUM_DELAY).await;
                     }
                 }
             }
@@ -100,7 +100,7 @@ impl Agent {
     }
 
     pub(super) fn transfer_leadership(&mut self, name: &MemberName) {
-        self.seen.transfer_tried = Some(clock::now());
+        self.handled.transfer_tried = Some(clock::now());
         let role = self.role.borrow().clone();
         let target = role
             .members
@@ -110,7 +110,7 @@ impl Agent {
         let Some(target) = target else { return };
         let (raft, name) = (Arc::clone(&self.joined.raft), name.clone());
         tokio::spawn(async move {
-            match raft.transfer_leadership(target, TRANSFER_MAX).await {
+            match raft.transfer_leadership(target, TRANSFER_TIMEOUT).await {
                 Ok(()) => tracing::info!(to = %name, "the Raft leadership was handed over"),
                 Err(error) => tracing::info!(to = %name, %error, "the Raft leadership stays"),
             }

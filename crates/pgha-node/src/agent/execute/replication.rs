@@ -16,42 +16,42 @@ use crate::context::StandbysApplied;
 use crate::postgres::Worker;
 
 /// Delay before retrying when PostgreSQL refuses to create or drop slots.
-const SLOTS_PAUSE: Duration = Duration::from_millis(500);
+const SLOTS_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Retry delay for user-declared slots, where an operator may have to act first.
-const DECLARED_PAUSE: Duration = Duration::from_secs(5);
+const DECLARED_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Interval between comparisons of logical slot copies. A consumer may receive this much twice
 /// after a failover.
-const COPIES_PAUSE: Duration = Duration::from_secs(3);
+const SLOT_COMPARE_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay after a failed attempt or after terminating streams, to give the standbys time to
 /// reconnect.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Probe interval under synchronous replication, so that a stalled standby is dropped within a
 /// second.
-const WATCHED: Duration = Duration::from_millis(200);
+const SYNC_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// Probe interval while clients wait for a primary to open or for the synchronous standbys to
 /// change.
-const AWAITED: Duration = Duration::from_millis(20);
+const URGENT_PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The kinds of background replication work. Each finishes with an event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::agent) enum Order {
+pub(in crate::agent) enum ReplicationTask {
     /// The slots of members.
     Slots,
     /// The slots that the users declared.
-    Declared,
+    DeclaredSlots,
     /// Copies of logical slots.
-    Copies,
+    SlotCopies,
     /// Which standbys commits wait for.
     Standbys,
 }
 
-impl Order {
+impl ReplicationTask {
     /// The task that this event finishes.
-    pub(in crate::agent) const fn ended_by(event: &Event) -> Option<Self> {
+    pub(in crate::agent) const fn finished_by(event: &Event) -> Option<Self> {
         match event {
             Event::Slots(_) => Some(Self::Slots),
-            Event::Declared(_) => Some(Self::Declared),
-            Event::Compared(..) => Some(Self::Copies),
+            Event::DeclaredSlots(_) => Some(Self::DeclaredSlots),
+            Event::SlotCopiesCompared(..) => Some(Self::SlotCopies),
             Event::Synchronized(_) | Event::Reconnected => Some(Self::Standbys),
             _ => None,
         }
@@ -61,18 +61,21 @@ impl Order {
 impl Agent {
     /// Starts a task unless one of its kind is in progress, or a job has exclusive use of
     /// PostgreSQL.
-    fn carry_out<F>(&mut self, order: Order, work: impl FnOnce(&mut Self, Worker) -> F)
-    where
+    fn spawn_replication_task<F>(
+        &mut self,
+        task: ReplicationTask,
+        work: impl FnOnce(&mut Self, Worker) -> F,
+    ) where
         F: Future<Output = Event> + Send + 'static,
     {
         let Some(worker) = self.worker.clone() else {
             return;
         };
-        if self.local.job.is_some() || !self.busy.orders.insert(order) {
+        if self.local.job.is_some() || !self.in_flight.replication_tasks.insert(task) {
             return;
         }
         let work = work(self, worker);
-        self.beside(work);
+        self.spawn_task(work);
     }
 
     pub(super) fn follow(&mut self, upstream: &Upstream) {
@@ -88,10 +91,10 @@ impl Agent {
         let state = self.state.borrow().clone();
         self.following.cancel();
         self.following = CancellationToken::new();
-        let overtaken = self.following.clone();
+        let superseded = self.following.clone();
         tokio::spawn(async move {
             let mut exclusive = worker.exclusive().await;
-            if overtaken.is_cancelled() {
+            if superseded.is_cancelled() {
                 let why = "something else was ordered meanwhile".to_owned();
                 let _ = events.send(Event::FollowFailed(upstream, why));
                 return;
@@ -107,18 +110,18 @@ impl Agent {
             drop(exclusive);
             blocking_io(|| worker.server().mark(&state.state));
         });
-        self.look_again();
+        self.probe_now();
     }
 
-    pub(super) fn keep_slots(&mut self, names: &[String]) {
-        self.carry_out(Order::Slots, |_, worker| {
+    pub(super) fn reconcile_slots(&mut self, names: &[String]) {
+        self.spawn_replication_task(ReplicationTask::Slots, |_, worker| {
             let names = names.to_vec();
             async move {
-                let outcome = worker.exclusive().await.keep_slots(&names).await;
+                let outcome = worker.exclusive().await.reconcile_slots(&names).await;
                 if outcome.is_err() {
                     // Wait first: the next decision repeats the action immediately, and every
                     // failure is logged.
-                    tokio::time::sleep(SLOTS_PAUSE).await;
+                    tokio::time::sleep(SLOTS_RETRY_DELAY).await;
                 }
                 Event::Slots(outcome.map_err(|error| error.to_string()))
             }
@@ -126,63 +129,67 @@ impl Agent {
     }
 
     pub(super) fn advance_slots(&mut self, slots: &[(String, Lsn)]) {
-        self.carry_out(Order::Slots, |_, worker| {
+        self.spawn_replication_task(ReplicationTask::Slots, |_, worker| {
             let slots = slots.to_vec();
             async move {
                 let outcome = worker.exclusive().await.advance_slots(&slots).await;
                 // Avoid an immediate retry if PostgreSQL cannot advance a slot that far yet.
-                tokio::time::sleep(SLOTS_PAUSE).await;
+                tokio::time::sleep(SLOTS_RETRY_DELAY).await;
                 Event::Slots(outcome.map_err(|error| error.to_string()))
             }
         });
     }
 
-    pub(super) fn keep_declared(&mut self, keep: &BTreeMap<String, Option<Lsn>>, drop: &[String]) {
-        self.carry_out(Order::Declared, |agent, worker| {
+    pub(super) fn reconcile_declared_slots(
+        &mut self,
+        keep: &BTreeMap<String, Option<Lsn>>,
+        drop: &[String],
+    ) {
+        self.spawn_replication_task(ReplicationTask::DeclaredSlots, |agent, worker| {
             let (events, keep, drop) = (agent.events(), keep.clone(), drop.to_vec());
             let state = agent.state.borrow().state.clone();
             async move {
-                let (made, error) = worker.keep_declared(&state, &keep, &drop).await;
-                if !made.is_empty() {
-                    let _ = events.send(Event::SlotsMade(made));
+                let (created, error) = worker.reconcile_declared_slots(&state, &keep, &drop).await;
+                if !created.is_empty() {
+                    let _ = events.send(Event::SlotsCreated(created));
                 }
                 if error.is_some() {
-                    tokio::time::sleep(DECLARED_PAUSE).await;
+                    tokio::time::sleep(DECLARED_RETRY_DELAY).await;
                 }
-                Event::Declared(error)
+                Event::DeclaredSlots(error)
             }
         });
     }
 
-    pub(super) fn compare_copies(
+    pub(super) fn compare_slot_copies(
         &mut self,
         upstream: &Upstream,
         copies: &[String],
         load: &[String],
     ) {
-        self.carry_out(Order::Copies, |agent, worker| {
+        self.spawn_replication_task(ReplicationTask::SlotCopies, |agent, worker| {
             let (upstream, copies, load) = (upstream.clone(), copies.to_vec(), load.to_vec());
             let state = agent.state.borrow().state.clone();
             let safe = agent.local.slot_copies.safe.clone();
             async move {
-                tokio::time::sleep(COPIES_PAUSE).await;
-                let found = worker.compare_copies(&state, &upstream, &copies, &load, &safe);
+                tokio::time::sleep(SLOT_COMPARE_INTERVAL).await;
+                let found = worker.compare_slot_copies(&state, &upstream, &copies, &load, &safe);
                 let found = found.await.map_err(|error| format!("{error:#}"));
-                Event::Compared(upstream, found)
+                Event::SlotCopiesCompared(upstream, found)
             }
         });
     }
 
     pub(super) fn synchronize(&mut self, set: &SyncSet<MemberName>, barrier: bool) {
-        self.carry_out(Order::Standbys, |agent, worker| {
+        self.spawn_replication_task(ReplicationTask::Standbys, |agent, worker| {
             agent.local.synchronous.begin_change();
             let (set, tree) = (set.clone(), agent.local.tree.clone());
-            let overtaken = agent.synchronizing.clone();
+            let superseded = agent.synchronizing.clone();
             async move {
                 let mut exclusive = worker.exclusive().await;
                 // Otherwise the next PostgreSQL would wait for different standbys than this member
                 // assumes.
-                let mut read = match overtaken.is_cancelled() {
+                let mut read = match superseded.is_cancelled() {
                     true => Err(anyhow::anyhow!("another PostgreSQL was started meanwhile")),
                     false => exclusive.synchronize(&set).await,
                 };
@@ -192,7 +199,7 @@ impl Agent {
                     read = read.and_then(|at| waits.map(|()| at));
                 }
                 if read.is_err() {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Event::Synchronized(StandbysApplied {
                     set,
@@ -205,7 +212,7 @@ impl Agent {
     }
 
     pub(super) fn reconnect(&mut self, standbys: &[MemberName]) {
-        self.carry_out(Order::Standbys, |agent, worker| {
+        self.spawn_replication_task(ReplicationTask::Standbys, |agent, worker| {
             agent
                 .local
                 .synchronous
@@ -218,13 +225,13 @@ impl Agent {
                         "standbys were not asked to connect again"
                     );
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 Event::Reconnected
             }
         });
     }
 
-    pub(in crate::agent) fn take_compared(
+    pub(in crate::agent) fn handle_slot_comparison(
         &mut self,
         upstream: Upstream,
         outcome: Result<SlotComparison, String>,
@@ -238,16 +245,16 @@ impl Agent {
                 }
                 self.local
                     .record_slot_comparison(upstream, found, clock::now());
-                self.seen.copies = None;
+                self.handled.slot_copies_error = None;
             }
             // Leave the slot copies unchanged. Safe ones remain safe, because the primary retains
             // what they need.
-            Err(error) if self.seen.copies.as_ref() != Some(&error) => {
+            Err(error) if self.handled.slot_copies_error.as_ref() != Some(&error) => {
                 tracing::warn!(
                     error,
                     "copies of logical slots were not compared with the primary's"
                 );
-                self.seen.copies = Some(error);
+                self.handled.slot_copies_error = Some(error);
             }
             Err(_) => {}
         }
@@ -255,7 +262,7 @@ impl Agent {
 
     /// Adjusts how often a primary is probed for its standbys, depending on what is waiting for
     /// them.
-    pub(in crate::agent) fn watch_standbys(&self) {
+    pub(in crate::agent) fn update_probe_interval(&self) {
         let Some(prober) = &self.prober else {
             return;
         };
@@ -263,16 +270,20 @@ impl Agent {
         let synchronous = view.state.synchronous.as_ref();
         let interval = synchronous.map(|synchronous| {
             let awaits = self.local.gate_open.is_none() || synchronous.in_force.is_changing();
-            if awaits { AWAITED } else { WATCHED }
+            if awaits {
+                URGENT_PROBE_INTERVAL
+            } else {
+                SYNC_PROBE_INTERVAL
+            }
         });
-        prober.probes_every(interval);
+        prober.set_probe_interval(interval);
     }
 
-    pub(in crate::agent) fn take_synchronized(&mut self, told: StandbysApplied) {
-        match told.at {
-            Ok(at) if told.tree == self.local.tree => {
+    pub(in crate::agent) fn handle_synchronized(&mut self, applied: StandbysApplied) {
+        match applied.at {
+            Ok(at) if applied.tree == self.local.tree => {
                 let synchronous = &mut self.local.synchronous;
-                synchronous.record_reload(told.set, at, told.barrier, clock::now());
+                synchronous.record_reload(applied.set, at, applied.barrier, clock::now());
             }
             // If PostgreSQL was promoted meanwhile, it rereads the list.
             Ok(_) => {}
@@ -280,11 +291,11 @@ impl Agent {
                 tracing::warn!(error, "PostgreSQL was not told which standbys to wait for");
             }
         }
-        self.look_again();
+        self.probe_now();
     }
 
     /// Keeps only the WAL senders for members and for the receiver that commits must wait for.
-    pub(in crate::agent) fn sift_senders(&self, probe: &mut Probe) {
+    pub(in crate::agent) fn filter_senders(&self, probe: &mut Probe) {
         let state = &self.state.borrow().state;
         probe
             .senders

@@ -13,9 +13,9 @@ use pgha_data::files::blocking_io;
 use pgha_guard::{GuardCommand, GuardHandle, PostmasterSignal, PrimaryEpoch, StartRole, clock};
 use tokio_util::sync::CancellationToken;
 
-use super::order;
+use super::send_command;
 use crate::agent::{Agent, Event};
-use crate::postgres::{Prober, Worker, after_promotion};
+use crate::postgres::{Prober, Worker, wait_for_promotion};
 
 impl Agent {
     /// Starts a standby. `upstream` is set only for rewound data, which needs that primary's WAL to
@@ -28,7 +28,7 @@ impl Agent {
         let Some(worker) = self.worker_to_start() else {
             return;
         };
-        let Some(guard) = self.guard() else {
+        let Some(guard) = self.ensure_guard() else {
             return;
         };
         let since = clock::now();
@@ -58,7 +58,7 @@ impl Agent {
         let Some(worker) = self.worker_to_start() else {
             return;
         };
-        let Some(guard) = self.guard() else {
+        let Some(guard) = self.ensure_guard() else {
             // Give up the lease, so that another member can serve meanwhile.
             self.lease.drop_lease();
             return;
@@ -70,7 +70,7 @@ impl Agent {
         };
         let since = clock::now();
         self.local.record_start(Tree::Primary { epoch, since });
-        let route = self.route(&self.state.borrow());
+        let route = self.release_route(&self.state.borrow());
         let role = StartRole::Primary(PrimaryEpoch {
             epoch,
             secret,
@@ -87,8 +87,9 @@ impl Agent {
 
     /// Returns the worker, or `None` while PostgreSQL must not be started.
     fn worker_to_start(&self) -> Option<Worker> {
-        let is_busy =
-            self.local.starting || self.busy.guard || self.local.data_replacement_job().is_some();
+        let is_busy = self.local.starting
+            || self.in_flight.killing_guard
+            || self.local.data_replacement_job().is_some();
         let may_start = !is_busy && matches!(self.local.tree, Tree::Empty);
         self.worker.clone().filter(|_| may_start)
     }
@@ -114,20 +115,20 @@ impl Agent {
         let own = self.own_name().clone();
         tokio::spawn(async move {
             if matches!(role, StartRole::Standby { .. }) {
-                after_promotion(newest.clone(), &own).await;
+                wait_for_promotion(newest.clone(), &own).await;
             }
-            worker.access_written().await;
+            worker.wait_for_access_writes().await;
             // Write the newest parameters here. The task that applies changes may get the exclusive
             // session only after this start, and would then not reload them.
             let state = Arc::clone(&newest.borrow());
             let mut exclusive = worker.exclusive().await;
-            let idle = exclusive.set_parameters(&state.state).await;
-            context.node.troubles.note("settings", idle);
+            let ineffective = exclusive.set_parameters(&state.state).await;
+            context.node.findings.set("settings", ineffective);
             set_standbys(&mut exclusive.settings);
             drop(exclusive);
-            blocking_io(|| worker.server().renew_access(&state.state));
-            let order = |start| Ok(guard.send(&GuardCommand::Start(start))?);
-            if let Err(error) = worker.start(role, recovery, order).await {
+            blocking_io(|| worker.server().refresh_access(&state.state));
+            let send_start = |start| Ok(guard.send(&GuardCommand::Start(start))?);
+            if let Err(error) = worker.start(role, recovery, send_start).await {
                 let _ = events.send(Event::StartFailed(number, format!("{error:#}")));
             }
         });
@@ -143,18 +144,18 @@ impl Agent {
         let is_first = state
             .primary()
             .is_some_and(|record| record.kind == pgha_core::StartKind::Initial);
-        let moves_in = is_first && matches!(self.local.tree, Tree::Primary { .. });
+        let is_first_primary = is_first && matches!(self.local.tree, Tree::Primary { .. });
         self.prober = Some(Prober::start(
             worker.server(),
             Arc::clone(&self.context.holder),
             interval,
-            moves_in,
+            is_first_primary,
             move |report| drop(events.send(Event::Probe(report))),
         ));
     }
 
     pub(super) fn assume(&mut self, epoch: Epoch) {
-        if self.busy.assuming == Some(epoch) || self.local.starting {
+        if self.in_flight.assuming == Some(epoch) || self.local.starting {
             return;
         }
         let Some(guard) = self.guard.clone() else {
@@ -164,14 +165,14 @@ impl Agent {
             return;
         };
         self.set_deadline(&guard);
-        let route = self.route(&self.state.borrow().clone());
-        self.busy.assuming = Some(epoch);
+        let route = self.release_route(&self.state.borrow().clone());
+        self.in_flight.assuming = Some(epoch);
         let assume = GuardCommand::Assume(PrimaryEpoch {
             epoch,
             secret,
             route,
         });
-        order(&guard, &assume);
+        send_command(&guard, &assume);
     }
 
     pub(super) fn stop(&mut self, mode: StopMode) {
@@ -198,7 +199,7 @@ impl Agent {
         };
         match self.local.gate_open {
             Some(open) if mode == StopMode::Fast => self.stop_when_drained(open, guard, stop),
-            Some(_) | None => order(&guard, &stop),
+            Some(_) | None => send_command(&guard, &stop),
         }
     }
 
@@ -216,8 +217,8 @@ impl Agent {
     }
 
     /// Cancels the job and kills PostgreSQL. Called on a second shutdown request.
-    pub(in crate::agent) fn hurry(&mut self) {
-        self.busy.hurried = true;
+    pub(in crate::agent) fn force_shutdown(&mut self) {
+        self.in_flight.forced_shutdown = true;
         self.cancel_job();
         if !matches!(self.local.tree, Tree::Empty | Tree::Unknown) {
             tracing::warn!("PostgreSQL is killed");

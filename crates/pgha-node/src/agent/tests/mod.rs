@@ -13,8 +13,8 @@ use pgha_raft::StateView;
 
 use self::rig::{EPOCH, Rig};
 use super::Event;
-use crate::fixtures::{PATIENCE, promotion};
-use crate::postgres::{CLIENTS_FIRST, ProbeReport};
+use crate::fixtures::{TEST_TIMEOUT, promotion};
+use crate::postgres::{CLIENTS_FIRST_DELAY, ProbeReport};
 
 /// A deadline that never passes.
 const LATER: Mono = Mono::NEVER;
@@ -24,15 +24,15 @@ const LATER: Mono = Mono::NEVER;
 #[tokio::test]
 async fn only_a_refused_start_is_a_failed_start() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    for order in ["ack", "assume", "empty", "route", "signal"] {
-        rig.refuses(order);
+    rig.start_primary();
+    for command in ["ack", "assume", "empty", "route", "signal"] {
+        rig.refuse_command(command);
         let local = &rig.agent.local;
-        assert!(local.starting, "{order}");
-        assert!(matches!(local.tree, Tree::Primary { .. }), "{order}");
-        assert_eq!(local.start_failures.count, 0, "{order}");
+        assert!(local.starting, "{command}");
+        assert!(matches!(local.tree, Tree::Primary { .. }), "{command}");
+        assert_eq!(local.start_failures.count, 0, "{command}");
     }
-    rig.refuses("start");
+    rig.refuse_command("start");
     let local = &rig.agent.local;
     assert!(!local.starting);
     assert_eq!(local.tree, Tree::Empty);
@@ -40,11 +40,11 @@ async fn only_a_refused_start_is_a_failed_start() {
 }
 
 #[tokio::test]
-async fn a_tree_that_runs_is_not_taken_for_none_by_a_refusal() {
+async fn refusal_does_not_mark_a_running_tree_as_empty() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.has_started();
-    rig.refuses("start");
+    rig.start_primary();
+    rig.report_started();
+    rig.refuse_command("start");
     let local = &rig.agent.local;
     assert!(matches!(local.tree, Tree::Primary { .. }));
     assert_eq!(local.start_failures.count, 0);
@@ -52,40 +52,41 @@ async fn a_tree_that_runs_is_not_taken_for_none_by_a_refusal() {
 
 /// Forgetting the guard after the first failure would leave a tree that is never proven empty.
 #[tokio::test]
-async fn what_a_dead_guard_left_is_killed_again_until_it_is_gone() {
+async fn killing_a_dead_guards_tree_is_retried() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.has_started();
-    rig.agent.bury_guard();
+    rig.start_primary();
+    rig.report_started();
+    rig.agent.kill_guard();
     let killed = rig.next_event().await;
     assert!(matches!(killed, Event::Emptied(Ok(()))), "{killed:?}");
 
     // Simulates a process that survives SIGKILL, which no test can create.
-    rig.agent.take(Event::Emptied(Err("it is left".to_owned())));
+    rig.agent
+        .handle_event(Event::Emptied(Err("it is left".to_owned())));
     assert!(rig.agent.guard.is_some(), "forgotten with its tree");
-    assert!(rig.agent.busy.guard, "not tried again");
+    assert!(rig.agent.in_flight.killing_guard, "not tried again");
     assert!(matches!(rig.agent.local.tree, Tree::Primary { .. }));
 
-    rig.goes_on().await;
+    rig.handle_next_event().await;
     assert!(rig.agent.guard.is_none());
-    assert!(!rig.agent.busy.guard);
+    assert!(!rig.agent.in_flight.killing_guard);
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
 /// The first start hung in a write, and fails when the next guard already runs a tree.
 #[tokio::test]
-async fn a_start_of_a_buried_guard_that_fails_late_says_nothing_about_the_next() {
+async fn late_start_failure_of_a_killed_guard_is_ignored() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
+    rig.start_primary();
     let first = rig.agent.guard_number;
-    rig.agent.bury_guard();
-    rig.goes_on().await;
+    rig.agent.kill_guard();
+    rig.handle_next_event().await;
 
-    rig.starts_primary();
+    rig.start_primary();
     let late = Event::StartFailed(first, "broken pipe".to_owned());
-    rig.agent.take(late);
+    rig.agent.handle_event(late);
     assert!(matches!(rig.agent.local.tree, Tree::Primary { .. }));
-    rig.cannot_start();
+    rig.fail_start();
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
@@ -94,64 +95,70 @@ async fn a_start_of_a_buried_guard_that_fails_late_says_nothing_about_the_next()
 #[tokio::test]
 async fn a_guard_that_does_not_kill_is_killed() {
     let mut rig = Rig::new().await;
-    rig.runs_standby();
-    rig.stops(StopMode::Kill);
-    rig.agent.look_at_guard();
-    assert!(!rig.agent.busy.guard, "too early");
-    assert!(rig.agent.guard_look < Mono::NEVER, "nobody looks again");
+    rig.run_standby();
+    rig.stop(StopMode::Kill);
+    rig.agent.check_guard();
+    assert!(!rig.agent.in_flight.killing_guard, "too early");
+    assert!(
+        rig.agent.next_guard_check < Mono::NEVER,
+        "nobody looks again"
+    );
 
     let long_ago = clock::now() - Duration::from_secs(6);
     rig.agent.local.stopping = Some((StopMode::Kill, long_ago));
-    rig.agent.busy.stuck = true;
-    rig.agent.look_at_guard();
-    assert!(!rig.agent.busy.guard, "it does what it can");
+    rig.agent.in_flight.stuck = true;
+    rig.agent.check_guard();
+    assert!(!rig.agent.in_flight.killing_guard, "it does what it can");
 
-    rig.agent.busy.stuck = false;
-    rig.agent.look_at_guard();
-    rig.goes_on().await;
+    rig.agent.in_flight.stuck = false;
+    rig.agent.check_guard();
+    rig.handle_next_event().await;
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
 /// The old guard's last events are still queued when the next guard already runs a tree.
 #[tokio::test]
-async fn a_buried_guard_says_nothing_about_the_next_ones_tree() {
+async fn late_events_of_a_killed_guard_are_ignored() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.has_started();
-    rig.agent.bury_guard();
+    rig.start_primary();
+    rig.report_started();
+    rig.agent.kill_guard();
     let killed = rig.next_event().await;
-    let buried = rig.agent.guard_number;
-    rig.agent.take(killed);
+    let old_guard = rig.agent.guard_number;
+    rig.agent.handle_event(killed);
 
-    rig.starts_primary();
-    rig.has_started();
-    rig.agent.take(Event::Guard(buried, empty()));
+    rig.start_primary();
+    rig.report_started();
+    rig.agent.handle_event(Event::Guard(old_guard, empty()));
     assert!(matches!(rig.agent.local.tree, Tree::Primary { .. }));
-    rig.says(empty());
+    rig.send_guard_event(empty());
     assert_eq!(rig.agent.local.tree, Tree::Empty);
 }
 
 /// A promotion whose tree no guard has assumed never opens, and its lease would block all other
 /// members.
 #[tokio::test]
-async fn a_guard_that_does_not_answer_to_a_promotion_is_buried() {
+async fn guard_unresponsive_during_promotion_is_killed() {
     let mut rig = Rig::new().await;
     rig.guard.board().set_lease(Duration::from_millis(60));
-    rig.runs_standby();
-    rig.agent.look_at_guard();
-    assert!(!rig.agent.busy.guard, "a standby's guard may be slow");
+    rig.run_standby();
+    rig.agent.check_guard();
+    assert!(
+        !rig.agent.in_flight.killing_guard,
+        "a standby's guard may be slow"
+    );
 
     rig.agent.execute(&Action::HoldLease(EPOCH));
     rig.agent.execute(&Action::Assume(EPOCH));
     let begun = Instant::now();
-    while !rig.agent.busy.guard {
-        assert!(begun.elapsed() < PATIENCE, "it is waited for");
+    while !rig.agent.in_flight.killing_guard {
+        assert!(begun.elapsed() < TEST_TIMEOUT, "it is waited for");
         tokio::time::sleep(Duration::from_millis(5)).await;
-        rig.agent.look_at_guard();
+        rig.agent.check_guard();
     }
-    rig.goes_on().await;
+    rig.handle_next_event().await;
     assert_eq!(rig.agent.local.tree, Tree::Empty);
-    assert_eq!(rig.agent.busy.assuming, None);
+    assert_eq!(rig.agent.in_flight.assuming, None);
 }
 
 fn empty() -> guard::Event {
@@ -166,53 +173,53 @@ fn empty() -> guard::Event {
 }
 
 #[tokio::test]
-async fn a_hurry_kills_what_was_being_stopped_gently() {
+async fn forced_shutdown_escalates_a_fast_stop_to_kill() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.has_started();
-    rig.stops(StopMode::Fast);
+    rig.start_primary();
+    rig.report_started();
+    rig.stop(StopMode::Fast);
     assert_eq!(rig.stopping(), Some(StopMode::Fast));
-    rig.agent.take(Event::Hurry);
+    rig.agent.handle_event(Event::ForceShutdown);
     assert_eq!(rig.stopping(), Some(StopMode::Kill));
 }
 
 /// During the start there is nothing to kill yet, and no third shutdown request will come.
 #[tokio::test]
-async fn a_hurry_during_a_start_is_remembered_until_there_is_something_to_kill() {
+async fn forced_shutdown_during_a_start_kills_once_started() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.agent.take(Event::Hurry);
+    rig.start_primary();
+    rig.agent.handle_event(Event::ForceShutdown);
     assert_eq!(rig.stopping(), None);
-    rig.has_started();
+    rig.report_started();
     assert_eq!(rig.stopping(), Some(StopMode::Kill));
 }
 
 #[tokio::test]
-async fn what_has_started_without_a_hurry_is_left_to_the_next_decision() {
+async fn stop_during_a_start_is_left_to_the_next_decision() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.stops(StopMode::Immediate);
-    rig.has_started();
+    rig.start_primary();
+    rig.stop(StopMode::Immediate);
+    rig.report_started();
     assert_eq!(rig.stopping(), None);
 }
 
 impl Rig {
     /// Reports a silence that is longer or shorter than a primary's hang timeout.
-    fn is_silent(&mut self, for_too_long: bool) {
+    fn report_silence(&mut self, for_too_long: bool) {
         let hang = self.agent.context.node.config.primary_hang;
         let silent = if for_too_long { hang * 2 } else { hang / 2 };
-        self.hears(ProbeReport::Silent {
+        self.send_probe_report(ProbeReport::Silent {
             since: clock::now() - silent,
             error: "no answer".to_owned(),
         });
     }
 
-    fn hears(&mut self, report: ProbeReport) {
-        self.agent.take(Event::Probe(report));
+    fn send_probe_report(&mut self, report: ProbeReport) {
+        self.agent.handle_event(Event::Probe(report));
     }
 
     /// The hung flag as seen by decisions and by the lease.
-    fn hangs(&self) -> [bool; 2] {
+    fn hung_flags(&self) -> [bool; 2] {
         let shared = &self.agent.context.holder;
         [self.agent.local.hung, shared.hung.load(Ordering::Acquire)]
     }
@@ -238,7 +245,7 @@ async fn a_start_keeps_its_deadline_only_with_its_lease() {
                 .board()
                 .set_deadlines(EPOCH, TreeDeadlines::kill_at(LATER))
         );
-        rig.starts_primary();
+        rig.start_primary();
         if let Some(epoch) = lease {
             rig.agent.local.lease = LeaseView {
                 epoch,
@@ -247,9 +254,9 @@ async fn a_start_keeps_its_deadline_only_with_its_lease() {
             };
         }
         if runs {
-            rig.has_started();
+            rig.report_started();
         }
-        rig.stops(mode);
+        rig.stop(mode);
         let epoch = EPOCH;
         let tree = TreeDeadlines::kill_at(kill_at);
         let expected = BoardDeadline { epoch, tree };
@@ -260,64 +267,71 @@ async fn a_start_keeps_its_deadline_only_with_its_lease() {
 }
 
 #[tokio::test]
-async fn only_an_answer_ends_a_silence() {
+async fn only_a_response_clears_the_hung_state() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.has_started();
-    rig.is_silent(false);
-    assert_eq!(rig.hangs(), [false; 2]);
-    rig.is_silent(true);
-    assert_eq!(rig.hangs(), [true; 2]);
-    rig.is_silent(false);
-    assert_eq!(rig.hangs(), [true; 2], "a younger silence is no answer");
+    rig.start_primary();
+    rig.report_started();
+    rig.report_silence(false);
+    assert_eq!(rig.hung_flags(), [false; 2]);
+    rig.report_silence(true);
+    assert_eq!(rig.hung_flags(), [true; 2]);
+    rig.report_silence(false);
+    assert_eq!(
+        rig.hung_flags(),
+        [true; 2],
+        "a younger silence is no answer"
+    );
 
-    rig.hears(ProbeReport::Answer(Box::default(), None));
-    assert_eq!(rig.hangs(), [false; 2]);
+    rig.send_probe_report(ProbeReport::Answer(Box::default(), None));
+    assert_eq!(rig.hung_flags(), [false; 2]);
 
     // Exhausted connection slots are not a hang.
-    rig.is_silent(true);
-    rig.hears(ProbeReport::Refusal(
+    rig.report_silence(true);
+    rig.send_probe_report(ProbeReport::Refusal(
         "sorry, too many clients already".to_owned(),
     ));
-    assert_eq!(rig.hangs(), [false; 2]);
+    assert_eq!(rig.hung_flags(), [false; 2]);
     let shown = "PostgreSQL answers: sorry, too many clients already";
-    assert_eq!(rig.agent.refused().as_deref(), Some(shown));
-    rig.hears(ProbeReport::Answer(Box::default(), None));
-    assert_eq!(rig.agent.refused(), None);
+    assert_eq!(rig.agent.refusal_detail().as_deref(), Some(shown));
+    rig.send_probe_report(ProbeReport::Answer(Box::default(), None));
+    assert_eq!(rig.agent.refusal_detail(), None);
 }
 
 /// Otherwise this member would not get the lease for its next epoch.
 #[tokio::test]
-async fn silence_of_a_postgresql_that_has_ended_is_not_held_against_the_next() {
+async fn hung_state_does_not_carry_over_to_the_next_run() {
     let mut rig = Rig::new().await;
-    rig.starts_primary();
-    rig.has_started();
-    rig.is_silent(true);
-    rig.cannot_start();
-    assert_eq!(rig.hangs(), [false; 2]);
-    rig.is_silent(true);
-    assert_eq!(rig.hangs(), [false; 2], "told late");
-    rig.starts_primary();
-    assert_eq!(rig.hangs(), [false; 2]);
+    rig.start_primary();
+    rig.report_started();
+    rig.report_silence(true);
+    rig.fail_start();
+    assert_eq!(rig.hung_flags(), [false; 2]);
+    rig.report_silence(true);
+    assert_eq!(rig.hung_flags(), [false; 2], "told late");
+    rig.start_primary();
+    assert_eq!(rig.hung_flags(), [false; 2]);
 }
 
 #[tokio::test]
-async fn an_opening_is_reloaded_after_the_held_clients_and_its_end_at_once() {
+async fn reload_is_delayed_on_opening_and_immediate_on_closing() {
     let mut rig = Rig::new().await;
     rig.agent.me.name = "n2".into();
-    rig.agent.seen.parameters = 1;
+    rig.agent.handled.parameters = 1;
     let mut view = StateView::default();
     view.state.phase = promotion(true);
     rig.agent.apply_settings(&view);
-    assert!(rig.agent.seen.owes_opening, "the gate is closed");
+    assert!(
+        rig.agent.handled.opening_reload_pending,
+        "the gate is closed"
+    );
 
     let began = Instant::now();
     rig.agent.local.gate_open = Some(EPOCH);
     rig.agent.apply_settings(&view);
-    assert_eq!(rig.agent.seen.parameters, 1);
+    assert_eq!(rig.agent.handled.parameters, 1);
     assert!(matches!(rig.next_event().await, Event::ApplyParameters));
-    assert!(began.elapsed() >= CLIENTS_FIRST);
+    assert!(began.elapsed() >= CLIENTS_FIRST_DELAY);
 
     rig.agent.apply_settings(&StateView::default());
-    assert_eq!(rig.agent.seen.parameters, 0);
+    assert_eq!(rig.agent.handled.parameters, 0);
 }

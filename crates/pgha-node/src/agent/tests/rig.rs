@@ -12,10 +12,10 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use crate::access::Access;
 use crate::agent::{Agent, Event};
 use crate::context::{Context, Joined};
-use crate::fixtures::{PATIENCE, config, grants, holder};
+use crate::fixtures::{TEST_TIMEOUT, config, grants, holder};
 use crate::formation::Formation;
-use crate::single_member::Lone;
-use crate::store_rollback::OwnStore;
+use crate::single_member::SingleMember;
+use crate::store_rollback::RollbackDetector;
 
 /// The epoch for which the tests start PostgreSQL.
 pub(super) const EPOCH: Epoch = Epoch(3);
@@ -29,7 +29,7 @@ pub(super) struct Rig {
     pub(super) agent: Agent,
     pub(super) guard: Arc<GuardHandle>,
     _dir: TempDir,
-    _turn: MutexGuard<'static, ()>,
+    _serial: MutexGuard<'static, ()>,
 }
 
 impl Rig {
@@ -38,18 +38,18 @@ impl Rig {
         let turn = ONE_AT_A_TIME.lock().await;
         let dir = tempfile::tempdir().expect("a directory");
         let mut agent = agent(&dir).await;
-        let guard = Arc::new(stand_in(&dir));
+        let guard = Arc::new(stub_guard(&dir));
         agent.guard = Some(Arc::clone(&guard));
         Self {
             agent,
             guard,
             _dir: dir,
-            _turn: turn,
+            _serial: turn,
         }
     }
 
     /// Marks a start as primary as in progress.
-    pub(super) fn starts_primary(&mut self) {
+    pub(super) fn start_primary(&mut self) {
         let since = clock::now();
         let epoch = EPOCH;
         self.agent
@@ -58,8 +58,8 @@ impl Rig {
     }
 
     /// Has the guard report that it started PostgreSQL.
-    pub(super) fn has_started(&mut self) {
-        self.says(guard::Event::Started {
+    pub(super) fn report_started(&mut self) {
+        self.send_guard_event(guard::Event::Started {
             pid: 1,
             epoch: EPOCH,
             primary: true,
@@ -67,28 +67,28 @@ impl Rig {
     }
 
     /// Simulates a start that failed before its command reached the current guard.
-    pub(super) fn cannot_start(&mut self) {
+    pub(super) fn fail_start(&mut self) {
         let error = "a disk that stood still".to_owned();
         let number = self.agent.guard_number;
-        self.agent.take(Event::StartFailed(number, error));
+        self.agent.handle_event(Event::StartFailed(number, error));
     }
 
     /// Has the guard refuse the named command.
-    pub(super) fn refuses(&mut self, order: &str) {
-        self.says(guard::Event::Refused {
-            command: order.to_owned(),
+    pub(super) fn refuse_command(&mut self, command: &str) {
+        self.send_guard_event(guard::Event::Refused {
+            command: command.to_owned(),
             why: Refusal::NotRunning,
         });
     }
 
     /// Delivers an event from the current guard.
-    pub(super) fn says(&mut self, event: guard::Event) {
+    pub(super) fn send_guard_event(&mut self, event: guard::Event) {
         let number = self.agent.guard_number;
-        self.agent.take(Event::Guard(number, event));
+        self.agent.handle_event(Event::Guard(number, event));
     }
 
     /// Executes a decision to stop PostgreSQL.
-    pub(super) fn stops(&mut self, mode: StopMode) {
+    pub(super) fn stop(&mut self, mode: StopMode) {
         self.agent.execute(&Action::Stop(mode));
     }
 
@@ -98,7 +98,7 @@ impl Rig {
     }
 
     /// Marks a standby as running.
-    pub(super) fn runs_standby(&mut self) {
+    pub(super) fn run_standby(&mut self) {
         let since = clock::now();
         let pinned = None;
         self.agent
@@ -108,26 +108,26 @@ impl Rig {
     }
 
     /// Waits for the agent's background task to finish, and delivers its event.
-    pub(super) async fn goes_on(&mut self) {
+    pub(super) async fn handle_next_event(&mut self) {
         let event = self.next_event().await;
-        self.agent.take(event);
+        self.agent.handle_event(event);
     }
 
     /// The next event from the agent's background tasks.
     pub(super) async fn next_event(&mut self) -> Event {
-        let event = tokio::time::timeout(PATIENCE, self.agent.events.1.recv());
+        let event = tokio::time::timeout(TEST_TIMEOUT, self.agent.events.1.recv());
         event.await.expect("in time").expect("the agent sends too")
     }
 }
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        let _ = self.guard.kill_and_empty(clock::now() + PATIENCE);
+        let _ = self.guard.kill_and_empty(clock::now() + TEST_TIMEOUT);
     }
 }
 
 /// A process that holds the guard's file descriptors open and ignores them.
-fn stand_in(dir: &TempDir) -> GuardHandle {
+fn stub_guard(dir: &TempDir) -> GuardHandle {
     let data_dir = dir.path().join("postgres");
     let mut options = GuardOptions::new(dir.path(), &data_dir).expect("a program");
     options.program = "/bin/sh".into();
@@ -136,14 +136,14 @@ fn stand_in(dir: &TempDir) -> GuardHandle {
 }
 
 async fn agent(dir: &TempDir) -> Agent {
-    let lone = Lone::bound(dir).await;
+    let member = SingleMember::bound(dir).await;
     let config = Arc::new(config());
     let formation = Formation::new(
         Arc::clone(&config),
-        lone.store.clone(),
+        member.store.clone(),
         false,
         Generation(0),
-        crate::adopt::Existing::default(),
+        crate::adopt::ExistingCluster::default(),
     );
     let free = "127.0.0.1:0".parse().expect("an address");
     let limits = Limits::default();
@@ -157,12 +157,12 @@ async fn agent(dir: &TempDir) -> Agent {
         ports.stats(),
     );
     let own = (Arc::clone(&context.holder), Arc::clone(&context.gate));
-    let grants = grants(&lone, Mono::ZERO, context.node.wake.clone(), own);
-    let raft = lone.raft;
+    let grants = grants(&member, Mono::ZERO, context.node.wake.clone(), own);
+    let raft = member.raft;
     let holder = holder(&raft, &grants, context.node.nonce);
-    let own_store = Arc::new(OwnStore::new(Arc::clone(&raft), context.node.nonce));
+    let rollback_detector = Arc::new(RollbackDetector::new(Arc::clone(&raft), context.node.nonce));
     let (publish, published) = watch::channel(Arc::default());
-    let joined = Joined::new(&context, raft, grants, own_store, published);
+    let joined = Joined::new(&context, raft, grants, rollback_detector, published);
     Agent::new(
         Arc::new(context),
         Arc::new(joined),

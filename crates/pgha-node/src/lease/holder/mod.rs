@@ -17,15 +17,15 @@ use pgha_guard::clock;
 use pgha_proto::v1;
 use tokio::sync::{mpsc, watch};
 
-use self::stream::Given;
+use self::stream::GrantorReply;
 use super::{Electorate, ElectorateWatch, Grants, MembershipId};
 
 /// Longer than any wait.
-const NEVER: Duration = Duration::from_secs(3600);
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Commands from the agent to the holder thread.
 #[derive(Debug)]
-enum Order {
+enum HolderCommand {
     Hold {
         epoch: Epoch,
         timing: LeaseTiming,
@@ -41,14 +41,14 @@ enum Order {
 /// The agent's handle to the thread.
 #[derive(Clone)]
 pub struct HolderHandle {
-    orders: mpsc::UnboundedSender<Order>,
+    commands: mpsc::UnboundedSender<HolderCommand>,
     view: watch::Receiver<LeaseView>,
 }
 
 impl HolderHandle {
     /// Starts acquiring and renewing the lease of this epoch, in place of any other.
     pub fn hold(&self, epoch: Epoch, timing: LeaseTiming, release_hash: ReleaseHash) {
-        self.order(Order::Hold {
+        self.send(HolderCommand::Hold {
             epoch,
             timing,
             release_hash,
@@ -59,12 +59,12 @@ impl HolderHandle {
     /// that epoch: the next holder has to know the longest grant that a voter may have forgotten
     /// (docs/decisions/0012).
     pub fn set_timing(&self, epoch: Epoch, timing: LeaseTiming) {
-        self.order(Order::SetTiming { epoch, timing });
+        self.send(HolderCommand::SetTiming { epoch, timing });
     }
 
     /// Stops renewing.
     pub fn drop_lease(&self) {
-        self.order(Order::Drop);
+        self.send(HolderCommand::Drop);
     }
 
     /// The current state of the lease.
@@ -72,9 +72,9 @@ impl HolderHandle {
         *self.view.borrow()
     }
 
-    fn order(&self, order: Order) {
+    fn send(&self, command: HolderCommand) {
         // The thread exits only with the process.
-        let _ = self.orders.send(order);
+        let _ = self.commands.send(command);
     }
 }
 
@@ -93,12 +93,12 @@ pub struct HolderThread {
 impl HolderThread {
     /// Starts the thread.
     pub fn start(self) -> std::io::Result<HolderHandle> {
-        let (orders, inbox) = mpsc::unbounded_channel();
+        let (commands, inbox) = mpsc::unbounded_channel();
         let (publish, view) = watch::channel(LeaseView::default());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let run = Run::new(self, publish);
+        let run = HolderLoop::new(self, publish);
         std::thread::Builder::new()
             .name("lease-holder".to_owned())
             .spawn(move || {
@@ -106,7 +106,7 @@ impl HolderThread {
                 let _ = pgha_guard::request_low_latency();
                 runtime.block_on(run.run(inbox));
             })?;
-        Ok(HolderHandle { orders, view })
+        Ok(HolderHandle { commands, view })
     }
 }
 
@@ -116,11 +116,11 @@ struct Lease {
     release_hash: ReleaseHash,
     held_since: Option<Mono>,
     /// Consecutive renewals skipped because PostgreSQL is hung.
-    hung: u32,
+    hung_renewals: u32,
 }
 
 /// The state of the holder thread's loop.
-struct Run {
+struct HolderLoop {
     thread: HolderThread,
     adopted: watch::Receiver<Epoch>,
     changes: ElectorateWatch,
@@ -129,10 +129,13 @@ struct Run {
     electorate: Electorate,
     /// The stream to each voter, with the address that it goes to.
     streams: BTreeMap<RaftId, (String, mpsc::Sender<v1::RenewRequest>)>,
-    answers: (mpsc::UnboundedSender<Given>, mpsc::UnboundedReceiver<Given>),
+    answers: (
+        mpsc::UnboundedSender<GrantorReply>,
+        mpsc::UnboundedReceiver<GrantorReply>,
+    ),
 }
 
-impl Run {
+impl HolderLoop {
     fn new(thread: HolderThread, publish: watch::Sender<LeaseView>) -> Self {
         Self {
             adopted: thread.grants.watch_adopted(),
@@ -147,21 +150,21 @@ impl Run {
     }
 
     /// Runs until the agent is gone.
-    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Order>) {
+    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<HolderCommand>) {
         // `None`: a renewal is due at once.
         let mut sent_at = None;
         loop {
-            let due = self.due(sent_at);
+            let due = self.time_until_due(sent_at);
             tokio::select! {
                 biased;
-                order = inbox.recv() => match order {
-                    Some(order) => {
-                        self.obey(order);
+                command = inbox.recv() => match command {
+                    Some(command) => {
+                        self.handle_command(command);
                         sent_at = None;
                     }
                     None => return,
                 },
-                Some(given) = self.answers.1.recv() => self.take(&given),
+                Some(reply) = self.answers.1.recv() => self.handle_reply(&reply),
                 changed = self.adopted.changed() => {
                     if changed.is_err() {
                         return;
@@ -174,7 +177,7 @@ impl Run {
                 () = self.changes.changed() => {}
                 () = tokio::time::sleep(due) => {}
             }
-            if self.follow_membership() {
+            if self.refresh_membership() {
                 sent_at = None;
             }
             let now = clock::now();
@@ -199,7 +202,7 @@ impl Run {
     }
 
     /// Time until the next send or deadline.
-    fn due(&mut self, sent_at: Option<Mono>) -> Duration {
+    fn time_until_due(&mut self, sent_at: Option<Mono>) -> Duration {
         let now = clock::now();
         let deadlines = self.lease.as_ref().and_then(|it| it.holder.deadlines());
         let deadlines = deadlines
@@ -207,12 +210,12 @@ impl Run {
             .flat_map(|at| [at.hold, at.close, at.expire]);
         let ahead = deadlines.filter(|at| *at > now);
         let soonest = ahead.fold(self.next_send(sent_at, now), Mono::min);
-        soonest.since(now).min(NEVER)
+        soonest.since(now).min(MAX_SLEEP)
     }
 
-    fn obey(&mut self, order: Order) {
-        match order {
-            Order::Hold {
+    fn handle_command(&mut self, command: HolderCommand) {
+        match command {
+            HolderCommand::Hold {
                 epoch,
                 timing,
                 release_hash,
@@ -232,20 +235,20 @@ impl Run {
                 let (me, nonce) = (self.thread.raft_id, self.thread.nonce);
                 let mut holder = LeaseHolder::new(me, epoch, nonce, timing, membership, quorums);
                 holder.observe_epoch(*self.adopted.borrow());
-                self.thread.grants.end_from(clock::now());
+                self.thread.grants.bound_from(clock::now());
                 self.lease = Some(Lease {
                     holder,
                     release_hash,
                     held_since: None,
-                    hung: 0,
+                    hung_renewals: 0,
                 });
             }
-            Order::SetTiming { epoch, timing } => {
+            HolderCommand::SetTiming { epoch, timing } => {
                 if let Some(lease) = self.lease.as_mut().filter(|it| it.holder.epoch() == epoch) {
                     lease.holder.set_timing(timing, clock::now());
                 }
             }
-            Order::Drop => {
+            HolderCommand::Drop => {
                 if let Some(lease) = &mut self.lease {
                     lease.holder.abandon();
                 }
@@ -255,7 +258,7 @@ impl Run {
 
     /// Applies a changed membership, and returns whether there was one. Call this before each send
     /// and each count, whatever woke the loop.
-    fn follow_membership(&mut self) -> bool {
+    fn refresh_membership(&mut self) -> bool {
         let electorate = self.changes.electorate();
         if electorate == self.electorate {
             return false;
@@ -272,16 +275,16 @@ impl Run {
         true
     }
 
-    fn take(&mut self, given: &Given) {
+    fn handle_reply(&mut self, reply: &GrantorReply) {
         let Some(lease) = &mut self.lease else { return };
         // An implausibly high epoch must not end the lease.
-        if is_plausible(given.adopted, *self.adopted.borrow()) {
-            lease.holder.observe_epoch(given.adopted);
+        if is_plausible(reply.adopted, *self.adopted.borrow()) {
+            lease.holder.observe_epoch(reply.adopted);
         }
-        if given.granted && given.epoch == lease.holder.epoch() {
+        if reply.granted && reply.epoch == lease.holder.epoch() {
             lease
                 .holder
-                .record_grant(given.by, given.send, clock::now());
+                .record_grant(reply.by, reply.send, clock::now());
         }
     }
 
@@ -298,11 +301,11 @@ impl Run {
             }
             Hold::Collecting | Hold::Lapsed => {}
             Hold::Superseded => {
-                grants.end_from(now);
+                grants.bound_from(now);
                 grants.gate.suspend(epoch);
             }
             Hold::Over => {
-                grants.end_from(now);
+                grants.bound_from(now);
                 if grants.gate.epoch() <= epoch {
                     grants.gate.close();
                 }
@@ -316,14 +319,14 @@ impl Run {
             grants.shared.suspended.store(suspended, Ordering::Release);
         }
         let view = LeaseView::of(&mut lease.holder, now, lease.held_since);
-        let told = self.publish.send_if_modified(|current| {
+        let notified = self.publish.send_if_modified(|current| {
             // A mere extension does not wake the agent.
             let is_same = discriminant(&current.hold) == discriminant(&hold);
-            let news = current.epoch != epoch || !is_same;
+            let changed = current.epoch != epoch || !is_same;
             *current = view;
-            news
+            changed
         });
-        if told {
+        if notified {
             self.thread.grants.wake.wake();
         }
     }

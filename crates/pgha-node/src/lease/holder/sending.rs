@@ -9,23 +9,23 @@ use pgha_proto::{Parties, v1};
 use pgha_raft::Peer;
 use tokio::sync::mpsc;
 
-use super::Run;
-use super::stream::{Given, GrantorStream, SENDS_MAX};
+use super::HolderLoop;
+use super::stream::{GrantorReply, GrantorStream, SEND_QUEUE_CAPACITY};
 use crate::lease::MembershipId;
 
 /// A sole voter's lease never expires, so it is abandoned once PostgreSQL has been hung for this
 /// many renewals (one lease period). If the whole machine was paused, PostgreSQL answers sooner.
-const HUNG_MAX: u32 = 10;
+const MAX_HUNG_RENEWALS: u32 = 10;
 
-impl Run {
+impl HolderLoop {
     /// Sends one renewal to every grantor. Sends nothing while the agent is stalled or PostgreSQL
     /// is hung, so that a useless primary loses its lease.
     pub(super) fn renew(&mut self, now: Mono) {
         let shared = &self.thread.grants.shared;
         let Some(lease) = &mut self.lease else { return };
         let hangs = shared.hung.load(Ordering::Acquire);
-        lease.hung = if hangs { lease.hung + 1 } else { 0 };
-        if lease.hung >= HUNG_MAX && lease.holder.is_unlimited() {
+        lease.hung_renewals = if hangs { lease.hung_renewals + 1 } else { 0 };
+        if lease.hung_renewals >= MAX_HUNG_RENEWALS && lease.holder.is_unlimited() {
             lease.holder.abandon();
         }
         if hangs || shared.agent_age(now) > self.thread.agent_stall {
@@ -63,7 +63,7 @@ impl Run {
         tokio::spawn(async move {
             let granted = matches!(grants.renew(&renewal).await, Ok(Ok(())));
             let adopted = grants.adopted();
-            let _ = answers.send(Given {
+            let _ = answers.send(GrantorReply {
                 by,
                 send,
                 epoch: renewal.epoch,
@@ -118,7 +118,7 @@ impl Run {
             if *id == self.thread.raft_id || self.streams.contains_key(id) {
                 continue;
             }
-            let (sender, receiver) = mpsc::channel(SENDS_MAX);
+            let (sender, receiver) = mpsc::channel(SEND_QUEUE_CAPACITY);
             let stream = GrantorStream {
                 by: *id,
                 address: address.clone(),

@@ -20,7 +20,7 @@ use crate::lease::HolderShared;
 
 /// Renewals that may be queued on one connection. Further ones are dropped, which is safe because
 /// an unsent renewal yields no grant.
-pub(super) const SENDS_MAX: usize = 8;
+pub(super) const SEND_QUEUE_CAPACITY: usize = 8;
 /// How many unanswered renewals are remembered to match their replies.
 const PENDING_MAX: usize = 64;
 /// A reply is overdue after twice the last round trip plus this margin. One lost packet costs 200
@@ -29,10 +29,10 @@ const OVERDUE_AFTER: Duration = Duration::from_millis(250);
 /// The limit on concurrent connection attempts.
 const ATTEMPTS_MAX: u32 = 16;
 /// The delay between attempts grows with the silence, so that a slow handshake can complete.
-const ATTEMPT_PAUSE_MAX: Duration = Duration::from_millis(250);
+const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// What a grantor answered.
-pub(super) struct Given {
+pub(super) struct GrantorReply {
     pub(super) by: RaftId,
     pub(super) send: u64,
     pub(super) epoch: Epoch,
@@ -44,7 +44,7 @@ pub(super) struct Given {
 pub(super) struct GrantorStream {
     pub(super) by: RaftId,
     pub(super) address: String,
-    pub(super) answers: mpsc::UnboundedSender<Given>,
+    pub(super) answers: mpsc::UnboundedSender<GrantorReply>,
     pub(super) shared: Arc<HolderShared>,
 }
 
@@ -61,7 +61,7 @@ struct Connection {
 impl Connection {
     fn open(address: &str, opened_at: Mono, replies: mpsc::UnboundedSender<Reply>) -> Option<Self> {
         let mut client = v1::lease_client::LeaseClient::new(net::channel(address)?);
-        let (requests, outgoing) = mpsc::channel(SENDS_MAX);
+        let (requests, outgoing) = mpsc::channel(SEND_QUEUE_CAPACITY);
         let task = tokio::spawn(async move {
             let Ok(response) = client.renew(ReceiverStream::new(outgoing)).await else {
                 return;
@@ -96,7 +96,7 @@ impl Connections {
         self.established.take_if(|it| it.task.is_finished());
         self.attempts.retain(|it| !it.task.is_finished());
         let silence = now.since(*self.waiting_since.get_or_insert(now));
-        let pause = (silence / ATTEMPTS_MAX).min(ATTEMPT_PAUSE_MAX);
+        let pause = (silence / ATTEMPTS_MAX).min(MAX_ATTEMPT_DELAY);
         let is_overdue = silence > OVERDUE_AFTER + self.round_trip * 2;
         match self.attempts.back() {
             Some(last) => is_overdue && now >= last.opened_at + pause,
@@ -136,7 +136,7 @@ impl GrantorStream {
                         connections.round_trip = took.min(OVERDUE_AFTER * 2);
                     }
                     connections.keep_only(opened_at);
-                    self.give(&reply, epoch.unwrap_or_default());
+                    self.forward_reply(&reply, epoch.unwrap_or_default());
                 }
                 request = sends.recv() => {
                     let Some(request) = request else { return };
@@ -159,8 +159,8 @@ impl GrantorStream {
         }
     }
 
-    fn give(&self, reply: &v1::RenewReply, epoch: Epoch) {
-        let _ = self.answers.send(Given {
+    fn forward_reply(&self, reply: &v1::RenewReply, epoch: Epoch) {
+        let _ = self.answers.send(GrantorReply {
             by: self.by,
             send: reply.send,
             epoch,
@@ -179,7 +179,7 @@ mod tests {
     /// The voter's kernel accepted the connection and the request, then its host silently lost
     /// power.
     #[tokio::test]
-    async fn a_voter_that_never_answered_the_opening_is_asked_again() {
+    async fn reconnects_to_a_voter_that_never_answers() {
         let voter = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let stream = GrantorStream {
             by: RaftId(2),
@@ -187,7 +187,7 @@ mod tests {
             answers: mpsc::unbounded_channel().0,
             shared: Arc::new(HolderShared::default()),
         };
-        let (renewals, sends) = mpsc::channel(SENDS_MAX);
+        let (renewals, sends) = mpsc::channel(SEND_QUEUE_CAPACITY);
         tokio::spawn(stream.run(sends));
         let renews = tokio::spawn(async move {
             loop {

@@ -20,13 +20,13 @@ use pgha_runtime::scripts::ScriptHook;
 use tokio_util::sync::CancellationToken;
 
 use super::Worker;
-use super::clients_first::after_opening;
+use super::clients_first::wait_for_opening;
 use crate::lease::HolderShared;
 
-pub use replace::{own_copy, reaches};
+pub use replace::{check_clone_source, local_clone_options};
 
 /// A job without progress for this long is given up.
-const STALL_MAX: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Catches stopped data up with the primary by replaying archived WAL. Completes only after its
 /// PostgreSQL has exited.
@@ -57,7 +57,7 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
     let _directory = match kind.replaces_data() {
         true => {
             // These jobs log in with the password file.
-            context.worker.access_written().await;
+            context.worker.wait_for_access_writes().await;
             Some(context.worker.directory().await?)
         }
         false => None,
@@ -66,11 +66,11 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
     anyhow::ensure!(!context.cancel.is_cancelled(), "it was cancelled");
     match kind {
         JobKind::Initialize => initialize(&context).await,
-        JobKind::DetachAndReadEnd => promotion::settle(&context).await,
+        JobKind::DetachAndReadEnd => promotion::detach_and_read_end(&context).await,
         JobKind::Promote { epoch } => promotion::promote(&context, epoch).await,
         JobKind::Clone { from, epoch } => replace::clone(&context, &from, epoch).await,
         JobKind::Rewind { from, epoch } => replace::rewind(&context, &from, epoch).await,
-        JobKind::Exchange => replace::exchange(&context).await,
+        JobKind::Exchange => replace::swap_data_directories(&context).await,
         JobKind::Checkpoint { handover } => {
             if handover.is_some() {
                 let ran = context.worker.server().run_script(ScriptHook::BeforeStop);
@@ -79,12 +79,16 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
                     tracing::warn!(error, "the handover goes on without it");
                 }
             } else {
-                after_opening(&context.holder.open_epoch).await;
+                wait_for_opening(&context.holder.open_epoch).await;
             }
             let mut exclusive = context.worker.exclusive().await;
             let session = exclusive.session().await?;
             if handover.is_some() {
-                context.worker.server().renew_sorting(session).await;
+                context
+                    .worker
+                    .server()
+                    .update_collation_record(session)
+                    .await;
             }
             session.checkpoint(CHECKPOINT_TIMEOUT).await?;
             Ok(JobDone::Checkpointed(handover))
@@ -97,7 +101,7 @@ async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {
     let config = &server.config;
     let password = match &config.postgres.superuser_password {
         Some(password) => password.clone(),
-        None => drawn_password(&config.data_dir.join("superuser.password"))?,
+        None => generated_password(&config.data_dir.join("superuser.password"))?,
     };
     let options = InitdbOptions {
         superuser: config.postgres.superuser.clone(),
@@ -105,8 +109,8 @@ async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {
         locale: "C.UTF-8".to_owned(),
         epoch: context.state.epoch,
         args: config.postgres.initdb.args.clone(),
-        fill: fill(context),
-        stall_limit: STALL_MAX,
+        fill: initial_contents(context),
+        stall_limit: STALL_TIMEOUT,
         cancel: context.cancel.clone(),
     };
     if options.fill.is_some() {
@@ -118,8 +122,8 @@ async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {
     Ok(JobDone::Initialized)
 }
 
-fn fill(context: &JobContext) -> Option<Fill> {
-    const EVERY_CLUSTER_HAS: &str = "postgres";
+fn initial_contents(context: &JobContext) -> Option<Fill> {
+    const DEFAULT_DATABASE: &str = "postgres";
     let server = context.worker.server();
     let InitdbConfig {
         database, scripts, ..
@@ -127,7 +131,7 @@ fn fill(context: &JobContext) -> Option<Fill> {
     if database.is_none() && scripts.is_none() {
         return None;
     }
-    let database = database.as_deref().unwrap_or(EVERY_CLUSTER_HAS);
+    let database = database.as_deref().unwrap_or(DEFAULT_DATABASE);
     let postgres = &server.config.postgres;
     Some(Fill {
         host_auth: postgres.local_trust.then_some(postgres.client_auth),
@@ -139,7 +143,7 @@ fn fill(context: &JobContext) -> Option<Fill> {
 
 /// The superuser's password if none is configured: generated once, and stored in a file that only
 /// its owner can read.
-fn drawn_password(path: &Path) -> anyhow::Result<Secret> {
+fn generated_password(path: &Path) -> anyhow::Result<Secret> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
     if let Ok(text) = std::fs::read_to_string(path)

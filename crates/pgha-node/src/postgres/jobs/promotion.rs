@@ -19,41 +19,41 @@ use pgha_postgres::{Session, SessionError};
 use pgha_runtime::scripts::ScriptHook;
 
 use super::JobContext;
-use crate::postgres::worker::slots;
-use crate::postgres::{ExclusiveSession, STATEMENT_MAX, declared_slots};
+use crate::postgres::worker::slot_specs;
+use crate::postgres::{ExclusiveSession, STATEMENT_TIMEOUT, declared_slots};
 
-const CUT_MAX: Duration = Duration::from_secs(5);
+const STOP_RECEIVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long replay of `pg_wal` may stall before the job is abandoned and restarted.
-const REPLAY_MAX: Duration = Duration::from_secs(60);
+const REPLAY_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for received WAL to be replayed. This is enough unless a reader blocks replay.
-const CATCH_UP_MAX: Duration = Duration::from_millis(150);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(150);
 /// Timeout for replaying one WAL segment while PostgreSQL accepts no sessions.
-const SEGMENT_MAX: Duration = Duration::from_secs(5);
-const STARTING_POLL: Duration = Duration::from_millis(100);
+const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
+const STARTING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Each step of a promotion may go this long without progress. Creating a slot alone takes ten
 /// flushes.
-const PROMOTE_MAX: Duration = Duration::from_secs(45);
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Ensures that the WAL receiver has stopped, then reads the data's position.
-pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
+pub(super) async fn detach_and_read_end(context: &JobContext) -> anyhow::Result<JobDone> {
     let worker = &context.worker;
     let mut exclusive = worker.exclusive().await;
-    if exclusive.judged.is_none() {
+    if exclusive.checked_parameters.is_none() {
         // This sidecar has not set the parameters through a start. Stopping the receiver writes all
         // settings, and would remove the users' parameters.
         exclusive.set_parameters(&context.state).await;
     }
     let data_dir = worker.server().layout.data_dir.clone();
     let mut settings = exclusive.settings.clone();
-    let_in(&mut exclusive, &data_dir).await?;
+    wait_for_session(&mut exclusive, &data_dir).await?;
     let session = exclusive.session().await?;
     session
-        .cut_receiver(&data_dir, &mut settings, CUT_MAX)
+        .cut_receiver(&data_dir, &mut settings, STOP_RECEIVER_TIMEOUT)
         .await?;
-    let (position, unreplayed) = position(session, &data_dir).await?;
-    worker.server().follow_sorting(session, false).await;
+    let (position, unreplayed) = read_position(session, &data_dir).await?;
+    worker.server().refresh_collations(session, false).await;
     exclusive.settings = settings;
     Ok(JobDone::Settled {
         position,
@@ -65,48 +65,48 @@ pub(super) async fn settle(context: &JobContext) -> anyhow::Result<JobDone> {
 /// Waits until PostgreSQL accepts a session. That requires consistent data, and rewound data has a
 /// lot to replay first. Gives up only if replay stalls, as the WAL that it waits for may no longer
 /// exist.
-async fn let_in(exclusive: &mut ExclusiveSession, data_dir: &Path) -> anyhow::Result<()> {
+async fn wait_for_session(exclusive: &mut ExclusiveSession, data_dir: &Path) -> anyhow::Result<()> {
     let (mut furthest, mut since) = (None, clock::now());
     while let Err(error) = exclusive.session().await.map(drop) {
         let segment = blocking_io(|| replayed_segment(data_dir));
         if segment > furthest {
             (furthest, since) = (segment, clock::now());
         }
-        let moves_on = segment.is_some() && clock::now().since(since) < SEGMENT_MAX;
-        if !moves_on || !matches!(error, SessionError::Starting(_)) {
+        let is_progressing = segment.is_some() && clock::now().since(since) < SEGMENT_TIMEOUT;
+        if !is_progressing || !matches!(error, SessionError::Starting(_)) {
             return Err(error.into());
         }
-        tokio::time::sleep(STARTING_POLL).await;
+        tokio::time::sleep(STARTING_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Returns the data's position and, if there is more to replay, the time when it was read.
-async fn position(
+async fn read_position(
     session: &mut Session,
     data_dir: &Path,
 ) -> anyhow::Result<(Position, Option<Mono>)> {
     let (mut furthest, mut deadline) = (None, Mono::NEVER);
     let received = loop {
-        match session.end_of_wal(STATEMENT_MAX).await? {
+        match session.end_of_wal(STATEMENT_TIMEOUT).await? {
             EndOfWal::Known(end) => break end,
             EndOfWal::Replaying { at, .. } if Some(at) > furthest => {
-                (furthest, deadline) = (Some(at), clock::now() + REPLAY_MAX);
-                tokio::time::sleep(POLL * 5).await;
+                (furthest, deadline) = (Some(at), clock::now() + REPLAY_STALL_TIMEOUT);
+                tokio::time::sleep(POLL_INTERVAL * 5).await;
             }
             EndOfWal::Replaying { at, waits_for } if clock::now() >= deadline => {
                 bail!(
-                    "replay of pg_wal has stood at {at} for {REPLAY_MAX:?} and waits for {waits_for:?}"
+                    "replay of pg_wal has stood at {at} for {REPLAY_STALL_TIMEOUT:?} and waits for {waits_for:?}"
                 )
             }
-            EndOfWal::Replaying { .. } => tokio::time::sleep(POLL * 5).await,
+            EndOfWal::Replaying { .. } => tokio::time::sleep(POLL_INTERVAL * 5).await,
         }
     };
     // Wait for replay: fork ids are visible only once replayed, and a promotion forks at the end of
     // the last complete record. But a reader that blocks replay must not delay the report.
-    let catch_up = clock::now() + CATCH_UP_MAX;
+    let catch_up = clock::now() + CATCH_UP_TIMEOUT;
     let (timeline, end, unreplayed) = loop {
-        let probe = session.probe(STATEMENT_MAX).await?;
+        let probe = session.probe(STATEMENT_TIMEOUT).await?;
         let replayed = probe.replay.unwrap_or_default();
         let all_read = probe.startup_wait.as_deref() == Some("RecoveryRetrieveRetryInterval");
         let now = clock::now();
@@ -116,10 +116,10 @@ async fn position(
         if now >= catch_up {
             break (probe.timeline, received, Some(now));
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     let fork_ids: BTreeMap<_, _> = session
-        .fork_rows(STATEMENT_MAX)
+        .fork_rows(STATEMENT_TIMEOUT)
         .await?
         .into_iter()
         .collect();
@@ -165,31 +165,33 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     // on.
     let names = context.state.data_members().map(|(name, _)| name);
     let others = names.filter(|name| **name != record.node);
-    let wanted = slots(others.map(|name| slot_name(record.timeline, name)));
-    let told = Mutex::new(clock::now());
-    let advances = || {
-        let mut told = told.lock();
-        if clock::now() >= *told + PROGRESS_INTERVAL {
-            *told = clock::now();
+    let wanted = slot_specs(others.map(|name| slot_name(record.timeline, name)));
+    let last_reported = Mutex::new(clock::now());
+    let report_progress = || {
+        let mut last_reported = last_reported.lock();
+        if clock::now() >= *last_reported + PROGRESS_INTERVAL {
+            *last_reported = clock::now();
             (context.progress)("the promotion advances".to_owned());
         }
     };
-    session.ensure_slots_in_place(&wanted, PROMOTE_MAX).await?;
-    advances();
+    session
+        .ensure_slots_in_place(&wanted, PROMOTE_TIMEOUT)
+        .await?;
+    report_progress();
     let fork_lsn = session
         .promote(
             &server.layout.data_dir,
             own,
             record.timeline,
-            PROMOTE_MAX,
-            advances,
+            PROMOTE_TIMEOUT,
+            report_progress,
         )
         .await?;
     let fork_row_lsn = session
-        .create_fork_row(record.timeline, &fork.fork_id, PROMOTE_MAX)
+        .create_fork_row(record.timeline, &fork.fork_id, PROMOTE_TIMEOUT)
         .await?;
-    if let Some(to) = declared_slots::begins_after(&context.state, record) {
-        session.skip_wal_to(to, PROMOTE_MAX).await?;
+    if let Some(to) = declared_slots::min_wal_start(&context.state, record) {
+        session.skip_wal_to(to, PROMOTE_TIMEOUT).await?;
     }
     let opened = Opened {
         epoch,

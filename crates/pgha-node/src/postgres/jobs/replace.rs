@@ -15,13 +15,13 @@ use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptio
 use pgha_postgres::shadow_processes::end_processes;
 use tokio::time::timeout;
 
-use super::{JobContext, STALL_MAX};
+use super::{JobContext, STALL_TIMEOUT};
 use crate::postgres::{LocalPostgres, host_and_port};
 
 /// Timeout for counting the commits in WAL that is about to be discarded.
-const COUNT_MAX: Duration = Duration::from_secs(5);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A login with TLS and a query take about ten round trips.
-const ASK_MAX: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn clone(
     context: &JobContext,
@@ -52,20 +52,24 @@ pub(super) async fn clone(
         restored: context.restored.clone(),
         wal_like: None,
     };
-    let lost = lost(context, None);
-    let commits = commits(context, lost).await;
+    let lost = lost_range(context, None);
+    let commits = count_lost_commits(context, lost).await;
     if let Some(major) = context.state.major {
         server.use_major(major)?;
     } else if shadow_directory::major_version(&server.layout.data_dir).is_none() {
         // Otherwise a member without data would pick the newer binaries installed for a major
         // upgrade.
-        let asked = timeout(ASK_MAX, job::ask_major(&options.job, &options.password)).await;
+        let asked = timeout(
+            QUERY_TIMEOUT,
+            job::ask_major(&options.job, &options.password),
+        )
+        .await;
         if let Ok(Ok(major)) = asked {
             server.use_major(major)?;
         }
     }
     let running = job::clone(server.installation(), server.layout.clone(), options);
-    let outcome = finish(running, from, "copied", context).await?;
+    let outcome = wait_with_progress(running, from, "copied", context).await?;
     if let JobOutcome::Cloned { aside: Some(aside) } = &outcome {
         tracing::info!(path = %aside.display(), "the data directory that was here is kept");
     }
@@ -93,14 +97,14 @@ pub(super) async fn rewind(
             .map(|position| position.timeline)
             .filter(|timeline| context.state.lineage.path_to(*timeline).is_none()),
     };
-    let commits = commits(context, lost(context, None)).await;
+    let commits = count_lost_commits(context, lost_range(context, None)).await;
     let running = job::rewind(server.installation(), server.layout.clone(), options);
-    match finish(running, from, "rewound", context).await? {
+    match wait_with_progress(running, from, "rewound", context).await? {
         JobOutcome::RewindNotNeeded => {
             bail!("pg_rewind found nothing to do, although the data has left the line")
         }
         JobOutcome::Rewound { diverged } => Ok(JobDone::Replaced {
-            lost: lost(context, diverged.map(|(lsn, _)| lsn)),
+            lost: lost_range(context, diverged.map(|(lsn, _)| lsn)),
             commits,
             rewound: Some(epoch),
         }),
@@ -109,17 +113,17 @@ pub(super) async fn rewind(
 }
 
 /// Swaps the data directory with the shadow instance's, if that now holds the cluster's data.
-pub(super) async fn exchange(context: &JobContext) -> anyhow::Result<JobDone> {
+pub(super) async fn swap_data_directories(context: &JobContext) -> anyhow::Result<JobDone> {
     let server = context.worker.server();
     let (data_dir, wanted) = (&server.layout.data_dir, context.state.system_identifier);
-    let _twin = server.twin.lock().await;
+    let _shadow = server.shadow_lock.lock().await;
     // An earlier sidecar may have left the shadow instance running.
     end_processes(data_dir).await?;
     let directory = shadow_directory::directory(data_dir);
-    let programs = shadow_directory::major_version(&directory).map(|major| server.programs(major));
-    let control = programs
+    let binaries = shadow_directory::major_version(&directory).map(|major| server.binaries(major));
+    let control = binaries
         .transpose()?
-        .map(|programs| ControlData::read(&programs, &directory));
+        .map(|binaries| ControlData::read(&binaries, &directory));
     let found = control
         .and_then(Result::ok)
         .map(|control| control.system_identifier);
@@ -130,7 +134,10 @@ pub(super) async fn exchange(context: &JobContext) -> anyhow::Result<JobDone> {
 }
 
 /// Options for cloning this member's own PostgreSQL.
-pub fn own_copy(server: &LocalPostgres, state: &ClusterState) -> anyhow::Result<CloneOptions> {
+pub fn local_clone_options(
+    server: &LocalPostgres,
+    state: &ClusterState,
+) -> anyhow::Result<CloneOptions> {
     Ok(CloneOptions {
         job: options(server, state, &server.config.name, state.epoch)?,
         password: password(state),
@@ -141,14 +148,14 @@ pub fn own_copy(server: &LocalPostgres, state: &ClusterState) -> anyhow::Result<
 }
 
 /// Checks that this member could clone the member `from`.
-pub async fn reaches(
+pub async fn check_clone_source(
     server: &LocalPostgres,
     state: &ClusterState,
     from: &MemberName,
 ) -> Result<(), String> {
     let source = options(server, state, from, state.epoch).map_err(|error| format!("{error:#}"))?;
     let password = password(state);
-    match timeout(ASK_MAX, job::ask_copied(&source, &password)).await {
+    match timeout(QUERY_TIMEOUT, job::ask_copied(&source, &password)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err(format!("{}:{} does not answer", source.host, source.port)),
     }
@@ -167,7 +174,7 @@ fn options(
     from: &MemberName,
     epoch: Epoch,
 ) -> anyhow::Result<JobOptions> {
-    let (host, port) = postgres_of(state, from)?;
+    let (host, port) = postgres_address(state, from)?;
     let own = JobOptions {
         host,
         port,
@@ -176,7 +183,7 @@ fn options(
         member: server.config.name.0.clone(),
         epoch,
         require_tls: server.requires_tls(state),
-        stall_limit: STALL_MAX,
+        stall_limit: STALL_TIMEOUT,
     };
     // The data of a standby cluster has the roles of its source.
     Ok(match &state.source {
@@ -195,7 +202,7 @@ fn options(
 
 /// This member's WAL beyond the point where it diverged from the cluster's timeline history. It is
 /// being discarded, so the range is final.
-fn lost(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, LostRange)> {
+fn lost_range(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, LostRange)> {
     let position = context.settled.as_ref()?;
     let lineage = &context.state.lineage;
     let from = match lineage.check(position, lineage.head) {
@@ -217,7 +224,7 @@ fn lost(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, LostRange
 }
 
 /// Counts the commits in the lost range, excluding what pgha writes before it admits clients.
-async fn commits(context: &JobContext, lost: Option<(Epoch, LostRange)>) -> Option<u64> {
+async fn count_lost_commits(context: &JobContext, lost: Option<(Epoch, LostRange)>) -> Option<u64> {
     let (_, range) = lost?;
     let timeline = context.settled.as_ref()?.timeline;
     let own = context.state.lineage.forks.get(&timeline);
@@ -231,12 +238,12 @@ async fn commits(context: &JobContext, lost: Option<(Epoch, LostRange)>) -> Opti
         data_dir,
         timeline,
         (from, range.to),
-        COUNT_MAX,
+        COUNT_TIMEOUT,
     )
     .await
 }
 
-async fn finish(
+async fn wait_with_progress(
     mut running: Job,
     from: &MemberName,
     verb: &str,
@@ -267,7 +274,7 @@ fn describe(from: &MemberName, verb: &str, at: pgha_postgres::Progress) -> Strin
     }
 }
 
-fn postgres_of(state: &ClusterState, name: &MemberName) -> anyhow::Result<(String, u16)> {
+fn postgres_address(state: &ClusterState, name: &MemberName) -> anyhow::Result<(String, u16)> {
     let member = state.members.get(name);
     let source = state.source.as_ref();
     let source = source.and_then(|source| source.addresses.iter().find(|at| **at == name.0));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pgha_core::MemberName;
 use pgha_input::{SECRET_BYTES_MAX, read_text};
-use pgha_node::peers::{ANSWER_MAX, ask_peers};
+use pgha_node::peers::{HELLO_TIMEOUT, ask_peers};
 use pgha_proto::v1;
 use pgha_proto::v1::hello_reply::State;
 use pgha_tls::{Dialer, Keyring, Secrets};
@@ -67,7 +67,7 @@ async fn discover_cluster(listen: &str, partners: &[String]) -> anyhow::Result<O
         let replies = ask_peers(
             &endpoints.collect(),
             &v1::HelloRequest::default(),
-            ANSWER_MAX,
+            HELLO_TIMEOUT,
         )
         .await;
         match evaluate_replies(partners, &replies) {

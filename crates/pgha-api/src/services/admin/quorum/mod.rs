@@ -12,7 +12,7 @@ use std::time::Duration;
 use pgha_core::state::PrimaryRecord;
 use pgha_core::{Fitness, Lsn, MemberName, Phase};
 use pgha_node::context::{Context, Joined, wall_clock};
-use pgha_node::peers::{ANSWER_MAX, ask_peers};
+use pgha_node::peers::{HELLO_TIMEOUT, ask_peers};
 use pgha_proto::v1;
 use pgha_raft::{RecoverError, RoleView, StateView};
 use pgha_runtime::restart;
@@ -40,7 +40,12 @@ async fn answers(joined: &Joined, view: &StateView) -> Answers {
     let others = view.state.members.iter();
     let others = others.filter(|(name, _)| *name != joined.peers.me());
     let others = others.map(|(name, member)| (name.clone(), member.addresses.raft.clone()));
-    ask_peers(&others.collect(), &v1::HelloRequest::default(), ANSWER_MAX).await
+    ask_peers(
+        &others.collect(),
+        &v1::HelloRequest::default(),
+        HELLO_TIMEOUT,
+    )
+    .await
 }
 
 /// Whether this member's data is fit for a primary. `None` if no job has read the data. A replica

@@ -61,7 +61,7 @@ fn members(
     role: &RoleView,
     answers: &Answers,
 ) -> Vec<v1::QuorumMember> {
-    let heard = joined.peers.heard();
+    let heard = joined.peers.reports();
     let listed = view.state.members.iter();
     listed
         .map(|(name, member)| {

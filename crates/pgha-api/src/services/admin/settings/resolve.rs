@@ -92,7 +92,9 @@ async fn check_parameters(
     let parameters = UserParameters::check_change(current, changed).map_err(refused)?;
     match server {
         Some(server) if changed.postgres_parameters != current.postgres_parameters => {
-            let judged = server.check_parameters(&server.usable(&parameters)).await;
+            let judged = server
+                .check_parameters(&server.without_unusable(&parameters))
+                .await;
             judged.map_err(refused)
         }
         _ => Ok(()),

@@ -17,7 +17,7 @@ pub(in crate::services::admin) async fn sizes(
     joined: &Joined,
 ) -> Vec<v1::MemberSizes> {
     let state = joined.raft.state().borrow().state.clone();
-    let seen = joined.latest();
+    let seen = joined.latest_reports();
     let members = state.members.iter().filter(|(name, member)| {
         member.has_data() && (**name == context.node.config.name || seen.report(name).is_some())
     });

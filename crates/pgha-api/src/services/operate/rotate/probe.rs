@@ -95,10 +95,10 @@ pub(super) fn survey(
 ) -> Result<Survey, String> {
     let context = &service.context;
     let me = &context.node.config.name;
-    let heard = joined.peers.heard();
+    let heard = joined.peers.reports();
     let now = clock::now();
     // This member goes first, so that the new secret is on its disk before it is sent to others.
-    let mut members = vec![(me.clone(), context.node.access.marks())];
+    let mut members = vec![(me.clone(), context.node.access.fingerprints())];
     let others = state.members.keys();
     for name in others.filter(|name| *name != me && !without.contains(*name)) {
         let report = heard.get(name).filter(|heard| heard.is_alive(now));
