@@ -12,75 +12,75 @@ use pgha_node::context::Node;
 use tokio::sync::watch;
 
 use crate::leftovers;
-use crate::policy::space::{Cleanup, Level};
+use crate::policy::space::{AlarmLevel, Cleanup};
 use crate::preload::Preload;
-use crate::trend::{Trend, about};
-use crate::volumes::{self, DATA, Measured, STORE, TEMPORARY, bytes_below, has_postgres, holds};
+use crate::trend::{Trend, approximate_duration};
+use crate::volumes::{self, DATA, Measurement, STORE, TEMPORARY, bytes_below, has_postgres, holds};
 
 /// Finding the largest consumers reads every directory, and every change of the text is logged.
-const TEXT_LASTS: Duration = Duration::from_secs(300);
+const TEXT_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Shorter for a full disk: operators delete what the text names, and something else may fill the
 /// disk again.
-const FULL_TEXT_LASTS: Duration = Duration::from_secs(10);
+const FULL_TEXT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Each checkpoint frees a little space, which must not lower the alarm.
-const FALLS_AFTER: Duration = Duration::from_secs(5);
+const DOWNGRADE_DELAY: Duration = Duration::from_secs(5);
 
 /// The alarm state of one disk.
 #[derive(Default)]
-struct Watched {
+struct DiskAlarm {
     trend: Trend,
-    told: Option<(Level, Instant, Finding)>,
+    reported: Option<(AlarmLevel, Instant, Finding)>,
     /// When the disk last reached the level of the current alarm.
-    seen: Option<Instant>,
+    level_reached_at: Option<Instant>,
     cleanup: Cleanup,
 }
 
 /// Checks each new measurement until the process exits.
 pub(crate) async fn watch(
     node: Arc<Node>,
-    mut measured: watch::Receiver<Measured>,
-    tells: watch::Sender<Facts>,
+    mut measured: watch::Receiver<Measurement>,
+    sender: watch::Sender<Facts>,
 ) {
     let began = Instant::now();
     let (mut watched, mut preload) = (BTreeMap::new(), Preload::default());
     while measured.changed().await.is_ok() {
-        let (now, of) = (measured.borrow_and_update().clone(), Arc::clone(&node));
+        let (now, task_context) = (measured.borrow_and_update().clone(), Arc::clone(&node));
         let work = move || {
-            let mut facts = look(&of, now, &mut watched, began.elapsed());
-            preload.report(&of, &mut facts);
+            let mut facts = check_disks(&task_context, now, &mut watched, began.elapsed());
+            preload.report(&task_context, &mut facts);
             (facts, (watched, preload))
         };
         let Ok((facts, kept)) = tokio::task::spawn_blocking(work).await else {
             return;
         };
         (watched, preload) = kept;
-        tells.send_replace(facts);
+        sender.send_replace(facts);
     }
 }
 
-fn look(
+fn check_disks(
     node: &Node,
-    measured: Measured,
-    watched: &mut BTreeMap<String, Watched>,
+    measured: Measurement,
+    watched: &mut BTreeMap<String, DiskAlarm>,
     at: Duration,
 ) -> Facts {
     let mut facts = Facts::default();
     let mut gone = std::mem::take(watched);
     for mut disk in measured.disks {
         let name = format!("disk of {}", disk.holds[0]);
-        let mut known = gone.remove(&name).unwrap_or_default();
-        known.trend.note(at, disk.spare_bytes);
-        disk.full_in_seconds = known.trend.full_in();
-        known.tidy(node, &disk, at);
-        let problem = match known.judge(node, &disk, measured.room) {
-            Some((Level::Low, warning)) => {
+        let mut alarm = gone.remove(&name).unwrap_or_default();
+        alarm.trend.add_sample(at, disk.spare_bytes);
+        disk.full_in_seconds = alarm.trend.seconds_until_full();
+        alarm.clean_up(node, &disk, at);
+        let problem = match alarm.evaluate(node, &disk, measured.free_space) {
+            Some((AlarmLevel::Low, warning)) => {
                 facts.warnings.insert(name.clone(), warning);
                 None
             }
-            told => told.map(|(_, problem)| problem),
+            reported => reported.map(|(_, problem)| problem),
         };
         node.findings.set(&name, problem);
-        watched.insert(name, known);
+        watched.insert(name, alarm);
         facts.disks.push(disk);
     }
     for name in gone.keys() {
@@ -89,11 +89,11 @@ fn look(
     facts
 }
 
-impl Watched {
-    fn tidy(&mut self, node: &Node, disk: &Disk, now: Duration) {
+impl DiskAlarm {
+    fn clean_up(&mut self, node: &Node, disk: &Disk, now: Duration) {
         if let Some(server) = node.server.as_ref().filter(|_| holds(disk, STORE))
             && let Err(error) =
-                leftovers::shorten_log(&server.log_path(), leftovers::log_limit(disk))
+                leftovers::rotate_log(&server.log_path(), leftovers::log_limit(disk))
         {
             tracing::debug!(%error, "PostgreSQL's log was not shortened");
         }
@@ -102,44 +102,56 @@ impl Watched {
         }
     }
 
-    fn judge(&mut self, node: &Node, disk: &Disk, room: FreeSpace) -> Option<(Level, Finding)> {
-        let told = self.told.take();
-        let (level, before) = (Level::of(disk, room), told.as_ref().map(|told| told.0));
+    fn evaluate(
+        &mut self,
+        node: &Node,
+        disk: &Disk,
+        free_space: FreeSpace,
+    ) -> Option<(AlarmLevel, Finding)> {
+        let reported = self.reported.take();
+        let (level, before) = (
+            AlarmLevel::of(disk, free_space),
+            reported.as_ref().map(|reported| reported.0),
+        );
         if level >= before {
-            self.seen = Some(Instant::now());
+            self.level_reached_at = Some(Instant::now());
         }
-        let lingers = self.seen.is_some_and(|at| at.elapsed() < FALLS_AFTER);
+        let lingers = self
+            .level_reached_at
+            .is_some_and(|at| at.elapsed() < DOWNGRADE_DELAY);
         let level = level.max(before.filter(|_| lingers))?;
-        let lasts = match level {
-            Level::Low | Level::Short => TEXT_LASTS,
-            Level::Full | Level::Exhausted => FULL_TEXT_LASTS,
+        let refresh_interval = match level {
+            AlarmLevel::Low | AlarmLevel::Critical => TEXT_REFRESH_INTERVAL,
+            AlarmLevel::Full | AlarmLevel::Exhausted => FULL_TEXT_REFRESH_INTERVAL,
         };
-        let told = told.filter(|(told, at, _)| *told == level && at.elapsed() < lasts);
-        let told = told.unwrap_or_else(|| (level, Instant::now(), describe(node, disk, level)));
-        Some((level, self.told.insert(told).2.clone()))
+        let reported = reported
+            .filter(|(reported, at, _)| *reported == level && at.elapsed() < refresh_interval);
+        let reported =
+            reported.unwrap_or_else(|| (level, Instant::now(), describe(node, disk, level)));
+        Some((level, self.reported.insert(reported).2.clone()))
     }
 }
 
-fn describe(node: &Node, disk: &Disk, level: Level) -> Finding {
+fn describe(node: &Node, disk: &Disk, level: AlarmLevel) -> Finding {
     let (path, total) = (&disk.path, human_bytes(disk.total_bytes));
     let state = match level {
-        Level::Exhausted => "is full, and so is its reserve: PostgreSQL waits for room".to_owned(),
-        Level::Full if has_postgres(disk) && node.config.reserve.is_some() => {
+        AlarmLevel::Exhausted => "is full, and so is its reserve: PostgreSQL waits for room".to_owned(),
+        AlarmLevel::Full if has_postgres(disk) && node.config.reserve.is_some() => {
             "is full: tables cannot grow, while reads, DELETE, TRUNCATE, DROP and VACUUM go on; a statement that writes too much WAL is cancelled"
                 .to_owned()
         }
-        Level::Full => "is full".to_owned(),
-        Level::Low | Level::Short => {
-            let soon = disk.full_in_seconds.map(about);
+        AlarmLevel::Full => "is full".to_owned(),
+        AlarmLevel::Low | AlarmLevel::Critical => {
+            let soon = disk.full_in_seconds.map(approximate_duration);
             let soon = soon.map(|span| format!(", and is full in {span}"));
             let spare = human_bytes(disk.spare_bytes);
             format!("has {spare} left{}", soon.unwrap_or_default())
         }
     };
-    let aside = leftovers::set_aside(node, disk);
-    let takes = takes(node, disk, &aside).into_iter().take(3);
-    let takes = takes.map(|(bytes, what)| format!("{what} {}", human_bytes(bytes)));
-    let takes = takes.collect::<Vec<_>>().join(", ");
+    let aside = leftovers::moved_aside(node, disk);
+    let usage = usage_by_category(node, disk, &aside).into_iter().take(3);
+    let usage = usage.map(|(bytes, what)| format!("{what} {}", human_bytes(bytes)));
+    let usage = usage.collect::<Vec<_>>().join(", ");
     let mut hint =
         "enlarge the disk or make room; docs/troubleshooting.md says what may be deleted"
             .to_owned();
@@ -150,15 +162,15 @@ fn describe(node: &Node, disk: &Disk, level: Level) -> Finding {
             &format!(". pgha deletes {aside} before the disk is full: save what you need of it");
     }
     Finding {
-        text: format!("the disk of {total} with {path} {state}. Largest: {takes}"),
+        text: format!("the disk of {total} with {path} {state}. Largest: {usage}"),
         hint,
     }
 }
 
 /// The disk usage by category, largest first.
-fn takes(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
-    let mut takes = Vec::new();
-    let mut add = |what: &str, bytes| takes.push((bytes, what.to_owned()));
+fn usage_by_category(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
+    let mut usage = Vec::new();
+    let mut add = |what: &str, bytes| usage.push((bytes, what.to_owned()));
     let directories = volumes::directories(node).into_iter();
     let directories = directories.chain(volumes::repository(node));
     for (what, path) in directories.filter(|(what, _)| holds(disk, what)) {
@@ -184,13 +196,13 @@ fn takes(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, String)> {
         "data moved aside",
         aside.iter().map(|it| bytes_below(it)).sum(),
     );
-    let known: u64 = takes.iter().map(|(bytes, _)| bytes).sum();
+    let known: u64 = usage.iter().map(|(bytes, _)| bytes).sum();
     let others = disk.free_bytes + disk.held_bytes + known;
-    takes.push((
+    usage.push((
         disk.total_bytes.saturating_sub(others),
         "other files".to_owned(),
     ));
-    takes.retain(|(bytes, _)| *bytes >= disk.total_bytes / 100);
-    takes.sort_by(|one, other| other.cmp(one));
-    takes
+    usage.retain(|(bytes, _)| *bytes >= disk.total_bytes / 100);
+    usage.sort_by(|one, other| other.cmp(one));
+    usage
 }

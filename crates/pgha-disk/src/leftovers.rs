@@ -13,19 +13,19 @@ use pgha_raft::Store;
 use crate::volumes::{DATA, STORE, holds};
 
 /// The log may take the disk's size divided by this, and the rotated log as much again.
-const LOG_PART: u64 = 50;
+const LOG_DISK_DIVISOR: u64 = 50;
 const LOG_MIN: u64 = 2 << 20;
 const LOG_MAX: u64 = 1 << 30;
 
 /// The size limit for the log on this disk.
 pub(crate) fn log_limit(disk: &Disk) -> u64 {
-    let part = (disk.total_bytes / LOG_PART).min(disk.spare_bytes / 4);
+    let part = (disk.total_bytes / LOG_DISK_DIVISOR).min(disk.spare_bytes / 4);
     part.clamp(LOG_MIN, LOG_MAX)
 }
 
 /// Moves the end of a log that is too long to `.log.old`, and empties it. PostgreSQL keeps the file
 /// open, so it cannot be renamed.
-pub(crate) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
+pub(crate) fn rotate_log(log: &Path, limit: u64) -> io::Result<()> {
     let length = log.metadata()?.len();
     if length <= limit {
         return Ok(());
@@ -42,7 +42,7 @@ pub(crate) fn shorten_log(log: &Path, limit: u64) -> io::Result<()> {
 }
 
 /// Lists what was moved aside on this disk and may be deleted to free space.
-pub(crate) fn set_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
+pub(crate) fn moved_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
     let mut found = Vec::new();
     if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
         let asides = list_asides(&server.layout.data_dir).unwrap_or_default();
@@ -54,9 +54,9 @@ pub(crate) fn set_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
     found
 }
 
-/// Deletes what [`set_aside`] lists.
+/// Deletes what [`moved_aside`] lists.
 pub(crate) fn delete(node: &Node, disk: &Disk) {
-    for path in set_aside(node, disk) {
+    for path in moved_aside(node, disk) {
         tracing::warn!(path = %path.display(), "deleting what was moved aside: the disk is nearly full");
     }
     if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
@@ -83,8 +83,8 @@ mod tests {
         let writer = OpenOptions::new().append(true).create(true).open(&log);
         let mut writer = writer.expect("made");
         writer.write_all(b"first\nsecond\n").expect("written");
-        shorten_log(&log, 13).expect("left alone");
-        shorten_log(&log, 7).expect("shortened");
+        rotate_log(&log, 13).expect("left alone");
+        rotate_log(&log, 7).expect("shortened");
         writer.write_all(b"third\n").expect("written");
         let text = |ending| fs::read_to_string(log.with_extension(ending)).expect("there");
         assert_eq!([text("log.old"), text("log")], ["second\n", "third\n"]);

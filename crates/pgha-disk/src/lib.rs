@@ -29,66 +29,68 @@ use pgha_node::context::{Event, Node};
 use pgha_runtime::tick;
 use tokio::sync::watch;
 
-use volumes::{Measured, Places};
+use volumes::{Measurement, Volumes};
 
-pub use reserve_file::make_room_to_start;
+pub use reserve_file::release_space_for_startup;
 
 /// No disk fills faster than this many bytes per second, unless a process only allocates space.
-const RATE_MAX: f64 = 2e9;
-const LOOK_MIN: Duration = Duration::from_millis(250);
-const LOOK_MAX: Duration = Duration::from_secs(2);
+const FILL_RATE_MAX: f64 = 2e9;
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// Starts the disk tasks, which run until the process exits. Returns the disk facts shown to
 /// operators.
 pub fn start(node: &Arc<Node>) -> watch::Receiver<Facts> {
-    let (measures, measured) = watch::channel(Measured::default());
-    let (tells, facts) = watch::channel(Facts::default());
+    let (measures, measured) = watch::channel(Measurement::default());
+    let (sender, facts) = watch::channel(Facts::default());
     tokio::spawn(measure(Arc::clone(node), measures));
     tokio::spawn(wal::watch(Arc::clone(node), measured.clone()));
-    tokio::spawn(alarm::watch(Arc::clone(node), measured, tells));
+    tokio::spawn(alarm::watch(Arc::clone(node), measured, sender));
     facts
 }
 
-async fn measure(node: Arc<Node>, measures: watch::Sender<Measured>) {
-    let mut places = Places::default();
-    let mut told = (FreeSpace::Enough, None);
+async fn measure(node: Arc<Node>, measures: watch::Sender<Measurement>) {
+    let mut volumes = Volumes::default();
+    let mut reported = (FreeSpace::Enough, None);
     let repository = watch_repository(&node);
     loop {
-        let (of, repository) = (Arc::clone(&node), repository.borrow().clone());
+        let (task_context, repository) = (Arc::clone(&node), repository.borrow().clone());
         // A hung disk blocks only this task.
-        let looked = tokio::task::spawn_blocking(move || (places.measure(&of, repository), places));
-        let Ok((measured, kept)) = looked.await else {
+        let polled = tokio::task::spawn_blocking(move || {
+            (volumes.measure(&task_context, repository), volumes)
+        });
+        let Ok((measured, kept)) = polled.await else {
             return;
         };
-        places = kept;
+        volumes = kept;
         let absent_wal_max = measured.wal.limit(WalRetainer::AbsentMember);
         let now = (
-            measured.room,
-            absent_wal_max.filter(|limit| wal::lowers_slots(&node, *limit)),
+            measured.free_space,
+            absent_wal_max.filter(|limit| wal::should_lower_slot_limit(&node, *limit)),
         );
-        if now != told && node.send(Event::FreeSpace(now.0, now.1)) {
-            told = now;
+        if now != reported && node.send(Event::FreeSpace(now.0, now.1)) {
+            reported = now;
         }
         let spare = measured.disks.iter().map(|disk| disk.spare_bytes).min();
-        let until_full = Duration::from_secs_f64(spare.unwrap_or_default() as f64 / RATE_MAX);
+        let until_full = Duration::from_secs_f64(spare.unwrap_or_default() as f64 / FILL_RATE_MAX);
         measures.send_replace(measured);
-        tick::next(until_full.clamp(LOOK_MIN, LOOK_MAX)).await;
+        tick::next(until_full.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
 }
 
 /// Measures the repository in its own task. It is often a network mount, and the reserves must be
 /// maintained even if it hangs.
 fn watch_repository(node: &Node) -> watch::Receiver<Option<(u64, Disk)>> {
-    let (tells, told) = watch::channel(None);
+    let (sender, receiver) = watch::channel(None);
     if let Some(repository) = volumes::repository(node) {
         tokio::spawn(async move {
             loop {
                 let directories = vec![repository.clone()];
-                let looked = tokio::task::spawn_blocking(|| volumes::disks(directories).pop());
-                tells.send_replace(looked.await.unwrap_or_default());
-                tick::next(LOOK_MAX).await;
+                let polled = tokio::task::spawn_blocking(|| volumes::disks(directories).pop());
+                sender.send_replace(polled.await.unwrap_or_default());
+                tick::next(POLL_INTERVAL_MAX).await;
             }
         });
     }
-    told
+    receiver
 }

@@ -49,7 +49,7 @@ mod tests {
     const SEGMENT: u64 = 16 << 20;
 
     #[test]
-    fn what_recovery_or_the_archive_needs_stays() {
+    fn keeps_wal_needed_for_recovery_or_archiving() {
         let wal = tempfile::tempdir().expect("a directory");
         fs::create_dir(wal.path().join("archive_status")).expect("made");
         // The timeline changes with the third file.

@@ -10,29 +10,33 @@ use pgha_config::Config;
 use pgha_node::postgres::free_space;
 
 /// A running sidecar keeps this much for the next one, which has to open the Raft store.
-const KEPT: u64 = 8 << 20;
+const STARTUP_RESERVE_BYTES: u64 = 8 << 20;
 /// Smaller allocations are not worth a system call.
 const STEP_MIN: u64 = 1 << 20;
 
 /// A file that exists only to occupy disk space.
 #[derive(Debug)]
-pub(crate) enum Ballast {
+pub(crate) enum ReserveFile {
     /// On the disk of the sidecar. It outlives the process, so that the next one can start on a
     /// full disk.
     Named(PathBuf),
     /// On a disk of PostgreSQL, where a backup would copy a named file.
-    Nameless(Option<File>),
+    Anonymous(Option<File>),
 }
 
 /// Releases enough of the reserve for a sidecar to start on a full disk.
-pub fn make_room_to_start(config: &Config) {
-    if free_space(&config.run_dir()).is_some_and(|free| free < KEPT / 2) {
-        let ballast = Ballast::of_sidecar(config);
-        ballast.shrink_to(ballast.bytes().saturating_sub(KEPT / 2));
+pub fn release_space_for_startup(config: &Config) {
+    if free_space(&config.run_dir()).is_some_and(|free| free < STARTUP_RESERVE_BYTES / 2) {
+        let reserve_file = ReserveFile::of_sidecar(config);
+        reserve_file.shrink_to(
+            reserve_file
+                .bytes()
+                .saturating_sub(STARTUP_RESERVE_BYTES / 2),
+        );
     }
 }
 
-impl Ballast {
+impl ReserveFile {
     pub(crate) fn of_sidecar(config: &Config) -> Self {
         Self::Named(config.run_dir().join("reserve"))
     }
@@ -41,13 +45,13 @@ impl Ballast {
     pub(crate) fn bytes(&self) -> u64 {
         let file = match self {
             Self::Named(path) => path.metadata().ok(),
-            Self::Nameless(file) => file.as_ref().and_then(|file| file.metadata().ok()),
+            Self::Anonymous(file) => file.as_ref().and_then(|file| file.metadata().ok()),
         };
         file.map_or(0, |file| file.len())
     }
 
     pub(crate) fn releasable(&self) -> u64 {
-        self.bytes().saturating_sub(KEPT)
+        self.bytes().saturating_sub(STARTUP_RESERVE_BYTES)
     }
 
     fn open(&self) -> Option<File> {
@@ -61,7 +65,7 @@ impl Ballast {
                     .open(path)
                     .ok()
             }
-            Self::Nameless(file) => file.as_ref()?.try_clone().ok(),
+            Self::Anonymous(file) => file.as_ref()?.try_clone().ok(),
         }
     }
 
@@ -74,7 +78,11 @@ impl Ballast {
 
     /// Releases up to `needed` bytes. Returns the number released.
     pub(crate) fn release(&self, needed: u64) -> u64 {
-        self.shrink_to(self.bytes().saturating_sub(needed).max(KEPT))
+        self.shrink_to(
+            self.bytes()
+                .saturating_sub(needed)
+                .max(STARTUP_RESERVE_BYTES),
+        )
     }
 
     /// Grows the file on the disk of `directory` towards `wanted` bytes, by at most `spare`.
@@ -85,7 +93,7 @@ impl Ballast {
         if more < STEP_MIN {
             return 0;
         }
-        if let Self::Nameless(file @ None) = self {
+        if let Self::Anonymous(file @ None) = self {
             *file = tempfile::tempfile_in(directory).ok();
         }
         let Some(file) = self.open() else { return 0 };
@@ -107,17 +115,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_takes_real_room_and_keeps_a_rest() {
+    fn it_allocates_blocks_and_keeps_the_startup_reserve() {
         let directory = tempfile::tempdir().expect("a directory");
-        let named = Ballast::Named(directory.path().join("reserve"));
-        for (mut ballast, names) in [(Ballast::Nameless(None), 0), (named, 1)] {
-            assert_eq!(ballast.fill(directory.path(), 16 << 20, 6 << 20), 6 << 20);
-            assert_eq!(ballast.fill(directory.path(), 16 << 20, 1 << 30), 10 << 20);
-            let file = ballast.open().expect("a file");
+        let named = ReserveFile::Named(directory.path().join("reserve"));
+        for (mut reserve_file, names) in [(ReserveFile::Anonymous(None), 0), (named, 1)] {
+            assert_eq!(
+                reserve_file.fill(directory.path(), 16 << 20, 6 << 20),
+                6 << 20
+            );
+            assert_eq!(
+                reserve_file.fill(directory.path(), 16 << 20, 1 << 30),
+                10 << 20
+            );
+            let file = reserve_file.open().expect("a file");
             assert!(file.metadata().expect("there").blocks() * 512 >= 16 << 20);
             assert_eq!(directory.path().read_dir().expect("listed").count(), names);
-            assert_eq!(ballast.release(1 << 30), 8 << 20);
-            assert_eq!((ballast.release(1 << 30), ballast.bytes()), (0, KEPT));
+            assert_eq!(reserve_file.release(1 << 30), 8 << 20);
+            assert_eq!(
+                (reserve_file.release(1 << 30), reserve_file.bytes()),
+                (0, STARTUP_RESERVE_BYTES)
+            );
         }
     }
 }

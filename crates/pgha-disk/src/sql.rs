@@ -31,7 +31,7 @@ const SLOTS: &str =
 
 /// The WAL that PostgreSQL cannot remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptWal {
+pub struct RetainedWal {
     /// Whether the server is a replica.
     pub is_replica: bool,
     /// The current WAL position.
@@ -46,16 +46,16 @@ pub struct KeptWal {
     /// Whether a file has to be archived before it is removed.
     pub archives: bool,
     /// The slots that retain WAL.
-    pub slots: Vec<KeepingSlot>,
+    pub slots: Vec<RetainingSlot>,
 }
 
 /// A slot that retains WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeepingSlot {
+pub struct RetainingSlot {
     /// Its name.
     pub name: String,
     /// Whether a consumer is connected.
-    pub is_read: bool,
+    pub is_active: bool,
     /// Bytes of WAL retained.
     pub bytes: u64,
 }
@@ -73,13 +73,13 @@ pub async fn cancel_wal_writers(
 }
 
 /// Queries what retains WAL.
-pub async fn kept_wal(session: &Session, limit: Duration) -> Result<KeptWal, SessionError> {
+pub async fn retained_wal(session: &Session, limit: Duration) -> Result<RetainedWal, SessionError> {
     let position = session.rows(POSITION, limit).await?;
     let position = position.one()?;
     let (end, redo): (Lsn, Lsn) = (position.required("lsn")?, position.required("redo_lsn")?);
     let is_replica = position.flag("is_replica");
     let mode = position.text("archive_mode");
-    let mut kept = KeptWal {
+    let mut retained = RetainedWal {
         is_replica,
         end,
         redo,
@@ -91,16 +91,16 @@ pub async fn kept_wal(session: &Session, limit: Duration) -> Result<KeptWal, Ses
     if position.flag("summarizes") {
         let summarizer = session.rows(SUMMARIZED, limit).await?;
         let summarized = summarizer.one()?.required("summarized_lsn")?;
-        kept.needed_from = kept.needed_from.min(summarized);
+        retained.needed_from = retained.needed_from.min(summarized);
     }
     for row in session.rows(SLOTS, limit).await?.iter() {
         let from: Lsn = row.required("restart_lsn")?;
-        kept.needed_from = kept.needed_from.min(from);
-        kept.slots.push(KeepingSlot {
+        retained.needed_from = retained.needed_from.min(from);
+        retained.slots.push(RetainingSlot {
             name: row.required("slot_name")?,
-            is_read: row.flag("active"),
+            is_active: row.flag("active"),
             bytes: from.bytes_behind(end),
         });
     }
-    Ok(kept)
+    Ok(retained)
 }

@@ -3,24 +3,24 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-const SAMPLE_EVERY: Duration = Duration::from_secs(30);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Half an hour: long enough to span several checkpoints, which free WAL in steps.
 const SAMPLES_MAX: usize = 61;
 const SAMPLES_MIN: usize = 9;
 const PARTS: usize = 4;
 /// Half an hour of samples supports no longer forecast.
-const FORESEEN_MAX: f64 = 7.0 * 86_400.0;
+const FORECAST_SECONDS_MAX: f64 = 7.0 * 86_400.0;
 
 /// The spare bytes of one disk over time.
 #[derive(Debug, Default)]
 pub(crate) struct Trend(VecDeque<(Duration, u64)>);
 
 impl Trend {
-    pub(crate) fn note(&mut self, at: Duration, spare: u64) {
+    pub(crate) fn add_sample(&mut self, at: Duration, spare: u64) {
         if self
             .0
             .back()
-            .is_none_or(|(last, _)| at >= *last + SAMPLE_EVERY)
+            .is_none_or(|(last, _)| at >= *last + SAMPLE_INTERVAL)
         {
             self.0.push_back((at, spare));
         }
@@ -31,26 +31,26 @@ impl Trend {
 
     /// Seconds until no space is spare, at the rate of the slowest quarter of the samples, so that
     /// one large file is not taken for a trend.
-    pub(crate) fn full_in(&self) -> Option<u64> {
+    pub(crate) fn seconds_until_full(&self) -> Option<u64> {
         let last = self.0.len().checked_sub(1)?;
         if self.0.len() < SAMPLES_MIN {
             return None;
         }
-        let pace = |part| {
+        let rate = |part| {
             let (from, to) = (
                 self.0[last * part / PARTS],
                 self.0[last * (part + 1) / PARTS],
             );
             from.1.saturating_sub(to.1) as f64 / to.0.saturating_sub(from.0).as_secs_f64()
         };
-        let slowest = (0..PARTS).map(pace).fold(f64::INFINITY, f64::min);
+        let slowest = (0..PARTS).map(rate).fold(f64::INFINITY, f64::min);
         let seconds = self.0[last].1 as f64 / slowest;
-        (seconds < FORESEEN_MAX).then_some(seconds as u64)
+        (seconds < FORECAST_SECONDS_MAX).then_some(seconds as u64)
     }
 }
 
 /// Formats a duration with the low precision of a forecast.
-pub(crate) fn about(seconds: u64) -> String {
+pub(crate) fn approximate_duration(seconds: u64) -> String {
     let rounded = |unit: u64| (seconds + unit / 2) / unit;
     match seconds {
         0..90 => "about a minute".to_owned(),
@@ -67,13 +67,13 @@ mod tests {
     fn after(minutes: u64, spare: impl Fn(u64) -> u64) -> Option<String> {
         let mut trend = Trend::default();
         for second in 0..=minutes * 60 {
-            trend.note(Duration::from_secs(second), spare(second));
+            trend.add_sample(Duration::from_secs(second), spare(second));
         }
-        trend.full_in().map(about)
+        trend.seconds_until_full().map(approximate_duration)
     }
 
     #[test]
-    fn steady_growth_is_foreseen() {
+    fn steady_growth_is_forecast() {
         let steady = |second| (7 * 3600 - second) * 1000;
         assert_eq!(after(3, steady), None);
         assert_eq!(after(4, steady).as_deref(), Some("about 7 hours"));

@@ -14,7 +14,7 @@ use pgha_data::segment_number;
 use pgha_node::context::Node;
 use pgha_reserve::free_space;
 
-use crate::reserve_file::Ballast;
+use crate::reserve_file::ReserveFile;
 
 pub(crate) const DATA: &str = "data";
 pub(crate) const WAL: &str = "WAL";
@@ -24,8 +24,8 @@ pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const TEMPORARY: &str = "base/pgsql_tmp";
 
 /// The reserve of a disk without PostgreSQL's files. The Raft store takes a few MiB.
-const STORE_FLOOR: u64 = 32 << 20;
-const USUAL_SEGMENT: u64 = 16 << 20;
+const STORE_RESERVE: u64 = 32 << 20;
+const DEFAULT_SEGMENT_BYTES: u64 = 16 << 20;
 /// Timeline, log and segment in hexadecimal.
 const SEGMENT_CHARS: usize = 24;
 /// Tables stop growing slightly before or beyond the reserve, so less spare space than this counts
@@ -37,10 +37,10 @@ const TMPFS_LOW_BYTES: u64 = 1 << 30;
 
 /// One measurement of all disks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Measured {
+pub(crate) struct Measurement {
     pub(crate) disks: Vec<Disk>,
     /// The state of the fullest disk that has PostgreSQL files.
-    pub(crate) room: FreeSpace,
+    pub(crate) free_space: FreeSpace,
     /// All zero where there is no WAL.
     pub(crate) wal: WalSpace,
     /// If the disk of the WAL is full: the position at which the recycled files and the reserve are
@@ -50,27 +50,27 @@ pub(crate) struct Measured {
 
 /// Each disk by its device.
 #[derive(Debug, Default)]
-pub(crate) struct Places(BTreeMap<u64, Place>);
+pub(crate) struct Volumes(BTreeMap<u64, Volume>);
 
 #[derive(Debug)]
-struct Place {
-    ballast: Ballast,
+struct Volume {
+    reserve_file: ReserveFile,
     saves_memory: bool,
     is_full: bool,
     /// Free bytes at the last poll.
     free: u64,
 }
 
-impl Place {
+impl Volume {
     fn new(node: &Node, disk: &Disk) -> Self {
-        let ballast = match holds(disk, STORE) {
-            true => Ballast::of_sidecar(&node.config),
-            false => Ballast::Nameless(None),
+        let reserve_file = match holds(disk, STORE) {
+            true => ReserveFile::of_sidecar(&node.config),
+            false => ReserveFile::Anonymous(None),
         };
         let is_tmpfs =
             statfs(disk.path.as_str()).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC);
         Self {
-            ballast,
+            reserve_file,
             saves_memory: is_tmpfs && node.config.reserve == Some(Reserve::AUTO),
             is_full: false,
             free: 0,
@@ -78,39 +78,43 @@ impl Place {
     }
 
     /// Shrinks or grows the reserve file, and updates the free space in `disk`.
-    fn keep_reserve(&mut self, disk: &mut Disk, floor: u64, segment: u64) -> FreeSpace {
+    fn maintain_reserve(&mut self, disk: &mut Disk, reserved: u64, segment: u64) -> FreeSpace {
         // PostgreSQL waits where less is free.
         let needed = MIN_FREE_BYTES + segment;
         // A process that is still writing would take the released space too. Most stop once the
         // disk is full.
         if disk.free_bytes + SPARE_MIN > self.free {
-            let wanted = (needed + segment).min(floor);
-            disk.free_bytes += self.ballast.release(wanted.saturating_sub(disk.free_bytes));
+            let wanted = (needed + segment).min(reserved);
+            disk.free_bytes += self
+                .reserve_file
+                .release(wanted.saturating_sub(disk.free_bytes));
         }
-        let is_unneeded =
-            self.saves_memory && disk.free_bytes + self.ballast.bytes() > TMPFS_LOW_BYTES + floor;
-        let held = if is_unneeded { 0 } else { floor };
+        let is_unneeded = self.saves_memory
+            && disk.free_bytes + self.reserve_file.bytes() > TMPFS_LOW_BYTES + reserved;
+        let held = if is_unneeded { 0 } else { reserved };
         // `disk.reserve` may be less than at the last start.
-        disk.free_bytes += self.ballast.shrink_to(held);
-        let above = disk.free_bytes.saturating_sub(floor);
-        disk.free_bytes -= self.ballast.fill(disk.path.as_ref(), held, above);
-        (self.free, disk.held_bytes) = (disk.free_bytes, self.ballast.bytes());
-        let spare = disk.free_bytes.saturating_sub(floor);
+        disk.free_bytes += self.reserve_file.shrink_to(held);
+        let above = disk.free_bytes.saturating_sub(reserved);
+        disk.free_bytes -= self.reserve_file.fill(disk.path.as_ref(), held, above);
+        (self.free, disk.held_bytes) = (disk.free_bytes, self.reserve_file.bytes());
+        let spare = disk.free_bytes.saturating_sub(reserved);
         // WAL files come and go, so space for one or two of them does not clear the full state.
-        self.is_full = spare < SPARE_MIN || self.is_full && spare < (3 * segment).min(floor);
+        self.is_full = spare < SPARE_MIN || self.is_full && spare < (3 * segment).min(reserved);
         disk.spare_bytes = if self.is_full { 0 } else { spare };
         match self.is_full {
-            true if disk.free_bytes + self.ballast.releasable() < needed => FreeSpace::Exhausted,
+            true if disk.free_bytes + self.reserve_file.releasable() < needed => {
+                FreeSpace::Exhausted
+            }
             true => FreeSpace::Full,
             false => FreeSpace::Enough,
         }
     }
 }
 
-impl Places {
-    pub(crate) fn measure(&mut self, node: &Node, repository: Option<(u64, Disk)>) -> Measured {
+impl Volumes {
+    pub(crate) fn measure(&mut self, node: &Node, repository: Option<(u64, Disk)>) -> Measurement {
         let data_dir = node.server.as_ref().map(|it| &it.layout.data_dir);
-        let (used, segment) = data_dir.map_or((0, USUAL_SEGMENT), |at| wal_files(at));
+        let (used, segment) = data_dir.map_or((0, DEFAULT_SEGMENT_BYTES), |at| wal_files(at));
         let mut found = disks(directories(node));
         if let Some((device, disk)) = repository {
             match found.iter_mut().find(|(id, _)| *id == device) {
@@ -119,22 +123,22 @@ impl Places {
             }
         }
         self.0.retain(|id, _| found.iter().any(|(it, _)| it == id));
-        let mut measured = Measured::default();
+        let mut measured = Measurement::default();
         for (device, mut disk) in found {
             let free = data_dir.filter(|_| has_postgres(&disk));
             let free = free.and_then(|at| free_space::measure(disk.path.as_ref(), at));
             disk.free_bytes = free.unwrap_or(disk.free_bytes);
-            let floor = floor(node, &disk);
-            let place = self
+            let reserved = reserve_bytes(node, &disk);
+            let volume = self
                 .0
                 .entry(device)
-                .or_insert_with(|| Place::new(node, &disk));
-            let room = place.keep_reserve(&mut disk, floor, segment);
+                .or_insert_with(|| Volume::new(node, &disk));
+            let space = volume.maintain_reserve(&mut disk, reserved, segment);
             if has_postgres(&disk) {
-                measured.room = measured.room.max(room);
+                measured.free_space = measured.free_space.max(space);
             }
             if holds(&disk, WAL) {
-                let is_urgent = disk.free_bytes + disk.held_bytes < floor / 4 * 3;
+                let is_urgent = disk.free_bytes + disk.held_bytes < reserved / 4 * 3;
                 // Temporary files go away with their query, and must not cause a slot to be
                 // dropped.
                 let temporary = data_dir.filter(|_| holds(&disk, DATA) && !is_urgent);
@@ -145,8 +149,8 @@ impl Places {
                     segment,
                     is_urgent,
                 };
-                let usable = disk.free_bytes + place.ballast.releasable();
-                let full = data_dir.filter(|_| place.is_full && floor > 0);
+                let usable = disk.free_bytes + volume.reserve_file.releasable();
+                let full = data_dir.filter(|_| volume.is_full && reserved > 0);
                 measured.wal_limit = full.and_then(|at| wal_limit(at, segment, usable));
             }
             measured.disks.push(disk);
@@ -164,11 +168,11 @@ pub(crate) fn has_postgres(disk: &Disk) -> bool {
     !disk.holds.iter().all(is_other)
 }
 
-fn floor(node: &Node, disk: &Disk) -> u64 {
+fn reserve_bytes(node: &Node, disk: &Disk) -> u64 {
     let reserve = node.config.reserve;
     match reserve.map_or(0, |reserve| reserve.free_bytes(disk.total_bytes)) {
-        floor if has_postgres(disk) => floor,
-        floor if holds(disk, STORE) => floor.min(STORE_FLOOR),
+        reserved if has_postgres(disk) => reserved,
+        reserved if holds(disk, STORE) => reserved.min(STORE_RESERVE),
         _ => 0,
     }
 }
@@ -231,7 +235,7 @@ fn wal_files(data_dir: &Path) -> (u64, u64) {
     // A clone in progress may have a shorter file.
     let segment = first.map(|file| file.len());
     let segment = segment.filter(|bytes| bytes.is_power_of_two() && *bytes >= 1 << 20);
-    let segment = segment.unwrap_or(USUAL_SEGMENT);
+    let segment = segment.unwrap_or(DEFAULT_SEGMENT_BYTES);
     ((1 + files.count() as u64) * segment, segment)
 }
 
@@ -269,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_shares_a_disk_is_told_together() {
+    fn directories_on_the_same_disk_are_grouped() {
         let here = tempfile::tempdir().expect("a directory");
         let directories = [
             (DATA, here.path().to_owned()),

@@ -22,20 +22,20 @@ use crate::old_wal::remove_old_wal;
 use crate::policy::wal::{
     Retention, first_at_risk, must_delete_wal, outruns_checkpoints, should_checkpoint, slot_cutoff,
 };
-use crate::sql::{self, KeptWal};
-use crate::volumes::Measured;
+use crate::sql::{self, RetainedWal};
+use crate::volumes::Measurement;
 
-const TROUBLE: &str = "kept WAL";
+const FINDING_NAME: &str = "kept WAL";
 /// PostgreSQL's default for `max_wal_size`.
-const USUAL_BETWEEN_CHECKPOINTS: u64 = 1 << 30;
-const USUAL_KEPT: u64 = 128 << 20;
-const USUAL_KEPT_WITHOUT_SLOTS: u64 = 1 << 30;
+const DEFAULT_MAX_WAL_SIZE: u64 = 1 << 30;
+const DEFAULT_WAL_KEEP_SIZE: u64 = 128 << 20;
+const DEFAULT_WAL_KEEP_SIZE_WITHOUT_SLOTS: u64 = 1 << 30;
 /// A limit is lowered at once but raised only after this delay, so that PostgreSQL does not reload
 /// at every poll.
-const RISES_AFTER: Duration = Duration::from_secs(30);
+const LIMIT_RAISE_DELAY: Duration = Duration::from_secs(30);
 
 /// Whether `limit` replaces the WAL limit of slots. A manually set limit takes precedence.
-pub(crate) fn lowers_slots(node: &Node, limit: u64) -> bool {
+pub(crate) fn should_lower_slot_limit(node: &Node, limit: u64) -> bool {
     let usual = Settings::default().max_slot_wal;
     let is_usual = || {
         let state = node.joined()?.raft.state().borrow().state.clone();
@@ -45,7 +45,7 @@ pub(crate) fn lowers_slots(node: &Node, limit: u64) -> bool {
     limit < usual && is_usual() == Some(true)
 }
 
-struct Watch {
+struct WalLimiter {
     node: Arc<Node>,
     server: Arc<LocalPostgres>,
     /// Open only while WAL takes much of its space.
@@ -61,11 +61,11 @@ struct Watch {
 }
 
 /// Limits WAL after each measurement, until the process exits.
-pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measured>) {
+pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measurement>) {
     let Some(server) = node.server.clone() else {
         return;
     };
-    let mut watch = Watch {
+    let mut limiter = WalLimiter {
         node,
         server,
         session: None,
@@ -75,46 +75,48 @@ pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measure
         warned: None,
     };
     while measured.changed().await.is_ok() {
-        let Measured {
+        let Measurement {
             wal,
-            room,
+            free_space: space,
             wal_limit,
             ..
         } = *measured.borrow_and_update();
         if wal.segment > 0 {
-            watch.look(wal, must_delete_wal(room, wal), wal_limit).await;
+            limiter
+                .poll(wal, must_delete_wal(space, wal), wal_limit)
+                .await;
         }
     }
 }
 
-impl Watch {
-    async fn look(&mut self, room: WalSpace, is_stuck: bool, wal_limit: Option<Lsn>) {
-        let is_near = room.used >= room.size() / 4;
+impl WalLimiter {
+    async fn poll(&mut self, space: WalSpace, is_stuck: bool, wal_limit: Option<Lsn>) {
+        let is_near = space.used >= space.size() / 4;
         let files = || blocking_io(|| archive::waiting_files(&self.server.layout.data_dir));
-        let waiting = if is_near { files() * room.segment } else { 0 };
-        let archive = self.limit_archive(room, waiting);
-        let kept = self.ask(is_near).await;
+        let waiting = if is_near { files() * space.segment } else { 0 };
+        let archive = self.limit_archive(space, waiting);
+        let kept = self.query_retained_wal(is_near).await;
         let slots = kept.iter().flat_map(|kept| &kept.slots);
         let slots: Vec<_> = slots
-            .filter_map(|slot| Retention::of_slot(slot, room))
-            .filter(|slot| lowers_slots(&self.node, slot.limit))
+            .filter_map(|slot| Retention::error_prefix(slot, space))
+            .filter(|slot| should_lower_slot_limit(&self.node, slot.limit))
             .collect();
-        let for_slots = slot_cutoff(&slots, room.segment);
-        self.bound(room, for_slots);
+        let for_slots = slot_cutoff(&slots, space.segment);
+        self.apply_bounds(space, for_slots);
         self.warn(slots.iter().chain(&archive));
-        self.warn_of_own_archiver(room, waiting);
+        self.warn_of_custom_archiver(space, waiting);
         if let Some(kept) = kept {
             if is_stuck {
-                self.free_for_a_checkpoint(room, &kept);
+                self.free_for_a_checkpoint(space, &kept);
             }
             let positions = kept.inserted.zip(wal_limit);
             let is_outrun = positions.is_some_and(|(end, limit)| {
-                outruns_checkpoints(kept.redo, end, limit, room.segment)
+                outruns_checkpoints(kept.redo, end, limit, space.segment)
             });
             let slots = kept.slots.iter().map(|slot| slot.bytes);
             let from = Lsn(kept.end.0.saturating_sub(slots.fold(waiting, u64::max)));
-            self.remove_files(
-                room,
+            self.checkpoint_if_useful(
+                space,
                 from,
                 kept.is_replica,
                 for_slots.is_some() || is_outrun,
@@ -137,7 +139,7 @@ impl Watch {
         }
     }
 
-    async fn ask(&mut self, is_near: bool) -> Option<KeptWal> {
+    async fn query_retained_wal(&mut self, is_near: bool) -> Option<RetainedWal> {
         if !is_near {
             self.session = None;
             return None;
@@ -146,16 +148,16 @@ impl Watch {
             let options = self.server.session_options();
             self.session = Session::connect(&options, STATEMENT_TIMEOUT).await.ok();
         }
-        sql::kept_wal(self.session.as_ref()?, STATEMENT_TIMEOUT)
+        sql::retained_wal(self.session.as_ref()?, STATEMENT_TIMEOUT)
             .await
             .ok()
     }
 
     /// Passes the current limit to the archiver.
-    fn limit_archive(&self, room: WalSpace, waiting: u64) -> Option<Retention> {
+    fn limit_archive(&self, space: WalSpace, waiting: u64) -> Option<Retention> {
         let backup = self.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
-        let limit = room.limit(WalRetainer::Archive).filter(lowers);
+        let limit = space.limit(WalRetainer::Archive).filter(lowers);
         blocking_io(|| archive::note_room(&backup.directory, limit));
         Some(Retention {
             retainer: WalRetainer::Archive,
@@ -165,11 +167,12 @@ impl Watch {
         })
     }
 
-    fn bound(&mut self, room: WalSpace, for_slots: Option<u64>) {
-        let stays =
-            |(_, size, at): &(_, u64, Instant)| *size <= room.size() && at.elapsed() < RISES_AFTER;
+    fn apply_bounds(&mut self, space: WalSpace, for_slots: Option<u64>) {
+        let stays = |(_, size, at): &(_, u64, Instant)| {
+            *size <= space.size() && at.elapsed() < LIMIT_RAISE_DELAY
+        };
         let bounded = self.bounded.filter(stays);
-        let bounded = bounded.unwrap_or_else(|| (self.bounds(room), room.size(), Instant::now()));
+        let bounded = bounded.unwrap_or_else(|| (self.bounds(space), space.size(), Instant::now()));
         self.bounded = Some(bounded);
         let bounds = WalBounds {
             max_slot_wal_keep_size: for_slots,
@@ -187,18 +190,18 @@ impl Watch {
         }
     }
 
-    fn bounds(&self, room: WalSpace) -> WalBounds {
+    fn bounds(&self, space: WalSpace) -> WalBounds {
         let state = self.node.joined().map(|joined| joined.raft.state());
         let uses_slots = state.is_none_or(|state| state.borrow().state.settings.use_slots);
         let usual_kept = if uses_slots {
-            USUAL_KEPT
+            DEFAULT_WAL_KEEP_SIZE
         } else {
-            USUAL_KEPT_WITHOUT_SLOTS
+            DEFAULT_WAL_KEEP_SIZE_WITHOUT_SLOTS
         };
-        let lower = room.max_wal_size(USUAL_BETWEEN_CHECKPOINTS);
+        let lower = space.max_wal_size(DEFAULT_MAX_WAL_SIZE);
         WalBounds {
-            max_wal_size: lower.filter(|_| !has_own_wal_size(&self.server.layout.data_dir)),
-            wal_keep_size: room.wal_keep_size(usual_kept),
+            max_wal_size: lower.filter(|_| !has_custom_max_wal_size(&self.server.layout.data_dir)),
+            wal_keep_size: space.wal_keep_size(usual_kept),
             max_slot_wal_keep_size: None,
         }
     }
@@ -211,28 +214,28 @@ impl Watch {
             self.warned = name;
             self.node
                 .findings
-                .set(TROUBLE, first.map(Retention::trouble));
+                .set(FINDING_NAME, first.map(Retention::finding));
         }
     }
 
     /// Warns of a backlog of the user's `archive_command`. Only its owner can repair a gap in that
     /// archive, so none of its WAL is dropped.
-    fn warn_of_own_archiver(&self, room: WalSpace, waiting: u64) {
-        let half = room.limit(WalRetainer::Archive).unwrap_or_default() / 2;
+    fn warn_of_custom_archiver(&self, space: WalSpace, waiting: u64) {
+        let half = space.limit(WalRetainer::Archive).unwrap_or_default() / 2;
         let piles_up = self.node.config.backup.is_none() && waiting > half;
-        let trouble = piles_up.then(|| Finding {
+        let finding = piles_up.then(|| Finding {
             text: "WAL that waits for archive_command takes a third of its room, and will fill the disk".to_owned(),
             hint: "mend the command: run/postgres.log has what it says".to_owned(),
         });
-        self.node.findings.set("archive_command", trouble);
+        self.node.findings.set("archive_command", finding);
     }
 
     /// Removes unneeded WAL files, because a checkpoint has to write WAL before it removes any.
     /// Otherwise PostgreSQL would stay blocked even after the archive is repaired.
-    fn free_for_a_checkpoint(&self, room: WalSpace, kept: &KeptWal) {
+    fn free_for_a_checkpoint(&self, space: WalSpace, kept: &RetainedWal) {
         let wal_dir = self.server.layout.data_dir.join("pg_wal");
         match blocking_io(|| {
-            remove_old_wal(&wal_dir, kept.needed_from, room.segment, kept.archives)
+            remove_old_wal(&wal_dir, kept.needed_from, space.segment, kept.archives)
         }) {
             Ok(files) if files.is_empty() => {}
             Ok(files) => tracing::warn!(
@@ -245,26 +248,26 @@ impl Watch {
 
     /// Requests a checkpoint if it would free needed space. PostgreSQL would wait for minutes, and
     /// then spread it.
-    fn remove_files(
+    fn checkpoint_if_useful(
         &mut self,
-        room: WalSpace,
+        space: WalSpace,
         needed_from: Lsn,
         is_replica: bool,
         is_urgent: bool,
     ) {
         let last = self.checkpointed.map(|(from, at)| (from, at.elapsed()));
         let runs = self.checkpoint.as_ref().is_some_and(|it| !it.is_finished());
-        if runs || !(is_urgent || should_checkpoint(room, needed_from, is_replica, last)) {
+        if runs || !(is_urgent || should_checkpoint(space, needed_from, is_replica, last)) {
             return;
         }
         self.checkpointed = Some((needed_from, Instant::now()));
         let options = self.server.session_options();
         self.checkpoint = Some(tokio::spawn(async move {
-            let ordered = async {
+            let requested = async {
                 let session = Session::connect(&options, STATEMENT_TIMEOUT).await?;
                 session.checkpoint(CHECKPOINT_TIMEOUT).await
             };
-            if let Err(error) = ordered.await {
+            if let Err(error) = requested.await {
                 tracing::debug!(%error, "no checkpoint has freed WAL");
             }
         }));
@@ -272,22 +275,22 @@ impl Watch {
 }
 
 /// Whether the files of PostgreSQL give `max_wal_size` another value than `initdb` did.
-fn has_own_wal_size(data_dir: &Path) -> bool {
+fn has_custom_max_wal_size(data_dir: &Path) -> bool {
     const NAME: &str = "max_wal_size";
     blocking_io(|| {
         let given = read_conf(&data_dir.join("postgresql.conf")).unwrap_or_default();
         let mut given = given
             .iter()
             .filter(|it| it.name == NAME && it.value != "1GB");
-        let is_of_people = |file: &Path| !file.ends_with(INCLUDE_FILE);
-        given.any(|it| it.file.as_deref().is_some_and(is_of_people))
+        let is_user_file = |file: &Path| !file.ends_with(INCLUDE_FILE);
+        given.any(|it| it.file.as_deref().is_some_and(is_user_file))
             || alter_system_settings(data_dir).contains_key(NAME)
     })
 }
 
 impl Retention {
-    fn trouble(&self) -> Finding {
-        let (then, way_out) = match self.retainer {
+    fn finding(&self) -> Finding {
+        let (consequence, hint) = match self.retainer {
             WalRetainer::AbsentMember => (
                 "its member copies the data anew",
                 "start that member, or mend what keeps it from streaming",
@@ -305,9 +308,9 @@ impl Retention {
         let (name, limit) = (&self.name, human_bytes(self.limit));
         Finding {
             text: format!(
-                "{name} keeps more than half of the {limit} of WAL that the disk has room for: at that limit pgha gives it up, and {then}"
+                "{name} keeps more than half of the {limit} of WAL that the disk has room for: at that limit pgha gives it up, and {consequence}"
             ),
-            hint: format!("{way_out}, or enlarge the disk"),
+            hint: format!("{hint}, or enlarge the disk"),
         }
     }
 }

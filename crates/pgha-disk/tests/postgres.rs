@@ -24,7 +24,7 @@ fn needed_wal_includes_wal_keep_size_and_the_summarizer() {
         let client = node.client().await;
         let advance = "CREATE TABLE t (); DROP TABLE t; SELECT pg_switch_wal(); CHECKPOINT";
         execute(&client, advance).await;
-        let kept = sql::kept_wal(&session, LIMIT).await.unwrap();
+        let kept = sql::retained_wal(&session, LIMIT).await.unwrap();
         assert_eq!(kept.needed_from, Lsn(0), "{kept:?}");
         if installation().version.major < 17 {
             return;
@@ -43,7 +43,7 @@ fn needed_wal_includes_wal_keep_size_and_the_summarizer() {
         kill(summarizer, Signal::SIGSTOP).unwrap();
         let before = session.flush_lsn(LIMIT).await.unwrap();
         execute(&client, advance).await;
-        let kept = sql::kept_wal(&session, LIMIT).await.unwrap();
+        let kept = sql::retained_wal(&session, LIMIT).await.unwrap();
         kill(summarizer, Signal::SIGCONT).unwrap();
         assert!(kept.needed_from <= before && before < kept.redo, "{kept:?}");
     });

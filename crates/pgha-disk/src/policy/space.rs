@@ -13,49 +13,49 @@ const HOUR: u64 = 3600;
 
 /// Time for the warning to reach operators, and for a query's temporary files to go, before
 /// anything is deleted.
-const DELETES_AFTER: Duration = Duration::from_secs(120);
+const DELETE_DELAY: Duration = Duration::from_secs(120);
 
 /// How near a disk is to full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+pub(crate) enum AlarmLevel {
     /// `status` and `doctor` warn.
     Low,
     /// Operators are notified.
-    Short,
+    Critical,
     Full,
     Exhausted,
 }
 
-impl Level {
-    pub(crate) fn of(disk: &Disk, room: FreeSpace) -> Option<Self> {
+impl AlarmLevel {
+    pub(crate) fn of(disk: &Disk, space: FreeSpace) -> Option<Self> {
         let within = |seconds| disk.full_in_seconds.is_some_and(|full| full < seconds);
         match disk.spare_bytes {
-            0 if room == FreeSpace::Exhausted && has_postgres(disk) => Some(Self::Exhausted),
+            0 if space == FreeSpace::Exhausted && has_postgres(disk) => Some(Self::Exhausted),
             0 => Some(Self::Full),
-            _ if is_short(disk) || within(6 * HOUR) => Some(Self::Short),
+            _ if is_critical(disk) || within(6 * HOUR) => Some(Self::Critical),
             spare if spare < (disk.total_bytes / 10).min(50 * GIB) => Some(Self::Low),
             _ => within(48 * HOUR).then_some(Self::Low),
         }
     }
 }
 
-fn is_short(disk: &Disk) -> bool {
+fn is_critical(disk: &Disk) -> bool {
     disk.spare_bytes < (disk.total_bytes / 20).min(5 * GIB)
 }
 
 /// Decides when old data directories and Raft stores are deleted from one disk.
 #[derive(Default)]
 pub(crate) struct Cleanup {
-    short_since: Option<Duration>,
+    critical_since: Option<Duration>,
 }
 
 impl Cleanup {
     /// Records a measurement, and returns true if the old data must go now.
     pub(crate) fn observe(&mut self, disk: &Disk, is_serving: bool, now: Duration) -> bool {
-        let since = self.short_since.unwrap_or(now);
+        let since = self.critical_since.unwrap_or(now);
         // Until a new clone serves, the old data may be all that this member has.
-        let is_due = is_short(disk) && is_serving && now.saturating_sub(since) >= DELETES_AFTER;
-        self.short_since = (is_short(disk) && !is_due).then_some(since);
+        let is_due = is_critical(disk) && is_serving && now.saturating_sub(since) >= DELETE_DELAY;
+        self.critical_since = (is_critical(disk) && !is_due).then_some(since);
         is_due
     }
 }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_alarms_by_its_room_and_by_its_pace() {
+    fn the_alarm_level_depends_on_free_space_and_fill_rate() {
         let level = |total: u64, spare: u64, hours: Option<u64>| {
             let disk = Disk {
                 total_bytes: total * GIB,
@@ -122,14 +122,14 @@ mod tests {
                 full_in_seconds: hours.map(|hours| hours * HOUR),
                 ..Disk::default()
             };
-            Level::of(&disk, FreeSpace::Enough)
+            AlarmLevel::of(&disk, FreeSpace::Enough)
         };
         assert_eq!(level(100, 10, None), None);
-        assert_eq!(level(100, 9, None), Some(Level::Low));
-        assert_eq!(level(100, 4, None), Some(Level::Short));
-        assert_eq!(level(100, 0, None), Some(Level::Full));
+        assert_eq!(level(100, 9, None), Some(AlarmLevel::Low));
+        assert_eq!(level(100, 4, None), Some(AlarmLevel::Critical));
+        assert_eq!(level(100, 0, None), Some(AlarmLevel::Full));
         assert_eq!(level(10_000, 400, Some(100)), None);
-        assert_eq!(level(10_000, 400, Some(30)), Some(Level::Low));
-        assert_eq!(level(10_000, 400, Some(5)), Some(Level::Short));
+        assert_eq!(level(10_000, 400, Some(30)), Some(AlarmLevel::Low));
+        assert_eq!(level(10_000, 400, Some(5)), Some(AlarmLevel::Critical));
     }
 }

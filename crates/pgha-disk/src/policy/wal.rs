@@ -7,7 +7,7 @@ use pgha_core::Lsn;
 use pgha_core::decide::is_member_slot;
 use pgha_core::free_space::{FreeSpace, WalRetainer, WalSpace};
 
-use crate::sql::KeepingSlot;
+use crate::sql::RetainingSlot;
 
 /// The interval between two restartpoint requests on a replica with a full disk.
 const RESTARTPOINT_INTERVAL: Duration = Duration::from_secs(3);
@@ -24,9 +24,9 @@ pub(crate) struct Retention {
 
 impl Retention {
     /// `None` if the disk sets this slot no limit.
-    pub(crate) fn of_slot(slot: &KeepingSlot, space: WalSpace) -> Option<Self> {
+    pub(crate) fn error_prefix(slot: &RetainingSlot, space: WalSpace) -> Option<Self> {
         let idle_limit = space.limit(WalRetainer::IdleSlot)?;
-        let retainer = match slot.is_read {
+        let retainer = match slot.is_active {
             true => WalRetainer::SlowReader,
             // A member that is reachable but does not stream loses its slot with the other idle
             // ones.
@@ -124,12 +124,12 @@ mod tests {
         ..SPACE
     };
 
-    fn slot(name: &str, is_read: bool, bytes: u64, space: WalSpace) -> Option<Retention> {
+    fn slot(name: &str, is_active: bool, bytes: u64, space: WalSpace) -> Option<Retention> {
         let name = name.to_owned();
-        Retention::of_slot(
-            &KeepingSlot {
+        Retention::error_prefix(
+            &RetainingSlot {
                 name,
-                is_read,
+                is_active,
                 bytes,
             },
             space,

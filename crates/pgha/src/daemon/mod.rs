@@ -91,7 +91,7 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let (shutdown, repeated_shutdown) = shutdown::handle_signals()?;
     let replacement = replace::listen_for_sigusr2()?;
     let reload = shutdown::listen_for_sighup()?;
-    pgha_disk::make_room_to_start(&config);
+    pgha_disk::release_space_for_startup(&config);
     let held = rundir::prepare(&config)?;
     pooler::stop_orphans(&config).await;
     let mut claimed = Claimed::claim(&config).await?;
