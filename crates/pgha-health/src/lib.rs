@@ -24,7 +24,7 @@ use pgha_notify_targets::Target;
 use pgha_proxy::Gate;
 use tokio::sync::{mpsc, watch};
 
-use state::{Checks, Verifying};
+use state::{Checks, ScrubUpdate};
 
 /// What the health checks need from their member, and the state that they share.
 pub struct HealthMonitor {
@@ -51,9 +51,9 @@ impl HealthMonitor {
 
     /// Starts a full scrub and a collation check. Drops `listener` if the scrub task is not
     /// running.
-    pub async fn verify(&self, listener: mpsc::Sender<Verifying>) {
+    pub async fn verify(&self, listener: mpsc::Sender<ScrubUpdate>) {
         self.checks.collations.send_modify(String::clear);
-        if let Some(requests) = self.checks.verify.get() {
+        if let Some(requests) = self.checks.scrub_requests.get() {
             let _ = requests.send(listener).await;
         }
     }
@@ -61,7 +61,7 @@ impl HealthMonitor {
 
 /// The first report of a data member.
 #[cfg(test)]
-fn begun(name: &str) -> pgha_core::report::MemberReport {
+fn initial_report(name: &str) -> pgha_core::report::MemberReport {
     use pgha_core::{Addresses, Member, MemberKind, Nonce, RaftId};
     let member = Member::new(
         MemberKind::Data,

@@ -33,17 +33,17 @@ pub fn read(monitor: &HealthMonitor) -> Vec<Metric> {
         load(
             "pgha_damaged_pages",
             "Pages that are known to be damaged here.",
-            &checks.damaged_pages,
+            &checks.corrupt_pages,
         ),
         load(
             "pgha_damage_found_total",
             "How often damaged pages were found here.",
-            &checks.damage_found,
+            &checks.corruption_found,
         ),
         load(
             "pgha_verified_timestamp_seconds",
             "When all pages were last read, in seconds since 1970.",
-            &checks.verified_at,
+            &checks.scrubbed_at,
         ),
         load(
             "pgha_vacuum_held_transactions",
@@ -53,7 +53,7 @@ pub fn read(monitor: &HealthMonitor) -> Vec<Metric> {
         load(
             "pgha_vacuum_holders_ended_total",
             "What vacuum.hold_max has ended.",
-            &checks.holders_ended,
+            &checks.holders_terminated,
         ),
         load(
             "pgha_lock_queue_sessions",
@@ -63,7 +63,7 @@ pub fn read(monitor: &HealthMonitor) -> Vec<Metric> {
         load(
             "pgha_lock_queues_cancelled_total",
             "Statements that lock_queue_max has cancelled.",
-            &checks.heads_cancelled,
+            &checks.queue_heads_cancelled,
         ),
     ]
 }

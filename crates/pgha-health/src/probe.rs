@@ -16,27 +16,27 @@ use crate::{HealthMonitor, sql};
 const READ_BYTES_MAX: u64 = 256 << 20;
 
 /// Probes a member, which may be this one.
-pub async fn ask(
+pub async fn probe_member(
     monitor: &HealthMonitor,
     name: &MemberName,
     request: v1::SurveyRequest,
 ) -> anyhow::Result<v1::SurveyReply> {
     if *name == monitor.node.config.name {
-        return answer(monitor, &request).await;
+        return probe_local(monitor, &request).await;
     }
-    let said = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
+    let to_error = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
     let joined = monitor.node.joined().context("there is no cluster")?;
     let reply = joined.forward(name, request).await;
-    Ok(reply.map_err(said)?.into_inner())
+    Ok(reply.map_err(to_error)?.into_inner())
 }
 
 /// Probes this member's PostgreSQL.
-pub async fn answer(
+pub async fn probe_local(
     monitor: &HealthMonitor,
     request: &v1::SurveyRequest,
 ) -> anyhow::Result<v1::SurveyReply> {
     if let Some(read) = request.read_profile {
-        return crate::drift::answer(monitor, read).await;
+        return crate::drift::profile_reply(monitor, read).await;
     }
     let server = monitor
         .node
@@ -44,20 +44,20 @@ pub async fn answer(
         .as_ref()
         .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
-    let programs = match monitor.gate.is_open() {
-        true => sql::drill::programs(&session, request.lasting, STATEMENT_TIMEOUT).await?,
+    let applications = match monitor.gate.is_open() {
+        true => sql::drill::applications(&session, request.lasting, STATEMENT_TIMEOUT).await?,
         false => Vec::new(),
     };
     let log = server.log_path();
     let mut reply = v1::SurveyReply {
-        programs: serde_json::to_string(&programs)?,
+        programs: serde_json::to_string(&applications)?,
         log_end: fs::metadata(&log).map_or(0, |file| file.len()),
         ..v1::SurveyReply::default()
     };
     if let Some(from) = request.log_from.filter(|from| *from <= reply.log_end)
         && sql::drill::logs_failures(&session, STATEMENT_TIMEOUT).await?
     {
-        let counted = tokio::task::spawn_blocking(move || failed_since(&log, from));
+        let counted = tokio::task::spawn_blocking(move || count_failures_since(&log, from));
         reply.failed_statements = counted.await?.ok();
     }
     if request.libraries {
@@ -66,14 +66,14 @@ pub async fn answer(
     Ok(reply)
 }
 
-fn failed_since(log: &Path, from: u64) -> io::Result<u64> {
+fn count_failures_since(log: &Path, from: u64) -> io::Result<u64> {
     let mut file = File::open(log)?;
     file.seek(SeekFrom::Start(from))?;
-    failed_in(BufReader::new(file.take(READ_BYTES_MAX)))
+    count_failed_statements(BufReader::new(file.take(READ_BYTES_MAX)))
 }
 
 /// Counts the statements logged after an error, except those of replicas and of pgha.
-fn failed_in(log: impl BufRead) -> io::Result<u64> {
+fn count_failed_statements(log: impl BufRead) -> io::Result<u64> {
     let (mut count, mut is_error) = (0, false);
     for line in log.split(b'\n') {
         let line = line?;
@@ -107,6 +107,6 @@ mod tests {
                    12:00:02 [9] ERROR:  requested WAL segment is gone\n\
                    12:00:02 [9] STATEMENT:  START_REPLICATION 0/1\n\
                    12:00:03 [9] FATAL:  the database system is shutting down\n";
-        assert_eq!(super::failed_in(log.as_bytes()).ok(), Some(1));
+        assert_eq!(super::count_failed_statements(log.as_bytes()).ok(), Some(1));
     }
 }

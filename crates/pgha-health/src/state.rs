@@ -10,11 +10,11 @@ use tokio::sync::{Notify, mpsc, watch};
 #[derive(Debug, Default)]
 pub struct Checks {
     /// How many pages are known to be corrupt.
-    pub damaged_pages: AtomicU64,
+    pub corrupt_pages: AtomicU64,
     /// How often corruption was found. It may be repaired between two scrapes.
-    pub damage_found: AtomicU64,
+    pub corruption_found: AtomicU64,
     /// When the last scrub completed, in Unix seconds.
-    pub verified_at: AtomicU64,
+    pub scrubbed_at: AtomicU64,
     /// How many wrong checksums PostgreSQL has counted.
     pub checksum_failures: AtomicU64,
     /// How many indexes are still to be rebuilt for this host's collations.
@@ -22,11 +22,11 @@ pub struct Checks {
     /// By how many transactions the oldest local holder holds back vacuum.
     pub vacuum_held: AtomicU64,
     /// How many holders `vacuum.hold_max` has terminated.
-    pub holders_ended: AtomicU64,
+    pub holders_terminated: AtomicU64,
     /// How many sessions queue behind a statement that waits for a table.
     pub lock_queue: AtomicU64,
     /// How many statements `lock_queue_max` has cancelled.
-    pub heads_cancelled: AtomicU64,
+    pub queue_heads_cancelled: AtomicU64,
     /// Changes whenever the collations may have changed.
     pub collations: watch::Sender<String>,
     /// What is compared with the other members.
@@ -36,12 +36,12 @@ pub struct Checks {
     /// Triggers an immediate comparison of the running PostgreSQL with its files.
     pub binaries_due: Notify,
     /// Accepts requests for an immediate scrub.
-    pub verify: OnceLock<mpsc::Sender<mpsc::Sender<Verifying>>>,
+    pub scrub_requests: OnceLock<mpsc::Sender<mpsc::Sender<ScrubUpdate>>>,
 }
 
 /// Progress or result of a requested scrub, sent to the operator.
 #[derive(Clone, Debug)]
-pub enum Verifying {
+pub enum ScrubUpdate {
     Progress(String),
     Clean(String),
     Failed(String),

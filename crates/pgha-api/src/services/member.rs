@@ -266,7 +266,7 @@ impl Member for MemberService {
         let raft = &joined.raft;
         raft.check_sender(&names, request.identity.as_ref())?;
         Ok(Response::new(
-            examine::answer(&self.features.health, request).await,
+            examine::handle_request(&self.features.health, request).await,
         ))
     }
 

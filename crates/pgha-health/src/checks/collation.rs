@@ -16,39 +16,39 @@ use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 use tokio::time::{Instant, sleep};
 
-use super::some_of;
+use super::join_truncated;
 use crate::HealthMonitor;
 
 const NAME: &str = "sorting";
 const VERSIONS: &str = "collation versions";
 const AMCHECK: &str = "index order";
 /// A check visits every database, so the interval grows with their number.
-const PAUSE_MIN: Duration = Duration::from_secs(60);
-const PAUSE_FACTOR: u32 = 500;
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_FACTOR: u32 = 500;
 /// Used while operators repair a mismatch, and after a failed check.
-const AGAIN_MIN: Duration = Duration::from_secs(3);
-const AGAIN_FACTOR: u32 = 20;
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(3);
+const RETRY_DELAY_FACTOR: u32 = 20;
 /// Further databases are named once these are repaired.
 const DATABASES_MAX: usize = 5;
 const INDEXES_MAX: usize = 10;
 
 /// The role of this member's PostgreSQL for the collation check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum LocalRole {
     Primary(Occasion),
     Replica,
     None,
 }
 
-fn part(published: &Published) -> Part {
+fn local_role(published: &Published) -> LocalRole {
     let why = &published.why;
     match (why.role, why.state, why.reason) {
-        (Role::Primary, MemberState::Running, _) => Part::Primary(Occasion::Serves),
+        (Role::Primary, MemberState::Running, _) => LocalRole::Primary(Occasion::Serves),
         (Role::None, MemberState::Fenced, Some(Reason::SortsDifferently)) => {
-            Part::Primary(Occasion::Waits)
+            LocalRole::Primary(Occasion::Waits)
         }
-        (Role::Replica, ..) => Part::Replica,
-        _ => Part::None,
+        (Role::Replica, ..) => LocalRole::Replica,
+        _ => LocalRole::None,
     }
 }
 
@@ -61,33 +61,33 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
         }
     };
     let mut collations = monitor.checks.collations.subscribe();
-    let mut look = Look {
+    let mut check = CollationCheck {
         monitor: &monitor,
         server: &server,
-        part: Part::None,
+        local_role: LocalRole::None,
         stale_versions: None,
     };
     let mut has_failed = false;
     loop {
-        let (now, began) = (part(&published.borrow()), Instant::now());
+        let (now, began) = (local_role(&published.borrow()), Instant::now());
         collations.mark_unchanged();
-        if std::mem::replace(&mut look.part, now) != now {
-            look.stale_versions = None;
+        if std::mem::replace(&mut check.local_role, now) != now {
+            check.stale_versions = None;
             has_failed = false;
             monitor.node.findings.warn_unchecked(AMCHECK, None);
         }
-        let result = look.run().await;
-        let again = AGAIN_MIN.max(began.elapsed() * AGAIN_FACTOR);
+        let result = check.run().await;
+        let retry_delay = RETRY_DELAY_MIN.max(began.elapsed() * RETRY_DELAY_FACTOR);
         let pause = match &result {
-            Ok(true) => PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR),
-            Ok(false) => again,
+            Ok(true) => CHECK_INTERVAL_MIN.max(began.elapsed() * CHECK_INTERVAL_FACTOR),
+            Ok(false) => retry_delay,
             // A stop of PostgreSQL or a dropped database explains a single failure.
-            Err(_) if !has_failed => AGAIN_MIN,
+            Err(_) if !has_failed => RETRY_DELAY_MIN,
             Err(error) => {
                 tracing::debug!(%error, "the order of text indexes is not known");
                 server.set_collations_unchecked(error);
                 monitor.node.wake.wake();
-                again.min(PAUSE_MIN)
+                retry_delay.min(CHECK_INTERVAL_MIN)
             }
         };
         has_failed = result.is_err();
@@ -95,10 +95,10 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
             () = sleep(pause) => {}
             () = until_unchecked(&server), if !has_failed => {}
             _ = collations.changed() => {}
-            Ok(_) = published.wait_for(|published| part(published) != now) => {}
+            Ok(_) = published.wait_for(|published| local_role(published) != now) => {}
         }
-        let next = part(&published.borrow());
-        if next != now && next == Part::Primary(Occasion::Serves) {
+        let next = local_role(&published.borrow());
+        if next != now && next == LocalRole::Primary(Occasion::Serves) {
             sleep(CLIENTS_FIRST_DELAY).await;
         }
     }
@@ -107,35 +107,36 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
 /// Returns once a comparison at a start or in an election has failed.
 async fn until_unchecked(server: &LocalPostgres) {
     loop {
-        tick::next(super::GLANCE).await;
+        tick::next(super::POLL_INTERVAL).await;
         if server.collations_unchecked().is_some() {
             return;
         }
     }
 }
 
-struct Look<'a> {
+struct CollationCheck<'a> {
     monitor: &'a HealthMonitor,
     server: &'a LocalPostgres,
-    part: Part,
+    local_role: LocalRole,
     /// The databases with stale collation versions. `None` until all were visited in the current
     /// role.
     stale_versions: Option<BTreeSet<String>>,
 }
 
-impl Look<'_> {
+impl CollationCheck<'_> {
     /// Runs one check. Returns true if no early recheck is needed.
     async fn run(&mut self) -> Result<bool, SessionError> {
         let (monitor, server) = (self.monitor, self.server);
         // Unless it is the cluster's first, a waiting primary is about to stop and must leave the
         // collation record unchanged.
-        let is_leaving = self.part == Part::Primary(Occasion::Waits) && !moves_in(monitor);
-        if self.part == Part::None || is_leaving {
+        let is_leaving =
+            self.local_role == LocalRole::Primary(Occasion::Waits) && !is_initial_start(monitor);
+        if self.local_role == LocalRole::None || is_leaving {
             return Ok(true);
         }
         let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
         let mut indexes = Indexes::default();
-        if let Part::Primary(occasion) = self.part {
+        if let LocalRole::Primary(occasion) = self.local_role {
             let status = session.note_sorting(occasion, STATEMENT_TIMEOUT).await?;
             indexes = status.stale;
             let warning = status.amcheck_error.map(|error| Finding {
@@ -149,43 +150,43 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
         server.compare_collations(&session).await?;
         monitor.node.wake.wake();
         let differing = server.differing_collations();
-        if self.part == Part::Replica && !differing.is_empty() {
+        if self.local_role == LocalRole::Replica && !differing.is_empty() {
             // Without the locale it cannot even open the database.
             let listed = session
                 .indexes_sorted_by(&differing, STATEMENT_TIMEOUT)
                 .await;
             indexes = listed.unwrap_or_default();
         }
-        let trouble = self.trouble(&differing, &indexes);
+        let finding = self.finding(&differing, &indexes);
         // A replica is repaired by a restart, and its mismatch may last for weeks.
-        let is_being_mended = trouble.is_some() && self.part != Part::Replica;
-        monitor.node.findings.set(NAME, trouble);
+        let awaits_repair = finding.is_some() && self.local_role != LocalRole::Replica;
+        monitor.node.findings.set(NAME, finding);
         // Without a locale it cannot visit every database.
-        let versions_are_well = !differing.is_empty() || self.versions(&session).await?;
-        Ok(versions_are_well && !is_being_mended)
+        let versions_ok = !differing.is_empty() || self.check_versions(&session).await?;
+        Ok(versions_ok && !awaits_repair)
     }
 
-    fn trouble(&self, differing: &[String], indexes: &Indexes) -> Option<Finding> {
+    fn finding(&self, differing: &[String], indexes: &Indexes) -> Option<Finding> {
         let name = &self.monitor.node.config.name;
         let (rebuild, accept) = (
-            rebuild(indexes),
+            reindex_hint(indexes),
             format!("`pgha-ctl accept-collation {name}`"),
         );
         let differs = format!(
             "this host sorts text in another order than the indexes have ({})",
             differing.join(", ")
         );
-        let (text, hint) = match self.part {
-            Part::Primary(Occasion::Serves) if !indexes.is_empty() => (
+        let (text, hint) = match self.local_role {
+            LocalRole::Primary(Occasion::Serves) if !indexes.is_empty() => (
                 "indexes were built in another order of text than this host's: they may miss rows, and unique ones take duplicates".to_owned(),
                 rebuild,
             ),
             _ if differing.is_empty() => return None,
-            Part::Primary(Occasion::Serves) => (
+            LocalRole::Primary(Occasion::Serves) => (
                 format!("this host lacks a locale that the data uses ({})", differing.join(", ")),
                 "install it, then `pgha-ctl switchover`".to_owned(),
             ),
-            Part::Primary(_) => {
+            LocalRole::Primary(_) => {
                 let options = self.server.session_options();
                 let psql = format!("psql -h {} -p {} -U {}", options.socket_dir.display(), options.port, options.superuser);
                 (
@@ -193,7 +194,7 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
                     format!("on this host, by `{psql}`: {rebuild}. Then clients get in. {accept} lets them in before, and they may write duplicates"),
                 )
             }
-            Part::Replica | Part::None => (
+            LocalRole::Replica | LocalRole::None => (
                 format!("{differs}, so it gets no readers and is not promoted"),
                 format!("give it the primary's locales and libraries, and `pgha-ctl restart {name}`. Or {accept}, make it the primary, and then {rebuild}"),
             ),
@@ -202,12 +203,12 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
     }
 
     /// Checks collation versions. Returns true if there is nothing that operators could repair now.
-    async fn versions(&mut self, session: &Session) -> Result<bool, SessionError> {
+    async fn check_versions(&mut self, session: &Session) -> Result<bool, SessionError> {
         let among = self.stale_versions.as_ref();
         if among.is_some_and(BTreeSet::is_empty) {
             return Ok(true);
         }
-        let writes = self.part != Part::Replica;
+        let writes = self.local_role != LocalRole::Replica;
         let found = session
             .stale_collation_versions(writes, among, STATEMENT_TIMEOUT)
             .await?;
@@ -215,20 +216,20 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
             .node
             .findings
             .warn(VERSIONS, versions_warning(&found, writes));
-        let is_well = found.is_empty() || !writes;
+        let is_ok = found.is_empty() || !writes;
         self.stale_versions = Some(found.into_keys().collect());
-        Ok(is_well)
+        Ok(is_ok)
     }
 }
 
-fn moves_in(monitor: &HealthMonitor) -> bool {
+fn is_initial_start(monitor: &HealthMonitor) -> bool {
     let kind = |joined: &Joined| Some(joined.raft.state().borrow().state.primary()?.kind);
     monitor.node.joined().and_then(kind) == Some(StartKind::Initial)
 }
 
 /// The `REINDEX` statements by database. A database with many affected indexes is reindexed as a
 /// whole.
-fn rebuild(indexes: &Indexes) -> String {
+fn reindex_hint(indexes: &Indexes) -> String {
     if indexes.is_empty() {
         return "rebuild the indexes that `status` names, if any".to_owned();
     }
@@ -243,7 +244,7 @@ fn rebuild(indexes: &Indexes) -> String {
         };
         format!("in {database} `{}`", statements.join("; "))
     });
-    some_of(each, DATABASES_MAX, ", ")
+    join_truncated(each, DATABASES_MAX, ", ")
 }
 
 fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Option<Finding> {
@@ -258,9 +259,9 @@ fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Opti
     (!found.is_empty()).then(|| Finding {
         text: format!(
             "another version of a library than this host's has sorted the text of {}: the order may differ",
-            some_of(found.keys().cloned(), DATABASES_MAX, ", ")
+            join_truncated(found.keys().cloned(), DATABASES_MAX, ", ")
         ),
-        hint: format!("{when}run {}", some_of(each, DATABASES_MAX, ", ")),
+        hint: format!("{when}run {}", join_truncated(each, DATABASES_MAX, ", ")),
     })
 }
 
@@ -279,7 +280,7 @@ pub async fn accept(monitor: &HealthMonitor, server: &LocalPostgres) -> String {
     let name = &monitor.node.config.name;
     format!(
         "{name} may become primary within {minutes} minutes. As soon as it is: {}",
-        rebuild(&indexes)
+        reindex_hint(&indexes)
     )
 }
 
@@ -288,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_way_out_names_databases_and_statements() {
+    fn the_hint_names_databases_and_statements() {
         let named = |count: usize| {
             (0..count)
                 .map(|number| format!("public.i{number}"))
@@ -301,7 +302,7 @@ mod tests {
             ]
             .into(),
         );
-        let way_out = "in a `REINDEX INDEX public.i0; REINDEX INDEX public.i1`, in my shop `REINDEX DATABASE \"my shop\"`";
-        assert_eq!(rebuild(&indexes), way_out);
+        let hint = "in a `REINDEX INDEX public.i0; REINDEX INDEX public.i1`, in my shop `REINDEX DATABASE \"my shop\"`";
+        assert_eq!(reindex_hint(&indexes), hint);
     }
 }

@@ -12,7 +12,7 @@ use pgha_node::postgres::{STATEMENT_TIMEOUT, opened_timeline};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 
-use super::{GLANCE, note_event, warning_about};
+use super::{POLL_INTERVAL, record_event, warning_about};
 use crate::sql::durability::{ConsumerSlot, ExternalReplication, Subscription};
 use crate::{HealthMonitor, sql};
 
@@ -31,7 +31,7 @@ pub(super) async fn watch(
 ) -> Result<Infallible, SessionError> {
     let mut reported = Epoch::NONE;
     loop {
-        tick::next(GLANCE).await;
+        tick::next(POLL_INTERVAL).await;
         let Some(joined) = monitor.node.joined() else {
             continue;
         };
@@ -46,10 +46,12 @@ pub(super) async fn watch(
                 && !events.any(|event| event.kind == DIVERGED_EVENT && event.index >= primary.index)
             {
                 for Finding { text, hint } in divergence(state, &found) {
-                    note_event(monitor, DIVERGED_EVENT, &format!("{text}; {hint}")).await;
+                    record_event(monitor, DIVERGED_EVENT, &format!("{text}; {hint}")).await;
                 }
             }
-            if state.synchronous.is_some() && protect(monitor, session, &found).await {
+            if state.synchronous.is_some()
+                && make_subscriptions_synchronous(monitor, session, &found).await
+            {
                 found = sql::durability::external_replication(session, STATEMENT_TIMEOUT).await?;
             }
         }
@@ -67,7 +69,11 @@ pub(super) fn clear(monitor: &HealthMonitor) {
 
 /// Replaces PostgreSQL's default of `off`; any other value is the user's choice. Returns true if it
 /// changed a subscription.
-async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalReplication) -> bool {
+async fn make_subscriptions_synchronous(
+    monitor: &HealthMonitor,
+    session: &Session,
+    found: &ExternalReplication,
+) -> bool {
     let is_off = |it: &&Subscription| parse_pg_bool(&it.synchronous_commit) == Some(false);
     let mut changed = Vec::new();
     for subscription in found.subscriptions.iter().filter(is_off) {
@@ -83,7 +89,7 @@ async fn protect(monitor: &HealthMonitor, session: &Session, found: &ExternalRep
         "set it to local to opt out",
     );
     if let Some(Finding { text, hint }) = &event {
-        note_event(monitor, "subscription", &format!("{text}; {hint}")).await;
+        record_event(monitor, "subscription", &format!("{text}; {hint}")).await;
     }
     event.is_some()
 }
@@ -166,7 +172,7 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Finding>
     if !entries.clone().any(is_failover) {
         return Vec::new();
     }
-    let kept_promise = state.guaranteed_sets().is_some()
+    let guarantee_held = state.guaranteed_sets().is_some()
         && entries.all(|entry| entry.cause.accepts_loss_for().is_none());
     let subscriptions = found.subscriptions.iter();
     // A declared slot without a usable copy may not have been recreated yet.
@@ -177,7 +183,7 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Finding>
     let events = [
         warning_about(
             slots(found, |slot| {
-                slot.is_logical && !(kept_promise && slot.is_held_back)
+                slot.is_logical && !(guarantee_held && slot.is_held_back)
             })
             .chain(missing.map(|(name, _)| name.clone())),
             "after the failover, consumers may be ahead of the cluster, with rows that it lost, for logical slots",
@@ -185,7 +191,7 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Finding>
         ),
         warning_about(
             subscriptions
-                .filter(|it| !(kept_promise && waits_for_flush(it)))
+                .filter(|it| !(guarantee_held && waits_for_flush(it)))
                 .map(describe),
             "the failover may have lost rows that the publisher will not send again, for subscriptions",
             "compare their tables with the publisher's, or copy them again",
@@ -203,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn protected_replication_diverges_only_where_the_promise_did_not_hold() {
+    fn protected_replication_diverges_only_if_the_guarantee_did_not_hold() {
         let found = ExternalReplication {
             slots: vec![ConsumerSlot {
                 is_logical: true,

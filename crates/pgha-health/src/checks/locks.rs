@@ -10,17 +10,17 @@ use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::Instant;
 
-use super::note_event;
+use super::record_event;
 use crate::sql::lock_queues::LockQueue;
 use crate::{HealthMonitor, sql};
 
 const NAME: &str = "locks";
 /// Shorter waits are normal for any schema change.
-const TOLD_AFTER: Duration = Duration::from_secs(2);
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 /// Resolving the table name must not delay the cancellation.
-const NAMING_MAX: Duration = Duration::from_millis(500);
+const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-struct Seen {
+struct TrackedQueue {
     queue: LockQueue,
     /// When the queue was first seen. PostgreSQL 13 does not record when a wait began, and no
     /// version records when others queued behind it.
@@ -31,10 +31,10 @@ struct Seen {
 
 /// The lock queues at the last poll, oldest first.
 #[derive(Default)]
-pub(super) struct Queues(Vec<Seen>);
+pub(super) struct LockQueues(Vec<TrackedQueue>);
 
-impl Queues {
-    pub(super) async fn look(
+impl LockQueues {
+    pub(super) async fn poll(
         &mut self,
         monitor: &HealthMonitor,
         session: &Session,
@@ -42,35 +42,35 @@ impl Queues {
     ) -> Result<(), SessionError> {
         let before = std::mem::take(&mut self.0);
         for queue in sql::lock_queues::lock_queues(session, STATEMENT_TIMEOUT).await? {
-            let (since, text) = match before.iter().find(|seen| seen.queue.is_same(&queue)) {
-                Some(seen) => (seen.since, seen.text.clone()),
+            let (since, text) = match before.iter().find(|tracked| tracked.queue.is_same(&queue)) {
+                Some(tracked) => (tracked.since, tracked.text.clone()),
                 None => (Instant::now(), describe(session, &queue).await),
             };
-            let seen = Seen { queue, since, text };
+            let tracked = TrackedQueue { queue, since, text };
             match max.filter(|max| since.elapsed() >= *max) {
-                Some(max) => cancel(monitor, session, &seen, max).await?,
-                None => self.0.push(seen),
+                Some(max) => cancel(monitor, session, &tracked, max).await?,
+                None => self.0.push(tracked),
             }
         }
-        self.tell(monitor);
+        self.report(monitor);
         Ok(())
     }
 
-    pub(super) fn tell(&self, monitor: &HealthMonitor) {
-        let behind = self.0.iter().map(|seen| seen.queue.behind).sum();
+    pub(super) fn report(&self, monitor: &HealthMonitor) {
+        let behind = self.0.iter().map(|tracked| tracked.queue.behind).sum();
         monitor.checks.lock_queue.store(behind, Relaxed);
-        let lasting = self
+        let persistent = self
             .0
             .iter()
-            .find(|seen| seen.since.elapsed() >= TOLD_AFTER);
-        let trouble = lasting.map(|seen| Finding {
-            text: format!("sessions queue behind a statement that waits: {}", seen.text),
+            .find(|tracked| tracked.since.elapsed() >= REPORT_DELAY);
+        let finding = persistent.map(|tracked| Finding {
+            text: format!("sessions queue behind a statement that waits: {}", tracked.text),
             hint: format!(
                 "`SELECT pg_cancel_backend({})` lets them go on; `pgha-ctl settings set lock_queue_max=2s` does that from now on",
-                seen.queue.pid
+                tracked.queue.pid
             ),
         });
-        monitor.node.findings.set(NAME, trouble);
+        monitor.node.findings.set(NAME, finding);
     }
 }
 
@@ -82,24 +82,24 @@ async fn describe(session: &Session, queue: &LockQueue) -> String {
         holders,
         ..
     } = queue;
-    let table = sql::lock_queues::awaited(session, queue, NAMING_MAX).await;
+    let table = sql::lock_queues::awaited_relation(session, queue, NAME_LOOKUP_TIMEOUT).await;
     format!("process {pid} of {user} wants {mode} on {table}, which is held by {holders}")
 }
 
 async fn cancel(
     monitor: &HealthMonitor,
     session: &Session,
-    seen: &Seen,
+    tracked: &TrackedQueue,
     max: Duration,
 ) -> Result<(), SessionError> {
     let why = format!(
         "lock_queue_max of {max:?} cancelled a statement with {} sessions behind it: {}",
-        seen.queue.behind, seen.text
+        tracked.queue.behind, tracked.text
     );
     let why = single_line(&why);
-    if sql::lock_queues::cancel_head(session, &seen.queue, &why, STATEMENT_TIMEOUT).await? {
-        monitor.checks.heads_cancelled.fetch_add(1, Relaxed);
-        note_event(monitor, "lock_queue", &why).await;
+    if sql::lock_queues::cancel_head(session, &tracked.queue, &why, STATEMENT_TIMEOUT).await? {
+        monitor.checks.queue_heads_cancelled.fetch_add(1, Relaxed);
+        record_event(monitor, "lock_queue", &why).await;
     }
     Ok(())
 }

@@ -24,12 +24,12 @@ use tokio::time::Instant;
 
 use crate::{HealthMonitor, sql};
 
-pub use collation::accept as accept_sorting;
+pub use collation::accept as accept_collation;
 
-const GLANCE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Used while `lock_queue_max` is set. A cancellation is late by at most two intervals.
-const LOCKS_LOOK: Duration = Duration::from_millis(200);
-const VACUUM_LOOK: Duration = Duration::from_secs(10);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const VACUUM_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How many objects a warning names.
 const NAMED_MAX: usize = 10;
 
@@ -44,7 +44,7 @@ pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
 /// Runs the checks that share a session. Returns when the session fails.
 pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
     let Err(error) = tokio::select! {
-        failed = look_on(monitor, session) => failed,
+        failed = poll_sessions(monitor, session) => failed,
         failed = external_replication::watch(monitor, session) => failed,
         failed = commit_status::watch(monitor, session) => failed,
     };
@@ -53,42 +53,42 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         // PostgreSQL's own counter may be unreadable now.
         monitor.checks.checksum_failures.fetch_add(1, Relaxed);
     }
-    locks::Queues::default().tell(monitor);
-    wraparound::tell(monitor, &[], None);
+    locks::LockQueues::default().report(monitor);
+    wraparound::report(monitor, &[], None);
     external_replication::clear(monitor);
     commit_status::clear(monitor);
 }
 
-async fn look_on(
+async fn poll_sessions(
     monitor: &HealthMonitor,
     session: &Session,
 ) -> Result<std::convert::Infallible, SessionError> {
-    let mut queues = locks::Queues::default();
+    let mut queues = locks::LockQueues::default();
     let mut vacuum_due = Instant::now();
     loop {
-        let glance = sql::precheck::glance(session, STATEMENT_TIMEOUT).await?;
+        let snapshot = sql::precheck::precheck(session, STATEMENT_TIMEOUT).await?;
         let checks = &monitor.checks;
         checks
             .checksum_failures
-            .store(glance.checksum_failures, Relaxed);
-        if *checks.collations.borrow() != glance.collations {
-            checks.collations.send_replace(glance.collations.clone());
+            .store(snapshot.checksum_failures, Relaxed);
+        if *checks.collations.borrow() != snapshot.collations {
+            checks.collations.send_replace(snapshot.collations.clone());
         }
         let settings = settings(monitor);
         if Instant::now() >= vacuum_due {
-            wraparound::look(monitor, session, &glance, &settings).await?;
-            vacuum_due = Instant::now() + VACUUM_LOOK;
+            wraparound::check(monitor, session, &snapshot, &settings).await?;
+            vacuum_due = Instant::now() + VACUUM_POLL_INTERVAL;
         }
-        if glance.in_recovery {
-            tick::next(GLANCE).await;
+        if snapshot.in_recovery {
+            tick::next(POLL_INTERVAL).await;
             continue;
         }
         let max =
             Some(Duration::from_millis(settings.lock_queue_max_ms)).filter(|max| !max.is_zero());
-        let next_glance = Instant::now() + tick::until_next(GLANCE);
-        while Instant::now() < next_glance {
-            queues.look(monitor, session, max).await?;
-            tick::next(max.map_or(GLANCE, |_| LOCKS_LOOK)).await;
+        let next_poll = Instant::now() + tick::until_next(POLL_INTERVAL);
+        while Instant::now() < next_poll {
+            queues.poll(monitor, session, max).await?;
+            tick::next(max.map_or(POLL_INTERVAL, |_| LOCK_POLL_INTERVAL)).await;
         }
     }
 }
@@ -101,38 +101,41 @@ fn settings(monitor: &HealthMonitor) -> Settings {
 }
 
 /// Records an automatic finding or action in the log and in `pgha-ctl events`.
-pub(crate) async fn note_event(monitor: &HealthMonitor, kind: &str, text: &str) {
+pub(crate) async fn record_event(monitor: &HealthMonitor, kind: &str, text: &str) {
     let text = single_line(text);
     tracing::warn!("{text}");
     let joined = monitor.node.joined();
-    let order = LocalOperation {
+    let operation = LocalOperation {
         index: joined.map_or(0, |joined| joined.raft.state().borrow().applied_index()),
         at: wall_clock(),
         by: "pgha".to_owned(),
         kind: kind.to_owned(),
         text,
     };
-    record_operation(&monitor.node, order).await;
+    record_operation(&monitor.node, operation).await;
 }
 
 /// The first `most` of `items`, and how many more there are.
-pub(crate) fn some_of(
+pub(crate) fn join_truncated(
     items: impl ExactSizeIterator<Item = String>,
     most: usize,
     separator: &str,
 ) -> String {
     let more = items.len().checked_sub(most).filter(|more| *more > 0);
-    let told = items
+    let shown = items
         .take(most)
         .chain(more.map(|more| format!("and {more} more")));
-    told.collect::<Vec<_>>().join(separator)
+    shown.collect::<Vec<_>>().join(separator)
 }
 
 /// A warning that lists `names` after `text`, unless there are none.
 fn warning_about(names: impl Iterator<Item = String>, text: &str, hint: &str) -> Option<Finding> {
     let names: Vec<_> = names.collect();
     (!names.is_empty()).then(|| Finding {
-        text: format!("{text}: {}", some_of(names.into_iter(), NAMED_MAX, ", ")),
+        text: format!(
+            "{text}: {}",
+            join_truncated(names.into_iter(), NAMED_MAX, ", ")
+        ),
         hint: hint.to_owned(),
     })
 }

@@ -11,96 +11,103 @@ use pgha_core::settings::HolderKind;
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::{Session, SessionError};
 
-use super::{note_event, some_of};
-use crate::sql::horizon::{Holder, Unfrozen};
-use crate::sql::precheck::Glance;
+use super::{join_truncated, record_event};
+use crate::sql::horizon::{HorizonHolder, OldestUnfrozen};
+use crate::sql::precheck::Precheck;
 use crate::{HealthMonitor, sql};
 
 const NAME: &str = "vacuum";
-const WARNS_AT: u64 = 50_000_000;
-const WARNS_AFTER: Duration = Duration::from_secs(24 * 3600);
+const WARNING_XID_AGE: u64 = 50_000_000;
+const WARNING_DURATION: Duration = Duration::from_secs(24 * 3600);
 /// At this age anti-wraparound autovacuum starts, but cannot freeze. Three weeks are left at 1,000
 /// transactions per second.
-const PROBLEM_AT: u64 = 200_000_000;
+const PROBLEM_XID_AGE: u64 = 200_000_000;
 /// Half of the usable transaction IDs.
 const UNFROZEN_MAX: u64 = 1_000_000_000;
-const TOLD_MAX: usize = 3;
+const REPORTED_MAX: usize = 3;
 
-pub(super) async fn look(
+pub(super) async fn check(
     monitor: &HealthMonitor,
     session: &Session,
-    glance: &Glance,
+    snapshot: &Precheck,
     settings: &Settings,
 ) -> Result<(), SessionError> {
     let mut holders = Vec::new();
-    if glance.holds_vacuum {
+    if snapshot.can_block_vacuum {
         for holder in sql::horizon::vacuum_holders(session, STATEMENT_TIMEOUT).await? {
-            if !(is_due(&holder, settings) && end(monitor, session, &holder, settings).await) {
+            if !(should_terminate(&holder, settings)
+                && terminate(monitor, session, &holder, settings).await)
+            {
                 holders.push(holder);
             }
         }
     }
     let oldest = holders.first().map_or(0, |holder| holder.age);
     monitor.checks.vacuum_held.store(oldest, Relaxed);
-    holders.retain(|holder| is_worth_naming(holder, settings));
+    holders.retain(|holder| should_report(holder, settings));
     let mut unfrozen = None;
-    if !glance.in_recovery && oldest < PROBLEM_AT {
-        unfrozen = too_old(session).await?;
+    if !snapshot.in_recovery && oldest < PROBLEM_XID_AGE {
+        unfrozen = wraparound_finding(session).await?;
     }
-    tell(monitor, &holders, unfrozen);
+    report(monitor, &holders, unfrozen);
     Ok(())
 }
 
 /// An active slot is left to its consumer's own member, or to operators.
-fn is_due(holder: &Holder, settings: &Settings) -> bool {
-    let is_read = holder.kind == HolderKind::Slot && holder.state.is_some();
+fn should_terminate(holder: &HorizonHolder, settings: &Settings) -> bool {
+    let has_consumer = holder.kind == HolderKind::Slot && holder.state.is_some();
     (1..=holder.age).contains(&settings.vacuum_hold_max)
         && holder.kind <= settings.vacuum_ends
-        && !is_read
+        && !has_consumer
 }
 
-fn is_worth_naming(holder: &Holder, settings: &Settings) -> bool {
-    let nears_its_end = (1..=holder.age).contains(&(settings.vacuum_hold_max / 2));
-    nears_its_end || holder.age >= WARNS_AT || holder.lasts >= WARNS_AFTER
+fn should_report(holder: &HorizonHolder, settings: &Settings) -> bool {
+    let nears_limit = (1..=holder.age).contains(&(settings.vacuum_hold_max / 2));
+    nears_limit || holder.age >= WARNING_XID_AGE || holder.duration >= WARNING_DURATION
 }
 
-async fn end(
+async fn terminate(
     monitor: &HealthMonitor,
     session: &Session,
-    holder: &Holder,
+    holder: &HorizonHolder,
     settings: &Settings,
 ) -> bool {
     let what = describe(holder);
-    if let Err(error) = sql::horizon::end_holder(session, holder, STATEMENT_TIMEOUT).await {
+    if let Err(error) = sql::horizon::terminate_holder(session, holder, STATEMENT_TIMEOUT).await {
         tracing::warn!(%error, what, "vacuum.hold_max could not end it");
         return false;
     }
-    monitor.checks.holders_ended.fetch_add(1, Relaxed);
+    monitor.checks.holders_terminated.fetch_add(1, Relaxed);
     let (max, name) = (settings.vacuum_hold_max, &monitor.node.config.name);
     let text = format!("vacuum.hold_max of {max} ended on {name}: {what}");
-    note_event(monitor, "vacuum_holder", &text).await;
+    record_event(monitor, "vacuum_holder", &text).await;
     true
 }
 
 /// Publishes the findings. A holder explains unfrozen rows, so it takes precedence.
-pub(super) fn tell(monitor: &HealthMonitor, holders: &[Holder], unfrozen: Option<Finding>) {
+pub(super) fn report(
+    monitor: &HealthMonitor,
+    holders: &[HorizonHolder],
+    unfrozen: Option<Finding>,
+) {
     let held = holders.first().map(|_| Finding {
         text: format!(
             "vacuum is held back by {}",
-            some_of(holders.iter().map(describe), TOLD_MAX, "; ")
+            join_truncated(holders.iter().map(describe), REPORTED_MAX, "; ")
         ),
-        hint: some_of(holders.iter().map(way_out), TOLD_MAX, "; "),
+        hint: join_truncated(holders.iter().map(hint), REPORTED_MAX, "; "),
     });
     let (problem, warning) = match holders.first() {
-        Some(oldest) if oldest.age >= PROBLEM_AT => (held, None),
+        Some(oldest) if oldest.age >= PROBLEM_XID_AGE => (held, None),
         _ => (unfrozen, held),
     };
     monitor.node.findings.set(NAME, problem);
     monitor.node.findings.warn(NAME, warning);
 }
 
-async fn too_old(session: &Session) -> Result<Option<Finding>, SessionError> {
-    let Unfrozen { database, age } = sql::horizon::unfrozen(session, STATEMENT_TIMEOUT).await?;
+async fn wraparound_finding(session: &Session) -> Result<Option<Finding>, SessionError> {
+    let OldestUnfrozen { database, age } =
+        sql::horizon::oldest_unfrozen(session, STATEMENT_TIMEOUT).await?;
     if age < UNFROZEN_MAX {
         return Ok(None);
     }
@@ -121,8 +128,8 @@ async fn too_old(session: &Session) -> Result<Option<Finding>, SessionError> {
     Ok(Some(Finding { text, hint }))
 }
 
-fn describe(holder: &Holder) -> String {
-    let Holder { id, state, .. } = holder;
+fn describe(holder: &HorizonHolder) -> String {
+    let HorizonHolder { id, state, .. } = holder;
     let what = match holder.kind {
         HolderKind::Session => format!("process {id} ({})", state.as_deref().unwrap_or("unknown")),
         HolderKind::Prepared => format!("the prepared transaction '{id}'"),
@@ -148,7 +155,7 @@ fn describe(holder: &Holder) -> String {
     )
 }
 
-fn way_out(holder: &Holder) -> String {
+fn hint(holder: &HorizonHolder) -> String {
     let statement = holder.statement().unwrap_or_default();
     match (holder.kind, &holder.database) {
         (HolderKind::Prepared, Some(database)) => {
@@ -178,14 +185,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_ends_only_what_it_names() {
+    fn only_the_configured_kinds_of_holder_are_terminated() {
         let due = |kind, age, state: Option<&str>, vacuum_hold_max, vacuum_ends| {
-            let holder = Holder {
+            let holder = HorizonHolder {
                 kind,
                 id: "7".to_owned(),
                 age,
                 since: None,
-                lasts: Duration::ZERO,
+                duration: Duration::ZERO,
                 role: None,
                 database: None,
                 state: state.map(str::to_owned),
@@ -195,7 +202,7 @@ mod tests {
                 vacuum_ends,
                 ..Settings::default()
             };
-            is_due(&holder, &settings)
+            should_terminate(&holder, &settings)
         };
         let (session, prepared, slot) =
             (HolderKind::Session, HolderKind::Prepared, HolderKind::Slot);

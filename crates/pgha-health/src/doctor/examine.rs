@@ -16,9 +16,9 @@ use tonic::Code;
 use crate::HealthMonitor;
 
 /// A member that does not answer within this time counts as not tried.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Parameters that decide how much memory PostgreSQL asks for at its start.
-const MEMORY: [&str; 5] = [
+const MEMORY_PARAMETERS: [&str; 5] = [
     "huge_page_size",
     "huge_pages",
     "min_dynamic_shared_memory",
@@ -28,7 +28,7 @@ const MEMORY: [&str; 5] = [
 
 /// Examines all data members. With `changed` settings, finds why PostgreSQL would not start with
 /// them; without, everything that would prevent a takeover.
-pub async fn all(
+pub async fn all_members(
     monitor: &HealthMonitor,
     changed: Option<&Settings>,
 ) -> BTreeMap<MemberName, v1::ExamineReply> {
@@ -36,19 +36,19 @@ pub async fn all(
         return BTreeMap::new();
     };
     let state = joined.raft.state().borrow().state.clone();
-    let seen = joined.latest_reports();
+    let reports = joined.latest_reports();
     let data = |(_, member): &(&MemberName, &Member)| member.kind == MemberKind::Data;
     let members = state.members.iter().filter(data);
     // Unless settings are to change, do not wait for a member that is already unresponsive.
-    let is_silent = |name: &MemberName| changed.is_none() && seen.report(name).is_none();
+    let is_silent = |name: &MemberName| changed.is_none() && reports.report(name).is_none();
     let answers = members.map(|(name, member)| async move {
         let found = if *name == monitor.node.config.name {
-            own(monitor, changed).await
+            examine_local(monitor, changed).await
         } else if is_silent(name) {
             v1::ExamineReply::default()
         } else {
-            let ask = ask(joined, member, changed);
-            let answer = tokio::time::timeout(ANSWER_MAX, ask).await;
+            let ask = examine_remote(joined, member, changed);
+            let answer = tokio::time::timeout(REPLY_TIMEOUT, ask).await;
             let found = answer.ok().flatten().map(|found| v1::ExamineReply {
                 // Releases before 0.4.0 set it only for changed settings.
                 tried: found.tried || changed.is_none() && state.level < Level::FOURTH,
@@ -71,7 +71,10 @@ pub fn obstacles(examined: BTreeMap<MemberName, v1::ExamineReply>) -> Vec<(Membe
 }
 
 /// Examines this member. The reply is empty for a witness, or a member without a cluster.
-pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::ExamineReply {
+pub async fn examine_local(
+    monitor: &HealthMonitor,
+    changed: Option<&Settings>,
+) -> v1::ExamineReply {
     let (Some(joined), Some(server)) = (monitor.node.joined(), &monitor.node.server) else {
         return v1::ExamineReply::default();
     };
@@ -79,11 +82,11 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
     let current = server.parameters(&state);
     let Some(changed) = changed else {
         monitor.checks.binaries_due.notify_one();
-        let ((mut obstacles, untried), turned_away) = tokio::join!(
+        let ((mut obstacles, untried), rejections) = tokio::join!(
             server.obstacles(&current),
             server.replication_login_problem(&state)
         );
-        obstacles.extend(turned_away);
+        obstacles.extend(rejections);
         return v1::ExamineReply {
             obstacles,
             tried: untried.is_none(),
@@ -93,7 +96,7 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
     let of_roles = changed.changed_role_parameters(&state.settings);
     let old_lines = std::mem::replace(&mut state.settings, changed.clone()).lines;
     let wanted = server.parameters(&state);
-    let memory = MEMORY
+    let memory = MEMORY_PARAMETERS
         .iter()
         .any(|name| current.get(name) != wanted.get(name));
     let trial = Trial::Concurrent { memory };
@@ -118,7 +121,7 @@ pub async fn own(monitor: &HealthMonitor, changed: Option<&Settings>) -> v1::Exa
     }
 }
 
-async fn ask(
+async fn examine_remote(
     joined: &Joined,
     member: &Member,
     changed: Option<&Settings>,
@@ -153,7 +156,10 @@ async fn ask(
 }
 
 /// Examines this member at another member's request.
-pub async fn answer(monitor: &HealthMonitor, request: v1::ExamineRequest) -> v1::ExamineReply {
+pub async fn handle_request(
+    monitor: &HealthMonitor,
+    request: v1::ExamineRequest,
+) -> v1::ExamineReply {
     let changed = request.parameters.map(|given| Settings {
         postgres_parameters: given.values,
         lines: request.lines,
@@ -164,5 +170,5 @@ pub async fn answer(monitor: &HealthMonitor, request: v1::ExamineRequest) -> v1:
         },
         ..Settings::default()
     });
-    own(monitor, changed.as_ref()).await
+    examine_local(monitor, changed.as_ref()).await
 }

@@ -5,14 +5,14 @@ use pgha_core::lease::LeaseTiming;
 use pgha_core::report::Hiccup;
 use pgha_core::text::human_seconds;
 
-use super::{Findings, Verdict};
+use super::{CheckStatus, Findings};
 
-const COUNTS_FOR: SignedDuration = SignedDuration::from_hours(24);
-const REPEATED: usize = 3;
+const WINDOW: SignedDuration = SignedDuration::from_hours(24);
+const REPEATED_MIN: usize = 3;
 /// Anything longer is an outage, which a failover is meant to end.
 const HICCUP_MS_MAX: u64 = 20_000;
 
-pub(super) fn judge<'a>(
+pub(super) fn check<'a>(
     hiccups: impl Iterator<Item = &'a Hiccup>,
     timing: LeaseTiming,
     now: Timestamp,
@@ -20,12 +20,12 @@ pub(super) fn judge<'a>(
 ) {
     let is_recent = |it: &&Hiccup| {
         let at = it.at.parse::<Timestamp>();
-        at.is_ok_and(|at| now.duration_since(at) < COUNTS_FOR)
+        at.is_ok_and(|at| now.duration_since(at) < WINDOW)
     };
     let lengths: Vec<u64> = hiccups.filter(is_recent).map(|it| it.ms).collect();
     let Some(&longest) = lengths.iter().max() else {
         let text = "no primary is known to have lost contact with a quorum in the last day";
-        return findings.add(Verdict::Ok, "hiccups", text, "");
+        return findings.add(CheckStatus::Ok, "hiccups", text, "");
     };
     let times = match lengths.len() {
         1 => "once".to_owned(),
@@ -39,8 +39,8 @@ pub(super) fn judge<'a>(
     let needed = lengths.iter().filter(|ms| **ms <= HICCUP_MS_MAX).max();
     let needed = needed.map_or(0, |ms| ms * 3 / 2);
     let tolerated = u64::try_from(timing.failover_after().as_millis()).unwrap_or(u64::MAX);
-    if lengths.len() < REPEATED || needed <= tolerated {
-        return findings.add(Verdict::Ok, "hiccups", &text, "");
+    if lengths.len() < REPEATED_MIN || needed <= tolerated {
+        return findings.add(CheckStatus::Ok, "hiccups", &text, "");
     }
     let tolerated = human_seconds(tolerated);
     let text = format!("{text}; a failover begins after {tolerated}");
@@ -48,7 +48,7 @@ pub(super) fn judge<'a>(
         "`pgha-ctl settings set failover_delay_ms={}` waits longer for it, and unlike a longer lease_ms loses no more writes",
         needed.next_multiple_of(1000)
     );
-    findings.add(Verdict::Warning, "hiccups", &text, &hint);
+    findings.add(CheckStatus::Warning, "hiccups", &text, &hint);
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
         let timing = LeaseTiming::from_millis(1500).expect("valid");
         let mut findings = Findings::default();
         let timing = timing.with_failover_delay(delay_ms);
-        judge(hiccups.iter(), timing, now, &mut findings);
+        check(hiccups.iter(), timing, now, &mut findings);
         findings.0.remove(0).way_out
     }
 

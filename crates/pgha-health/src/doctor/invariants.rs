@@ -11,19 +11,18 @@ use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, MemberName, Mono, RaftId};
 
-use super::{Findings, Verdict};
+use super::{CheckStatus, Findings};
 
-const WAY_OUT: &str =
-    "a promise was broken: keep the logs of all members, and report this as a bug";
+const HINT: &str = "a promise was broken: keep the logs of all members, and report this as a bug";
 
 /// How old a report of an open gate may be. The next gate does not open before a third of the lease
 /// has passed since that one closed.
-pub(super) fn gate_told_max(state: &ClusterState) -> Duration {
+pub(super) fn gate_report_max_age(state: &ClusterState) -> Duration {
     state.settings.lease().lease() / 3
 }
 
 /// Adds a finding for each invariant that this member can check.
-pub(super) fn add<'a>(
+pub(super) fn check<'a>(
     findings: &mut Findings,
     state: &ClusterState,
     voters: impl IntoIterator<Item = &'a RaftId>,
@@ -31,17 +30,17 @@ pub(super) fn add<'a>(
 ) {
     let gates = || reports.iter().filter_map(|report| gate(report));
     let one_gate = invariant::check_one_gate(gates());
-    findings.promise("P1", "at most one gate is open", one_gate);
-    let promoted = state.journal.iter().filter(|entry| is_judged(entry));
-    let promoted = promoted.map(|entry| invariant::check_promotion(entry, ordered(entry)));
+    findings.check_invariant("P1", "at most one gate is open", one_gate);
+    let promoted = state.journal.iter().filter(|entry| should_check(entry));
+    let promoted = promoted.map(|entry| invariant::check_promotion(entry, manual_target(entry)));
     let text = "each promotion took the member with the most data";
-    findings.promise("P4", text, promoted.collect());
+    findings.check_invariant("P4", text, promoted.collect());
     if let Some(record) = state.primary().filter(|record| record.opened) {
         let earlier = invariant::check_one_lease(&record.node, record.epoch, gates());
-        findings.promise("P5", "no gate of an earlier epoch is open", earlier);
+        findings.check_invariant("P5", "no gate of an earlier epoch is open", earlier);
     }
     let quorum = invariant::check_voters(state, voters);
-    findings.promise("P9", "no member votes that was ruled out", quorum);
+    findings.check_invariant("P9", "no member votes that was ruled out", quorum);
 }
 
 /// The open gate in a report. The report shows that the gate was open when the member made it, so
@@ -59,12 +58,12 @@ fn gate(report: &MemberReport) -> Option<GateView<'_>> {
 }
 
 /// A switchover is not checked: its target has all the WAL, and the journal has no report for it.
-fn is_judged(entry: &JournalEntry) -> bool {
+fn should_check(entry: &JournalEntry) -> bool {
     !matches!(entry.cause, Cause::Switchover)
 }
 
 /// The member that an operator chose, regardless of the others' WAL positions.
-const fn ordered(entry: &JournalEntry) -> Option<&MemberName> {
+const fn manual_target(entry: &JournalEntry) -> Option<&MemberName> {
     match &entry.cause {
         Cause::OperatorFailover { target, .. } => Some(target),
         Cause::QuorumRecovered { survivor, .. } => Some(survivor),
@@ -73,9 +72,9 @@ const fn ordered(entry: &JournalEntry) -> Option<&MemberName> {
 }
 
 impl Findings {
-    fn promise(&mut self, name: &str, kept: &str, outcome: Result<(), Violation>) {
+    fn check_invariant(&mut self, name: &str, kept: &str, outcome: Result<(), Violation>) {
         let broken = outcome.err().map(|violation| violation.to_string());
-        let broken = broken.map(|text| (Verdict::Problem, text, WAY_OUT));
+        let broken = broken.map(|text| (CheckStatus::Problem, text, HINT));
         self.check(name, Some(kept), broken);
     }
 }
@@ -85,18 +84,18 @@ mod tests {
     use pgha_core::Epoch;
 
     use super::*;
-    use crate::begun;
+    use crate::initial_report;
 
     fn with_gate(name: &str, epoch: Option<u64>) -> MemberReport {
         MemberReport {
             gate_open: epoch.map(Epoch),
-            ..begun(name)
+            ..initial_report(name)
         }
     }
 
-    fn judged(state: &ClusterState, reports: &[&MemberReport]) -> Vec<(String, String)> {
+    fn check_levels(state: &ClusterState, reports: &[&MemberReport]) -> Vec<(String, String)> {
         let mut findings = Findings::default();
-        add(&mut findings, state, &[RaftId(1)], reports);
+        check(&mut findings, state, &[RaftId(1)], reports);
         let findings = findings.0.into_iter();
         findings.map(|found| (found.check, found.level)).collect()
     }
@@ -111,15 +110,18 @@ mod tests {
         let state = ClusterState::default();
         let (first, second) = (with_gate("n1", Some(1)), with_gate("n2", Some(2)));
         let closed = with_gate("n2", None);
-        assert_eq!(level(&judged(&state, &[&first, &closed]), "P1"), "ok");
-        assert_eq!(level(&judged(&state, &[&first, &second]), "P1"), "problem");
+        assert_eq!(level(&check_levels(&state, &[&first, &closed]), "P1"), "ok");
+        assert_eq!(
+            level(&check_levels(&state, &[&first, &second]), "P1"),
+            "problem"
+        );
     }
 
     #[test]
-    fn a_vote_of_one_that_was_ruled_out_is_a_problem() {
+    fn a_ruled_out_voter_is_a_problem() {
         let mut state = ClusterState::default();
-        assert_eq!(level(&judged(&state, &[]), "P9"), "ok");
+        assert_eq!(level(&check_levels(&state, &[]), "P9"), "ok");
         state.ruled_out.insert(RaftId(1));
-        assert_eq!(level(&judged(&state, &[]), "P9"), "problem");
+        assert_eq!(level(&check_levels(&state, &[]), "P9"), "problem");
     }
 }

@@ -12,10 +12,10 @@ use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use tokio::time::timeout;
 
-use super::{Findings, Verdict};
+use super::{CheckStatus, Findings};
 
 /// The links of a member that does not answer within this time are unknown.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For each member, the members that it reports as reachable.
 #[derive(Debug, Default)]
@@ -23,18 +23,18 @@ pub(super) struct Links(BTreeMap<String, BTreeSet<String>>);
 
 impl Links {
     /// Queries every member, or only those that answered `before`.
-    pub(super) async fn ask(joined: &Joined, before: Option<&Self>) -> Self {
+    pub(super) async fn probe(joined: &Joined, before: Option<&Self>) -> Self {
         let state = joined.raft.state().borrow().state.clone();
-        let (me, seen) = (joined.peers.me(), joined.latest_reports());
+        let (me, reports) = (joined.peers.me(), joined.latest_reports());
         let known = state.members.iter();
         let known = known.filter(|(_, member)| !state.is_ruled_out(member));
         let own = known.clone().map(|(name, _)| name);
-        let own = own.filter(|name| *name != me && seen.report(name).is_some());
+        let own = own.filter(|name| *name != me && reports.report(name).is_some());
         let own = own.map(|name| name.0.clone()).collect();
         let answered = |name: &MemberName| before.is_none_or(|it| it.0.contains_key(&name.0));
         let others = known.filter(|(name, _)| *name != me && answered(name));
         let answers = others.map(|(name, member)| async move {
-            let status = timeout(ANSWER_MAX, status(&member.addresses.raft)).await;
+            let status = timeout(REPLY_TIMEOUT, status(&member.addresses.raft)).await;
             Some((name.0.clone(), reached_by(name, status.ok()??)?))
         });
         let answers = join_all(answers).await.into_iter().flatten();
@@ -43,22 +43,22 @@ impl Links {
 
     /// Pairs in which the first member cannot reach the second, although the second is alive: it
     /// answered, or a third member reaches it.
-    fn cut(&self) -> impl Iterator<Item = (&String, &String)> {
-        let living = self.0.keys().chain(self.0.values().flatten());
-        let living: BTreeSet<&String> = living.collect();
+    fn broken_links(&self) -> impl Iterator<Item = (&String, &String)> {
+        let alive = self.0.keys().chain(self.0.values().flatten());
+        let alive: BTreeSet<&String> = alive.collect();
         self.0.iter().flat_map(move |(from, reached)| {
-            let cut = living.clone().into_iter();
+            let cut = alive.clone().into_iter();
             let cut = cut.filter(move |to| *to != from && !reached.contains(*to));
             cut.map(move |to| (from, to))
         })
     }
 
-    pub(super) fn judge(&self, findings: &mut Findings) {
-        let cut = self.cut();
+    pub(super) fn check(&self, findings: &mut Findings) {
+        let cut = self.broken_links();
         let cut = cut.map(|(from, to)| format!("{from} does not reach {to}, which lives"));
         let cut: Vec<String> = cut.collect();
-        let way_out = "look for a firewall or a route between these hosts, and compare the addresses in `pgha-ctl status`";
-        let bad = (!cut.is_empty()).then(|| (Verdict::Problem, cut.join("; "), way_out));
+        let hint = "look for a firewall or a route between these hosts, and compare the addresses in `pgha-ctl status`";
+        let bad = (!cut.is_empty()).then(|| (CheckStatus::Problem, cut.join("; "), hint));
         let good = (self.0.len() > 1).then_some("every member that answers reaches the others");
         findings.check("links", good, bad);
     }
@@ -99,7 +99,7 @@ mod tests {
             ((*from).to_owned(), reached.collect())
         });
         let mut findings = Findings::default();
-        Links(links.collect()).judge(&mut findings);
+        Links(links.collect()).check(&mut findings);
         let found = findings.0.pop();
         found.map(|found| (found.level, found.text))
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_of_another_process_tells_nothing() {
+    fn a_reply_from_another_process_is_ignored() {
         let member = |name: &str, state: &str| v1::MemberStatus {
             name: name.to_owned(),
             state: state.to_owned(),

@@ -25,31 +25,31 @@ use takeover::Takeover;
 
 /// A problem has to persist for this long. While Raft leadership moves, no member has a quorum for
 /// about 100 ms, which is harmless but would appear as the worst failure.
-const SECOND_LOOK: Duration = Duration::from_secs(1);
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Checks for current and imminent problems, and reports only those that a second check confirms.
 /// The reply is due within `pgha-ctl`'s timeout of ten seconds, however many members are
 /// unresponsive.
 pub async fn doctor(monitor: &HealthMonitor) -> v1::DoctorReply {
-    let (takeover, links) = tokio::join!(Takeover::ask(monitor), links(monitor, None));
-    let reply = judge(monitor, &takeover, &links);
+    let (takeover, links) = tokio::join!(Takeover::probe(monitor), probe_links(monitor, None));
+    let reply = run_checks(monitor, &takeover, &links);
     if reply
         .findings
         .iter()
-        .all(|found| found.level != Verdict::Problem.as_str())
+        .all(|found| found.level != CheckStatus::Problem.as_str())
     {
         return reply;
     }
-    tokio::time::sleep(SECOND_LOOK).await;
+    tokio::time::sleep(RECHECK_DELAY).await;
     // The takeover checks are not repeated: they are slow, and still valid after a second.
-    let links = self::links(monitor, Some(&links)).await;
-    judge(monitor, &takeover, &links)
+    let links = probe_links(monitor, Some(&links)).await;
+    run_checks(monitor, &takeover, &links)
 }
 
 /// Adds findings from the members' reports. If slow disks prevent a quorum, replaces the misleading
 /// hint about lost members.
-fn look(joined: &Joined, findings: &mut Findings) {
-    reports::look(joined, findings);
+fn check_reports(joined: &Joined, findings: &mut Findings) {
+    reports::check(joined, findings);
     if let Some(hint) = slow_disks(joined) {
         let found = findings.0.iter_mut();
         let misleading = found.filter(|found| found.way_out == Reason::NoQuorum.sentence());
@@ -57,9 +57,9 @@ fn look(joined: &Joined, findings: &mut Findings) {
     }
 }
 
-async fn links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
+async fn probe_links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
     match monitor.node.joined() {
-        Some(joined) => Links::ask(joined, before).await,
+        Some(joined) => Links::probe(joined, before).await,
         None => Links::default(),
     }
 }
@@ -68,20 +68,20 @@ async fn links(monitor: &HealthMonitor, before: Option<&Links>) -> Links {
 pub fn problems(monitor: &HealthMonitor) -> BTreeMap<String, Finding> {
     let mut findings = Findings::default();
     if let Some(joined) = monitor.node.joined() {
-        look(joined, &mut findings);
+        check_reports(joined, &mut findings);
     }
     findings.problems()
 }
 
 /// What would keep a member from taking over. Each member does a trial start of PostgreSQL to find
 /// out.
-pub async fn obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Finding> {
+pub async fn takeover_obstacles(monitor: &HealthMonitor) -> BTreeMap<String, Finding> {
     let mut findings = Findings::default();
-    Takeover::ask(monitor).await.judge(monitor, &mut findings);
+    Takeover::probe(monitor).await.check(monitor, &mut findings);
     findings.problems()
 }
 
-fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::DoctorReply {
+fn run_checks(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::DoctorReply {
     let mut findings = Findings::default();
     match monitor.node.joined() {
         None => {
@@ -89,17 +89,17 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
             findings.add(level(reason), "formation", &text, reason.sentence());
         }
         Some(joined) => {
-            look(joined, &mut findings);
-            links.judge(&mut findings);
-            timing::judge(joined, &mut findings);
-            takeover.judge(monitor, &mut findings);
-            access(&monitor.node.access, &mut findings);
-            preload(monitor, joined, &mut findings);
+            check_reports(joined, &mut findings);
+            links.check(&mut findings);
+            timing::check(joined, &mut findings);
+            takeover.check(monitor, &mut findings);
+            check_access(&monitor.node.access, &mut findings);
+            check_preload(monitor, joined, &mut findings);
             let state = joined.raft.state().borrow().state.clone();
             let server = monitor.node.server.as_ref();
             let hidden = server.and_then(|server| server.client_address_finding(&state));
             if let Some(Finding { text, hint }) = hidden {
-                findings.add(Verdict::Warning, "addresses of clients", &text, &hint);
+                findings.add(CheckStatus::Warning, "addresses of clients", &text, &hint);
             }
         }
     }
@@ -109,17 +109,17 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
         .map(|joined| joined.raft.state().borrow().state.members.len());
     let has_others = members.is_some_and(|members| members > 1);
     // These may have been fixed since startup.
-    let may_be_over = |warning: &Warning| {
+    let may_be_resolved = |warning: &Warning| {
         matches!(
             warning,
             Warning::NotifyFile { .. } | Warning::NoWatchdog { .. }
         ) || matches!(warning, Warning::ClusterOfOne) && has_others
     };
     let warnings = monitor.node.config.warnings.iter();
-    for warning in warnings.filter(|warning| !may_be_over(warning)) {
+    for warning in warnings.filter(|warning| !may_be_resolved(warning)) {
         let hint = "see docs/configuration.md";
         findings.add(
-            Verdict::Warning,
+            CheckStatus::Warning,
             "configuration",
             &warning.to_string(),
             hint,
@@ -133,22 +133,22 @@ fn judge(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1::Doc
 
 /// The finding level of a reason. A step that completes automatically is only a warning, however
 /// long it keeps the member from serving.
-const fn level(reason: Reason) -> Verdict {
+const fn level(reason: Reason) -> CheckStatus {
     match reason.severity() {
-        Severity::Normal => Verdict::Warning,
-        Severity::Notice | Severity::Problem => Verdict::Problem,
+        Severity::Normal => CheckStatus::Warning,
+        Severity::Notice | Severity::Problem => CheckStatus::Problem,
     }
 }
 
 /// How a check has turned out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum CheckStatus {
     Ok,
     Warning,
     Problem,
 }
 
-impl Verdict {
+impl CheckStatus {
     const fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -162,18 +162,18 @@ impl Verdict {
 struct Findings(Vec<v1::Finding>);
 
 impl Findings {
-    fn add(&mut self, level: Verdict, check: &str, text: &str, way_out: &str) {
+    fn add(&mut self, level: CheckStatus, check: &str, text: &str, hint: &str) {
         self.0.push(v1::Finding {
             level: level.as_str().to_owned(),
             check: check.to_owned(),
             text: text.to_owned(),
-            way_out: way_out.to_owned(),
+            way_out: hint.to_owned(),
         });
     }
 
     fn problems(self) -> BTreeMap<String, Finding> {
         let found = self.0.into_iter();
-        let problems = found.filter(|found| found.level == Verdict::Problem.as_str());
+        let problems = found.filter(|found| found.level == CheckStatus::Problem.as_str());
         let each = problems.map(|found| {
             let text = format!("{}: {}", found.check, found.text);
             (
@@ -187,10 +187,10 @@ impl Findings {
         each.collect()
     }
 
-    fn check(&mut self, name: &str, good: Option<&str>, bad: Option<(Verdict, String, &str)>) {
+    fn check(&mut self, name: &str, good: Option<&str>, bad: Option<(CheckStatus, String, &str)>) {
         match (good, bad) {
-            (_, Some((level, text, way_out))) => self.add(level, name, &text, way_out),
-            (Some(text), None) => self.add(Verdict::Ok, name, text, ""),
+            (_, Some((level, text, hint))) => self.add(level, name, &text, hint),
+            (Some(text), None) => self.add(CheckStatus::Ok, name, text, ""),
             (None, None) => {}
         }
     }
@@ -198,13 +198,13 @@ impl Findings {
 
 /// Names the library that pgha loads into PostgreSQL. A member on which it does not work reports a
 /// warning.
-fn preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
-    let (state, seen) = (
+fn check_preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
+    let (state, latest) = (
         joined.raft.state().borrow().state.clone(),
         joined.latest_reports(),
     );
     let is_verified =
-        |name: &&MemberName| seen.report(name).is_some_and(|it| it.facts.is_preloaded);
+        |name: &&MemberName| latest.report(name).is_some_and(|it| it.facts.is_preloaded);
     let names: Vec<_> = state
         .members
         .keys()
@@ -219,15 +219,15 @@ fn preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findings) {
     let text = format!(
         "pgha loads run/pgha-floor.so into PostgreSQL by LD_PRELOAD (verified on {members}); `disk.reserve: 0` turns that off"
     );
-    findings.add(Verdict::Ok, "disk reserve", &text, "");
+    findings.add(CheckStatus::Ok, "disk reserve", &text, "");
 }
 
 /// Reports who may change the cluster.
-fn access(access: &Access, findings: &mut Findings) {
-    let (text, way_out) = match (access.is_open(), access.has_secret()) {
+fn check_access(access: &Access, findings: &mut Findings) {
+    let (text, hint) = match (access.is_open(), access.has_secret()) {
         (false, _) => {
             let text = "callers have to prove that they belong to the cluster";
-            return findings.add(Verdict::Ok, "access", text, "");
+            return findings.add(CheckStatus::Ok, "access", text, "");
         }
         (true, true) => (
             "members have the secret, and callers without it are let in too",
@@ -238,5 +238,5 @@ fn access(access: &Access, findings: &mut Findings) {
             "`pgha secret new` prints a secret; docs/security.md says how every member gets it",
         ),
     };
-    findings.add(Verdict::Warning, "access", text, way_out);
+    findings.add(CheckStatus::Warning, "access", text, hint);
 }

@@ -11,15 +11,15 @@ use pgha_node::status;
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
-use super::{Findings, Verdict, hiccups, invariants, level};
+use super::{CheckStatus, Findings, hiccups, invariants, level};
 
 /// Long enough for operators to see the warning.
-const LOSS_WARNS_FOR: SignedDuration = SignedDuration::from_hours(24);
+const LOSS_WARNING_WINDOW: SignedDuration = SignedDuration::from_hours(24);
 
-pub(super) fn look(joined: &Joined, findings: &mut Findings) {
+pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     let view = joined.raft.state().borrow().clone();
     let role = joined.raft.role().borrow().clone();
-    let seen = joined.latest_reports();
+    let latest = joined.latest_reports();
     let state = &view.state;
     let reason = Reason::NoQuorum;
     let no_quorum = || {
@@ -34,34 +34,34 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
     let voters = role.voters.len();
     let few = (voters == 2 || voters == 1).then(|| {
         let text = format!("{voters} voters: the loss of any one stops writes");
-        let way_out = "start those that are lost or away, or add a member: `pgha run --join`";
-        (Verdict::Warning, text, way_out)
+        let advice = "start those that are lost or away, or add a member: `pgha run --join`";
+        (CheckStatus::Warning, text, advice)
     });
     let silent = joined.silent_voters(&role);
     let few = few.or_else(|| {
         let text = format!("{} of {voters} voters do not answer", silent.len());
-        let way_out = "start them or mend the network: writes need a majority of the voters";
-        (!silent.is_empty()).then_some((Verdict::Warning, text, way_out))
+        let advice = "start them or mend the network: writes need a majority of the voters";
+        (!silent.is_empty()).then_some((CheckStatus::Warning, text, advice))
     });
     findings.check("voters", Some("the loss of one voter is survived"), few);
     // A standby cluster has no primary, which is normal.
-    let has_primary = state.source.is_some() || seen.primary(&view).is_some();
-    let way_out = "see the reason in `pgha-ctl status`";
+    let has_primary = state.source.is_some() || latest.primary(&view).is_some();
+    let advice = "see the reason in `pgha-ctl status`";
     let absent = || {
         (
-            Verdict::Problem,
+            CheckStatus::Problem,
             "no member serves writes".to_owned(),
-            way_out,
+            advice,
         )
     };
-    let primary = seen.primary(&view).and_then(|name| seen.report(&name));
+    let primary = latest.primary(&view).and_then(|name| latest.report(&name));
     let hung = primary.filter(|report| report.reason == Some(Reason::Hung));
     let hung = hung.map(|report| {
         let detail = report.detail.as_deref().unwrap_or("PostgreSQL hangs");
         let text = format!("{} cannot serve writes: {detail}", report.name);
         let hint =
             "repair its host; pgha fails over once a replica is known to work and to have the data";
-        (Verdict::Problem, text, hint)
+        (CheckStatus::Problem, text, hint)
     });
     let absent = (!has_primary).then(absent).or(hung);
     let good = match &state.source {
@@ -69,20 +69,20 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
         None => "one primary serves writes".to_owned(),
     };
     findings.check("primary", Some(&good), absent);
-    let told_max = invariants::gate_told_max(state);
+    let max_age = invariants::gate_report_max_age(state);
     let reports = state
         .members
         .keys()
-        .filter_map(|name| seen.report_within(name, told_max));
+        .filter_map(|name| latest.report_within(name, max_age));
     let reports: Vec<_> = reports.collect();
-    invariants::add(findings, state, role.voters.iter(), &reports);
+    invariants::check(findings, state, role.voters.iter(), &reports);
     for (name, known) in &state.members {
         if state.is_ruled_out(known) {
             let (check, reason) = (format!("member {name}"), Reason::RuledOut);
             let text = "has no vote and is not back";
             findings.add(level(reason), &check, text, reason.sentence());
         } else {
-            member(&seen, name, findings);
+            check_member(&latest, name, findings);
         }
     }
     let leader = role.leader.as_ref().map(|leader| &leader.name);
@@ -92,26 +92,26 @@ pub(super) fn look(joined: &Joined, findings: &mut Findings) {
         && voters > 2
     {
         let text = "the primary's member leads the Raft group as well";
-        let way_out = "it moves by itself; the loss of both at once costs an election more";
-        findings.add(Verdict::Warning, "leadership", text, way_out);
+        let advice = "it moves by itself; the loss of both at once costs an election more";
+        findings.add(CheckStatus::Warning, "leadership", text, advice);
     }
-    let skips = status::local_synchronous_commit(state, &seen);
-    commits(&status::sync_status(&view, &seen), skips, findings);
-    receiver(&view.state, findings);
-    by_hand(&view.state, &seen, findings);
-    backups(&seen, &view, findings);
-    rehearsal(joined, findings);
+    let skips = status::local_synchronous_commit(state, &latest);
+    check_commit_durability(&status::sync_status(&view, &latest), skips, findings);
+    check_wal_receiver(&view.state, findings);
+    check_alter_system(&view.state, &latest, findings);
+    check_backups(&latest, &view, findings);
+    check_drill(joined, findings);
     let good = "no change of primary is known to have lost a commit in the last day";
     let now = Timestamp::now();
-    let lost = loss(&state.journal, state.settings.sync_mode, now);
+    let lost = recent_loss(&state.journal, state.settings.sync_mode, now);
     findings.check("loss", Some(good), lost);
-    let reports = state.members.keys().filter_map(|name| seen.report(name));
+    let reports = state.members.keys().filter_map(|name| latest.report(name));
     let recent = reports.flat_map(|report| &report.facts.hiccups);
-    hiccups::judge(recent, state.settings.lease(), now, findings);
+    hiccups::check(recent, state.settings.lease(), now, findings);
 }
 
 /// Reports the result of the last failover drill.
-fn rehearsal(joined: &Joined, findings: &mut Findings) {
+fn check_drill(joined: &Joined, findings: &mut Findings) {
     let Some(last) = joined.last_drill() else {
         return;
     };
@@ -120,15 +120,15 @@ fn rehearsal(joined: &Joined, findings: &mut Findings) {
         pgha_node::operations::describe::format_time(last.at),
         last.summary()
     );
-    let way_out = "mend that, and run `pgha-ctl rehearse`";
-    let bad = (!last.faults().is_empty()).then(|| (Verdict::Problem, text.clone(), way_out));
+    let hint = "mend that, and run `pgha-ctl rehearse`";
+    let bad = (!last.faults().is_empty()).then(|| (CheckStatus::Problem, text.clone(), hint));
     findings.check("rehearsal", Some(&text), bad);
 }
 
 /// Reports whether a failover could lose commits now.
-fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings) {
+fn check_commit_durability(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings) {
     let mode = &sync.mode;
-    let way_out = match skips {
+    let hint = match skips {
         Some(value) => format!(
             "take synchronous_commit = {value} out: `pgha-ctl settings show` says where it is set"
         ),
@@ -138,7 +138,7 @@ fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings
         let text = format!(
             "sync.mode is {mode}, and commits wait for no replica: a failover may lose some"
         );
-        (Verdict::Warning, text, way_out.as_str())
+        (CheckStatus::Warning, text, hint.as_str())
     });
     let good = match sync.keeps_commits {
         true => "a failover loses no acknowledged commit",
@@ -148,19 +148,19 @@ fn commits(sync: &v1::SyncStatus, skips: Option<String>, findings: &mut Findings
     let unconfirmed = (sync.unconfirmed > 0).then(|| {
         let count = sync.unconfirmed;
         let text = format!("the wait of {count} commits for a replica was cancelled");
-        let way_out =
+        let hint =
             "a failover may lose them; look for clients that give up early, or a statement_timeout";
-        (Verdict::Warning, text, way_out)
+        (CheckStatus::Warning, text, hint)
     });
     findings.check("cancelled waits", None, unconfirmed);
 }
 
 /// Warns of parameters that `ALTER SYSTEM` has set only on the primary. They are lost with the next
 /// change of primary.
-fn by_hand(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) {
+fn check_alter_system(state: &ClusterState, latest: &LatestReports, findings: &mut Findings) {
     let reports = state
         .data_members()
-        .filter_map(|(name, _)| seen.report(name));
+        .filter_map(|(name, _)| latest.report(name));
     let reports: Vec<_> = reports.collect();
     let Some(primary) = reports.iter().find(|report| report.role == Role::Primary) else {
         return;
@@ -182,20 +182,20 @@ fn by_hand(state: &ClusterState, seen: &LatestReports, findings: &mut Findings) 
             names.join(", "),
             primary.name
         );
-        let way_out = "for each `pgha-ctl settings set postgres.parameters.NAME=VALUE`, and ALTER SYSTEM RESET";
-        (Verdict::Warning, text, way_out)
+        let hint = "for each `pgha-ctl settings set postgres.parameters.NAME=VALUE`, and ALTER SYSTEM RESET";
+        (CheckStatus::Warning, text, hint)
     });
     findings.check("ALTER SYSTEM", None, alone);
 }
 
 /// Checks that commits wait for the synchronous WAL receiver, if one is configured.
-fn receiver(state: &ClusterState, findings: &mut Findings) {
+fn check_wal_receiver(state: &ClusterState, findings: &mut Findings) {
     let Some(slot) = state.settings.synchronous_slot() else {
         return;
     };
     let set = state.sync_set();
     let missing = set.receiver().is_none().then(|| {
-        let (text, way_out) = if state.members.contains_key(&slot.into()) {
+        let (text, hint) = if state.members.contains_key(&slot.into()) {
             (
                 format!("commits do not wait for the receiver {slot}: a member has that name"),
                 "give the slot another name",
@@ -218,21 +218,21 @@ fn receiver(state: &ClusterState, findings: &mut Findings) {
                 "look at the log of `pgha receive` there",
             )
         };
-        (Verdict::Warning, text, way_out)
+        (CheckStatus::Warning, text, hint)
     });
     let good = "the receiver outside of the cluster has each commit";
     findings.check("receiver", Some(good), missing);
 }
 
 /// Reports the members' backup state.
-fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
+fn check_backups(latest: &LatestReports, view: &StateView, findings: &mut Findings) {
     let reports = view
         .state
         .members
         .keys()
-        .filter_map(|name| seen.report(name));
+        .filter_map(|name| latest.report(name));
     let reports = reports.filter_map(|report| Some((report, report.backup.as_ref()?)));
-    let primary = seen.primary(view);
+    let primary = latest.primary(view);
     let mut state = None;
     for (
         MemberReport {
@@ -243,15 +243,15 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
         report,
     ) in reports
     {
-        for (trouble, (text, way_out)) in &report.findings {
+        for (finding, (text, hint)) in &report.findings {
             // Newer members include it in their other findings.
-            let trouble = format!("backup {trouble}");
-            if !member_findings.contains_key(&trouble) {
+            let finding = format!("backup {finding}");
+            if !member_findings.contains_key(&finding) {
                 findings.add(
-                    Verdict::Problem,
-                    &format!("{trouble} on {name}"),
+                    CheckStatus::Problem,
+                    &format!("{finding} on {name}"),
                     text,
-                    way_out,
+                    hint,
                 );
             }
         }
@@ -268,14 +268,14 @@ fn backups(seen: &LatestReports, view: &StateView, findings: &mut Findings) {
 /// The data lost by changes of primary in the last day, in bytes and, if the old primary's WAL was
 /// read, in commits. PostgreSQL's internal WAL is no loss. Older losses appear only in the history,
 /// because a permanent warning would hide the next one.
-fn loss(
+fn recent_loss(
     journal: &[JournalEntry],
     mode: SyncMode,
     now: Timestamp,
-) -> Option<(Verdict, String, &'static str)> {
+) -> Option<(CheckStatus, String, &'static str)> {
     let is_new = |entry: &&JournalEntry| {
         let at = entry.at.parse::<Timestamp>().ok();
-        at.is_none_or(|at| now.duration_since(at) < LOSS_WARNS_FOR)
+        at.is_none_or(|at| now.duration_since(at) < LOSS_WARNING_WINDOW)
     };
     let costly = journal
         .iter()
@@ -300,12 +300,12 @@ fn loss(
         }
         SyncMode::Sync | SyncMode::Strict => "`pgha-ctl history` has the ranges",
     };
-    (bytes > 0).then_some((Verdict::Warning, text, hint))
+    (bytes > 0).then_some((CheckStatus::Warning, text, hint))
 }
 
-fn member(seen: &LatestReports, name: &MemberName, findings: &mut Findings) {
-    match seen.report(name) {
-        Some(report) => reported(report, findings),
+fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findings) {
+    match latest.report(name) {
+        Some(report) => check_report(report, findings),
         None => {
             let (check, reason) = (format!("member {name}"), Reason::Unreachable);
             findings.add(level(reason), &check, "does not answer", reason.sentence());
@@ -313,14 +313,14 @@ fn member(seen: &LatestReports, name: &MemberName, findings: &mut Findings) {
     }
 }
 
-fn reported(report: &MemberReport, findings: &mut Findings) {
+fn check_report(report: &MemberReport, findings: &mut Findings) {
     let check = format!("member {}", report.name);
     let good = matches!(report.state, MemberState::Running | MemberState::Streaming);
     if good || report.role == Role::Witness {
         let text = format!("{} {}", report.role, report.state);
-        findings.add(Verdict::Ok, &check, &text, "");
+        findings.add(CheckStatus::Ok, &check, &text, "");
         if let Some(detail) = &report.detail {
-            findings.add(Verdict::Warning, &check, detail, "see its log");
+            findings.add(CheckStatus::Warning, &check, detail, "see its log");
         }
     } else {
         let detail = report.detail.as_ref().map(|detail| format!(": {detail}"));
@@ -330,25 +330,24 @@ fn reported(report: &MemberReport, findings: &mut Findings) {
             report.state,
             detail.unwrap_or_default()
         );
-        let (level, way_out) = match report.reason {
+        let (level, hint) = match report.reason {
             Some(reason) => (level(reason), reason.sentence()),
-            None => (Verdict::Problem, "see its log"),
+            None => (CheckStatus::Problem, "see its log"),
         };
-        findings.add(level, &check, &text, way_out);
+        findings.add(level, &check, &text, hint);
     }
-    for (name, trouble) in &report.findings {
+    for (name, finding) in &report.findings {
         let check = format!("{name} on {}", report.name);
-        findings.add(Verdict::Problem, &check, &trouble.text, &trouble.hint);
+        findings.add(CheckStatus::Problem, &check, &finding.text, &finding.hint);
     }
     for (name, warning) in &report.facts.warnings {
         let check = format!("{name} on {}", report.name);
-        findings.add(Verdict::Warning, &check, &warning.text, &warning.hint);
+        findings.add(CheckStatus::Warning, &check, &warning.text, &warning.hint);
     }
     if !report.restart_pending.is_empty() {
         let text = format!("waits for a restart: {}", report.restart_pending.join(", "));
-        let way_out =
-            "when it suits, `pgha-ctl restart --pending`; `pgha-ctl status` has the values";
-        findings.add(Verdict::Warning, &check, &text, way_out);
+        let hint = "when it suits, `pgha-ctl restart --pending`; `pgha-ctl status` has the values";
+        findings.add(CheckStatus::Warning, &check, &text, hint);
     }
 }
 
@@ -357,21 +356,21 @@ mod tests {
     use pgha_core::Severity;
 
     use super::*;
-    use crate::begun;
+    use crate::initial_report;
 
     fn found(state: MemberState, reason: Option<Reason>) -> String {
         let report = MemberReport {
             state,
             reason,
-            ..begun("n1")
+            ..initial_report("n1")
         };
         let mut findings = Findings::default();
-        reported(&report, &mut findings);
+        check_report(&report, &mut findings);
         findings.0[0].level.clone()
     }
 
     #[test]
-    fn a_member_that_does_not_serve_is_a_problem_unless_a_step_ends_that() {
+    fn a_member_that_does_not_serve_is_a_problem_unless_that_is_transient() {
         assert_eq!(found(MemberState::Streaming, None), "ok");
         assert_eq!(found(MemberState::Stopped, None), "problem");
         for reason in Reason::ALL {

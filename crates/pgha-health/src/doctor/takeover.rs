@@ -6,7 +6,7 @@ use pgha_core::MemberName;
 use pgha_core::profile::Readiness;
 use pgha_proto::v1;
 
-use super::{Findings, Verdict, examine};
+use super::{CheckStatus, Findings, examine};
 use crate::HealthMonitor;
 use crate::drift::unlogged_tables;
 
@@ -17,25 +17,27 @@ pub(super) struct Takeover {
 }
 
 impl Takeover {
-    pub(super) async fn ask(monitor: &HealthMonitor) -> Self {
-        let (examined, unlogged) =
-            tokio::join!(examine::all(monitor, None), unlogged_tables(monitor, false));
+    pub(super) async fn probe(monitor: &HealthMonitor) -> Self {
+        let (examined, unlogged) = tokio::join!(
+            examine::all_members(monitor, None),
+            unlogged_tables(monitor, false)
+        );
         Self {
             examined,
             unlogged: unlogged.ok().flatten(),
         }
     }
 
-    pub(super) fn judge(&self, monitor: &HealthMonitor, findings: &mut Findings) {
+    pub(super) fn check(&self, monitor: &HealthMonitor, findings: &mut Findings) {
         let Some(joined) = monitor.node.joined() else {
             return;
         };
-        let seen = joined.latest_reports();
-        self.judge_with(|name| Some(seen.report(name)?.readiness), findings);
+        let reports = joined.latest_reports();
+        self.check_with(|name| Some(reports.report(name)?.readiness), findings);
     }
 
     /// A member that is silent or not ready has a finding of its own already.
-    fn judge_with(
+    fn check_with(
         &self,
         readiness: impl Fn(&MemberName) -> Option<Readiness>,
         findings: &mut Findings,
@@ -45,12 +47,12 @@ impl Takeover {
             let check = format!("takeover by {name}");
             for text in &found.obstacles {
                 let hint = "fix it before the primary is lost: this member could not take over, or would not come back";
-                findings.add(Verdict::Problem, &check, text, hint);
+                findings.add(CheckStatus::Problem, &check, text, hint);
             }
             if !found.tried && readiness(name).is_some() {
                 let text = "unknown: its trial start of PostgreSQL gave no result in time";
                 findings.add(
-                    Verdict::Warning,
+                    CheckStatus::Warning,
                     &check,
                     text,
                     "check its load and disks, and run `pgha-ctl doctor` again",
@@ -82,7 +84,7 @@ mod tests {
                 unlogged: None,
             };
             let mut findings = Findings::default();
-            takeover.judge_with(|_| readiness, &mut findings);
+            takeover.check_with(|_| readiness, &mut findings);
             Vec::from_iter(findings.0.into_iter().map(|it| it.level))
         };
         assert_eq!(levels(true, Some(Readiness::Ready)), ["ok"]);

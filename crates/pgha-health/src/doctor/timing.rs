@@ -5,14 +5,14 @@ use pgha_core::report::{MemoryResidency, human_micros};
 use pgha_node::context::Joined;
 use pgha_node::latency::{FactsByMember, describe_slow_fsync, voter_facts};
 
-use super::{Findings, Verdict};
+use super::{CheckStatus, Findings};
 
 /// Shorter round trips fit any `lease_ms` that is accepted.
 const NEAR_US: u64 = 20_000;
 /// About how many fsyncs a failover waits for, one after the other, if it includes a Raft election.
 const FSYNCS_PER_FAILOVER: u64 = 20;
 
-pub(super) fn judge(joined: &Joined, findings: &mut Findings) {
+pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     let lease_ms = joined
         .raft
         .state()
@@ -22,9 +22,9 @@ pub(super) fn judge(joined: &Joined, findings: &mut Findings) {
         .lease()
         .lease_ms();
     let voters = voter_facts(joined);
-    round_trips(&voters, lease_ms, findings);
-    fsyncs(&voters, findings);
-    memory(&voters, findings);
+    check_round_trips(&voters, lease_ms, findings);
+    check_fsyncs(&voters, findings);
+    check_memory_lock(&voters, findings);
 }
 
 /// The lease in which three renewals, two stalls of 150 ms, a round trip and one retransmission fit
@@ -33,7 +33,7 @@ fn lease_ms_needed(round_trip_us: u64) -> u64 {
     (500 + round_trip_us / 500).saturating_mul(30) / 11
 }
 
-fn round_trips(voters: &FactsByMember, lease_ms: u64, findings: &mut Findings) {
+fn check_round_trips(voters: &FactsByMember, lease_ms: u64, findings: &mut Findings) {
     let pairs = voters.iter().flat_map(|(from, facts)| {
         let each = facts.round_trip_us.iter();
         each.map(move |(to, us)| (*us, from, to))
@@ -45,15 +45,15 @@ fn round_trips(voters: &FactsByMember, lease_ms: u64, findings: &mut Findings) {
     let text = format!("the longest round trip between voters is {time}, from {from} to {to}");
     let needed = lease_ms_needed(us);
     if us <= NEAR_US || needed <= lease_ms {
-        return findings.add(Verdict::Ok, "round trips", &text, "");
+        return findings.add(CheckStatus::Ok, "round trips", &text, "");
     }
     let text = format!("{text}; with lease_ms={lease_ms}, one lost packet can interrupt writes");
     let value = needed.next_multiple_of(500);
     let hint = format!("`pgha-ctl settings set lease_ms={value}`");
-    findings.add(Verdict::Warning, "round trips", &text, &hint);
+    findings.add(CheckStatus::Warning, "round trips", &text, &hint);
 }
 
-fn fsyncs(voters: &FactsByMember, findings: &mut Findings) {
+fn check_fsyncs(voters: &FactsByMember, findings: &mut Findings) {
     let times = voters
         .iter()
         .filter_map(|(name, it)| Some((it.fsync_us?, name)));
@@ -63,15 +63,15 @@ fn fsyncs(voters: &FactsByMember, findings: &mut Findings) {
     let Some(text) = describe_slow_fsync(voters) else {
         let time = human_micros(us);
         let text = format!("the slowest fsync of a Raft store takes {time}, on {name}");
-        return findings.add(Verdict::Ok, "fsync", &text, "");
+        return findings.add(CheckStatus::Ok, "fsync", &text, "");
     };
     let failover = human_micros(us.saturating_mul(FSYNCS_PER_FAILOVER));
     let text = format!("{text}; a failover that needs the slowest can take {failover} longer");
     let hint = "check the disk under data_dir, or move data_dir/raft to a faster one; a longer lease_ms does not help";
-    findings.add(Verdict::Warning, "fsync", &text, hint);
+    findings.add(CheckStatus::Warning, "fsync", &text, hint);
 }
 
-fn memory(voters: &FactsByMember, findings: &mut Findings) {
+fn check_memory_lock(voters: &FactsByMember, findings: &mut Findings) {
     let known = voters
         .iter()
         .filter_map(|(name, it)| Some((name, it.memory.as_deref()?)));
@@ -88,7 +88,7 @@ fn memory(voters: &FactsByMember, findings: &mut Findings) {
         );
         let hint = "raise its memlock limit (systemd: `LimitMEMLOCK=infinity`, Docker: `--ulimit memlock=-1`), or give its \
                     container a memory limit and no swap";
-        (Verdict::Warning, text, hint)
+        (CheckStatus::Warning, text, hint)
     });
     let good = (known.count() > 0).then_some("the sidecars cannot be paged out");
     findings.check("memory", good, bad);
@@ -119,7 +119,7 @@ mod tests {
                 round_trip_us: [(to.to_owned(), ms * 1000)].into(),
                 ..Facts::default()
             };
-            found(facts, |voters, to| round_trips(voters, lease_ms, to)).way_out
+            found(facts, |voters, to| check_round_trips(voters, lease_ms, to)).way_out
         };
         assert_eq!(hint("n2", 1, 1010), "");
         assert_eq!(hint("n2", 20, 1500), "");
@@ -142,11 +142,11 @@ mod tests {
             facts(2000, MemoryResidency::Copied),
             facts(400_000, MemoryResidency::Unlocked),
         );
-        assert_eq!(found(good.clone(), fsyncs).level, "ok");
-        assert_eq!(found(good, memory).level, "ok");
-        let slow = found(bad.clone(), fsyncs);
+        assert_eq!(found(good.clone(), check_fsyncs).level, "ok");
+        assert_eq!(found(good, check_memory_lock).level, "ok");
+        let slow = found(bad.clone(), check_fsyncs);
         assert_eq!(slow.level, "warning");
         assert!(slow.text.contains("400 ms on n1"), "{slow:?}");
-        assert_eq!(found(bad, memory).level, "warning");
+        assert_eq!(found(bad, check_memory_lock).level, "warning");
     }
 }

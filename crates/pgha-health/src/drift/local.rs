@@ -16,24 +16,24 @@ use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::profile::{self, Server};
-use crate::checks::some_of;
+use super::profile::{self, ServerInfo};
+use crate::checks::join_truncated;
 use crate::sql::inventory::Inventory;
 use crate::{HealthMonitor, sql};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between catalog scans as a multiple of the last scan's duration, clamped to
-/// `PAUSE_MIN` and `PAUSE_MAX`.
-const PAUSE_FACTOR: u32 = 50;
-const PAUSE_MIN: Duration = Duration::from_secs(10);
+/// `SCAN_INTERVAL_MIN` and `SCAN_INTERVAL_MAX`.
+const SCAN_INTERVAL_FACTOR: u32 = 50;
+const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Rescan at this interval even without new WAL, because configuration files name libraries too.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// A restart or a dropped database explains fewer failures in a row.
 const FAILURES_MIN: u32 = 3;
 const TABLES_SHOWN: usize = 10;
 
 /// When the catalogs were last read.
-struct Reading {
+struct CatalogScan {
     at: Instant,
     pause: Duration,
     position: Option<Lsn>,
@@ -44,7 +44,7 @@ pub(super) async fn watch(
     monitor: Arc<HealthMonitor>,
     session: watch::Receiver<Option<Arc<Session>>>,
 ) {
-    let (mut server, mut last, mut failures) = (Server::default(), None, 0);
+    let (mut server, mut last, mut failures) = (ServerInfo::default(), None, 0);
     loop {
         let session = session
             .borrow()
@@ -77,8 +77,8 @@ pub(super) async fn watch(
 async fn refresh(
     monitor: &HealthMonitor,
     session: &Session,
-    server: &mut Server,
-    last: &mut Option<Reading>,
+    server: &mut ServerInfo,
+    last: &mut Option<CatalogScan>,
 ) -> anyhow::Result<()> {
     server.parameters = sql::inventory::takeover_parameters(session, STATEMENT_TIMEOUT).await?;
     server.version = Some(session.version());
@@ -86,7 +86,7 @@ async fn refresh(
     let position = (joined.published.borrow().report.as_ref()).and_then(|it| it.replayed);
     let is_due = last.as_ref().is_none_or(|last| {
         let pause = if last.position == position {
-            PAUSE_MAX
+            SCAN_INTERVAL_MAX
         } else {
             last.pause
         };
@@ -95,29 +95,34 @@ async fn refresh(
     if !is_due {
         return Ok(());
     }
-    let (view, seen) = (
+    let (view, reports) = (
         joined.raft.state().borrow().clone(),
         joined.latest_reports(),
     );
-    let primary = seen.primary(&view).and_then(|name| seen.report(&name));
+    let primary = reports
+        .primary(&view)
+        .and_then(|name| reports.report(&name));
     let slots = primary.iter().flat_map(|report| report.logical.values());
     let plugins: Vec<_> = slots.map(|(_, plugin)| plugin.clone()).collect();
     let began = Instant::now();
     server.inventory = sql::inventory::inventory(session, &plugins, STATEMENT_TIMEOUT).await?;
-    *last = Some(Reading {
+    *last = Some(CatalogScan {
         at: began,
-        pause: (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX),
+        pause: (began.elapsed() * SCAN_INTERVAL_FACTOR).clamp(SCAN_INTERVAL_MIN, SCAN_INTERVAL_MAX),
         position,
     });
     Ok(())
 }
 
 /// This member's profile and unlogged tables. `read` reads the catalogs first.
-pub(crate) async fn answer(monitor: &HealthMonitor, read: bool) -> anyhow::Result<v1::SurveyReply> {
+pub(crate) async fn profile_reply(
+    monitor: &HealthMonitor,
+    read: bool,
+) -> anyhow::Result<v1::SurveyReply> {
     let (profile, unlogged) = match monitor.node.server.as_ref().filter(|_| read) {
         Some(local) => {
             let session = Session::connect(&local.session_options(), STATEMENT_TIMEOUT).await?;
-            let mut server = Server::default();
+            let mut server = ServerInfo::default();
             refresh(monitor, &session, &mut server, &mut None).await?;
             let unlogged = unlogged(&server.inventory);
             (profile::read(monitor, server).await?, unlogged)
@@ -136,6 +141,6 @@ pub(crate) async fn answer(monitor: &HealthMonitor, read: bool) -> anyhow::Resul
 
 fn unlogged(inventory: &Inventory) -> Option<String> {
     let names = inventory.unlogged.iter().map(|name| single_line(name));
-    let names = some_of(names, TABLES_SHOWN, ", ");
+    let names = join_truncated(names, TABLES_SHOWN, ", ");
     (!names.is_empty()).then(|| format!("a change of primary empties the unlogged tables {names}"))
 }

@@ -22,9 +22,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::HealthMonitor;
-use crate::checks::{note_event, some_of};
+use crate::checks::{join_truncated, record_event};
 
-pub(crate) use local::answer;
+pub(crate) use local::profile_reply;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
@@ -47,7 +47,7 @@ pub async fn profile_of(
     read: bool,
 ) -> anyhow::Result<Profile> {
     Ok(serde_json::from_str(
-        &ask(monitor, name, read).await?.profile,
+        &request_profile(monitor, name, read).await?.profile,
     )?)
 }
 
@@ -60,19 +60,19 @@ pub async fn unlogged_tables(
     let joined = monitor.node.joined().context("there is no cluster")?;
     let view = joined.raft.state().borrow().clone();
     match joined.latest_reports().primary(&view) {
-        Some(primary) => Ok(ask(monitor, &primary, read).await?.unlogged),
+        Some(primary) => Ok(request_profile(monitor, &primary, read).await?.unlogged),
         None => Ok(None),
     }
 }
 
-async fn ask(
+async fn request_profile(
     monitor: &HealthMonitor,
     name: &MemberName,
     read: bool,
 ) -> anyhow::Result<v1::SurveyReply> {
     let reply = async {
         if *name == monitor.node.config.name {
-            return answer(monitor, read).await;
+            return profile_reply(monitor, read).await;
         }
         let message = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
         let joined = monitor.node.joined().context("there is no cluster")?;
@@ -91,23 +91,23 @@ async fn ask(
 
 /// The last profile of each member, with its hash. A failed primary's profile is kept, because the
 /// election needs it most.
-type Known = BTreeMap<MemberName, (u64, Profile)>;
+type Profiles = BTreeMap<MemberName, (u64, Profile)>;
 
 async fn compare_continuously(monitor: Arc<HealthMonitor>) {
-    let (monitor, mut known) = (&*monitor, Known::new());
+    let (monitor, mut cached) = (&*monitor, Profiles::new());
     while let Some(joined) = monitor.node.joined() {
-        let (view, seen) = (
+        let (view, reports) = (
             joined.raft.state().borrow().clone(),
             joined.latest_reports(),
         );
-        known.retain(|name, _| view.state.members.contains_key(name));
+        cached.retain(|name, _| view.state.members.contains_key(name));
         let changed: Vec<_> = view
             .state
             .members
             .keys()
             .filter_map(|name| {
-                let hash = seen.report(name)?.profile?;
-                known
+                let hash = reports.report(name)?.profile?;
+                cached
                     .get(name)
                     .is_none_or(|it| it.0 != hash)
                     .then(|| (name.clone(), hash))
@@ -117,16 +117,16 @@ async fn compare_continuously(monitor: Arc<HealthMonitor>) {
             let profile = profile_of(monitor, &name, false).await.ok()?;
             Some((name, (hash, profile)))
         }));
-        known.extend(fetched.await.into_iter().flatten());
-        monitor
-            .node
-            .findings
-            .set(DIFFERS, problem(joined, &monitor.node.config.name, &known));
+        cached.extend(fetched.await.into_iter().flatten());
+        monitor.node.findings.set(
+            DIFFERS,
+            drift_finding(joined, &monitor.node.config.name, &cached),
+        );
         tick::next(POLL_INTERVAL).await;
     }
 }
 
-fn problem(joined: &Joined, me: &MemberName, known: &Known) -> Option<Finding> {
+fn drift_finding(joined: &Joined, me: &MemberName, cached: &Profiles) -> Option<Finding> {
     let view = joined.raft.state().borrow().clone();
     let primary = view.state.last_primary.as_ref().map(|last| &last.node);
     let compared =
@@ -134,10 +134,10 @@ fn problem(joined: &Joined, me: &MemberName, known: &Known) -> Option<Finding> {
             member.no_failover_reason().is_none() || Some(*name) == primary
         });
     let profiles =
-        compared.filter_map(|(name, _)| Some((name.clone(), known.get(name)?.1.clone())));
+        compared.filter_map(|(name, _)| Some((name.clone(), cached.get(name)?.1.clone())));
     let found = differences(me, &profiles.collect(), primary);
     (!found.is_empty()).then(|| Finding {
-        text: format!("{me} {}", some_of(found.into_iter(), DIFFERENCES_SHOWN, "; ")),
+        text: format!("{me} {}", join_truncated(found.into_iter(), DIFFERENCES_SHOWN, "; ")),
         hint: format!(
             "give all members the same settings, files and packages, and restart what was changed; until then {me} is the last choice as primary"
         ),
@@ -164,7 +164,7 @@ async fn log_handovers(monitor: Arc<HealthMonitor>) {
         if let Some(text) = unlogged
             && logged.replace(handover.index) != Some(handover.index)
         {
-            note_event(&monitor, "unlogged", &text).await;
+            record_event(&monitor, "unlogged", &text).await;
         }
     }
 }

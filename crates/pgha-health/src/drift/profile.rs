@@ -29,13 +29,13 @@ const CONTENT_BYTES_MAX: u64 = 256 << 10;
 
 /// The information queried from the running PostgreSQL.
 #[derive(Clone, Default)]
-pub(super) struct Server {
+pub(super) struct ServerInfo {
     pub(super) version: Option<Version>,
     pub(super) parameters: BTreeMap<String, String>,
     pub(super) inventory: Inventory,
 }
 
-pub(super) async fn read(monitor: &HealthMonitor, server: Server) -> anyhow::Result<Profile> {
+pub(super) async fn read(monitor: &HealthMonitor, server: ServerInfo) -> anyhow::Result<Profile> {
     let mut profile = Profile {
         pgha: env!("CARGO_PKG_VERSION").to_owned(),
         postgres: server.version.map(|it| (it.major, it.minor)),

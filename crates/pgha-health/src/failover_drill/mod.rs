@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{HealthMonitor, drift, probe};
 
-pub use schedule::rehearse_when_due;
+pub use schedule::start_drill_scheduler;
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -62,8 +62,9 @@ impl Readiness for ReadinessService {
         let monitor = Arc::clone(&self.0);
         tokio::spawn(async move {
             // A caller that does not read must not block the drill.
-            let say = |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
-            let last = runner::run(&monitor, &request.by, &say).await;
+            let on_progress =
+                |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
+            let last = runner::run(&monitor, &request.by, &on_progress).await;
             let _gone = sender.send(last.map(|report| reply(Some(&report)))).await;
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -91,14 +92,14 @@ impl Readiness for ReadinessService {
         request: Request<v1::NoteRehearsalRequest>,
     ) -> RpcResult<v1::RehearseReply> {
         let (_, request) = self.0.node.accept(request)?;
-        let noted = serde_json::from_str(&request.report);
-        let noted = noted.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        report::commit(self.0.node.require_joined()?, &request.by, noted).await
+        let drill = serde_json::from_str(&request.report);
+        let drill = drill.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        report::commit(self.0.node.require_joined()?, &request.by, drill).await
     }
 
     async fn survey(&self, request: Request<v1::SurveyRequest>) -> RpcResult<v1::SurveyReply> {
         let (_, request) = self.0.node.accept(request)?;
-        let reply = probe::answer(&self.0, &request).await;
+        let reply = probe::probe_local(&self.0, &request).await;
         let reply = reply.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(reply))
     }

@@ -28,24 +28,24 @@ pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
 /// The other members that are eligible to take over. Fails while the cluster is busy with something
 /// else.
 pub(super) fn candidates(joined: &Joined) -> Result<Vec<MemberName>, Refused> {
-    let (primary, seen) = (primary(joined)?, joined.latest_reports());
+    let (primary, latest) = (primary(joined)?, joined.latest_reports());
     let state = &joined.raft.state().borrow().state.clone();
     let reports: Vec<_> = state
         .members
         .keys()
-        .filter_map(|name| seen.report(name))
+        .filter_map(|name| latest.report(name))
         .collect();
     let runs = joined.last_drill().filter(|last| last.runs_in.is_some());
-    let rehearses = runs.map(|it| it.primary).filter(|name| *name != primary);
-    check_idle(state, &reports, rehearses).map_err(|busy| busy.to_string())?;
-    meant(&Targets {
+    let drill_primary = runs.map(|it| it.primary).filter(|name| *name != primary);
+    check_idle(state, &reports, drill_primary).map_err(|busy| busy.to_string())?;
+    eligible_members(&Targets {
         state,
-        reports: &seen,
+        reports: &latest,
         primary: Some(&primary),
     })
 }
 
-fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
+fn eligible_members(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
     let mut names = Vec::new();
     for (name, member) in targets.state.data_members() {
         if Some(name) == targets.primary || member.no_failover_reason().is_some() {
@@ -70,11 +70,11 @@ fn meant(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
 
 /// Why this member could not take over now.
 pub(super) fn of_member(joined: &Joined, name: &MemberName) -> Option<String> {
-    let (primary, seen) = (primary(joined).ok(), joined.latest_reports());
+    let (primary, latest) = (primary(joined).ok(), joined.latest_reports());
     let state = &joined.raft.state().borrow().state.clone();
     let targets = Targets {
         state,
-        reports: &seen,
+        reports: &latest,
         primary: primary.as_ref(),
     };
     // The hint to name another member does not apply to a drill.

@@ -80,7 +80,7 @@ mod tests {
     use pgha_core::report::BackupReport;
 
     use super::*;
-    use crate::begun;
+    use crate::initial_report;
 
     #[test]
     fn a_drill_is_due_one_interval_after_the_last() {
@@ -99,7 +99,11 @@ mod tests {
 
     #[test]
     fn a_drill_waits_for_other_operations() {
-        let (mut state, n1, mut n2) = (ClusterState::default(), begun("n1"), begun("n2"));
+        let (mut state, n1, mut n2) = (
+            ClusterState::default(),
+            initial_report("n1"),
+            initial_report("n2"),
+        );
         assert_eq!(check_idle(&state, &[&n1, &n2], None), Ok(()));
         assert_eq!(
             check_idle(&state, &[], Some("n2".into())),

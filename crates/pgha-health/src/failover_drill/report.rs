@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 use crate::HealthMonitor;
 
 /// Commits the report through the Raft leader.
-pub(super) async fn note(
+pub(super) async fn record(
     monitor: &HealthMonitor,
     by: &str,
     report: &DrillReport,

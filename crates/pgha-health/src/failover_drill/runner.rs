@@ -25,16 +25,16 @@ use super::{obstacle, report};
 use crate::doctor::examine;
 use crate::{HealthMonitor, drift, probe};
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for the former primary to stream again.
-const RETURN_MAX: Duration = Duration::from_secs(120);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Long because a member visits each of its databases.
-const SURVEY_MAX: Duration = Duration::from_secs(120);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Limits the report, which is part of every Raft snapshot.
 const MISSING_MAX: usize = 20;
 const REASON_CHARS_MAX: usize = 500;
 
-static RUNS: Mutex<()> = Mutex::const_new(());
+static DRILL_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// Seconds since 1970.
 pub(super) fn now() -> u64 {
@@ -45,16 +45,16 @@ pub(super) fn now() -> u64 {
 pub(super) async fn run(
     monitor: &HealthMonitor,
     by: &str,
-    say: &ProgressFn<'_>,
+    on_progress: &ProgressFn<'_>,
 ) -> Result<DrillReport, Status> {
-    let runs = RUNS.try_lock();
-    let _runs = runs.map_err(|_| Refused::from("a rehearsal runs already: wait for its end"))?;
+    let lock = DRILL_LOCK.try_lock();
+    let _lock = lock.map_err(|_| Refused::from("a rehearsal runs already: wait for its end"))?;
     let joined = monitor.node.require_joined()?;
     let candidates = obstacle::candidates(joined)?;
-    let mut run = Run {
+    let mut run = DrillRun {
         monitor,
         joined,
-        say,
+        on_progress,
         epoch: joined.raft.state().borrow().state.epoch.0,
         report: DrillReport {
             at: now(),
@@ -64,15 +64,15 @@ pub(super) async fn run(
         },
     };
     // Record the start first, so that a drill that crashes a sidecar does not start again at once.
-    report::note(monitor, by, &run.report).await?;
-    let stopped = run.visit(candidates).await.err();
+    report::record(monitor, by, &run.report).await?;
+    let stopped = run.test_candidates(candidates).await.err();
     let report = DrillReport {
         runs_in: None,
-        stopped: stopped.map(|error| short(&format!("{error:#}"))),
+        stopped: stopped.map(|error| truncate(&format!("{error:#}"))),
         ..run.report
     };
     tracing::info!("{}", report.summary());
-    if let Err(status) = report::note(monitor, by, &report).await {
+    if let Err(status) = report::record(monitor, by, &report).await {
         tracing::warn!(
             why = status.message(),
             "the report of the rehearsal is not kept"
@@ -81,25 +81,25 @@ pub(super) async fn run(
     Ok(report)
 }
 
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     let text = single_line(text);
     text.chars().take(REASON_CHARS_MAX).collect()
 }
 
-struct Run<'a> {
+struct DrillRun<'a> {
     monitor: &'a HealthMonitor,
     joined: &'a Joined,
-    say: &'a ProgressFn<'a>,
+    on_progress: &'a ProgressFn<'a>,
     /// The expected epoch. After a change of primary that it did not request, the drill requests no
     /// more.
     epoch: u64,
     report: DrillReport,
 }
 
-impl Run<'_> {
-    async fn visit(&mut self, candidates: Vec<MemberName>) -> anyhow::Result<()> {
-        self.report.unfit = self.unfit(&candidates).await;
-        let home = self.report.primary.clone();
+impl DrillRun<'_> {
+    async fn test_candidates(&mut self, candidates: Vec<MemberName>) -> anyhow::Result<()> {
+        self.report.unfit = self.find_unfit(&candidates).await;
+        let original = self.report.primary.clone();
         for name in candidates {
             if self.report.unfit.contains_key(&name) {
                 continue;
@@ -110,26 +110,30 @@ impl Run<'_> {
             );
             obstacle::candidates(self.joined)
                 .map_err(|why| anyhow!("it stopped before {name}: {}", why.text))?;
-            let mut programs = self.programs(&home, true).await?;
-            let there = self.switch(&home, &name, &mut programs).await;
+            let mut applications = self.applications(&original, true).await?;
+            let outbound = self
+                .switch_and_check(&original, &name, &mut applications)
+                .await;
             // Switch back to the original primary even if the check of the clients has failed.
             if obstacle::primary(self.joined).is_ok_and(|primary| primary == name) {
-                let back = self.switch(&name, &home, &mut programs).await;
+                let back = self
+                    .switch_and_check(&name, &original, &mut applications)
+                    .await;
                 back.with_context(|| format!("the way back from {name} has failed"))?;
             }
-            there.with_context(|| format!("the switchover to {name} has failed"))?;
+            outbound.with_context(|| format!("the switchover to {name} has failed"))?;
         }
         Ok(())
     }
 
     /// The members that are known in advance to be unable to serve like the primary, with the
     /// reason.
-    async fn unfit(&self, candidates: &[MemberName]) -> BTreeMap<MemberName, String> {
-        (self.say)(
+    async fn find_unfit(&self, candidates: &[MemberName]) -> BTreeMap<MemberName, String> {
+        (self.on_progress)(
             "each member tries a start of PostgreSQL, is compared with the primary, and loads the libraries of its extensions"
                 .to_owned(),
         );
-        let obstacles = examine::obstacles(examine::all(self.monitor, None).await);
+        let obstacles = examine::obstacles(examine::all_members(self.monitor, None).await);
         let mut unfit = BTreeMap::new();
         for name in candidates {
             let of_start = obstacles
@@ -143,7 +147,7 @@ impl Run<'_> {
                     .await
                     .unwrap_or_else(|error| Some(format!("{error:#}"))),
             };
-            unfit.extend(why.map(|why| (name.clone(), short(&why))));
+            unfit.extend(why.map(|why| (name.clone(), truncate(&why))));
         }
         unfit
     }
@@ -167,10 +171,10 @@ impl Run<'_> {
             libraries: true,
             ..Default::default()
         };
-        let mut broken = self.survey(name, request()).await?.broken_libraries;
+        let mut broken = self.probe(name, request()).await?.broken_libraries;
         if !broken.is_empty() {
             let here = self
-                .survey(&self.report.primary, request())
+                .probe(&self.report.primary, request())
                 .await?
                 .broken_libraries;
             broken.retain(|library, _| !here.contains_key(library));
@@ -179,31 +183,31 @@ impl Run<'_> {
     }
 
     /// Runs one switchover, and removes the applications that did not reconnect from the list.
-    async fn switch(
+    async fn switch_and_check(
         &mut self,
         from: &MemberName,
         to: &MemberName,
-        programs: &mut Vec<Application>,
+        applications: &mut Vec<Application>,
     ) -> anyhow::Result<()> {
         let mut logs = Vec::new();
         for name in [from, to] {
             logs.push((
                 name,
-                self.survey(name, v1::SurveyRequest::default())
+                self.probe(name, v1::SurveyRequest::default())
                     .await?
                     .log_end,
             ));
         }
-        (self.say)(format!("{from} hands over to {to}"));
+        (self.on_progress)(format!("{from} hands over to {to}"));
         let mut switchover = Switchover {
             to: to.clone(),
             gap_ms: self.hand_over(to).await?,
             ..Switchover::default()
         };
-        let looked = async {
-            self.streams(from).await?;
-            let missing = self.missing(to, programs.clone()).await?;
-            programs.retain(|program| !missing.contains(program));
+        let checked = async {
+            self.wait_until_streaming(from).await?;
+            let missing = self.wait_for_applications(to, applications.clone()).await?;
+            applications.retain(|application| !missing.contains(application));
             switchover.missing = missing.into_iter().take(MISSING_MAX).collect();
             let mut failed = Vec::new();
             for (name, end) in logs {
@@ -211,19 +215,19 @@ impl Run<'_> {
                     log_from: Some(end),
                     ..Default::default()
                 };
-                failed.push(self.survey(name, request).await?.failed_statements);
+                failed.push(self.probe(name, request).await?.failed_statements);
             }
             switchover.failed_statements = failed.into_iter().sum();
             Ok(())
         };
-        let looked = looked.await;
+        let checked = checked.await;
         self.report.switchovers.push(switchover);
-        looked
+        checked
     }
 
     /// Requests the switchover. Returns for how many milliseconds no member accepted writes.
     async fn hand_over(&mut self, to: &MemberName) -> anyhow::Result<u64> {
-        let said = |status: Status| anyhow!("{}", status.message());
+        let to_error = |status: Status| anyhow!("{}", status.message());
         let request = v1::SwitchoverRequest {
             to: Some(to.to_string()),
             seen_epoch: Some(self.epoch),
@@ -233,10 +237,10 @@ impl Run<'_> {
         let mut progress = PrimaryChange::Switchover(request)
             .request(&self.monitor.node)
             .await
-            .map_err(said)?
+            .map_err(to_error)?
             .into_inner();
         while let Some(message) = progress.next().await {
-            let Some(outcome) = message.map_err(said)?.outcome else {
+            let Some(outcome) = message.map_err(to_error)?.outcome else {
                 continue;
             };
             ensure!(outcome.kind() == Kind::Done, "{}", outcome.text);
@@ -252,18 +256,18 @@ impl Run<'_> {
         bail!("the Raft leader has ended without an outcome")
     }
 
-    async fn streams(&self, former: &MemberName) -> anyhow::Result<()> {
-        let until = Instant::now() + RETURN_MAX;
+    async fn wait_until_streaming(&self, former: &MemberName) -> anyhow::Result<()> {
+        let until = Instant::now() + REJOIN_TIMEOUT;
         while let Some(why) = obstacle::of_member(self.joined, former) {
             ensure!(Instant::now() < until, "{why}");
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Waits for the busy applications to reconnect. Returns all that have not, the busy ones
     /// first.
-    async fn missing(
+    async fn wait_for_applications(
         &self,
         primary: &MemberName,
         mut before: Vec<Application>,
@@ -280,47 +284,51 @@ impl Run<'_> {
         if wait.is_zero() {
             return Ok(Vec::new());
         }
-        before.sort_by_key(|program| program.was_idle);
-        let (until, mut told, mut came) = (Instant::now() + wait, None, BTreeMap::new());
+        before.sort_by_key(|application| application.was_idle);
+        let (until, mut reported, mut reconnected) = (Instant::now() + wait, None, BTreeMap::new());
         loop {
-            for it in self.programs(primary, false).await? {
-                came.insert([&it.name, &it.user, &it.host].map(String::clone), it);
+            for it in self.applications(primary, false).await? {
+                reconnected.insert([&it.name, &it.user, &it.host].map(String::clone), it);
             }
             let missing =
-                Application::missing(&before, &came.values().cloned().collect::<Vec<_>>());
+                Application::missing(&before, &reconnected.values().cloned().collect::<Vec<_>>());
             let Some(busy) = missing
                 .first()
                 .filter(|it| !it.was_idle && Instant::now() < until)
             else {
                 return Ok(missing);
             };
-            if told.replace(busy.clone()).as_ref() != Some(busy) {
-                (self.say)(format!("waiting up to {wait:?} for {busy}"));
+            if reported.replace(busy.clone()).as_ref() != Some(busy) {
+                (self.on_progress)(format!("waiting up to {wait:?} for {busy}"));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn programs(
+    async fn applications(
         &self,
         primary: &MemberName,
-        lasting: bool,
+        long_lived: bool,
     ) -> anyhow::Result<Vec<Application>> {
         let request = v1::SurveyRequest {
-            lasting,
+            lasting: long_lived,
             ..Default::default()
         };
         Ok(serde_json::from_str(
-            &self.survey(primary, request).await?.programs,
+            &self.probe(primary, request).await?.programs,
         )?)
     }
 
-    async fn survey(
+    async fn probe(
         &self,
         name: &MemberName,
         request: v1::SurveyRequest,
     ) -> anyhow::Result<v1::SurveyReply> {
-        let asked = timeout(SURVEY_MAX, probe::ask(self.monitor, name, request)).await;
-        asked.with_context(|| format!("{name} does not answer"))?
+        let reply = timeout(
+            PROBE_TIMEOUT,
+            probe::probe_member(self.monitor, name, request),
+        )
+        .await;
+        reply.with_context(|| format!("{name} does not answer"))?
     }
 }

@@ -16,11 +16,11 @@ use crate::{HealthMonitor, drift, sql};
 const NAME: &str = "rehearsal";
 
 /// Starts the drill scheduler, which runs until the process exits.
-pub fn rehearse_when_due(monitor: &Arc<HealthMonitor>) {
-    tokio::spawn(keep(Arc::clone(monitor)));
+pub fn start_drill_scheduler(monitor: &Arc<HealthMonitor>) {
+    tokio::spawn(run_scheduler(Arc::clone(monitor)));
 }
 
-async fn keep(monitor: Arc<HealthMonitor>) {
+async fn run_scheduler(monitor: Arc<HealthMonitor>) {
     let Some(joined) = monitor.node.joined() else {
         return;
     };
@@ -44,10 +44,9 @@ async fn keep(monitor: Arc<HealthMonitor>) {
             continue;
         }
         let since = *waits_since.get_or_insert_with(Instant::now);
-        if let Err(error) =
-            rehearse_if_quiet(&monitor, view.state.settings.rehearse_max_writes).await
+        if let Err(error) = drill_if_quiet(&monitor, view.state.settings.rehearse_max_writes).await
         {
-            let trouble = Finding {
+            let finding = Finding {
                 text: format!(
                     "the rehearsal of the failover has been due for over a day: {error:#}"
                 ),
@@ -59,12 +58,12 @@ async fn keep(monitor: Arc<HealthMonitor>) {
             monitor
                 .node
                 .findings
-                .warn(NAME, (since.elapsed() > OVERDUE_AFTER).then_some(trouble));
+                .warn(NAME, (since.elapsed() > OVERDUE_AFTER).then_some(finding));
         }
     }
 }
 
-async fn rehearse_if_quiet(monitor: &HealthMonitor, writes_max: u64) -> anyhow::Result<()> {
+async fn drill_if_quiet(monitor: &HealthMonitor, writes_max: u64) -> anyhow::Result<()> {
     let epoch = monitor.gate.open_epoch();
     let before = transactions(monitor).await;
     sleep(QUIET_PERIOD).await;
@@ -88,5 +87,5 @@ async fn transactions(monitor: &HealthMonitor) -> anyhow::Result<u64> {
         .as_ref()
         .context("a witness has no data")?;
     let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
-    Ok(sql::drill::transactions(&session, STATEMENT_TIMEOUT).await?)
+    Ok(sql::drill::transaction_counter(&session, STATEMENT_TIMEOUT).await?)
 }

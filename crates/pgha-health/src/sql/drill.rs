@@ -9,13 +9,13 @@ use pgha_core::text::single_line;
 use pgha_data::config::quote_literal;
 use pgha_postgres::session::{Session, SessionError};
 
-const PROGRAMS_MAX: usize = 10_000;
+const APPLICATIONS_MAX: usize = 10_000;
 
 /// Lists the applications with proxied sessions on this primary. The pooler is excluded, as it
 /// connects on demand. Optionally skips sessions younger than one second.
-pub async fn programs(
+pub async fn applications(
     session: &Session,
-    lasting: bool,
+    skip_recent: bool,
     limit: Duration,
 ) -> Result<Vec<Application>, SessionError> {
     session.ensure_clients_function(limit).await?;
@@ -24,11 +24,11 @@ pub async fn programs(
          bool_and(state = 'idle' AND state_change < now() - interval '1 min') AS was_idle \
          FROM pg_stat_activity a JOIN pgha.clients() c USING (pid) \
          WHERE (a.client_addr, a.client_port) <> (c.client_addr, c.client_port) AND c.client_addr <> '{POOLED}' \
-         AND usename IS NOT NULL AND NOT ({lasting} AND backend_start > now() - interval '1 s') \
-         GROUP BY 1, 2, 3 ORDER BY 1, 2, 3 LIMIT {PROGRAMS_MAX}"
+         AND usename IS NOT NULL AND NOT ({skip_recent} AND backend_start > now() - interval '1 s') \
+         GROUP BY 1, 2, 3 ORDER BY 1, 2, 3 LIMIT {APPLICATIONS_MAX}"
     );
     let rows = session.rows(&sql, limit).await?;
-    let programs = rows.iter().map(|row| {
+    let applications = rows.iter().map(|row| {
         Ok(Application {
             name: row.required("name")?,
             user: single_line(&row.required::<String>("usename")?),
@@ -37,11 +37,11 @@ pub async fn programs(
             was_idle: row.flag("was_idle"),
         })
     });
-    programs.collect()
+    applications.collect()
 }
 
 /// A counter that grows by one with each write transaction.
-pub async fn transactions(session: &Session, limit: Duration) -> Result<u64, SessionError> {
+pub async fn transaction_counter(session: &Session, limit: Duration) -> Result<u64, SessionError> {
     let sql = "SELECT pg_snapshot_xmax(pg_current_snapshot()) AS next";
     session.rows(sql, limit).await?.one()?.required("next")
 }

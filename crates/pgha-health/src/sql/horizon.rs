@@ -32,7 +32,7 @@ fn holders_sql() -> String {
 
 /// Something that holds vacuum back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct HorizonHolder {
     /// Session, prepared transaction or slot.
     pub kind: HolderKind,
     /// The pid of a session; otherwise the name.
@@ -42,7 +42,7 @@ pub struct Holder {
     /// When its transaction began. `None` for a slot.
     pub since: Option<String>,
     /// How long its transaction has been open.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// The role of a transaction.
     pub role: Option<String>,
     /// Its database.
@@ -51,7 +51,7 @@ pub struct Holder {
     pub state: Option<String>,
 }
 
-impl Holder {
+impl HorizonHolder {
     /// The statement that removes this holder, to be run in its database.
     pub fn statement(&self) -> Result<String, SessionError> {
         let id = quote_literal(&self.id)?;
@@ -65,7 +65,7 @@ impl Holder {
 
 /// The database with the oldest rows that are not frozen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unfrozen {
+pub struct OldestUnfrozen {
     /// Its name.
     pub database: String,
     /// The age of those rows, in transactions or multixacts.
@@ -76,11 +76,11 @@ pub struct Unfrozen {
 pub async fn vacuum_holders(
     session: &Session,
     limit: Duration,
-) -> Result<Vec<Holder>, SessionError> {
+) -> Result<Vec<HorizonHolder>, SessionError> {
     let rows = session.rows(&holders_sql(), limit).await?;
     let holders = rows.iter().map(|row| {
         let seconds: Option<i64> = row.optional("seconds")?;
-        Ok(Holder {
+        Ok(HorizonHolder {
             kind: match row.text("kind") {
                 Some("session") => HolderKind::Session,
                 Some("prepared") => HolderKind::Prepared,
@@ -89,7 +89,7 @@ pub async fn vacuum_holders(
             id: row.required("id")?,
             age: row.required("age")?,
             since: row.optional("since")?,
-            lasts: Duration::from_secs(seconds.unwrap_or_default().max(0).unsigned_abs()),
+            duration: Duration::from_secs(seconds.unwrap_or_default().max(0).unsigned_abs()),
             role: row.optional("role")?,
             database: row.optional("database")?,
             state: row.optional("state")?,
@@ -98,10 +98,10 @@ pub async fn vacuum_holders(
     holders.collect()
 }
 
-/// Runs [`Holder::statement`].
-pub async fn end_holder(
+/// Runs [`HorizonHolder::statement`].
+pub async fn terminate_holder(
     session: &Session,
-    holder: &Holder,
+    holder: &HorizonHolder,
     limit: Duration,
 ) -> Result<(), SessionError> {
     let statement = holder.statement()?;
@@ -118,12 +118,15 @@ pub async fn end_holder(
     ended.map(drop)
 }
 
-/// See [`Unfrozen`].
-pub async fn unfrozen(session: &Session, limit: Duration) -> Result<Unfrozen, SessionError> {
+/// See [`OldestUnfrozen`].
+pub async fn oldest_unfrozen(
+    session: &Session,
+    limit: Duration,
+) -> Result<OldestUnfrozen, SessionError> {
     let sql = "SELECT datname, greatest(age(datfrozenxid), mxid_age(datminmxid)) AS age FROM pg_database ORDER BY 2 DESC, oid DESC LIMIT 1";
     let rows = session.rows(sql, limit).await?;
     let row = rows.one()?;
-    Ok(Unfrozen {
+    Ok(OldestUnfrozen {
         database: row.required("datname")?,
         age: row.required("age")?,
     })

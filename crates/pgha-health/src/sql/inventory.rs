@@ -9,7 +9,7 @@ use pgha_postgres::session::{Session, SessionError};
 
 /// pgha's sessions override the preload parameters, so the clients' values are read from the
 /// configuration files.
-const OF_SERVER: &str = "RESET dynamic_library_path;
+const SERVER_PATHS_SQL: &str = "RESET dynamic_library_path;
     SELECT current_setting('dynamic_library_path') AS search,
     (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR') AS libdir,
     (SELECT setting FROM pg_config WHERE name = 'SHAREDIR') AS sharedir,
@@ -36,7 +36,7 @@ pub async fn inventory(
     plugins: &[String],
     limit: Duration,
 ) -> Result<Inventory, SessionError> {
-    let server = session.rows(OF_SERVER, limit).await?;
+    let server = session.rows(SERVER_PATHS_SQL, limit).await?;
     let server = server.one()?;
     let share: PathBuf = server.required("sharedir")?;
     let preload = server.text("preload").unwrap_or_default().split(',');

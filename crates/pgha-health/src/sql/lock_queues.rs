@@ -8,7 +8,7 @@ use pgha_postgres::session::{Session, SessionError};
 use super::relations;
 
 /// Reading `pg_locks` briefly blocks all locking, so it is read only if at least two sessions wait.
-const ANY: &str =
+const HAS_WAITERS_SQL: &str =
     "SELECT count(*) > 1 FROM pg_stat_get_activity(NULL) WHERE wait_event = 'relation'";
 
 /// A session queues behind a head if their lock modes conflict. It does not count if a holder also
@@ -52,7 +52,7 @@ pub struct LockQueue {
     pub holders: String,
     /// How many sessions wait only because of it.
     pub behind: u64,
-    began: String,
+    query_start: String,
     database: u32,
     relation: u32,
 }
@@ -60,7 +60,8 @@ pub struct LockQueue {
 impl LockQueue {
     /// Whether both are the same wait of the same statement.
     pub fn is_same(&self, other: &Self) -> bool {
-        (self.pid, &self.began, self.relation) == (other.pid, &other.began, other.relation)
+        (self.pid, &self.query_start, self.relation)
+            == (other.pid, &other.query_start, other.relation)
     }
 }
 
@@ -69,7 +70,7 @@ pub async fn lock_queues(
     session: &Session,
     limit: Duration,
 ) -> Result<Vec<LockQueue>, SessionError> {
-    if session.value(ANY, limit).await?.as_deref() != Some("t") {
+    if session.value(HAS_WAITERS_SQL, limit).await?.as_deref() != Some("t") {
         return Ok(Vec::new());
     }
     let rows = session.rows(QUEUES, limit).await?;
@@ -80,7 +81,7 @@ pub async fn lock_queues(
             mode: row.required("mode")?,
             holders: row.optional("holders")?.unwrap_or_default(),
             behind: row.required("behind")?,
-            began: row.optional("query_start")?.unwrap_or_default(),
+            query_start: row.optional("query_start")?.unwrap_or_default(),
             database: row.required("database")?,
             relation: row.required("relation")?,
         })
@@ -90,7 +91,7 @@ pub async fn lock_queues(
 
 /// Returns the name of the table that the head waits for. Falls back to the OID, as the queue may
 /// have used up all connections.
-pub async fn awaited(session: &Session, queue: &LockQueue, limit: Duration) -> String {
+pub async fn awaited_relation(session: &Session, queue: &LockQueue, limit: Duration) -> String {
     let number = queue.relation.to_string();
     let named = relations::relation(session, queue.database, &number, limit).await;
     named

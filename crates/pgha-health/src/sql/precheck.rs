@@ -7,12 +7,12 @@ use pgha_postgres::session::{Session, SessionError};
 
 /// What [`Session::glance`] returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Glance {
+pub struct Precheck {
     /// The server is a standby.
     pub in_recovery: bool,
     /// Whether its sessions can hold back vacuum: it is the primary, or has `hot_standby_feedback`
     /// on.
-    pub holds_vacuum: bool,
+    pub can_block_vacuum: bool,
     /// How many pages PostgreSQL itself has read with a wrong checksum.
     pub checksum_failures: u64,
     /// A value that changes whenever the stored collation record or a database's default collation
@@ -20,8 +20,8 @@ pub struct Glance {
     pub collations: String,
 }
 
-/// See [`Glance`].
-pub async fn glance(session: &Session, limit: Duration) -> Result<Glance, SessionError> {
+/// See [`Precheck`].
+pub async fn precheck(session: &Session, limit: Duration) -> Result<Precheck, SessionError> {
     let sql = format!(
             "SELECT pg_is_in_recovery() AS in_recovery, current_setting('hot_standby_feedback')::bool AS feedback,
             (SELECT sum(pg_stat_get_db_checksum_failures(oid)) FROM (SELECT oid FROM pg_database UNION ALL SELECT 0) AS d) AS failures,
@@ -29,9 +29,9 @@ pub async fn glance(session: &Session, limit: Duration) -> Result<Glance, Sessio
         );
     let rows = session.repeated_rows(("pgha_glance", &sql), limit).await?;
     let row = rows.one()?;
-    Ok(Glance {
+    Ok(Precheck {
         in_recovery: row.flag("in_recovery"),
-        holds_vacuum: !row.flag("in_recovery") || row.flag("feedback"),
+        can_block_vacuum: !row.flag("in_recovery") || row.flag("feedback"),
         checksum_failures: row.optional("failures")?.unwrap_or_default(),
         collations: row.required("collations")?,
     })

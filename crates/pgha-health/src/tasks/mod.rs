@@ -31,12 +31,12 @@ pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<Visits>>) {
 }
 
 /// How soon a change of `log_connections`, or of pgha's own role, is noticed.
-const LOOK: Duration = Duration::from_secs(5);
-const RECONNECT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Connections that may wait to be logged. Any beyond this are not logged.
-const WAITING_MAX: usize = 10_000;
+const QUEUE_MAX: usize = 10_000;
 /// Connections logged by one statement.
-const TOGETHER_MAX: usize = 500;
+const BATCH_MAX: usize = 500;
 
 /// Maintains the session shared by all long-running checks. There is only one, because users count
 /// their connections and a failover waits for every process of the old primary to exit. `latest`
@@ -55,13 +55,13 @@ async fn keep_session(
             latest.send_replace(Some(Arc::clone(&session)));
             let rights = async {
                 while !session.has_lost_rights(STATEMENT_TIMEOUT).await {
-                    tick::next(LOOK).await;
+                    tick::next(POLL_INTERVAL).await;
                 }
             };
             let log = async {
-                while let Err(error) = tell_log(&session, visits).await {
+                while let Err(error) = log_client_connections(&session, visits).await {
                     tracing::debug!(%error, "PostgreSQL's log does not get the clients");
-                    tick::next(LOOK).await;
+                    tick::next(POLL_INTERVAL).await;
                 }
             };
             tokio::select! {
@@ -71,30 +71,30 @@ async fn keep_session(
             }
         }
         visits.tell(None);
-        sleep(RECONNECT).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
 /// Writes the clients' real addresses to PostgreSQL's log while `log_connections` is on. Returns
 /// only when a statement fails.
-async fn tell_log(session: &Session, visits: &Visits) -> anyhow::Result<()> {
+async fn log_client_connections(session: &Session, visits: &Visits) -> anyhow::Result<()> {
     visits.tell(None);
     let mut clients: Option<mpsc::Receiver<(SocketAddr, SocketAddr)>> = None;
     loop {
         let is_wanted = session.logs_connections(STATEMENT_TIMEOUT).await?;
         if is_wanted != clients.is_some() {
-            let (sender, receiver) = mpsc::channel(WAITING_MAX);
+            let (sender, receiver) = mpsc::channel(QUEUE_MAX);
             visits.tell(is_wanted.then_some(sender));
             clients = is_wanted.then_some(receiver);
         }
         let Some(clients) = &mut clients else {
-            tick::next(LOOK).await;
+            tick::next(POLL_INTERVAL).await;
             continue;
         };
-        let mut together = Vec::new();
-        let heard = timeout(LOOK, clients.recv_many(&mut together, TOGETHER_MAX)).await;
-        if heard.is_ok() {
-            session.log_clients(&together, STATEMENT_TIMEOUT).await?;
+        let mut batch = Vec::new();
+        let received = timeout(POLL_INTERVAL, clients.recv_many(&mut batch, BATCH_MAX)).await;
+        if received.is_ok() {
+            session.log_clients(&batch, STATEMENT_TIMEOUT).await?;
         }
     }
 }

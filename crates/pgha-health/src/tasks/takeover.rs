@@ -22,28 +22,28 @@ use tokio::time::Instant;
 
 use crate::HealthMonitor;
 
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The trial start is repeated after this time even if no file has changed, because a port, memory
 /// or a disk can also make it fail.
-const TRIED_FOR: Duration = Duration::from_secs(600);
+const TRIAL_INTERVAL: Duration = Duration::from_secs(600);
 /// The interval between trial starts while there is an obstacle.
-const REFUSED_FOR: Duration = Duration::from_secs(20);
+const FAILED_TRIAL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The result of the last trial start.
-struct Tried {
+struct TrialStart {
     at: Instant,
     /// A hash of everything that the start depends on.
     fingerprint: u64,
     has_passed: bool,
 }
 
-struct Watch {
+struct TakeoverMonitor {
     monitor: Arc<HealthMonitor>,
     server: Arc<LocalPostgres>,
     /// The shared session, used to check who may log in where without a new login.
     session: watch::Receiver<Option<Arc<Session>>>,
     database: Option<String>,
-    tried: Option<Tried>,
+    last_trial: Option<TrialStart>,
     /// The `ALTER SYSTEM` settings as last reported.
     altered: BTreeMap<String, u64>,
     /// The automatically sized parameters at the last poll.
@@ -58,30 +58,30 @@ pub(super) async fn watch(
     let Some(server) = monitor.node.server.clone() else {
         return;
     };
-    let mut watch = Watch {
+    let mut watch = TakeoverMonitor {
         monitor,
         server,
         session,
         database: None,
-        tried: None,
+        last_trial: None,
         altered: BTreeMap::new(),
         fitted: BTreeMap::new(),
     };
     loop {
-        tick::next(LOOK).await;
-        watch.look().await;
+        tick::next(POLL_INTERVAL).await;
+        watch.poll().await;
     }
 }
 
 /// What one poll reads from files. A hung disk blocks only the thread that reads them.
-struct Found {
-    has_moved: bool,
-    is_written_over: bool,
+struct FileState {
+    has_new_addresses: bool,
+    is_overwritten: bool,
     /// None while a job may replace the data.
-    data: Option<InData>,
+    data: Option<DataDirState>,
 }
 
-struct InData {
+struct DataDirState {
     /// Whether `postgresql.conf` had lost the line by which PostgreSQL reads pgha's settings.
     lost_include: Result<bool, FileError>,
     has_unread_rules: bool,
@@ -92,18 +92,18 @@ struct InData {
     fingerprint: u64,
 }
 
-impl Found {
+impl FileState {
     fn read(server: &LocalPostgres, state: &ClusterState, serves: bool) -> Self {
         let written = server.hash_generated_files();
         Self {
-            is_written_over: server.differs_from_generated(written),
-            has_moved: server.has_new_addresses(),
-            data: serves.then(|| InData::read(server, state, written)),
+            is_overwritten: server.differs_from_generated(written),
+            has_new_addresses: server.has_new_addresses(),
+            data: serves.then(|| DataDirState::read(server, state, written)),
         }
     }
 }
 
-impl InData {
+impl DataDirState {
     fn read(server: &LocalPostgres, state: &ClusterState, written: u64) -> Self {
         let data_dir = &server.layout.data_dir;
         let lost_include = restore_include(data_dir);
@@ -123,49 +123,49 @@ impl InData {
     }
 }
 
-impl Watch {
-    async fn look(&mut self) {
+impl TakeoverMonitor {
+    async fn poll(&mut self) {
         let Some(joined) = self.monitor.node.joined() else {
             return;
         };
         let (server, serves) = (Arc::clone(&self.server), self.monitor.node.is_serving());
         let state = joined.raft.state().borrow().state.clone();
-        let found = tokio::task::spawn_blocking(move || Found::read(&server, &state, serves));
+        let found = tokio::task::spawn_blocking(move || FileState::read(&server, &state, serves));
         let Ok(found) = found.await else { return };
-        if found.has_moved {
+        if found.has_new_addresses {
             tracing::info!("this host has other addresses: the rules for logins are written again");
-            self.tell(Event::WriteAccess);
+            self.send_event(Event::WriteAccess);
         }
-        if found.is_written_over {
+        if found.is_overwritten {
             tracing::warn!("somebody changed a file of pgha's: the sidecar writes it again");
-            self.tell(Event::WriteAccess);
+            self.send_event(Event::WriteAccess);
         }
         let Some(data) = found.data else { return };
         match data.lost_include {
             Ok(true) => {
                 tracing::warn!("somebody wrote postgresql.conf anew: it has pgha's settings again");
-                self.tell(Event::ApplyParameters);
+                self.send_event(Event::ApplyParameters);
             }
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, "postgresql.conf lacks pgha's settings"),
         }
-        self.note_by_hand(data.has_unread_rules, data.altered);
+        self.report_manual_changes(data.has_unread_rules, data.altered);
         // Operators may set a size in PostgreSQL's files, or change a container's limit, without
         // going through pgha.
         if std::mem::replace(&mut self.fitted, data.fitted) != self.fitted {
-            self.tell(Event::ApplyParameters);
+            self.send_event(Event::ApplyParameters);
         }
-        self.look_at_roles().await;
+        self.check_roles().await;
         self.try_start(&data.parameters, data.fingerprint).await;
     }
 
-    fn tell(&self, event: Event) {
+    fn send_event(&self, event: Event) {
         self.monitor.node.send(event);
     }
 
     /// Reports manual changes to PostgreSQL's own files that have less effect than operators may
     /// expect.
-    fn note_by_hand(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
+    fn report_manual_changes(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
         let unread = has_unread_rules.then(|| Finding {
             text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
             hint: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
@@ -179,13 +179,13 @@ impl Watch {
         let altered: BTreeMap<_, _> = altered.collect();
         if altered != self.altered {
             self.altered.clone_from(&altered);
-            self.tell(Event::Altered(altered));
+            self.send_event(Event::Altered(altered));
         }
     }
 
     /// Finds which database accepts sessions and which role is a superuser, while a session is
     /// still open.
-    async fn look_at_roles(&mut self) {
+    async fn check_roles(&mut self) {
         let Some(session) = self.session.borrow().clone() else {
             return;
         };
@@ -197,33 +197,33 @@ impl Watch {
         let found = found.await.ok().flatten();
         let database = session.database().to_owned();
         if found.is_some_and(|name| self.server.set_superuser(name)) {
-            self.tell(Event::WriteAccess);
+            self.send_event(Event::WriteAccess);
         }
         if self.server.check_own_role(&session).await {
-            self.tell(Event::WriteAccess);
+            self.send_event(Event::WriteAccess);
         }
         let before = self.database.replace(database);
         let syncs = self.server.installation().version.major >= SLOT_SYNC_MIN_VERSION;
         if syncs && before.is_some() && before != self.database {
             // The slot sync worker connects to this database.
-            self.tell(Event::ApplyParameters);
+            self.send_event(Event::ApplyParameters);
         }
     }
 
     /// Does a trial start if anything that it depends on has changed.
     async fn try_start(&mut self, parameters: &UserParameters, fingerprint: u64) {
-        if self.tried.as_ref().map(|tried| tried.fingerprint) != Some(fingerprint) {
+        if self.last_trial.as_ref().map(|trial| trial.fingerprint) != Some(fingerprint) {
             let refused = refused_lines(&self.server).await;
             self.monitor.node.findings.set("configuration", refused);
         }
-        let holds = |tried: &Tried| {
-            let limit = match tried.has_passed {
-                true => TRIED_FOR,
-                false => REFUSED_FOR,
+        let is_current = |trial: &TrialStart| {
+            let limit = match trial.has_passed {
+                true => TRIAL_INTERVAL,
+                false => FAILED_TRIAL_INTERVAL,
             };
-            tried.fingerprint == fingerprint && tried.at.elapsed() < limit
+            trial.fingerprint == fingerprint && trial.at.elapsed() < limit
         };
-        if self.tried.as_ref().is_some_and(holds) {
+        if self.last_trial.as_ref().is_some_and(is_current) {
             return;
         }
         let (obstacles, untried) = self.server.obstacles(parameters).await;
@@ -231,8 +231,11 @@ impl Watch {
         if !self.monitor.node.is_serving() {
             return;
         }
-        self.monitor.node.findings.set(TAKEOVER, keeps(&obstacles));
-        self.tried = Some(Tried {
+        self.monitor
+            .node
+            .findings
+            .set(TAKEOVER, obstacles_finding(&obstacles));
+        self.last_trial = Some(TrialStart {
             at: Instant::now(),
             fingerprint,
             has_passed: obstacles.is_empty() && untried.is_none(),
@@ -249,14 +252,14 @@ impl Watch {
 /// for that reason.
 pub async fn refused_lines(server: &Arc<LocalPostgres>) -> Option<Finding> {
     let server = Arc::clone(server);
-    let asked = tokio::task::spawn_blocking(move || refused(&server)).await;
-    asked.ok().flatten()
+    let checked = tokio::task::spawn_blocking(move || check_config_files(&server)).await;
+    checked.ok().flatten()
 }
 
-fn refused(server: &LocalPostgres) -> Option<Finding> {
+fn check_config_files(server: &LocalPostgres) -> Option<Finding> {
     let data_dir = &server.layout.data_dir;
-    let program = server.installation().binary("postgres");
-    let mut lines = config::config_errors(&program, data_dir).unwrap_or_default();
+    let binary = server.installation().binary("postgres");
+    let mut lines = config::config_errors(&binary, data_dir).unwrap_or_default();
     lines.extend(disabled_lines(data_dir));
     (!lines.is_empty()).then(|| Finding {
         text: format!("PostgreSQL refuses a line of its files: {}", lines.join("; ")),
@@ -265,7 +268,7 @@ fn refused(server: &LocalPostgres) -> Option<Finding> {
     })
 }
 
-fn keeps(obstacles: &[String]) -> Option<Finding> {
+fn obstacles_finding(obstacles: &[String]) -> Option<Finding> {
     (!obstacles.is_empty()).then(|| Finding {
         text: obstacles.join("; "),
         hint: "mend it before the primary is lost: this member could not take over, or would not come back"

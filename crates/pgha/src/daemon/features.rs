@@ -42,7 +42,7 @@ pub(super) fn start(
     if let Some(backups) = &features.backups {
         pgha_backup::start(node, backups)?;
     }
-    failover_drill::rehearse_when_due(health);
+    failover_drill::start_drill_scheduler(health);
     Ok(routing)
 }
 
@@ -55,6 +55,6 @@ impl ProblemSource for Doctor {
     }
 
     async fn takeover(&self) -> Problems {
-        doctor::obstacles(&self.0).await
+        doctor::takeover_obstacles(&self.0).await
     }
 }

@@ -89,7 +89,7 @@ pub(super) async fn try_on_members(
     if same_parameters && !new_lines {
         return Ok(Restarts::new());
     }
-    let examined = examine::all(monitor, Some(changed)).await;
+    let examined = examine::all_members(monitor, Some(changed)).await;
     if new_lines && !examined.values().any(|found| found.tried) {
         // With an invalid line, PostgreSQL on every member would stop reloading these files, and
         // fail at its next start.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::decide::Maintenance;
 use pgha_core::report::{Finding, LocalOperation, MemberState, Role};
 use pgha_core::{ClusterState, MemberName, Reason};
-use pgha_health::state::Verifying;
+use pgha_health::state::ScrubUpdate;
 use pgha_health::{HealthMonitor, checks, tasks};
 use pgha_node::context::{Context, Event, Joined, Published, wall_clock};
 use pgha_node::operations::{local_operations, sanitize_requester, timeout_or_default_ms};
@@ -92,7 +92,7 @@ pub(super) async fn own(
         (What::AcceptSorting, _) => (
             "may become primary although it sorts text differently",
             Box::pin(
-                async move { done(checks::accept_sorting(&here.monitor, &here.server).await) },
+                async move { done(checks::accept_collation(&here.monitor, &here.server).await) },
             ),
         ),
         (What::Restart, Some(_)) if view.state.paused && !serves(joined) => {
@@ -263,11 +263,11 @@ impl Here {
         self.monitor.verify(listener).await;
         while let Some(news) = heard.recv().await {
             match news {
-                Verifying::Progress(text) => {
+                ScrubUpdate::Progress(text) => {
                     send_progress(&self.sender, format!("{name} {text}")).await
                 }
-                Verifying::Clean(text) => return done(format!("{name} {text}")),
-                Verifying::Failed(text) => return (Kind::Failed, format!("{name} {text}")),
+                ScrubUpdate::Clean(text) => return done(format!("{name} {text}")),
+                ScrubUpdate::Failed(text) => return (Kind::Failed, format!("{name} {text}")),
             }
         }
         (

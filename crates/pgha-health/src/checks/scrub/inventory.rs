@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::scan::connect;
-use super::state::Missing;
+use super::state::MissingFiles;
 use crate::sql;
 
 /// A scan of the catalog visits every database, so the interval grows with its duration.
@@ -45,14 +45,14 @@ impl Inventory {
     pub(super) async fn poll(
         &mut self,
         server: &LocalPostgres,
-        known: &Missing,
-    ) -> Option<Missing> {
+        known: &MissingFiles,
+    ) -> Option<MissingFiles> {
         let began = Instant::now();
         if Some(began) < self.next_poll {
             return None;
         }
         self.next_poll = Some(began + TABLESPACE_INTERVAL);
-        let mut missing = Missing::new();
+        let mut missing = MissingFiles::new();
         let result = match missing_tablespaces(server).await {
             Ok(paths)
                 if Some(began) < self.next_scan
@@ -97,7 +97,7 @@ impl Inventory {
     }
 }
 
-async fn scan(server: &LocalPostgres, missing: &mut Missing) -> anyhow::Result<()> {
+async fn scan(server: &LocalPostgres, missing: &mut MissingFiles) -> anyhow::Result<()> {
     let session = connect(server).await?;
     let format = session.page_format(STATEMENT_TIMEOUT).await?;
     let (found, failure) = sql::relations::missing::missing_files(

@@ -25,92 +25,92 @@ use pgha_runtime::tick;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{note_event, settings};
+use super::{record_event, settings};
 use crate::HealthMonitor;
-use crate::state::Verifying;
+use crate::state::ScrubUpdate;
 use inventory::Inventory;
 use policy::{Evidence, RETRY_MAX, ScrubResult};
-use scan::{Finding, Pass};
-use state::Known;
+use scan::{FileResult, Scrub};
+use state::ScrubState;
 
-const LOOK: Duration = Duration::from_secs(1);
-const TELL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// A member that has just started needs its IO for other reads.
-const FIRST_PASS_AFTER: Duration = Duration::from_secs(60);
+const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(60);
 /// Bounds how much of the background scrub a restart repeats.
-const SAVE: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// A `DROP` removes the corruption on all members. Reporting a clean scrub before the others have
 /// noticed would cause a needless handover.
-const OTHERS_NOTICE: Duration = Duration::from_secs(5);
-const ORDERS_MAX: usize = 8;
+const PEER_RECHECK_DELAY: Duration = Duration::from_secs(5);
+const QUEUED_REQUESTS_MAX: usize = 8;
 
-type Listener = mpsc::Sender<Verifying>;
+type Listener = mpsc::Sender<ScrubUpdate>;
 
 /// Starts the scrubber, which runs until the process exits.
 pub(super) fn start(monitor: &Arc<HealthMonitor>, server: &Arc<LocalPostgres>) {
-    let (sender, orders) = mpsc::channel(ORDERS_MAX);
-    let _ = monitor.checks.verify.set(sender);
-    let mut pages = Pages {
+    let (sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
+    let _ = monitor.checks.scrub_requests.set(sender);
+    let mut pages = Scrubber {
         monitor: Arc::clone(monitor),
         server: Arc::clone(server),
-        known: Known::read(&monitor.node.config.data_dir),
+        state: ScrubState::read(&monitor.node.config.data_dir),
         saved: Instant::now(),
-        flaws: Integrity::default(),
+        integrity: Integrity::default(),
         inventory: Inventory::default(),
         format: None,
-        slow: None,
-        slow_from: Instant::now() + FIRST_PASS_AFTER,
-        rests_until: Instant::now(),
+        background_scrub: None,
+        background_from: Instant::now() + FIRST_SCRUB_DELAY,
+        backoff_until: Instant::now(),
     };
     // Publish before the member can take part in an election.
     pages.publish();
-    tokio::spawn(pages.run(orders));
+    tokio::spawn(pages.run(requests));
 }
 
-struct Pages {
+struct Scrubber {
     monitor: Arc<HealthMonitor>,
     server: Arc<LocalPostgres>,
-    known: Known,
+    state: ScrubState,
     saved: Instant,
-    flaws: Integrity,
+    integrity: Integrity,
     inventory: Inventory,
     format: Option<PageFormat>,
     /// The background scrub in progress.
-    slow: Option<Pass>,
-    slow_from: Instant,
-    rests_until: Instant,
+    background_scrub: Option<Scrub>,
+    background_from: Instant,
+    backoff_until: Instant,
 }
 
-impl Pages {
-    async fn run(mut self, mut orders: mpsc::Receiver<Listener>) {
+impl Scrubber {
+    async fn run(mut self, mut requests: mpsc::Receiver<Listener>) {
         loop {
             self.find_missing().await;
-            let pause = if self.slow.is_some() {
+            let pause = if self.background_scrub.is_some() {
                 Duration::ZERO
             } else {
-                tick::until_next(LOOK)
+                tick::until_next(POLL_INTERVAL)
             };
-            if let Ok(Some(listener)) = timeout(pause, orders.recv()).await {
-                let result = self.read_all(Some(&listener)).await;
+            if let Ok(Some(listener)) = timeout(pause, requests.recv()).await {
+                let result = self.scrub_all(Some(&listener)).await;
                 if let Err(error) = &result {
                     self.record_failure(error);
                 }
-                let outcome = match (result, self.known.text()) {
-                    (Ok(text), None) => Verifying::Clean(text),
-                    (_, Some(text)) => Verifying::Failed(format!("has {text}")),
+                let outcome = match (result, self.state.describe()) {
+                    (Ok(text), None) => ScrubUpdate::Clean(text),
+                    (_, Some(text)) => ScrubUpdate::Failed(format!("has {text}")),
                     (Err(error), None) => {
-                        Verifying::Failed(format!("has not read all pages: {error:#}"))
+                        ScrubUpdate::Failed(format!("has not read all pages: {error:#}"))
                     }
                 };
                 let _ = listener.send(outcome).await;
             } else if !self.monitor.node.is_serving() {
                 // The files may have been replaced by the time PostgreSQL is back.
-                (self.slow, self.format) = (None, None);
+                (self.background_scrub, self.format) = (None, None);
             } else {
                 let began = Instant::now();
-                if let Err(error) = self.look().await {
-                    self.slow = None;
-                    self.rests_until =
+                if let Err(error) = self.poll().await {
+                    self.background_scrub = None;
+                    self.backoff_until =
                         Instant::now() + policy::backoff(began.elapsed()).min(RETRY_MAX);
                     self.record_failure(&error);
                 }
@@ -121,7 +121,7 @@ impl Pages {
     fn record_failure(&mut self, error: &anyhow::Error) {
         tracing::debug!(error = format!("{error:#}"), "the pages are not read");
         if error.is::<FileError>() {
-            self.known.skipped = Some(error.to_string());
+            self.state.skipped = Some(error.to_string());
             self.publish();
         } else if error.is::<SessionError>() {
             // The scan needs a session too, and warns if that keeps failing.
@@ -134,15 +134,15 @@ impl Pages {
     async fn find_missing(&mut self) {
         let mut missing = None;
         if self.has_role() {
-            missing = self.inventory.poll(&self.server, &self.known.missing).await;
+            missing = self.inventory.poll(&self.server, &self.state.missing).await;
         }
         if !self.has_role() {
             // A re-clone may be replacing the files.
             return self.inventory.make_due();
         }
-        let was_damaged = self.known.damage.is_some();
-        match missing.map(|missing| self.known.set_missing(missing)) {
-            Some(true) => self.announce(was_damaged).await,
+        let was_corrupt = self.state.corruption.is_some();
+        match missing.map(|missing| self.state.set_missing(missing)) {
+            Some(true) => self.announce(was_corrupt).await,
             Some(false) => self.publish(),
             None => {}
         }
@@ -165,47 +165,47 @@ impl Pages {
             .insert(session.page_format(STATEMENT_TIMEOUT).await?))
     }
 
-    async fn look(&mut self) -> anyhow::Result<()> {
+    async fn poll(&mut self) -> anyhow::Result<()> {
         self.format().await?;
-        self.look_again().await?;
-        if Instant::now() < self.rests_until {
-            self.slow = None;
+        self.recheck_corruption().await?;
+        if Instant::now() < self.backoff_until {
+            self.background_scrub = None;
             return Ok(());
         }
         let counted = self.monitor.checks.checksum_failures.load(Relaxed);
         let backup = self.backups().and_then(|kept| kept.corrupt);
         // PostgreSQL's counter restarts at zero after a crash or a re-clone.
-        self.known.checksum_failures = self.known.checksum_failures.min(counted);
-        let has_counted = counted > self.known.checksum_failures;
+        self.state.checksum_failures = self.state.checksum_failures.min(counted);
+        let has_counted = counted > self.state.checksum_failures;
         let evidence = Evidence {
             checksum_failures: counted,
             corrupt_backup: backup.clone(),
-            elsewhere: self.damage_of_others(),
+            elsewhere: self.peer_corruption(),
         };
-        if !evidence.needs_full_scrub(&self.known, &self.flaws.clean_after) {
-            return self.go_on_slowly().await;
+        if !evidence.needs_full_scrub(&self.state, &self.integrity.clean_after) {
+            return self.continue_background_scrub().await;
         }
         let began = Instant::now();
-        self.read_all(None).await?;
-        (self.known.checksum_failures, self.known.damaged_backup) = (counted, backup);
+        self.scrub_all(None).await?;
+        (self.state.checksum_failures, self.state.corrupt_backup) = (counted, backup);
         self.save();
-        if has_counted && self.known.damage.is_none() {
-            self.rests_until = Instant::now() + policy::backoff(began.elapsed());
+        if has_counted && self.state.corruption.is_none() {
+            self.backoff_until = Instant::now() + policy::backoff(began.elapsed());
         }
         Ok(())
     }
 
     /// Checks whether known corruption is still there. Operators drop or rebuild relations, and
     /// pgha re-clones.
-    async fn look_again(&mut self) -> anyhow::Result<()> {
-        if self.known.damage.is_none() {
+    async fn recheck_corruption(&mut self) -> anyhow::Result<()> {
+        if self.state.corruption.is_none() {
             return Ok(());
         }
         let format = self.format().await?;
         let mut changed = BTreeSet::new();
-        for (path, damage) in &self.known.files {
+        for (path, corruption) in &self.state.files {
             let file = RelationFile::parse(path).context("no file of a relation")?;
-            let checked = scan::check(&self.server, &file, format, (damage.first, 1)).await;
+            let checked = scan::check(&self.server, &file, format, (corruption.first, 1)).await;
             changed.extend(
                 checked
                     .is_ok_and(|it| it.corrupt.is_empty())
@@ -213,78 +213,83 @@ impl Pages {
             );
         }
         if !changed.is_empty() {
-            let mut pass = Pass::new(&self.server, format, |path| changed.contains(path)).await?;
-            while let Some(finding) = pass.step().await {
-                changed.remove(&finding.path);
-                self.note(finding).await?;
+            let mut scrub = Scrub::new(&self.server, format, |path| changed.contains(path)).await?;
+            while let Some(file_result) = scrub.step().await {
+                changed.remove(&file_result.path);
+                self.record_result(file_result).await?;
             }
         }
         for path in changed {
-            let gone = Finding {
+            let gone = FileResult {
                 path,
-                damage: None,
-                is_whole: true,
+                corruption: None,
+                is_complete: true,
             };
-            self.note(gone).await?;
+            self.record_result(gone).await?;
         }
         // Clients that hit known corrupt pages must not trigger another scrub.
-        self.known.checksum_failures = self.monitor.checks.checksum_failures.load(Relaxed);
+        self.state.checksum_failures = self.monitor.checks.checksum_failures.load(Relaxed);
         self.publish();
         Ok(())
     }
 
     /// Scrubs all pages now, using 50% of the disk's time.
-    async fn read_all(&mut self, listener: Option<&Listener>) -> anyhow::Result<String> {
-        let (heard, began) = (self.damage_of_others(), Instant::now());
+    async fn scrub_all(&mut self, listener: Option<&Listener>) -> anyhow::Result<String> {
+        let (peer_corruption, began) = (self.peer_corruption(), Instant::now());
         self.inventory.make_due();
         self.find_missing().await;
-        self.look_again().await?;
+        self.recheck_corruption().await?;
         let format = self.format().await?;
-        let mut pass = Pass::new(&self.server, format, |_| true).await?;
-        pass.follow_log().await;
-        let (mut told, mut owed) = (began, Duration::ZERO);
+        let mut scrub = Scrub::new(&self.server, format, |_| true).await?;
+        scrub.prioritize_from_log().await;
+        let (mut last_progress, mut owed) = (began, Duration::ZERO);
         loop {
             let step = Instant::now();
-            let Some(finding) = pass.step().await else {
+            let Some(file_result) = scrub.step().await else {
                 break;
             };
-            self.note(finding).await?;
-            owed += step.elapsed().min(LOOK);
+            self.record_result(file_result).await?;
+            owed += step.elapsed().min(POLL_INTERVAL);
             self.find_missing().await;
             // Accumulate the sleeps, because a small file is read faster than the timer's
             // resolution.
             if owed >= Duration::from_millis(10) {
                 sleep(std::mem::take(&mut owed)).await;
             }
-            if let Some(listener) = listener.filter(|_| told.elapsed() >= TELL) {
-                told = Instant::now();
-                let (read, total) = (human_bytes(pass.read_bytes), human_bytes(pass.total_bytes));
+            if let Some(listener) =
+                listener.filter(|_| last_progress.elapsed() >= PROGRESS_INTERVAL)
+            {
+                last_progress = Instant::now();
+                let (read, total) = (
+                    human_bytes(scrub.read_bytes),
+                    human_bytes(scrub.total_bytes),
+                );
                 let _ =
-                    listener.try_send(Verifying::Progress(format!("has read {read} of {total}")));
+                    listener.try_send(ScrubUpdate::Progress(format!("has read {read} of {total}")));
             }
         }
         if self.inventory.failure.is_some() {
             self.inventory.make_due();
             self.find_missing().await;
         }
-        self.known.skipped = pass.skipped;
+        self.state.skipped = scrub.skipped;
         let unknown = self
-            .known
+            .state
             .skipped
             .clone()
             .or_else(|| self.inventory.failure.clone());
         let result = ScrubResult {
-            reported_before: heard,
-            is_corrupt: self.known.damage.is_some(),
+            reported_before: peer_corruption,
+            is_corrupt: self.state.corruption.is_some(),
             is_complete: unknown.is_none(),
-            is_backing_off: Instant::now() < self.rests_until,
+            is_backing_off: Instant::now() < self.backoff_until,
         };
-        result.apply_to(&mut self.flaws.clean_after);
-        self.has_read_all();
+        result.apply_to(&mut self.integrity.clean_after);
+        self.finish_scrub();
         if let Some(why) = unknown {
             bail!(why);
         }
-        let (read, seconds) = (human_bytes(pass.read_bytes), began.elapsed().as_secs());
+        let (read, seconds) = (human_bytes(scrub.read_bytes), began.elapsed().as_secs());
         let how = match format.checksums {
             true => "",
             false => ", as far as their headers show: the data has no checksums",
@@ -294,90 +299,95 @@ impl Pages {
         ))
     }
 
-    /// Runs the background scrub for about one [`LOOK`], if it is due.
-    async fn go_on_slowly(&mut self) -> anyhow::Result<()> {
+    /// Runs the background scrub for about one [`POLL_INTERVAL`], if it is due.
+    async fn continue_background_scrub(&mut self) -> anyhow::Result<()> {
         let settings = settings(&self.monitor);
         let every = Duration::from_millis(settings.verify_every_ms);
-        let under_way = self.slow.take();
-        let is_due = policy::is_background_scrub_due(&self.known, every, now());
-        if !is_due || Instant::now() < self.slow_from {
+        let under_way = self.background_scrub.take();
+        let is_due = policy::is_background_scrub_due(&self.state, every, now());
+        if !is_due || Instant::now() < self.background_from {
             return Ok(());
         }
-        let passed = self.known.passed.clone();
-        let mut pass = match under_way {
-            Some(pass) => pass,
+        let passed = self.state.passed.clone();
+        let mut scrub = match under_way {
+            Some(scrub) => scrub,
             None => {
                 let format = self.format().await?;
-                let mut pass =
-                    Pass::new(&self.server, format, |path| Some(path) > passed.as_deref()).await?;
+                let mut scrub =
+                    Scrub::new(&self.server, format, |path| Some(path) > passed.as_deref()).await?;
                 // A resumed scrub does not return to a file that it has skipped.
-                pass.skipped = self.known.skipped.clone().filter(|_| passed.is_some());
-                pass
+                scrub.skipped = self.state.skipped.clone().filter(|_| passed.is_some());
+                scrub
             }
         };
-        let (began, before) = (Instant::now(), pass.read_bytes);
-        let most = Some(settings.verify_max_rate).filter(|rate| *rate > 0);
-        while began.elapsed() < LOOK {
+        let (began, before) = (Instant::now(), scrub.read_bytes);
+        let max_rate = Some(settings.verify_max_rate).filter(|rate| *rate > 0);
+        while began.elapsed() < POLL_INTERVAL {
             let step = Instant::now();
-            let Some(finding) = pass.step().await else {
-                self.known.skipped = pass.skipped;
-                self.has_read_all();
+            let Some(file_result) = scrub.step().await else {
+                self.state.skipped = scrub.skipped;
+                self.finish_scrub();
                 return Ok(());
             };
-            if finding.is_whole {
-                self.known.passed = Some(finding.path.clone());
+            if file_result.is_complete {
+                self.state.passed = Some(file_result.path.clone());
             }
-            self.note(finding).await?;
-            if pass.skipped.is_some() && pass.skipped != self.known.skipped {
-                self.known.skipped.clone_from(&pass.skipped);
+            self.record_result(file_result).await?;
+            if scrub.skipped.is_some() && scrub.skipped != self.state.skipped {
+                self.state.skipped.clone_from(&scrub.skipped);
                 self.publish();
             }
-            let read = (pass.read_bytes - before) as f64;
-            let due = most.map_or(Duration::ZERO, |rate| {
+            let read = (scrub.read_bytes - before) as f64;
+            let due = max_rate.map_or(Duration::ZERO, |rate| {
                 Duration::from_secs_f64(read / rate as f64)
             });
             sleep(
                 due.saturating_sub(began.elapsed())
-                    .max(step.elapsed().min(LOOK)),
+                    .max(step.elapsed().min(POLL_INTERVAL)),
             )
             .await;
         }
-        self.slow = Some(pass);
-        if self.saved.elapsed() >= SAVE {
+        self.background_scrub = Some(scrub);
+        if self.saved.elapsed() >= SAVE_INTERVAL {
             self.save();
         }
         Ok(())
     }
 
-    fn has_read_all(&mut self) {
-        (self.known.passed, self.slow) = (None, None);
-        match self.known.skipped {
-            None => self.known.verified_at = now(),
-            Some(_) => self.slow_from = Instant::now() + RETRY_MAX,
+    fn finish_scrub(&mut self) {
+        (self.state.passed, self.background_scrub) = (None, None);
+        match self.state.skipped {
+            None => self.state.verified_at = now(),
+            Some(_) => self.background_from = Instant::now() + RETRY_MAX,
         }
         self.save();
         self.publish();
     }
 
-    async fn note(&mut self, finding: Finding) -> anyhow::Result<()> {
+    async fn record_result(&mut self, file_result: FileResult) -> anyhow::Result<()> {
         // Until recovery is over, a page may be half written.
         ensure!(self.monitor.node.is_serving(), "PostgreSQL does not serve");
-        let was_damaged = self.known.damage.is_some();
-        let is_known = self.known.files.contains_key(&finding.path);
-        let tells = finding.is_whole || (finding.damage.is_some() && !is_known);
-        if tells && self.known.finds(&finding.path, finding.damage) {
-            self.announce(was_damaged).await;
+        let was_corrupt = self.state.corruption.is_some();
+        let is_known = self.state.files.contains_key(&file_result.path);
+        let is_conclusive =
+            file_result.is_complete || (file_result.corruption.is_some() && !is_known);
+        if is_conclusive
+            && self
+                .state
+                .record_file(&file_result.path, file_result.corruption)
+        {
+            self.announce(was_corrupt).await;
         }
         Ok(())
     }
 
     /// Publishes and stores a change of the known corruption.
-    async fn announce(&mut self, was_damaged: bool) {
+    async fn announce(&mut self, was_corrupt: bool) {
         let name = &self.monitor.node.config.name;
-        let event = match self.known.text() {
-            Some(_) if was_damaged => None,
+        let event = match self.state.describe() {
+            Some(_) if was_corrupt => None,
             Some(text) => {
-                self.monitor.checks.damage_found.fetch_add(1, Relaxed);
+                self.monitor.checks.corruption_found.fetch_add(1, Relaxed);
                 Some(("damaged_pages", format!("{name} has {text}")))
             }
             None => Some((
@@ -386,17 +396,18 @@ impl Pages {
             )),
         };
         if let Some((kind, text)) = event {
-            note_event(&self.monitor, kind, &text).await;
+            record_event(&self.monitor, kind, &text).await;
         }
-        if self.known.damage.is_none() {
-            self.rests_until = Instant::now() + OTHERS_NOTICE;
+        if self.state.corruption.is_none() {
+            self.backoff_until = Instant::now() + PEER_RECHECK_DELAY;
         }
-        self.flaws.lacks_space_for_clone = self.known.damage.is_some() && self.lacks_room().await;
+        self.integrity.lacks_space_for_clone =
+            self.state.corruption.is_some() && self.lacks_space_for_clone().await;
         self.publish();
         self.save();
     }
 
-    async fn lacks_room(&self) -> bool {
+    async fn lacks_space_for_clone(&self) -> bool {
         let has = async {
             anyhow::Ok(
                 scan::connect(&self.server)
@@ -410,51 +421,52 @@ impl Pages {
     }
 
     fn save(&mut self) {
-        self.known.write(&self.monitor.node.config.data_dir);
+        self.state.write(&self.monitor.node.config.data_dir);
         self.saved = Instant::now();
     }
 
     fn publish(&mut self) {
-        let (monitor, known) = (&self.monitor, &self.known);
-        self.flaws.corruption = known.damage;
-        let mut flaws = self.flaws.clone();
+        let (monitor, state) = (&self.monitor, &self.state);
+        self.integrity.corruption = state.corruption;
+        let mut integrity = self.integrity.clone();
         // A re-clone would fill the disk below the empty mount point.
-        flaws.lacks_space_for_clone |= known.may_be_unmounted();
-        monitor.node.send(Event::Integrity(flaws));
+        integrity.lacks_space_for_clone |= state.may_be_unmounted();
+        monitor.node.send(Event::Integrity(integrity));
         let count =
-            known.files.values().map(|file| file.count).sum::<u64>() + known.missing.len() as u64;
-        monitor.checks.damaged_pages.store(count, Relaxed);
-        monitor.checks.verified_at.store(known.verified_at, Relaxed);
-        monitor.node.findings.set(CORRUPT_PAGES, self.trouble());
+            state.files.values().map(|file| file.count).sum::<u64>() + state.missing.len() as u64;
+        monitor.checks.corrupt_pages.store(count, Relaxed);
+        monitor.checks.scrubbed_at.store(state.verified_at, Relaxed);
+        monitor.node.findings.set(CORRUPT_PAGES, self.finding());
         let failure = self
             .inventory
             .failure
             .as_ref()
             .filter(|_| self.inventory.keeps_failing);
-        let warning = known.skipped.as_ref().or(failure).map(|why| Finding {
+        let warning = state.skipped.as_ref().or(failure).map(|why| Finding {
             text: format!("not all files and pages are checked: {why}"),
             hint: "fix that, then run `pgha-ctl verify`".to_owned(),
         });
         monitor.node.findings.warn_unchecked(CORRUPT_PAGES, warning);
     }
 
-    fn trouble(&self) -> Option<Finding> {
-        let (name, lacks_room) = (
+    fn finding(&self) -> Option<Finding> {
+        let (name, lacks_space) = (
             self.monitor.node.config.name.as_str(),
-            self.flaws.lacks_space_for_clone,
+            self.integrity.lacks_space_for_clone,
         );
         let sound = self.backups().and_then(|kept| kept.sound);
-        let others_are_damaged = self.of_others(|other| Some(other.integrity.corruption.is_some()));
-        self.known.trouble(
+        let peers_are_corrupt =
+            self.collect_from_peers(|other| Some(other.integrity.corruption.is_some()));
+        self.state.finding(
             name,
-            lacks_room,
-            !others_are_damaged.contains(&false),
+            lacks_space,
+            !peers_are_corrupt.contains(&false),
             sound.as_ref(),
         )
     }
 
-    fn damage_of_others(&self) -> BTreeSet<Corruption> {
-        self.of_others(|other| other.integrity.corruption)
+    fn peer_corruption(&self) -> BTreeSet<Corruption> {
+        self.collect_from_peers(|other| other.integrity.corruption)
             .into_iter()
             .collect()
     }
@@ -471,22 +483,22 @@ impl Pages {
             .report
             .as_ref()
             .and_then(kept);
-        own.or_else(|| self.of_others(kept).pop())
+        own.or_else(|| self.collect_from_peers(kept).pop())
     }
 
     /// Collects a value from the report of every other live data member.
-    fn of_others<T>(&self, read: impl Fn(&MemberReport) -> Option<T>) -> Vec<T> {
-        let heard = self
+    fn collect_from_peers<T>(&self, read: impl Fn(&MemberReport) -> Option<T>) -> Vec<T> {
+        let received = self
             .monitor
             .node
             .joined()
             .map(|joined| joined.peers.reports());
         let now = pgha_guard::clock::now();
-        let living = heard
+        let living = received
             .iter()
             .flatten()
-            .filter(|(_, heard)| heard.is_alive(now));
-        let reports = living.map(|(_, heard)| &heard.report);
+            .filter(|(_, received)| received.is_alive(now));
+        let reports = living.map(|(_, received)| &received.report);
         reports
             .filter(|report| report.kind == pgha_core::MemberKind::Data)
             .filter_map(read)

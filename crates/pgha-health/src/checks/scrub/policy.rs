@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use pgha_core::integrity::Corruption;
 
-use super::state::Known;
+use super::state::ScrubState;
 
 /// Minimum backoff after a scrub that failed or did not explain the checksum failures. The backoff
 /// is ten times the scrub's duration.
-const REST_MIN: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_secs(10);
 
 /// The longest backoff after a failure, and the interval between scrubs that skip a file.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(600);
@@ -30,12 +30,12 @@ impl Evidence {
     /// source for its re-clone.
     pub(super) fn needs_full_scrub(
         &self,
-        state: &Known,
+        state: &ScrubState,
         clean_after: &BTreeSet<Corruption>,
     ) -> bool {
         let is_suspect = self.checksum_failures > state.checksum_failures
-            || self.corrupt_backup.is_some() && self.corrupt_backup != state.damaged_backup;
-        state.damage.is_none() && (is_suspect || !self.elsewhere.is_subset(clean_after))
+            || self.corrupt_backup.is_some() && self.corrupt_backup != state.corrupt_backup;
+        state.corruption.is_none() && (is_suspect || !self.elsewhere.is_subset(clean_after))
     }
 }
 
@@ -64,7 +64,7 @@ impl ScrubResult {
 
 /// Returns true if the background scrub is due at `now`, in seconds since 1970. An `interval` of 0
 /// turns it off.
-pub(super) fn is_background_scrub_due(state: &Known, interval: Duration, now: u64) -> bool {
+pub(super) fn is_background_scrub_due(state: &ScrubState, interval: Duration, now: u64) -> bool {
     // A clock that was set back must not postpone the scrub.
     let age = Duration::from_secs(now.abs_diff(state.verified_at));
     !interval.is_zero() && (age >= interval || state.skipped.is_some())
@@ -72,7 +72,7 @@ pub(super) fn is_background_scrub_due(state: &Known, interval: Duration, now: u6
 
 /// The pause after a scrub that took this long, and failed or explained nothing.
 pub(super) fn backoff(took: Duration) -> Duration {
-    REST_MIN.max(took * 10)
+    BACKOFF_MIN.max(took * 10)
 }
 
 #[cfg(test)]
@@ -108,14 +108,14 @@ mod tests {
     #[test]
     fn each_sign_starts_one_full_scrub() {
         let (backup, elsewhere) = (Some("full".to_owned()), BTreeSet::from([Corruption(1)]));
-        let scrubbed = Known {
+        let scrubbed = ScrubState {
             checksum_failures: 1,
-            damaged_backup: backup.clone(),
-            ..Known::default()
+            corrupt_backup: backup.clone(),
+            ..ScrubState::default()
         };
-        let corrupt = Known {
-            damage: Some(Corruption(2)),
-            ..Known::default()
+        let corrupt = ScrubState {
+            corruption: Some(Corruption(2)),
+            ..ScrubState::default()
         };
         for evidence in [
             Evidence {
@@ -131,7 +131,7 @@ mod tests {
                 ..Evidence::default()
             },
         ] {
-            assert!(evidence.needs_full_scrub(&Known::default(), &BTreeSet::new()));
+            assert!(evidence.needs_full_scrub(&ScrubState::default(), &BTreeSet::new()));
             assert!(!evidence.needs_full_scrub(&scrubbed, &elsewhere));
             assert!(!evidence.needs_full_scrub(&corrupt, &BTreeSet::new()));
         }
@@ -139,9 +139,9 @@ mod tests {
 
     #[test]
     fn the_background_scrub_is_due_by_age_or_after_a_skipped_file() {
-        let mut state = Known {
+        let mut state = ScrubState {
             verified_at: 1000,
-            ..Known::default()
+            ..ScrubState::default()
         };
         let interval = Duration::from_secs(100);
         let due = [1099, 1100, 900].map(|now| is_background_scrub_due(&state, interval, now));

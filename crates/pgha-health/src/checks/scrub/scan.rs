@@ -14,20 +14,20 @@ use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
 use pgha_postgres::Session;
 use tokio::task::spawn_blocking;
 
-use super::state::DamagedFile;
+use super::state::CorruptFile;
 use crate::sql;
 
 const STEP_PAGES: u32 = 128;
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 const LOG_TAIL_BYTES: u64 = 64 << 10;
 
-pub(super) struct Pass {
+pub(super) struct Scrub {
     server: Arc<LocalPostgres>,
     format: PageFormat,
     files: VecDeque<RelationFile>,
     /// The next page of the current file. `found` has the file's corruption so far.
-    next: u32,
-    found: Option<DamagedFile>,
+    next_page: u32,
+    found: Option<CorruptFile>,
     pub(super) total_bytes: u64,
     pub(super) read_bytes: u64,
     /// Why a file was skipped.
@@ -35,14 +35,14 @@ pub(super) struct Pass {
 }
 
 /// The result for a file after a step.
-pub(super) struct Finding {
+pub(super) struct FileResult {
     pub(super) path: String,
-    pub(super) damage: Option<DamagedFile>,
+    pub(super) corruption: Option<CorruptFile>,
     /// The file was read to its end.
-    pub(super) is_whole: bool,
+    pub(super) is_complete: bool,
 }
 
-impl Pass {
+impl Scrub {
     /// Starts a scrub of the files whose paths are `wanted`.
     pub(super) async fn new(
         server: &Arc<LocalPostgres>,
@@ -60,7 +60,7 @@ impl Pass {
             format,
             total_bytes: files.iter().map(|(_, bytes)| bytes).sum(),
             files: files.into_iter().map(|(file, _)| file).collect(),
-            next: 0,
+            next_page: 0,
             found: None,
             read_bytes: 0,
             skipped: None,
@@ -69,7 +69,7 @@ impl Pass {
 
     /// Moves relations recently named in PostgreSQL's log to the front. The log is only a hint,
     /// because users can write to it.
-    pub(super) async fn follow_log(&mut self) {
+    pub(super) async fn prioritize_from_log(&mut self) {
         let path = self.server.log_path();
         let tail = spawn_blocking(move || tail(&path).unwrap_or_default())
             .await
@@ -81,18 +81,18 @@ impl Pass {
     }
 
     /// Reads at most one megabyte. Returns `None` when the scrub is complete.
-    pub(super) async fn step(&mut self) -> Option<Finding> {
+    pub(super) async fn step(&mut self) -> Option<FileResult> {
         let file = self.files.front().cloned()?;
         let checked = match self.check_next(&file).await {
             Ok(checked) => checked,
             Err(error) => {
                 self.skipped = Some(error.to_string());
                 self.files.pop_front();
-                self.next = 0;
-                return Some(Finding {
+                self.next_page = 0;
+                return Some(FileResult {
                     path: file.path,
-                    damage: self.found.take(),
-                    is_whole: false,
+                    corruption: self.found.take(),
+                    is_complete: false,
                 });
             }
         };
@@ -100,7 +100,7 @@ impl Pass {
         if let (None, Some(first)) = (&self.found, checked.corrupt.first()) {
             self.found = relation(&self.server, &file)
                 .await
-                .map(|relation| DamagedFile {
+                .map(|relation| CorruptFile {
                     relation,
                     first: *first,
                     count: 0,
@@ -109,22 +109,29 @@ impl Pass {
         if let Some(found) = &mut self.found {
             found.count += checked.corrupt.len() as u64;
         }
-        let finding = Finding {
+        let result = FileResult {
             path: file.path,
-            damage: self.found.clone(),
-            is_whole: checked.pages < STEP_PAGES,
+            corruption: self.found.clone(),
+            is_complete: checked.pages < STEP_PAGES,
         };
-        self.next += STEP_PAGES;
-        if finding.is_whole {
+        self.next_page += STEP_PAGES;
+        if result.is_complete {
             self.files.pop_front();
-            (self.next, self.found) = (0, None);
+            (self.next_page, self.found) = (0, None);
         }
-        Some(finding)
+        Some(result)
     }
 
     /// Checks the next pages. A torn page that recovery has restored in memory is not corruption.
     async fn check_next(&self, file: &RelationFile) -> anyhow::Result<CheckedPages> {
-        let read = || check(&self.server, file, self.format, (self.next, STEP_PAGES));
+        let read = || {
+            check(
+                &self.server,
+                file,
+                self.format,
+                (self.next_page, STEP_PAGES),
+            )
+        };
         let checked = read().await?;
         if checked.corrupt.is_empty() || self.found.is_some() {
             return Ok(checked);
@@ -172,13 +179,13 @@ pub(super) async fn connect(server: &LocalPostgres) -> anyhow::Result<Session> {
 /// Names the relation that owns the file, or `None` if there is none. The lookup may fail because
 /// the catalog itself is corrupt.
 async fn relation(server: &LocalPostgres, file: &RelationFile) -> Option<String> {
-    let asked = async {
+    let lookup = async {
         anyhow::Ok(
             sql::relations::relation_of(&connect(server).await?, file, STATEMENT_TIMEOUT).await?,
         )
     };
     let unknown = |_| Some("a relation that PostgreSQL cannot name".to_owned());
-    asked.await.unwrap_or_else(unknown)
+    lookup.await.unwrap_or_else(unknown)
 }
 
 fn tail(path: &Path) -> std::io::Result<String> {

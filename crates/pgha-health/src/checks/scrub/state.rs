@@ -9,20 +9,20 @@ use pgha_core::report::Finding;
 use pgha_data::write_atomically;
 use serde::{Deserialize, Serialize};
 
-use crate::checks::some_of;
+use crate::checks::join_truncated;
 
 const FILE: &str = "pages.json";
 /// A disk with more corrupt files is lost anyway.
 const FILES_MAX: usize = 100;
-const TOLD_MAX: usize = 3;
+const REPORTED_MAX: usize = 3;
 
 /// What each missing file belongs to, by its path.
-pub(super) type Missing = BTreeMap<String, String>;
+pub(super) type MissingFiles = BTreeMap<String, String>;
 
 /// The persisted scrub state. Losing it only makes the next scrub start sooner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Known {
+pub(super) struct ScrubState {
     /// When all pages were last read, in seconds since 1970.
     pub(super) verified_at: u64,
     /// The last file that the background scrub has finished.
@@ -30,19 +30,21 @@ pub(super) struct Known {
     /// PostgreSQL's checksum failure count when it last triggered a scrub.
     pub(super) checksum_failures: u64,
     /// The backup with corrupt pages that last triggered a scrub.
-    pub(super) damaged_backup: Option<String>,
-    pub(super) damage: Option<Corruption>,
+    #[serde(rename = "damaged_backup")]
+    pub(super) corrupt_backup: Option<String>,
+    #[serde(rename = "damage")]
+    pub(super) corruption: Option<Corruption>,
     /// The corrupt files, by path.
-    pub(super) files: BTreeMap<String, DamagedFile>,
+    pub(super) files: BTreeMap<String, CorruptFile>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) missing: Missing,
+    pub(super) missing: MissingFiles,
     /// Why the current or last scrub skipped a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) skipped: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct DamagedFile {
+pub(super) struct CorruptFile {
     /// A description of the file's table or index.
     pub(super) relation: String,
     /// The first corrupt page.
@@ -50,7 +52,7 @@ pub(super) struct DamagedFile {
     pub(super) count: u64,
 }
 
-impl Known {
+impl ScrubState {
     pub(super) fn read(directory: &Path) -> Self {
         let text = fs::read(directory.join(FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
@@ -64,31 +66,31 @@ impl Known {
     }
 
     /// Records a file as corrupt or clean. Returns true if that is a change.
-    pub(super) fn finds(&mut self, path: &str, found: Option<DamagedFile>) -> bool {
+    pub(super) fn record_file(&mut self, path: &str, found: Option<CorruptFile>) -> bool {
         let before = self.files.remove(path);
         let found = found.filter(|_| self.files.len() < FILES_MAX);
-        let is_news = before != found;
+        let has_changed = before != found;
         self.files
             .extend(found.map(|found| (path.to_owned(), found)));
-        self.update_damage();
-        is_news
+        self.update_corruption();
+        has_changed
     }
 
     /// Replaces the list of missing files. Returns true if it has changed.
-    pub(super) fn set_missing(&mut self, missing: Missing) -> bool {
+    pub(super) fn set_missing(&mut self, missing: MissingFiles) -> bool {
         let mut missing = Vec::from_iter(missing);
         // Directories have the shortest paths, and explain the files below them.
         missing.sort_by_key(|(path, _)| (!is_in_tablespace(path), path.len()));
         let missing = missing.into_iter().take(FILES_MAX).collect();
         let before = std::mem::replace(&mut self.missing, missing);
-        self.update_damage();
+        self.update_corruption();
         before != self.missing
     }
 
-    fn update_damage(&mut self) {
+    fn update_corruption(&mut self) {
         let new = || Corruption(jiff::Timestamp::now().as_nanosecond() as u64);
-        let is_damaged = !self.files.is_empty() || !self.missing.is_empty();
-        self.damage = is_damaged.then(|| self.damage.unwrap_or_else(new));
+        let is_corrupt = !self.files.is_empty() || !self.missing.is_empty();
+        self.corruption = is_corrupt.then(|| self.corruption.unwrap_or_else(new));
     }
 
     /// Returns true if a tablespace lacks files. Its directory proves no mount, because replay
@@ -97,11 +99,11 @@ impl Known {
         self.missing.keys().any(|path| is_in_tablespace(path))
     }
 
-    pub(super) fn text(&self) -> Option<String> {
+    pub(super) fn describe(&self) -> Option<String> {
         let each = self.files.iter().map(
             |(
                 path,
-                DamagedFile {
+                CorruptFile {
                     relation,
                     first,
                     count,
@@ -113,28 +115,28 @@ impl Known {
             .iter()
             .map(|(path, owner)| format!("{path} of {owner}"));
         let lists = [
-            ("damaged pages", some_of(each, TOLD_MAX, ", ")),
-            ("missing files", some_of(missing, TOLD_MAX, ", ")),
+            ("damaged pages", join_truncated(each, REPORTED_MAX, ", ")),
+            ("missing files", join_truncated(missing, REPORTED_MAX, ", ")),
         ];
         let lists = lists.iter().filter(|(_, list)| !list.is_empty());
         let texts: Vec<_> = lists
             .map(|(kind, list)| format!("{kind}: {list}"))
             .collect();
-        self.damage.map(|_| texts.join("; "))
+        self.corruption.map(|_| texts.join("; "))
     }
 
-    pub(super) fn trouble(
+    pub(super) fn finding(
         &self,
         name: &str,
-        lacks_room: bool,
-        all_are_damaged: bool,
+        lacks_space: bool,
+        all_are_corrupt: bool,
         backup: Option<&String>,
     ) -> Option<Finding> {
         let hint = if self.may_be_unmounted() {
             format!(
                 "check that the tablespace's disk is mounted, then run `pgha-ctl reinit {name}` while it is a replica"
             )
-        } else if all_are_damaged {
+        } else if all_are_corrupt {
             let backup = backup.map_or_else(
                 || "No backup is known to be sound".to_owned(),
                 |label| format!("The backup {label} is sound"),
@@ -142,7 +144,7 @@ impl Known {
             format!(
                 "no clean member answers, so pgha replaces nothing. REINDEX mends an index. {backup}: see \"Damaged pages\" in docs/troubleshooting.md"
             )
-        } else if lacks_room {
+        } else if lacks_space {
             format!(
                 "its disk has no room for a copy beside the data: make room, or delete the data of {name} while it is a replica"
             )
@@ -153,7 +155,7 @@ impl Known {
             )
         };
         Some(Finding {
-            text: self.text()?,
+            text: self.describe()?,
             hint,
         })
     }
@@ -170,15 +172,15 @@ mod tests {
     #[test]
     fn corruption_from_an_older_state_file_lasts_until_pages_and_files_are_repaired() {
         let stored = r#"{"verified_at":5,"damage":7,"files":{"base/5/9":{"relation":"table t","first":3,"count":1}}}"#;
-        let mut known: Known = serde_json::from_str(stored).unwrap();
-        assert!(!known.set_missing(Missing::new()));
+        let mut state: ScrubState = serde_json::from_str(stored).unwrap();
+        assert!(!state.set_missing(MissingFiles::new()));
         let paths = (0..200)
             .map(|number| format!("base/5/{number}"))
             .chain(["pg_tblspc/1/PG_15_1".to_owned()]);
-        assert!(known.set_missing(paths.map(|path| (path, String::new())).collect()));
-        assert!(known.may_be_unmounted() && known.finds("base/5/9", None));
-        assert_eq!(known.damage, Some(Corruption(7)));
-        assert!(known.set_missing(Missing::new()));
-        assert_eq!(known.damage, None);
+        assert!(state.set_missing(paths.map(|path| (path, String::new())).collect()));
+        assert!(state.may_be_unmounted() && state.record_file("base/5/9", None));
+        assert_eq!(state.corruption, Some(Corruption(7)));
+        assert!(state.set_missing(MissingFiles::new()));
+        assert_eq!(state.corruption, None);
     }
 }

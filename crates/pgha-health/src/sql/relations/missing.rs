@@ -94,15 +94,15 @@ impl Scan<'_> {
         name: &str,
         missing: &mut Missing,
     ) -> Result<(), Failure> {
-        let there = session.visit(name, self.limit).await?;
-        there.query(&format!("BEGIN; SET cursor_tuple_fraction = 1; DECLARE files NO SCROLL CURSOR FOR {RELATION_FILES}"), self.limit).await?;
+        let db_session = session.visit(name, self.limit).await?;
+        db_session.query(&format!("BEGIN; SET cursor_tuple_fraction = 1; DECLARE files NO SCROLL CURSOR FOR {RELATION_FILES}"), self.limit).await?;
         loop {
-            let rows = there
+            let rows = db_session
                 .rows(&format!("FETCH {BATCH} FROM files"), self.limit)
                 .await?;
             self.check(&rows, missing).await?;
             if rows.iter().count() < BATCH {
-                there.query("COMMIT", self.limit).await?;
+                db_session.query("COMMIT", self.limit).await?;
                 return Ok(());
             }
         }
