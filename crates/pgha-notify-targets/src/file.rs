@@ -68,7 +68,7 @@ impl Entry {
             None => return Ok(None),
             Some(Node::Text(text)) => text.split(',').map(str::to_owned).collect(),
             Some(node) => node
-                .texts()
+                .into_strings()
                 .ok_or_else(|| format!("`{key}` needs a list such as [a, b]"))?,
         };
         let texts = texts.iter().map(|text| text.trim());

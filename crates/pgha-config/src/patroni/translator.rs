@@ -157,7 +157,7 @@ impl Translator {
         self.take_as(
             key,
             "a list of lines; quote a line that contains `: `",
-            Node::texts,
+            Node::into_strings,
         )
     }
 

@@ -59,7 +59,7 @@ impl Node {
     }
 
     /// Returns a list of scalars, or a single scalar, as typed.
-    pub fn texts(self) -> Option<Vec<String>> {
+    pub fn into_strings(self) -> Option<Vec<String>> {
         match self {
             Self::List(nodes) => {
                 let items = nodes.into_iter().filter(|node| *node != Self::Null);

@@ -39,7 +39,7 @@ pub fn parse(text: &str) -> Result<Node, String> {
             max_total_scalar_bytes: EXPANDED_MIB_MAX << 20,
         },
     };
-    let root = serde_saphyr::from_str_with_options::<Spanned<Read>>(text, options);
+    let root = serde_saphyr::from_str_with_options::<Spanned<RawNode>>(text, options);
     let root = root.map_err(|error| explain(&error) + &invisible_hint(text))?;
     if let Some(line) = stray_anchor(text) {
         return Err(format!("line {line}: {}", needs_quotes('&')));
@@ -118,7 +118,7 @@ fn stray_anchor(text: &str) -> Option<usize> {
 }
 
 /// The document as the library reads it.
-enum Read {
+enum RawNode {
     Null,
     Text(String),
     Plain(String),
@@ -126,7 +126,7 @@ enum Read {
     Map(Vec<(String, Spanned<Self>)>),
 }
 
-fn to_node(node: Spanned<Read>, document: &str, key_bytes: usize) -> Result<Node, String> {
+fn to_node(node: Spanned<RawNode>, document: &str, key_bytes: usize) -> Result<Node, String> {
     let line = node.referenced.line();
     if key_bytes > KEY_BYTES_MAX {
         return Err(format!(
@@ -134,9 +134,9 @@ fn to_node(node: Spanned<Read>, document: &str, key_bytes: usize) -> Result<Node
         ));
     }
     Ok(match node.value {
-        Read::Null => Node::Null,
-        Read::Text(text) => Node::Text(text),
-        Read::Plain(read) => {
+        RawNode::Null => Node::Null,
+        RawNode::Text(text) => Node::Text(text),
+        RawNode::Plain(read) => {
             let span = node.defined.span();
             let typed = || {
                 let begin = usize::try_from(span.byte_offset()?).ok()?;
@@ -147,11 +147,11 @@ fn to_node(node: Spanned<Read>, document: &str, key_bytes: usize) -> Result<Node
             let typed = typed.unwrap_or(&read).to_owned();
             Node::Plain { typed, read }
         }
-        Read::List(nodes) => {
+        RawNode::List(nodes) => {
             let item = |node| to_node(node, document, key_bytes);
             Node::List(nodes.into_iter().map(item).collect::<Result<_, _>>()?)
         }
-        Read::Map(entries) => {
+        RawNode::Map(entries) => {
             let mut map = Vec::new();
             for (key, node) in entries {
                 let line = node.referenced.line();
@@ -164,66 +164,66 @@ fn to_node(node: Spanned<Read>, document: &str, key_bytes: usize) -> Result<Node
     })
 }
 
-impl<'de> Deserialize<'de> for Read {
+impl<'de> Deserialize<'de> for RawNode {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(ReadVisitor)
+        deserializer.deserialize_any(RawNodeVisitor)
     }
 }
 
-struct ReadVisitor;
+struct RawNodeVisitor;
 
-impl<'de> Visitor<'de> for ReadVisitor {
-    type Value = Read;
+impl<'de> Visitor<'de> for RawNodeVisitor {
+    type Value = RawNode;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a text, a number, true, false, a list or a mapping")
     }
 
-    fn visit_unit<E>(self) -> Result<Read, E> {
-        Ok(Read::Null)
+    fn visit_unit<E>(self) -> Result<RawNode, E> {
+        Ok(RawNode::Null)
     }
 
-    fn visit_none<E>(self) -> Result<Read, E> {
-        Ok(Read::Null)
+    fn visit_none<E>(self) -> Result<RawNode, E> {
+        Ok(RawNode::Null)
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Read, D::Error> {
-        Read::deserialize(deserializer)
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<RawNode, D::Error> {
+        RawNode::deserialize(deserializer)
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Read, E> {
-        Ok(Read::Plain(value.to_string()))
+    fn visit_bool<E>(self, value: bool) -> Result<RawNode, E> {
+        Ok(RawNode::Plain(value.to_string()))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<Read, E> {
-        Ok(Read::Plain(value.to_string()))
+    fn visit_i64<E>(self, value: i64) -> Result<RawNode, E> {
+        Ok(RawNode::Plain(value.to_string()))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<Read, E> {
-        Ok(Read::Plain(value.to_string()))
+    fn visit_u64<E>(self, value: u64) -> Result<RawNode, E> {
+        Ok(RawNode::Plain(value.to_string()))
     }
 
-    fn visit_f64<E>(self, value: f64) -> Result<Read, E> {
-        Ok(Read::Plain(value.to_string()))
+    fn visit_f64<E>(self, value: f64) -> Result<RawNode, E> {
+        Ok(RawNode::Plain(value.to_string()))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Read, E> {
-        Ok(Read::Text(value.to_owned()))
+    fn visit_str<E>(self, value: &str) -> Result<RawNode, E> {
+        Ok(RawNode::Text(value.to_owned()))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Read, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<RawNode, A::Error> {
         let mut list = Vec::new();
         while let Some(item) = items.next_element()? {
             list.push(item);
         }
-        Ok(Read::List(list))
+        Ok(RawNode::List(list))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Read, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<RawNode, A::Error> {
         let mut map = Vec::new();
         while let Some(entry) = entries.next_entry()? {
             map.push(entry);
         }
-        Ok(Read::Map(map))
+        Ok(RawNode::Map(map))
     }
 }
