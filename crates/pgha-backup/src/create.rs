@@ -108,7 +108,7 @@ async fn here(
 ) -> Result<String, String> {
     let name = &node.config.name;
     let began = Instant::now();
-    let mut arguments = vec![format!("--type={}", kind.word())];
+    let mut arguments = vec![format!("--type={}", kind.as_str())];
     if let Some(OfReplica { primary, data_dir }) = of {
         // The repository host may be a witness or broken, so it reads the data from the primary.
         let is_keeper = keeps_repository(backups, name);

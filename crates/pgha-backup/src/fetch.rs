@@ -145,7 +145,7 @@ impl Recovery {
     /// The `restore_command` that reads from the repository.
     pub(crate) fn archive_get(&self) -> Result<String, String> {
         let config = quoted(&self.tool.directory.join("pgbackrest.conf"))?;
-        let (program, stanza) = (quoted(&self.tool.program)?, &self.tool.stanza);
+        let (program, stanza) = (quoted(&self.tool.binary)?, &self.tool.stanza);
         Ok(format!(
             "{program} --config={config} --stanza={stanza} archive-get %f \"%p\""
         ))

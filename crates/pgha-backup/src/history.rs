@@ -52,7 +52,7 @@ impl Start {
             .info(ANSWER_MAX)
             .await
             .map_err(|failure| failure.text)?;
-        if let Some(trouble) = &stanza.trouble {
+        if let Some(trouble) = &stanza.error {
             return Err(format!("the repository cannot be used: {trouble}"));
         }
         if stanza.backups.is_empty() {
@@ -119,7 +119,7 @@ impl Line {
     ) -> Result<Self, String> {
         let archive = stanza.archive.as_deref().unwrap_or_default();
         let directory = format!("archive/{}/{archive}", tool.stanza);
-        let names = tool.names(&directory, ANSWER_MAX).await;
+        let names = tool.list(&directory, ANSWER_MAX).await;
         let names = names.map_err(|failure| failure.text)?;
         let more = more_wal.and_then(|directory| fs::read_dir(directory).ok());
         let more = more.into_iter().flatten().flatten();

@@ -43,8 +43,8 @@ use pgha_core::report::{BackupReport, BackupSummary, RestoreTest, Restored};
 use pgha_core::{ClusterState, SystemIdentifier, TimelineId};
 use pgha_node::context::Node;
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_pgbackrest::archive::Archiving;
-use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_program, read_file};
+use pgha_pgbackrest::archive::ArchiveCommand;
+use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_binary, read_file};
 use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_runtime::environment::own_binary;
 use tokio::sync::Notify;
@@ -151,7 +151,7 @@ impl Backups {
         let own = config.backup.clone()?;
         let tool = Pgbackrest {
             former: None,
-            program: find_program().unwrap_or_else(|| "pgbackrest".into()),
+            binary: find_binary().unwrap_or_else(|| "pgbackrest".into()),
             directory: own.directory.clone(),
             stanza: config.cluster.clone(),
         };
@@ -232,7 +232,7 @@ impl Backups {
             );
         }
         let asked = asked.and_then(|stanza| {
-            let trouble = stanza.trouble.clone();
+            let trouble = stanza.error.clone();
             match trouble.or_else(|| repository::of_another(self, &stanza)) {
                 Some(trouble) => Err(trouble),
                 None => Ok(stanza),
@@ -247,7 +247,7 @@ impl Backups {
         };
         if let Ok(stanza) = &asked {
             known.stanza = Some(stanza.clone());
-            known.left_out.clone_from(&stanza.left_out);
+            known.left_out.clone_from(&stanza.ignored_options);
             known.unmade.take_if(|_| stanza.exists);
         }
         drop(known);
@@ -258,7 +258,7 @@ impl Backups {
     /// The backup state reported to the other members. Only the primary knows the state of
     /// archiving.
     fn report(&self, leads: bool) -> BackupReport {
-        let sent = pgha_pgbackrest::archive::sent(&self.config.directory);
+        let sent = pgha_pgbackrest::archive::last_archived(&self.config.directory);
         let findings = list::troubles(self, leads);
         let known = self.known();
         let kept = known.stanza.as_ref().filter(|_| leads);
@@ -312,7 +312,7 @@ fn conf(config: &Config, own: &BackupConfig) -> Conf {
         stanza: config.cluster.clone(),
         member: config.name.to_string(),
         repository: own.repository.clone(),
-        keep: own.retention,
+        retention: own.retention,
         options: own.options.clone(),
         credentials: own.credentials.clone(),
         server: (!config.witness).then(server),
@@ -376,11 +376,11 @@ pub struct ArchiveArgs {
 pub fn archive(args: ArchiveArgs) -> ExitCode {
     // This process must not survive when the guard kills PostgreSQL.
     let _ = set_pdeathsig(Signal::SIGKILL);
-    let archiving = Archiving {
-        program: find_program().unwrap_or_else(|| "pgbackrest".into()),
+    let archiving = ArchiveCommand {
+        binary: find_binary().unwrap_or_else(|| "pgbackrest".into()),
         directory: args.directory,
         stanza: args.stanza,
-        waits_max: args.wal_max,
+        backlog_bytes_max: args.wal_max,
         file: args.file,
         data_dir: std::env::current_dir().unwrap_or_else(|_| ".".into()),
     };

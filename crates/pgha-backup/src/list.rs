@@ -7,7 +7,7 @@ use std::time::Duration;
 use pgha_core::report::{BackupReport, Finding, Restored};
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Backup;
-use pgha_pgbackrest::archive::{failing, gap};
+use pgha_pgbackrest::archive::{failing_since, gap};
 use pgha_proto::v1;
 
 use crate::{Backups, now, repository};
@@ -88,7 +88,7 @@ pub async fn check(backups: &Backups) -> Result<String, String> {
     }
     backups.changed.notify_one();
     let checked = backups.tool.run("check", &[], |_| {}).await;
-    checked.map_err(|failure| match failing(&backups.config.directory) {
+    checked.map_err(|failure| match failing_since(&backups.config.directory) {
         Some((_, why)) => format!("{}: {why}", failure.text),
         None => failure.text,
     })?;
@@ -153,7 +153,7 @@ pub(crate) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (Stri
         );
     }
     let lasts = |(since, _): &(i64, _)| now() - since > FAILING_SECONDS;
-    if let Some((since, why)) = failing(directory).filter(lasts) {
+    if let Some((since, why)) = failing_since(directory).filter(lasts) {
         let text = format!("no WAL reaches {repository} since {}: {why}", time(since));
         add(
             "archive",

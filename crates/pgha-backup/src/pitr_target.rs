@@ -220,7 +220,7 @@ impl<'a> Files<'a> {
         let fetched = tool.directory.join("moment.wal");
         for name in self.names(number) {
             let found = tool
-                .wal(&name, self.data_dir, &fetched, FETCHED_WITHIN)
+                .fetch_wal(&name, self.data_dir, &fetched, FETCHED_WITHIN)
                 .await;
             if found.map_err(|failure| failure.text)? {
                 let file = File::open(&fetched);

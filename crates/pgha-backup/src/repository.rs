@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgha_data::effective_user_name;
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Stanza;
-use pgha_pgbackrest::archive::{failing, note_place, was_there};
+use pgha_pgbackrest::archive::{failing_since, is_known_repository, record_repository};
 use tokio::time::Instant;
 
 use crate::{Backups, Tell, take_credentials};
@@ -32,7 +32,7 @@ pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
         let until = Instant::now() + pause;
         // Archiving that starts to fail may indicate a lost repository.
         while Instant::now() < until
-            && failing(&backups.config.directory).is_none_or(|_| pause < ASK)
+            && failing_since(&backups.config.directory).is_none_or(|_| pause < ASK)
         {
             tokio::select! {
                 () = tokio::time::sleep(pause.min(ASK_AGAIN)) => {}
@@ -59,7 +59,7 @@ async fn lead(backups: &Backups) -> Duration {
     };
     let directory = &backups.config.directory;
     if stanza.exists {
-        note_place(directory, &backups.config.repository.to_string());
+        record_repository(directory, &backups.config.repository.to_string());
         if !stanza.is_partial {
             return ASK;
         }
@@ -96,7 +96,7 @@ async fn follow_version(backups: &Backups) -> Result<(), String> {
 /// point of an unmounted disk, and backups would go to the wrong disk.
 pub(crate) fn lost(backups: &Backups) -> Option<String> {
     let repository = backups.config.repository.to_string();
-    let was_there = was_there(&backups.config.directory, &repository);
+    let was_there = is_known_repository(&backups.config.directory, &repository);
     was_there.then(|| {
         "it is empty, and had backups: mount it, or let `pgha-ctl backup now` begin anew".to_owned()
     })
@@ -170,7 +170,7 @@ async fn follow(joined: &Joined, backups: &Backups) -> Duration {
     };
     if stanza.exists {
         let config = &backups.config;
-        note_place(&config.directory, &config.repository.to_string());
+        record_repository(&config.directory, &config.repository.to_string());
     }
     // WAL file names of older timelines sort before those of newer ones.
     if let Some(archived) = archived.filter(|archived| stanza.archived.as_ref() < Some(archived)) {

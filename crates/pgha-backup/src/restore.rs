@@ -13,7 +13,7 @@ use pgha_core::TimelineId;
 use pgha_data::Installation;
 use pgha_data::existing::detach_from_cluster;
 use pgha_node::postgres::find_binaries;
-use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_program};
+use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_binary};
 
 use crate::history::{Start, last_before};
 use crate::list::ANSWER_MAX;
@@ -76,10 +76,10 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     }
     let written = conf.write();
     written.with_context(|| format!("{} cannot be written", own.directory.display()))?;
-    let program = find_program();
+    let program = find_binary();
     let mut tool = Pgbackrest {
         former: None,
-        program: program.context("pgbackrest is not installed: install the package pgbackrest")?,
+        binary: program.context("pgbackrest is not installed: install the package pgbackrest")?,
         directory: own.directory.clone(),
         stanza: conf.stanza,
     };

@@ -8,7 +8,9 @@ use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, TimelineId};
 use pgha_node::context::{Event, Joined, Node};
-use pgha_pgbackrest::archive::{gap, note_archived, note_no_archive, note_timeline, sent};
+use pgha_pgbackrest::archive::{
+    gap, last_archived, record_archived, record_no_archive, record_timeline,
+};
 use pgha_pgbackrest::{Backup, Kind};
 use pgha_runtime::tick;
 use tokio::time::Instant;
@@ -59,7 +61,7 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     }
     if leads {
         if let Some(record) = view.state.primary() {
-            note_timeline(&backups.config.directory, record.timeline);
+            record_timeline(&backups.config.directory, record.timeline);
             if backups.known().timeline.replace(record.timeline) != Some(record.timeline) {
                 tokio::spawn(archive_first_segment(Arc::clone(backups), record.timeline));
             }
@@ -79,15 +81,15 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     if view.state.source.is_some() {
         // The source cluster does the archiving. Here, WAL files would accumulate until the disk is
         // full.
-        note_no_archive(&backups.config.directory);
+        record_no_archive(&backups.config.directory);
         return false;
     }
     let archived = primary.and_then(|name| seen.report(&name)?.backup.as_ref()?.archived.clone());
     let directory = &backups.config.directory;
-    let is_new = |new: &String| sent(directory).is_none_or(|(old, _)| old != *new);
+    let is_new = |new: &String| last_archived(directory).is_none_or(|(old, _)| old != *new);
     if let Some(archived) = archived.filter(is_new) {
         // The local archiver waits for this before it releases a file.
-        note_archived(directory, &archived);
+        record_archived(directory, &archived);
     }
     false
 }
@@ -97,7 +99,7 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
 async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
     tokio::time::sleep(FIRST_SEGMENT_DELAY).await;
     let prefix = format!("{:08X}", timeline.0);
-    let is_behind = sent(&backups.config.directory).is_some_and(|(name, _)| name < prefix);
+    let is_behind = last_archived(&backups.config.directory).is_some_and(|(name, _)| name < prefix);
     let is_primary = backups.known().leads;
     if is_behind
         && is_primary

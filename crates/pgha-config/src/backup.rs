@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use pgha_core::settings::{format_size, parse_size};
 use pgha_data::config::UserParameters;
 use pgha_pgbackrest::{
-    Keep, Options, Repository, Schedule, Times, add_option, parse_option, read_file,
+    CronSchedule, Options, Repository, Retention, Schedule, add_option, parse_option, read_file,
 };
 use pgha_runtime::environment::own_binary;
 
@@ -35,9 +35,9 @@ pub struct BackupConfig {
     pub credentials: Options,
     pub credentials_file: Option<PathBuf>,
     pub schedule: Schedule,
-    pub retention: Keep,
+    pub retention: Retention,
     /// The schedule of restore tests.
-    pub restore_test: Times,
+    pub restore_test: CronSchedule,
     /// Maximum bytes of WAL waiting to be archived.
     pub wal_max: u64,
     /// Whether `wal_max` was set explicitly, in which case a small disk does not lower it.

@@ -158,7 +158,7 @@ impl WalLimiter {
         let backup = self.node.config.backup.as_ref()?;
         let lowers = |limit: &u64| *limit < backup.wal_max && !backup.is_wal_max_given;
         let limit = space.limit(WalRetainer::Archive).filter(lowers);
-        blocking_io(|| archive::note_room(&backup.directory, limit));
+        blocking_io(|| archive::record_free_space(&backup.directory, limit));
         Some(Retention {
             retainer: WalRetainer::Archive,
             name: "the archive".to_owned(),

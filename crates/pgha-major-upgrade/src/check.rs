@@ -227,7 +227,7 @@ async fn needed_settings(
 }
 
 async fn backup_obstacle(major: u32) -> Option<String> {
-    let mut command = tokio::process::Command::new(pgha_pgbackrest::find_program()?);
+    let mut command = tokio::process::Command::new(pgha_pgbackrest::find_binary()?);
     let output = command.arg("version").output().await.ok()?;
     backrest_obstacle(&String::from_utf8_lossy(&output.stdout), major)
 }

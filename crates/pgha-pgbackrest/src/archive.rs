@@ -15,32 +15,32 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use pgha_core::TimelineId;
 
-use crate::command::failure;
+use crate::command::parse_failure;
 use crate::conf::file_in;
 
 const ARCHIVED: &str = "archived";
 const GAP: &str = "gap";
 const FAILING: &str = "failing";
-const PLACE: &str = "repository";
+const REPOSITORY: &str = "repository";
 const TIMELINE: &str = "timeline";
-const ROOM: &str = "room";
-const LOOK: Duration = Duration::from_millis(200);
-const LOOK_WHILE_SENDING: Duration = Duration::from_millis(20);
+const FREE_SPACE: &str = "room";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the backlog is checked during a push: WAL piles up while a repository hangs.
-const COUNT_WHILE_SENDING: Duration = Duration::from_secs(1);
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a push, so that a hung repository is reported as failing.
-const SEND_MAX: Duration = Duration::from_secs(120);
+const PUSH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long one call waits. Replay of DROP DATABASE waits for the archiver, which responds only
 /// between calls.
-const WAIT_MAX: Duration = Duration::from_secs(60);
-const SAID_BYTES_MAX: u64 = 16 << 10;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const STDERR_BYTES_MAX: u64 = 16 << 10;
 /// pgBackRest's exit code when the repository has this file with different content.
-const DIFFERS: i32 = 45;
+const EXIT_CONTENT_DIFFERS: i32 = 45;
 /// The length of a segment name: timeline, log and segment in hexadecimal.
 const SEGMENT_CHARS: usize = 24;
 const TIMELINE_CHARS: usize = 8;
 /// The highest segment name, which makes every file count as archived.
-const LAST_OF_ALL: &str = "FFFFFFFFFFFFFFFFFFFFFFFF";
+const SEGMENT_MAX: &str = "FFFFFFFFFFFFFFFFFFFFFFFF";
 
 /// The result of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum Outcome {
     /// PostgreSQL may remove the file.
     Done,
     /// PostgreSQL tries again.
-    Again,
+    Retry,
     /// PostgreSQL is shutting down and must not wait for the archive.
     Stopping,
 }
@@ -58,7 +58,7 @@ impl Outcome {
     pub const fn code(self) -> u8 {
         match self {
             Self::Done => 0,
-            Self::Again => 1,
+            Self::Retry => 1,
             Self::Stopping => 143,
         }
     }
@@ -66,34 +66,34 @@ impl Outcome {
 
 /// The arguments of one `archive_command` call.
 #[derive(Clone, Debug)]
-pub struct Archiving {
+pub struct ArchiveCommand {
     /// The pgBackRest binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// The directory with pgBackRest's configuration.
     pub directory: PathBuf,
     /// The cluster's name.
     pub stanza: String,
     /// Maximum bytes of WAL waiting to be archived. Beyond it, WAL is dropped.
-    pub waits_max: u64,
+    pub backlog_bytes_max: u64,
     /// The file to archive, relative to the data directory.
     pub file: PathBuf,
     /// PostgreSQL's data directory.
     pub data_dir: PathBuf,
 }
 
-impl Archiving {
+impl ArchiveCommand {
     /// Archives the file, or on a replica waits until the primary has.
     pub fn run(&self) -> Outcome {
         let Some(name) = self.file.file_name().and_then(|name| name.to_str()) else {
-            return Outcome::Again;
+            return Outcome::Retry;
         };
-        let until = Instant::now() + WAIT_MAX;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < until {
             if self.is_stopping() {
                 return Outcome::Stopping;
             }
-            if self.waits_too_much() {
-                note(&self.directory.join(GAP), name);
+            if self.is_backlog_full() {
+                write_state(&self.directory.join(GAP), name);
                 return Outcome::Done;
             }
             if self.data_dir.join("standby.signal").exists() {
@@ -101,19 +101,19 @@ impl Archiving {
                 if archived.is_ok_and(|archived| is_covered(name, &archived)) {
                     return Outcome::Done;
                 }
-            } else if self.is_of_cluster(name) {
+            } else if self.is_on_cluster_timeline(name) {
                 return self.send(name);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         eprintln!("{name} stays here until the primary has archived it: see `pgha-ctl doctor`");
-        Outcome::Again
+        Outcome::Retry
     }
 
     /// Whether the file's timeline, the start of its name, is at most the cluster's.
-    fn is_of_cluster(&self, name: &str) -> bool {
-        let noted = fs::read_to_string(self.directory.join(TIMELINE));
-        noted.is_ok_and(|noted| name.get(..TIMELINE_CHARS) <= Some(noted.as_str()))
+    fn is_on_cluster_timeline(&self, name: &str) -> bool {
+        let stored = fs::read_to_string(self.directory.join(TIMELINE));
+        stored.is_ok_and(|stored| name.get(..TIMELINE_CHARS) <= Some(stored.as_str()))
     }
 
     /// Whether PostgreSQL is shutting down, going by the status in line 8 of `postmaster.pid`.
@@ -124,11 +124,12 @@ impl Archiving {
             .is_none_or(|state| state.trim() == "stopping")
     }
 
-    fn waits_too_much(&self) -> bool {
+    fn is_backlog_full(&self) -> bool {
         let segment = fs::metadata(self.data_dir.join(&self.file)).map_or(0, |data| data.len());
-        let noted = fs::read_to_string(self.directory.join(ROOM)).ok();
-        let room = noted.and_then(|bytes| bytes.parse().ok());
-        waiting_files(&self.data_dir) * segment > self.waits_max.min(room.unwrap_or(u64::MAX))
+        let stored = fs::read_to_string(self.directory.join(FREE_SPACE)).ok();
+        let free_space = stored.and_then(|bytes| bytes.parse().ok());
+        waiting_files(&self.data_dir) * segment
+            > self.backlog_bytes_max.min(free_space.unwrap_or(u64::MAX))
     }
 
     fn send(&self, name: &str) -> Outcome {
@@ -137,17 +138,17 @@ impl Archiving {
             Ok(Some(())) => {}
             // Both the former primary and this one wrote the file. The version in this timeline's
             // history is the one that counts.
-            Err((DIFFERS, _)) if self.has_newer_history(name) => {}
+            Err((EXIT_CONTENT_DIFFERS, _)) if self.has_newer_history(name) => {}
             Err((_, why)) => {
                 eprintln!("{name} is not archived: {why}");
-                let since = failing(&self.directory).map_or_else(now, |(since, _)| since);
-                note(&self.directory.join(FAILING), &format!("{since}\n{why}"));
-                return Outcome::Again;
+                let since = failing_since(&self.directory).map_or_else(now, |(since, _)| since);
+                write_state(&self.directory.join(FAILING), &format!("{since}\n{why}"));
+                return Outcome::Retry;
             }
         }
         let _ = fs::remove_file(self.directory.join(FAILING));
         if name.len() == SEGMENT_CHARS {
-            note_archived(&self.directory, name);
+            record_archived(&self.directory, name);
         }
         Outcome::Done
     }
@@ -167,8 +168,8 @@ impl Archiving {
     /// Runs pgBackRest's `archive-push`. Returns `None` if PostgreSQL starts to shut down
     /// meanwhile.
     fn push(&self) -> Result<Option<()>, (i32, String)> {
-        let failed = |error: io::Error| (0, format!("{}: {error}", self.program.display()));
-        let mut command = Command::new(&self.program);
+        let failed = |error: io::Error| (0, format!("{}: {error}", self.binary.display()));
+        let mut command = Command::new(&self.binary);
         command
             .arg(format!("--config={}", file_in(&self.directory).display()))
             .arg(format!("--stanza={}", self.stanza))
@@ -184,44 +185,44 @@ impl Archiving {
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
         let mut sending = command.spawn().map_err(failed)?;
-        let until = Instant::now() + SEND_MAX;
-        let mut count_at = Instant::now() + COUNT_WHILE_SENDING;
+        let until = Instant::now() + PUSH_TIMEOUT;
+        let mut count_at = Instant::now() + BACKLOG_CHECK_INTERVAL;
         let status = loop {
             if let Some(status) = sending.try_wait().map_err(failed)? {
                 break status;
             }
             if self.is_stopping() {
-                end(&mut sending);
+                kill_and_wait(&mut sending);
                 return Ok(None);
             }
             if Instant::now() >= until {
-                end(&mut sending);
-                let limit = SEND_MAX.as_secs();
+                kill_and_wait(&mut sending);
+                let limit = PUSH_TIMEOUT.as_secs();
                 let why = format!("the repository did not take it within {limit} s");
                 return Err((0, why));
             }
             if Instant::now() >= count_at {
-                count_at += COUNT_WHILE_SENDING;
-                if self.waits_too_much() {
-                    end(&mut sending);
+                count_at += BACKLOG_CHECK_INTERVAL;
+                if self.is_backlog_full() {
+                    kill_and_wait(&mut sending);
                     return Err((0, "more WAL waits than there is room for".to_owned()));
                 }
             }
-            std::thread::sleep(LOOK_WHILE_SENDING);
+            std::thread::sleep(PUSH_POLL_INTERVAL);
         };
         if status.success() {
             return Ok(Some(()));
         }
-        let mut said = String::new();
+        let mut stderr = String::new();
         if let Some(errors) = sending.stderr.take() {
-            let _ = errors.take(SAID_BYTES_MAX).read_to_string(&mut said);
+            let _ = errors.take(STDERR_BYTES_MAX).read_to_string(&mut stderr);
         }
-        let failure = failure(&said, status.code());
+        let failure = parse_failure(&stderr, status.code());
         Err((failure.code.unwrap_or_default(), failure.text))
     }
 }
 
-fn end(child: &mut Child) {
+fn kill_and_wait(child: &mut Child) {
     let _ = child.kill();
     let _ = child.wait();
 }
@@ -248,74 +249,75 @@ fn now() -> i64 {
 }
 
 /// Writes a state file atomically. Errors are ignored, as they only cause repeated work.
-fn note(path: &Path, text: &str) {
+fn write_state(path: &Path, text: &str) {
     let new = path.with_extension("new");
     let _ = fs::write(&new, text).and_then(|()| fs::rename(new, path));
 }
 
-fn is_noted(path: &Path, text: &str) -> bool {
-    fs::read_to_string(path).is_ok_and(|noted| noted == text)
+fn has_state(path: &Path, text: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|stored| stored == text)
 }
 
 /// Writes a state file unless it already has this content.
-fn note_once(path: &Path, text: &str) {
-    if !is_noted(path, text) {
-        note(path, text);
+fn write_state_if_changed(path: &Path, text: &str) {
+    if !has_state(path, text) {
+        write_state(path, text);
     }
 }
 
 /// Records that the repository has all WAL up to this file.
-pub fn note_archived(directory: &Path, name: &str) {
-    note(&directory.join(ARCHIVED), name);
+pub fn record_archived(directory: &Path, name: &str) {
+    write_state(&directory.join(ARCHIVED), name);
 }
 
 /// The number of WAL files waiting to be archived.
 pub fn waiting_files(data_dir: &Path) -> u64 {
     let status = fs::read_dir(data_dir.join("pg_wal/archive_status"));
     let files = status.into_iter().flatten().flatten();
-    let waits = |file: &fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "ready");
-    files.filter(waits).count() as u64
+    let is_ready =
+        |file: &fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "ready");
+    files.filter(is_ready).count() as u64
 }
 
 /// Records how many bytes of unarchived WAL fit on the disk. `None` means no limit.
-pub fn note_room(directory: &Path, bytes: Option<u64>) {
+pub fn record_free_space(directory: &Path, bytes: Option<u64>) {
     let text = bytes.map(|bytes| bytes.to_string());
-    note_once(&directory.join(ROOM), &text.unwrap_or_default());
+    write_state_if_changed(&directory.join(FREE_SPACE), &text.unwrap_or_default());
 }
 
 /// Records that this member is the primary on `timeline`.
-pub fn note_timeline(directory: &Path, timeline: TimelineId) {
-    note_once(&directory.join(TIMELINE), &format!("{:08X}", timeline.0));
+pub fn record_timeline(directory: &Path, timeline: TimelineId) {
+    write_state_if_changed(&directory.join(TIMELINE), &format!("{:08X}", timeline.0));
 }
 
 /// Records that this repository, as named in the configuration, holds the cluster's files.
-pub fn note_place(directory: &Path, repository: &str) {
-    note_once(&directory.join(PLACE), repository);
+pub fn record_repository(directory: &Path, repository: &str) {
+    write_state_if_changed(&directory.join(REPOSITORY), repository);
 }
 
 /// Whether this repository is recorded as having held the cluster's files.
-pub fn was_there(directory: &Path, repository: &str) -> bool {
-    is_noted(&directory.join(PLACE), repository)
+pub fn is_known_repository(directory: &Path, repository: &str) -> bool {
+    has_state(&directory.join(REPOSITORY), repository)
 }
 
 /// Records that no WAL needs to wait: another cluster archives it, or none does.
-pub fn note_no_archive(directory: &Path) {
-    note_once(&directory.join(ARCHIVED), LAST_OF_ALL);
+pub fn record_no_archive(directory: &Path) {
+    write_state_if_changed(&directory.join(ARCHIVED), SEGMENT_MAX);
 }
 
 /// The newest WAL file known to be archived, and when that was recorded, in Unix seconds.
-pub fn sent(directory: &Path) -> Option<(String, u64)> {
+pub fn last_archived(directory: &Path) -> Option<(String, u64)> {
     let path = directory.join(ARCHIVED);
     let name = fs::read_to_string(&path)
         .ok()
-        .filter(|name| name != LAST_OF_ALL)?;
+        .filter(|name| name != SEGMENT_MAX)?;
     let changed = fs::metadata(path).ok()?.modified().ok()?;
     let at = changed.duration_since(UNIX_EPOCH).ok()?.as_secs();
     Some((name, at))
 }
 
 /// Since when archiving has been failing, in Unix seconds, and why.
-pub fn failing(directory: &Path) -> Option<(i64, String)> {
+pub fn failing_since(directory: &Path) -> Option<(i64, String)> {
     let text = fs::read_to_string(directory.join(FAILING)).ok()?;
     let (since, why) = text.split_once('\n')?;
     Some((since.parse().ok()?, why.to_owned()))

@@ -18,18 +18,18 @@ const BUSY: i32 = 50;
 const MISSING: i32 = 1;
 /// pgBackRest's exit code for a directory that should be empty but is not.
 const NOT_EMPTY: i32 = 40;
-const SAID_BYTES_MAX: u64 = 16 << 10;
+const STDERR_BYTES_MAX: u64 = 16 << 10;
 const DIRECTORIES: [&str; 3] = ["/usr/bin", "/usr/local/bin", "/opt/pgbackrest/bin"];
 /// The `PATH` for pgBackRest, whose environment is otherwise cleared.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Finds the pgBackRest binary.
-pub fn find_program() -> Option<PathBuf> {
+pub fn find_binary() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let places = std::env::split_paths(&path).chain(DIRECTORIES.map(PathBuf::from));
     places
         .map(|directory| directory.join("pgbackrest"))
-        .find(|program| program.is_file())
+        .find(|binary| binary.is_file())
 }
 
 /// One line of output from a running command.
@@ -69,7 +69,7 @@ impl Failure {
 #[derive(Clone, Debug)]
 pub struct Pgbackrest {
     /// The pgBackRest binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// Where its configuration is.
     pub directory: PathBuf,
     /// The cluster's name.
@@ -81,7 +81,7 @@ pub struct Pgbackrest {
 
 impl Pgbackrest {
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         let mut config = OsString::from("--config=");
         config.push(file_in(&self.directory));
         // pgBackRest's environment variables would override the file.
@@ -91,33 +91,33 @@ impl Pgbackrest {
     }
 
     /// Lists a directory of the repository.
-    pub async fn names(&self, directory: &str, within: Duration) -> Result<Vec<String>, Failure> {
+    pub async fn list(&self, directory: &str, timeout: Duration) -> Result<Vec<String>, Failure> {
         let arguments = ["--output=json", "repo-ls", directory];
-        let (text, _) = self.answer(&arguments, within).await?;
+        let (text, _) = self.capture(&arguments, timeout).await?;
         let files: BTreeMap<String, IgnoredAny> = serde_json::from_str(&text)
             .map_err(|error| Failure::new(format!("its answer is not understood: {error}")))?;
         Ok(files.into_keys().collect())
     }
 
     /// Reads a file from the repository.
-    pub async fn read(&self, path: &str, within: Duration) -> Result<String, Failure> {
-        let answer = self.answer(&["repo-get", path], within).await;
+    pub async fn read(&self, path: &str, timeout: Duration) -> Result<String, Failure> {
+        let answer = self.capture(&["repo-get", path], timeout).await;
         answer.map(|(text, _)| text)
     }
 
     /// Fetches a WAL file for the cluster in `data_dir`. Returns false if the repository lacks it.
-    pub async fn wal(
+    pub async fn fetch_wal(
         &self,
         name: &str,
         data_dir: &Path,
         to: &Path,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<bool, Failure> {
         let of = format!("--pg1-path={}", data_dir.display());
         let to = to.display().to_string();
         // Users may have enabled prefetching, which suits only a server that replays every file.
         let arguments = [&of, "--no-archive-async", "archive-get", name, &to];
-        match self.answer(&arguments, within).await {
+        match self.capture(&arguments, timeout).await {
             Ok(_) => Ok(true),
             Err(failure) if failure.code == Some(MISSING) => Ok(false),
             Err(failure) => Err(failure),
@@ -125,26 +125,26 @@ impl Pgbackrest {
     }
 
     /// Runs a command and returns its standard output and its warnings.
-    pub(crate) async fn answer(
+    pub(crate) async fn capture(
         &self,
         arguments: &[&str],
-        within: Duration,
+        timeout: Duration,
     ) -> Result<(String, String), Failure> {
         let mut command = self.command();
         command.args(["--log-level-console=off", "--log-level-stderr=warn"]);
         command
             .arg(format!("--stanza={}", self.stanza))
             .args(arguments);
-        let output = tokio::time::timeout(within, command.output()).await;
-        let output =
-            output.map_err(|_| Failure::new(format!("no answer within {} s", within.as_secs())))?;
-        let output = output.map_err(|error| unstarted(&error))?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let output = tokio::time::timeout(timeout, command.output()).await;
+        let output = output
+            .map_err(|_| Failure::new(format!("no answer within {} s", timeout.as_secs())))?;
+        let output = output.map_err(|error| spawn_failure(&error))?;
+        let log = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
-            return Err(failure(&said, output.status.code()));
+            return Err(parse_failure(&log, output.status.code()));
         }
         let answer = String::from_utf8_lossy(&output.stdout);
-        Ok((answer.into_owned(), said.into_owned()))
+        Ok((answer.into_owned(), log.into_owned()))
     }
 
     /// Runs a command to completion, passing its output to the callback.
@@ -152,7 +152,7 @@ impl Pgbackrest {
         &self,
         command: &str,
         arguments: &[String],
-        mut told: impl FnMut(ToolOutput),
+        mut on_output: impl FnMut(ToolOutput),
     ) -> Result<(), Failure> {
         let mut running = self.command();
         running.args([
@@ -163,33 +163,36 @@ impl Pgbackrest {
         running.arg(format!("--stanza={}", self.stanza));
         running.args(arguments).arg(command);
         running.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut running = running.spawn().map_err(|error| unstarted(&error))?;
+        let mut running = running.spawn().map_err(|error| spawn_failure(&error))?;
         let mut errors = String::new();
         if let Some(output) = running.stdout.take() {
             // pgBackRest may quote a corrupt file, so the output need not be UTF-8.
             let mut lines = BufReader::new(output).split(b'\n');
             while let Ok(Some(line)) = lines.next_segment().await {
                 let line = String::from_utf8_lossy(&line);
-                let goes_on = !errors.is_empty() && line.starts_with("   ");
-                if goes_on || line.contains("ERROR: [") || has_other_key(&line) {
+                let is_continuation = !errors.is_empty() && line.starts_with("   ");
+                if is_continuation || line.contains("ERROR: [") || is_wrong_cipher_key(&line) {
                     errors.push_str(&line);
                     errors.push('\n');
                 } else {
-                    told(said(&line));
+                    on_output(parse_log_line(&line));
                 }
             }
         }
         // Standard error only has errors about invalid options, printed before logging is set up.
         if let Some(output) = running.stderr.take() {
             let _ = output
-                .take(SAID_BYTES_MAX)
+                .take(STDERR_BYTES_MAX)
                 .read_to_string(&mut errors)
                 .await;
         }
-        let status = running.wait().await.map_err(|error| unstarted(&error))?;
+        let status = running
+            .wait()
+            .await
+            .map_err(|error| spawn_failure(&error))?;
         match status.success() {
             true => Ok(()),
-            false => Err(failure(&errors, status.code())),
+            false => Err(parse_failure(&errors, status.code())),
         }
     }
 
@@ -204,19 +207,19 @@ impl Pgbackrest {
                 "a member asks for a command that serves no other member",
             ));
         };
-        let of_here = options.iter().filter(|option| !is_own(option));
+        let forwarded = options.iter().filter(|option| !is_host_specific(option));
         let mut command = self.command();
-        command.args(of_here).arg(role);
+        command.args(forwarded).arg(role);
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        command.spawn().map_err(|error| unstarted(&error))
+        command.spawn().map_err(|error| spawn_failure(&error))
     }
 }
 
 /// Whether an option refers to the calling member's files, which this member has elsewhere.
-fn is_own(option: &str) -> bool {
+fn is_host_specific(option: &str) -> bool {
     const OWN: [&str; 9] = [
         "--cmd=",
         "--cmd-ssh=",
@@ -231,7 +234,7 @@ fn is_own(option: &str) -> bool {
     OWN.iter().any(|own| option.starts_with(own))
 }
 
-fn unstarted(error: &std::io::Error) -> Failure {
+fn spawn_failure(error: &std::io::Error) -> Failure {
     Failure::new(match error.kind() {
         std::io::ErrorKind::NotFound => {
             "pgbackrest is not installed: install the package pgbackrest".to_owned()
@@ -242,7 +245,7 @@ fn unstarted(error: &std::io::Error) -> Failure {
 
 /// Reads a line of the log, such as
 /// `P01 DETAIL: backup file /data/base/1/1255 (640KB, 61.18%) checksum 5ab1`.
-fn said(line: &str) -> ToolOutput {
+fn parse_log_line(line: &str) -> ToolOutput {
     let copied = line.split_once("%)").and_then(|(before, _)| {
         let (_, percent) = before.rsplit_once(", ")?;
         percent.parse().ok()
@@ -257,14 +260,14 @@ fn said(line: &str) -> ToolOutput {
 }
 
 /// Extracts the first error and its first hint from pgBackRest's output.
-pub(crate) fn failure(said: &str, code: Option<i32>) -> Failure {
-    if has_other_key(said) {
+pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
+    if is_wrong_cipher_key(log) {
         return Failure {
             code,
-            text: OTHER_KEY.to_owned(),
+            text: WRONG_CIPHER_KEY.to_owned(),
         };
     }
-    let mut lines = said.lines().map(str::trim);
+    let mut lines = log.lines().map(str::trim);
     let first = lines.find_map(|line| line.split_once("ERROR: [").map(|(_, rest)| rest));
     let Some(first) = first else {
         let how = match code {
@@ -282,39 +285,39 @@ pub(crate) fn failure(said: &str, code: Option<i32>) -> Failure {
     let text = reason(text);
     let text = text.trim_end_matches(':');
     let code = number.parse().ok().or(code);
-    let way_out = match code {
+    let advice = match code {
         Some(NOT_EMPTY) => Some("move them away"),
         // Drop hints that suggest pgBackRest options or commands, which pgha's users cannot pass.
         _ => hint.filter(|hint| !hint.contains("--") && !hint.contains("stanza-")),
     };
     Failure {
         code,
-        text: way_out.map_or_else(|| text.to_owned(), |way_out| format!("{text} ({way_out})")),
+        text: advice.map_or_else(|| text.to_owned(), |advice| format!("{text} ({advice})")),
     }
 }
 
 /// Extracts the reason from a pgBackRest message about a repository or another member, without its
 /// prefix.
 pub(crate) fn reason(text: &str) -> &str {
-    if has_other_key(text) {
-        return OTHER_KEY;
+    if is_wrong_cipher_key(text) {
+        return WRONG_CIPHER_KEY;
     }
     let rest = text.split_once(" terminated unexpectedly [");
     let reason = rest.and_then(|(_, rest)| rest.split_once("]: "));
     reason.map_or(text, |(_, reason)| reason)
 }
 
-const OTHER_KEY: &str = "the repository was made with another key, or none: give repo1-cipher-type and repo1-cipher-pass \
+const WRONG_CIPHER_KEY: &str = "the repository was made with another key, or none: give repo1-cipher-type and repo1-cipher-pass \
                          as they were then";
 
 /// Detects a wrong encryption key, which shows as unparsable content or an invalid header.
-fn has_other_key(said: &str) -> bool {
+fn is_wrong_cipher_key(log: &str) -> bool {
     [
         "key/value found outside of section",
         "cipher header invalid",
     ]
     .iter()
-    .any(|sign| said.contains(sign))
+    .any(|sign| log.contains(sign))
 }
 
 #[cfg(test)]
@@ -324,31 +327,34 @@ mod tests {
     #[test]
     fn progress_is_read() {
         let line = "P01 DETAIL: backup file /data/base/5/1255 (640KB, 61.18%) checksum 5ab1";
-        assert_eq!(said(line), ToolOutput::Copied(61.18));
+        assert_eq!(parse_log_line(line), ToolOutput::Copied(61.18));
         let label = "new backup label = 20261223-101010F";
         let line = format!("P00   INFO: {label}");
-        assert_eq!(said(&line), ToolOutput::Line(label.to_owned()));
+        assert_eq!(parse_log_line(&line), ToolOutput::Line(label.to_owned()));
     }
 
     #[test]
     fn an_error_becomes_one_line() {
         let text = "P00  ERROR: [055]: unable to load info file '/backup/archive.info'\n\
                     \x20                 ERROR: [055]: missing\n                   HINT: has a stanza-create been performed?\n";
-        let found = failure(text, Some(55)).to_string();
+        let found = parse_failure(text, Some(55)).to_string();
         assert_eq!(found, "unable to load info file '/backup/archive.info'");
         let text = "ERROR: [102]: remote-0 process on 'n3' terminated unexpectedly [1]: n3: it does not answer";
-        assert_eq!(failure(text, None).to_string(), "n3: it does not answer");
+        assert_eq!(
+            parse_failure(text, None).to_string(),
+            "n3: it does not answer"
+        );
         let text = "WARN: repo1: unable to load info file\n    FormatError: key/value found outside of section at line 1: \u{1}x";
-        assert_eq!(failure(text, Some(75)).to_string(), OTHER_KEY);
+        assert_eq!(parse_failure(text, Some(75)).to_string(), WRONG_CIPHER_KEY);
         let text = "ERROR: [050]: unable to acquire lock\n       HINT: is another pgBackRest process running?";
-        let found = failure(text, Some(50));
+        let found = parse_failure(text, Some(50));
         assert!(found.is_busy(), "{found}");
         let hint = "(is another pgBackRest process running?)";
         assert!(found.text.ends_with(hint), "{found}");
-        assert!(failure("", None).text.contains("by a signal"));
+        assert!(parse_failure("", None).text.contains("by a signal"));
         let text = "ERROR: [040]: unable to restore to path '/srv/space' because it contains files\n\
                     \x20      HINT: try using --delta if this is what you intended.";
-        let found = failure(text, None).text;
+        let found = parse_failure(text, None).text;
         assert!(
             found.ends_with("contains files (move them away)"),
             "{found}"
@@ -356,10 +362,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_remote_parts_run_for_others() {
+    async fn other_members_can_run_only_remote_commands() {
         let tool = Pgbackrest {
             former: None,
-            program: "/bin/echo".into(),
+            binary: "/bin/echo".into(),
             directory: "/conf".into(),
             stanza: "main".to_owned(),
         };
@@ -370,9 +376,9 @@ mod tests {
         assert!(run(&["--stanza=main", "expire"]).is_err());
         let child = run(&["--pg1-path=/there", "--stanza=main", "backup:remote"]).expect("started");
         let output = child.wait_with_output().await.expect("ended");
-        let said = String::from_utf8_lossy(&output.stdout);
+        let log = String::from_utf8_lossy(&output.stdout);
         assert_eq!(
-            said.trim(),
+            log.trim(),
             "--config=/conf/pgbackrest.conf --stanza=main backup:remote"
         );
     }

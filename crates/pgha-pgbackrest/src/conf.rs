@@ -13,14 +13,14 @@ use crate::repository::Repository;
 
 /// How long backups are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub enum Retention {
     /// This many full backups, and those that depend on them.
     Count(u32),
     /// Enough backups for PITR this many days back.
     Days(u32),
 }
 
-impl fmt::Display for Keep {
+impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Count(count) => write!(f, "{count}"),
@@ -29,7 +29,7 @@ impl fmt::Display for Keep {
     }
 }
 
-impl FromStr for Keep {
+impl FromStr for Retention {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -72,7 +72,7 @@ pub struct Conf {
     /// Where backups are kept.
     pub repository: Repository,
     /// How long backups are kept.
-    pub keep: Keep,
+    pub retention: Retention,
     /// User-supplied options.
     pub options: Options,
     /// User-supplied options from the private credentials file.
@@ -98,16 +98,16 @@ impl Conf {
                 .create(directory)?;
         }
         let remote = format!("#!/bin/sh\nexec {} \"$@\"\n", self.remote);
-        write_new(&self.directory.join("remote"), &remote, 0o700)?;
-        write_new(&file_in(&self.directory), &self.text(), 0o600)
+        write_atomically(&self.directory.join("remote"), &remote, 0o700)?;
+        write_atomically(&file_in(&self.directory), &self.text(), 0o600)
     }
 
     fn text(&self) -> String {
         let mut lines = Lines(String::from("# Written by pgha at each start.\n[global]\n"));
         // Defaults, which user options may override.
-        let (kind, number) = match self.keep {
-            Keep::Count(count) => ("count", count),
-            Keep::Days(days) => ("time", days),
+        let (kind, number) = match self.retention {
+            Retention::Count(count) => ("count", count),
+            Retention::Days(days) => ("time", days),
         };
         let mut global = Options::from(
             [
@@ -186,7 +186,7 @@ impl Lines {
 }
 
 /// Replaces the file atomically: a running pgBackRest starts more processes, which read it.
-fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let new = path.with_extension("new");
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_add_to_what_pgha_sets() {
+    fn user_options_are_merged_with_generated_ones() {
         let directory = tempfile::tempdir().expect("a directory");
         let options = |pairs: &[(&str, &str)]| -> Options {
             let pairs = pairs
@@ -221,7 +221,7 @@ mod tests {
             stanza: "main".to_owned(),
             member: "n1".to_owned(),
             repository: "n3:/backup".parse().expect("a repository"),
-            keep: Keep::Days(14),
+            retention: Retention::Days(14),
             options: options(&[("compress-type", "zst"), ("exclude", "base/1\nbase/2")]),
             credentials: options(&[
                 ("main/repo1-cipher-pass", "hush"),
@@ -269,10 +269,10 @@ mod tests {
 
     #[test]
     fn backups_are_kept_by_count_or_days() {
-        assert_eq!("4".parse(), Ok(Keep::Count(4)));
-        assert_eq!("30d".parse(), Ok(Keep::Days(30)));
+        assert_eq!("4".parse(), Ok(Retention::Count(4)));
+        assert_eq!("30d".parse(), Ok(Retention::Days(30)));
         for text in ["", "0", "d", "2w", "-1", "10000"] {
-            assert!(text.parse::<Keep>().is_err(), "{text}");
+            assert!(text.parse::<Retention>().is_err(), "{text}");
         }
     }
 }

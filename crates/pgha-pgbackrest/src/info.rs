@@ -27,7 +27,7 @@ impl Kind {
     pub const ALL: [Self; 3] = [Self::Full, Self::Differential, Self::Incremental];
 
     /// pgBackRest's name for this type.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Full => "full",
             Self::Differential => "diff",
@@ -50,8 +50,8 @@ impl FromStr for Kind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_it = |kind: &Self| text == kind.word() || text == kind.to_string();
-        let found = Self::ALL.into_iter().find(is_it);
+        let is_match = |kind: &Self| text == kind.as_str() || text == kind.to_string();
+        let found = Self::ALL.into_iter().find(is_match);
         found.ok_or_else(|| "expected full, differential or incremental".to_owned())
     }
 }
@@ -95,7 +95,7 @@ pub struct Stanza {
     /// The newest WAL file.
     pub archived: Option<String>,
     /// Why the repository cannot be used.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
     /// The system identifier of the backed-up cluster.
     pub system: Option<SystemIdentifier>,
     /// The major version of PostgreSQL that made the backups.
@@ -104,7 +104,7 @@ pub struct Stanza {
     /// [`Pgbackrest::former`].
     pub former: Vec<(u64, Backup)>,
     /// Configuration lines that pgBackRest reports as ignored.
-    pub left_out: Vec<String>,
+    pub ignored_options: Vec<String>,
 }
 
 /// pgBackRest status codes that only mean something does not exist yet: the stanza, a backup, or
@@ -116,7 +116,7 @@ const NO_STANZA: [u32; 2] = [1, 3];
 const MIXED: u32 = 4;
 
 #[derive(Deserialize)]
-struct Answer {
+struct StanzaInfo {
     #[serde(default)]
     archive: Vec<Archive>,
     #[serde(default)]
@@ -199,18 +199,18 @@ struct Range {
 
 impl Pgbackrest {
     /// What the repository holds.
-    pub async fn info(&self, within: Duration) -> Result<Stanza, Failure> {
-        let (text, warnings) = self.answer(&["--output=json", "info"], within).await?;
-        let stanza = Stanza::read_of(&text, self.former).map_err(Failure::new)?;
+    pub async fn info(&self, timeout: Duration) -> Result<Stanza, Failure> {
+        let (text, warnings) = self.capture(&["--output=json", "info"], timeout).await?;
+        let stanza = Stanza::read_as_of(&text, self.former).map_err(Failure::new)?;
         Ok(Stanza {
-            left_out: warnings.lines().filter_map(left_out).collect(),
+            ignored_options: warnings.lines().filter_map(ignored_options).collect(),
             ..stanza
         })
     }
 }
 
 /// Parses a warning about an ignored line in pgBackRest's configuration.
-fn left_out(line: &str) -> Option<String> {
+fn ignored_options(line: &str) -> Option<String> {
     let (_, what) = line.split_once("WARN: configuration file contains ")?;
     Some(what.trim().to_owned())
 }
@@ -218,13 +218,13 @@ fn left_out(line: &str) -> Option<String> {
 impl Stanza {
     /// Reads pgBackRest's answer for one stanza.
     pub fn read(json: &str) -> Result<Self, String> {
-        Self::read_of(json, None)
+        Self::read_as_of(json, None)
     }
 
-    fn read_of(json: &str, former: Option<u64>) -> Result<Self, String> {
+    fn read_as_of(json: &str, former: Option<u64>) -> Result<Self, String> {
         // pgBackRest quotes an unreadable file without escaping it.
         let json = single_line(json);
-        let answers: Vec<Answer> = serde_json::from_str(&json)
+        let answers: Vec<StanzaInfo> = serde_json::from_str(&json)
             .map_err(|error| format!("its answer is not understood: {error}"))?;
         let Some(answer) = answers.into_iter().next() else {
             return Ok(Self::default());
@@ -234,14 +234,14 @@ impl Stanza {
         if statuses.is_empty() || answer.status.code > MIXED {
             statuses.push(answer.status);
         }
-        let lacks_it = |status: &Status| NO_STANZA.contains(&status.code);
-        let exists = !statuses.iter().all(lacks_it);
-        let is_partial = exists && statuses.iter().any(lacks_it);
-        let is_trouble = |status: &Status| status.code > 0 && !NOTHING_YET.contains(&status.code);
-        let trouble = statuses.into_iter().find(is_trouble);
-        let is_meant = |id: u64| former.is_none_or(|former| id <= former);
+        let lacks_stanza = |status: &Status| NO_STANZA.contains(&status.code);
+        let exists = !statuses.iter().all(lacks_stanza);
+        let is_partial = exists && statuses.iter().any(lacks_stanza);
+        let is_error = |status: &Status| status.code > 0 && !NOTHING_YET.contains(&status.code);
+        let problem = statuses.into_iter().find(is_error);
+        let is_selected = |id: u64| former.is_none_or(|former| id <= former);
         let mut databases = answer.db;
-        databases.retain(|database| is_meant(database.id));
+        databases.retain(|database| is_selected(database.id));
         let current = databases.iter().max_by_key(|database| database.id);
         let (mut backups, mut earlier) = (Vec::new(), Vec::new());
         for entry in answer.backup {
@@ -252,7 +252,7 @@ impl Stanza {
                 .as_ref()
                 .map_or((0, 0), |of| (of.id, of.repository));
             let is_later = |it: &Database| id > 0 && it.repository == repository && it.id > id;
-            match backup(entry).filter(|_| is_meant(id)) {
+            match backup(entry).filter(|_| is_selected(id)) {
                 Some(backup) if databases.iter().any(is_later) => earlier.push((id, backup)),
                 backup => backups.extend(backup),
             }
@@ -268,11 +268,11 @@ impl Stanza {
             backups,
             former: earlier,
             major: current.and_then(|database| database.version.parse().ok()),
-            trouble: trouble.map(|status| reason(&status.message).to_owned()),
+            error: problem.map(|status| reason(&status.message).to_owned()),
             system: current
                 .and_then(|database| database.system)
                 .map(SystemIdentifier),
-            left_out: Vec::new(),
+            ignored_options: Vec::new(),
         })
     }
 }
@@ -313,9 +313,9 @@ mod tests {
         "status":{"code":0,"message":"ok"}}],"status":{"code":0,"lock":{"backup":{"held":false}},"message":"ok"}}]"#;
 
     #[test]
-    fn what_pgbackrest_says_is_read() {
+    fn parses_info_output() {
         let stanza = Stanza::read(ONE).expect("read");
-        assert!(stanza.exists && stanza.trouble.is_none());
+        assert!(stanza.exists && stanza.error.is_none());
         assert_eq!(stanza.archived.as_deref(), Some("000000010000000000000005"));
         assert_eq!(stanza.archive.as_deref(), Some("15-1"));
         let system = SystemIdentifier(7_590_000_000_000_000_000);
@@ -343,26 +343,26 @@ mod tests {
             let json = format!(r#"[{{"name":"main","status":{{"code":{code},"message":"m"}}}}]"#);
             Stanza::read(&json).expect("read")
         };
-        assert_eq!((status(1).exists, status(1).trouble), (false, None));
-        assert_eq!((status(2).exists, status(2).trouble), (true, None));
-        assert_eq!(status(99).trouble.as_deref(), Some("m"));
+        assert_eq!((status(1).exists, status(1).error), (false, None));
+        assert_eq!((status(2).exists, status(2).error), (true, None));
+        assert_eq!(status(99).error.as_deref(), Some("m"));
         // A second repository was added.
         let json = r#"[{"name":"main","repo":[{"status":{"code":0}},{"status":{"code":1}}],"status":{"code":4}}]"#;
         let second = Stanza::read(json).expect("read");
-        assert!(second.exists && second.is_partial && second.trouble.is_none());
+        assert!(second.exists && second.is_partial && second.error.is_none());
         // An unescaped control character from a quoted file.
         let json = "[{\"name\":\"main\",\"status\":{\"code\":99,\"message\":\"line 1: \u{8}x\"}}]";
-        let trouble = Stanza::read(json).expect("read").trouble;
-        assert_eq!(trouble.as_deref(), Some("line 1:  x"));
+        let problem = Stanza::read(json).expect("read").error;
+        assert_eq!(problem.as_deref(), Some("line 1:  x"));
         assert_eq!(Stanza::read("[]"), Ok(Stanza::default()));
         assert!(Stanza::read("ERROR: [029]").is_err());
     }
 
     #[test]
-    fn options_that_count_for_nothing_are_named() {
+    fn ignored_options_are_reported() {
         let line = "WARN: configuration file contains invalid option 'compress-typ'";
-        let what = left_out(line).expect("an option");
+        let what = ignored_options(line).expect("an option");
         assert_eq!(what, "invalid option 'compress-typ'");
-        assert_eq!(left_out("WARN: 'pg1' is slow"), None);
+        assert_eq!(ignored_options("WARN: 'pg1' is slow"), None);
     }
 }

@@ -10,10 +10,10 @@ mod repository;
 mod schedule;
 mod target;
 
-pub use command::{Failure, Pgbackrest, ToolOutput, find_program};
-pub use conf::{Conf, Keep, Server};
+pub use command::{Failure, Pgbackrest, ToolOutput, find_binary};
+pub use conf::{Conf, Retention, Server};
 pub use info::{Backup, Kind, Stanza};
 pub use options::{Options, add as add_option, parse as parse_option, read_file};
 pub use repository::Repository;
-pub use schedule::{Schedule, Times};
+pub use schedule::{CronSchedule, Schedule};
 pub use target::Target;

@@ -93,7 +93,7 @@ pub(crate) fn for_stanza(file: &Options, stanza: &str) -> Options {
 const ANY_STANZA: &str = "*";
 
 /// Options that pgha sets itself.
-const OWNED: [&str; 12] = [
+const MANAGED_OPTIONS: [&str; 12] = [
     "archive-mode-check",
     "backup-standby",
     "cmd",
@@ -120,14 +120,14 @@ pub fn parse(line: &str) -> Result<(String, String), String> {
     if name.is_empty() || !name.chars().all(is_name) || value.contains(char::is_control) {
         return Err(EXPECTED.to_owned());
     }
-    if OWNED.contains(&name) || name.starts_with("config-") || is_of_server(name) {
+    if MANAGED_OPTIONS.contains(&name) || name.starts_with("config-") || is_pg_option(name) {
         return Err(format!("pgha sets {name} itself; leave it out"));
     }
     Ok((name.to_owned(), value.to_owned()))
 }
 
 /// `pg1-path`, `pg2-host` and the like.
-fn is_of_server(name: &str) -> bool {
+fn is_pg_option(name: &str) -> bool {
     let number = name
         .strip_prefix("pg")
         .and_then(|rest| rest.split_once('-'));
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_as_people_save_it() {
+    fn file_may_have_bom_crlf_and_comments() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let read = |bytes: &[u8]| {
             fs::write(file.path(), bytes).expect("written");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pgha_sets_is_refused() {
+    fn managed_options_are_refused() {
         for line in [
             "pg1-path=/x",
             "--stanza=x",

@@ -66,7 +66,7 @@ impl FromStr for Repository {
             return Err(EXPECTED.to_owned());
         }
         let (member, options) = match text.split_once("://") {
-            Some((scheme, rest)) => (None, in_service(scheme, rest)?),
+            Some((scheme, rest)) => (None, parse_object_store(scheme, rest)?),
             None => directory(text)?,
         };
         Ok(Self {
@@ -77,9 +77,9 @@ impl FromStr for Repository {
     }
 }
 
-type Found = Vec<(&'static str, String)>;
+type RepoOptions = Vec<(&'static str, String)>;
 
-fn directory(text: &str) -> Result<(Option<String>, Found), String> {
+fn directory(text: &str) -> Result<(Option<String>, RepoOptions), String> {
     let (member, path) = match text.split_once(':') {
         Some((member, path)) => (Some(member), path),
         None => (None, text),
@@ -94,58 +94,63 @@ fn directory(text: &str) -> Result<(Option<String>, Found), String> {
 }
 
 /// An object storage service.
-struct Service {
+struct ObjectStore {
     /// The URL scheme.
     scheme: &'static str,
     /// pgBackRest's repository type.
     kind: &'static str,
     bucket: &'static str,
     /// The accepted URL query parameters, and the option that each sets.
-    more: &'static [(&'static str, &'static str)],
+    query_options: &'static [(&'static str, &'static str)],
 }
 
-const SERVICES: [Service; 3] = [
-    Service {
+const OBJECT_STORES: [ObjectStore; 3] = [
+    ObjectStore {
         scheme: "s3",
         kind: "s3",
         bucket: "repo1-s3-bucket",
-        more: &[
+        query_options: &[
             ("region", "repo1-s3-region"),
             ("endpoint", "repo1-s3-endpoint"),
             ("style", "repo1-s3-uri-style"),
         ],
     },
-    Service {
+    ObjectStore {
         scheme: "azure",
         kind: "azure",
         bucket: "repo1-azure-container",
-        more: &[
+        query_options: &[
             ("account", "repo1-azure-account"),
             ("endpoint", "repo1-azure-endpoint"),
             ("style", "repo1-azure-uri-style"),
         ],
     },
-    Service {
+    ObjectStore {
         scheme: "gs",
         kind: "gcs",
         bucket: "repo1-gcs-bucket",
-        more: &[("endpoint", "repo1-gcs-endpoint")],
+        query_options: &[("endpoint", "repo1-gcs-endpoint")],
     },
 ];
 
-fn in_service(scheme: &str, text: &str) -> Result<Found, String> {
-    let service = SERVICES.iter().find(|service| service.scheme == scheme);
+fn parse_object_store(scheme: &str, text: &str) -> Result<RepoOptions, String> {
+    let service = OBJECT_STORES
+        .iter()
+        .find(|service| service.scheme == scheme);
     let (place, query) = text.split_once('?').unwrap_or((text, ""));
     let (bucket, path) = place.split_once('/').unwrap_or((place, ""));
     let service = service.filter(|_| !bucket.is_empty()).ok_or(EXPECTED)?;
     let mut given = BTreeMap::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let known = pair.split_once('=').filter(|(key, value)| {
-            let mut keys = service.more.iter().map(|(known, _)| known);
+            let mut keys = service.query_options.iter().map(|(known, _)| known);
             keys.any(|known| known == key) && !value.is_empty()
         });
         let Some((key, value)) = known else {
-            let keys = service.more.iter().map(|(known, _)| format!("{known}=..."));
+            let keys = service
+                .query_options
+                .iter()
+                .map(|(known, _)| format!("{known}=..."));
             let keys: Vec<_> = keys.collect();
             return Err(format!("behind the ? it takes {}", keys.join(", ")));
         };
@@ -156,7 +161,7 @@ fn in_service(scheme: &str, text: &str) -> Result<Found, String> {
         ("repo1-path", format!("/{}", path.trim_end_matches('/'))),
         (service.bucket, bucket.to_owned()),
     ];
-    let more = service.more.iter();
+    let more = service.query_options.iter();
     options.extend(more.filter_map(|(key, option)| Some((*option, given.remove(key)?))));
     Ok(options)
 }
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn places_as_people_write_them() {
+    fn parses_repository_locations() {
         assert_eq!(
             options("/srv/backup/"),
             "repo1-path=/srv/backup repo1-type=posix"
@@ -198,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_is_accepted() {
+    fn error_lists_accepted_forms() {
         for text in [
             "",
             "/",

@@ -11,13 +11,13 @@ use crate::info::{Backup, Kind};
 
 /// A cron expression, evaluated in the host's time zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Times {
+pub struct CronSchedule {
     /// As it was written.
     text: String,
     cron: Option<Cron>,
 }
 
-impl Times {
+impl CronSchedule {
     /// The next occurrence after `since`, both in Unix seconds.
     pub fn next_after(&self, since: i64) -> Option<i64> {
         let since = Timestamp::from_second(since).ok()?;
@@ -31,13 +31,13 @@ impl Times {
     }
 }
 
-impl fmt::Display for Times {
+impl fmt::Display for CronSchedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl FromStr for Times {
+impl FromStr for CronSchedule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -67,11 +67,11 @@ impl FromStr for Times {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
     /// The full ones.
-    pub full: Times,
+    pub full: CronSchedule,
     /// The differential ones.
-    pub differential: Times,
+    pub differential: CronSchedule,
     /// The incremental ones.
-    pub incremental: Times,
+    pub incremental: CronSchedule,
 }
 
 impl Schedule {
@@ -89,7 +89,7 @@ impl Schedule {
         })
     }
 
-    const fn times(&self, kind: Kind) -> &Times {
+    const fn times(&self, kind: Kind) -> &CronSchedule {
         match kind {
             Kind::Full => &self.full,
             Kind::Differential => &self.differential,
@@ -105,8 +105,8 @@ mod tests {
     const HOUR: i64 = 3600;
 
     #[test]
-    fn the_larger_one_is_due_first_and_what_was_missed_once() {
-        let times = |text: &str| text.parse::<Times>().expect("times");
+    fn larger_backup_is_due_first_and_missed_ones_run_once() {
+        let times = |text: &str| text.parse::<CronSchedule>().expect("times");
         let schedule = Schedule {
             full: times("0 0 * * *"),
             differential: times("none"),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_those_of_cron() {
+    fn parses_cron_expressions() {
         for text in [
             "0 1 * * 0",
             "*/5 * * * *",
@@ -143,13 +143,16 @@ mod tests {
             "@weekly",
             "none",
         ] {
-            let times: Times = text.parse().expect(text);
+            let times: CronSchedule = text.parse().expect(text);
             assert_eq!(times.to_string(), text);
         }
         for text in ["", "0 1 * *", "0 0 1 * * 0", "61 * * * *", "daily"] {
-            let why = text.parse::<Times>().expect_err(text);
+            let why = text.parse::<CronSchedule>().expect_err(text);
             assert!(why.contains("as for cron"), "{why}");
         }
-        assert_eq!("none".parse::<Times>().expect("none").next_after(0), None);
+        assert_eq!(
+            "none".parse::<CronSchedule>().expect("none").next_after(0),
+            None
+        );
     }
 }

@@ -57,7 +57,7 @@ impl Target {
         if let Ok(lsn) = text.parse() {
             return Ok(Self::Lsn(lsn));
         }
-        if let Some(time) = time(text, now) {
+        if let Some(time) = parse_time(text, now) {
             return Ok(Self::Time(time));
         }
         let digits = text.chars().take_while(char::is_ascii_digit).count();
@@ -90,18 +90,20 @@ fn is_label(text: &str) -> bool {
 
 /// Parses a time with an offset, or in the host's time zone. A bare time of day means its latest
 /// occurrence.
-fn time(text: &str, now: &Zoned) -> Option<Timestamp> {
-    let there: Option<Timestamp> = text.parse().ok();
-    let here = |at: civil::DateTime| Some(at.to_zoned(now.time_zone().clone()).ok()?.timestamp());
+fn parse_time(text: &str, now: &Zoned) -> Option<Timestamp> {
+    let with_offset: Option<Timestamp> = text.parse().ok();
+    let local = |at: civil::DateTime| Some(at.to_zoned(now.time_zone().clone()).ok()?.timestamp());
     let of_day = || {
         let time: civil::Time = text.parse().ok()?;
-        let today = here(now.date().to_datetime(time))?;
+        let today = local(now.date().to_datetime(time))?;
         match today <= now.timestamp() {
             true => Some(today),
-            false => here(now.date().yesterday().ok()?.to_datetime(time)),
+            false => local(now.date().yesterday().ok()?.to_datetime(time)),
         }
     };
-    there.or_else(|| here(text.parse().ok()?)).or_else(of_day)
+    with_offset
+        .or_else(|| local(text.parse().ok()?))
+        .or_else(of_day)
 }
 
 #[cfg(test)]
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_known_by_its_form() {
+    fn target_kind_is_inferred_from_its_format() {
         let target = |text: &str| text.parse::<Target>();
         assert_eq!(target("latest"), Ok(Target::Latest));
         for label in ["20261224-010000F", "20261224-010000F_20261225-010000I"] {
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_those_of_this_host_unless_they_say_otherwise() {
+    fn times_default_to_the_local_time_zone() {
         let now: Zoned = "2026-12-24T20:00[Europe/Zurich]".parse().expect("a time");
         for (text, utc) in [
             ("2026-12-24T18:00:00Z", "2026-12-24T18:00:00Z"),

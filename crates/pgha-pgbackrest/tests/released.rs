@@ -9,8 +9,8 @@ fn the_repository_and_the_last_archived_file_are_known() {
     for release in ["0.2.0", "0.3.0"] {
         let path = format!("../../fixtures/{release}/member/pgbackrest");
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
-        assert!(archive::was_there(&directory, "/srv/repository"));
-        let (last, _) = archive::sent(&directory).expect(release);
+        assert!(archive::is_known_repository(&directory, "/srv/repository"));
+        let (last, _) = archive::last_archived(&directory).expect(release);
         assert!(last.starts_with("00000003"), "{release}: {last}");
     }
 }
