@@ -38,11 +38,11 @@ struct Arguments {
     #[arg(long, default_value_t = 10)]
     failures: usize,
     /// Break this rule on purpose.
-    #[arg(long, value_parser = mutant)]
+    #[arg(long, value_parser = parse_mutant)]
     mutant: Option<Mutant>,
 }
 
-fn mutant(name: &str) -> Result<Mutant, String> {
+fn parse_mutant(name: &str) -> Result<Mutant, String> {
     let known = Mutant::ALL.map(|mutant| format!("{mutant:?}"));
     let found = Mutant::ALL
         .into_iter()
@@ -73,13 +73,13 @@ fn main() -> ExitCode {
             tracing: true,
             only: arguments.only.map(|only| only.into_iter().collect()),
         };
-        return one(seed, &options);
+        return run_one_seed(seed, &options);
     }
     let threads = arguments
         .threads
         .or_else(|| std::thread::available_parallelism().ok().map(Into::into))
         .unwrap_or(1);
-    let begun = Instant::now();
+    let started = Instant::now();
     let summary = run_many(
         arguments.from,
         arguments.seeds,
@@ -87,28 +87,28 @@ fn main() -> ExitCode {
         arguments.mutant,
         arguments.failures.max(1),
     );
-    print(&summary, begun.elapsed().as_secs_f64());
+    print_summary(&summary, started.elapsed().as_secs_f64());
     for seed in summary.failures.keys() {
         if let Some(shrunk) = shrink(*seed, arguments.mutant) {
             println!("\n{shrunk}");
         }
     }
-    let judged = summary.runs >= coverage::RUNS_MIN && arguments.mutant.is_none();
-    let shortcomings = match judged {
-        true => coverage::shortcomings(&summary),
+    let check_coverage = summary.runs >= coverage::RUNS_MIN && arguments.mutant.is_none();
+    let gaps = match check_coverage {
+        true => coverage::gaps(&summary),
         false => Vec::new(),
     };
-    for what in &shortcomings {
+    for what in &gaps {
         println!("NOT AS IT SHOULD BE: {what}");
     }
-    if summary.failures.is_empty() && shortcomings.is_empty() {
+    if summary.failures.is_empty() && gaps.is_empty() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
 }
 
-fn one(seed: u64, options: &Options) -> ExitCode {
+fn run_one_seed(seed: u64, options: &Options) -> ExitCode {
     let outcome = run_with(seed, options);
     print_plan(&outcome, options.only.as_ref());
     let failure = outcome.failure.clone();
@@ -146,7 +146,7 @@ fn play(script: &Path) -> Result<String, Box<dyn std::error::Error>> {
     Ok(pgha_sim::script::play(&text, true)?)
 }
 
-fn print(summary: &Summary, seconds: f64) {
+fn print_summary(summary: &Summary, seconds: f64) {
     print!("{}", coverage::table(summary));
     #[allow(clippy::cast_precision_loss)]
     let rate = summary.runs as f64 / seconds;

@@ -1,6 +1,6 @@
 //! Mutation testing: deliberate bugs that the simulator must detect.
 
-use crate::faults::fault::{Fault, Trouble};
+use crate::faults::fault::{Fault, PermanentFault};
 use crate::faults::profile::Profile;
 use crate::time::SECOND;
 
@@ -51,7 +51,7 @@ pub enum Mutant {
     LagUnchecked,
     /// A voter does not persist the WAL positions that it received, and treats its state after a
     /// restart as complete.
-    ToldForgotten,
+    FlushPositionForgotten,
     /// A rewound member reports its position before replay has reached a consistent state.
     RewoundAnswersEarly,
     /// No member checks the generation of a call, nor asks for it before it votes.
@@ -63,14 +63,14 @@ pub enum Mutant {
     /// A standby attaches to the primary before their timeline histories are compared.
     AttachedUncompared,
     /// Timeouts that count from the start of a phase never expire.
-    WaitsForEver,
+    WaitsWithoutDeadline,
     /// A commit is released as soon as any standby has it.
     LetGoByOne,
     /// A Raft leader mistakes a voter that is slow to report for one that has lost contact with the
     /// primary.
     SlowForSilent,
     /// The guard accepts commands of any epoch.
-    OldOrderObeyed,
+    StaleCommandExecuted,
     /// The guard releases at once an epoch whose secret a frozen sidecar has not taken over.
     ReleasedUnanswered,
     /// A sidecar whose guard is dead leaves PostgreSQL as it is.
@@ -98,7 +98,7 @@ pub enum Mutant {
     CopyMovedAhead,
     /// The gate and guard of a former sole voter still have no deadline after other voters have
     /// joined.
-    AloneForEver,
+    AlonePermanently,
     /// The guard kills PostgreSQL when the lease lapses.
     KilledAtTheLapse,
     /// The holder's silence counts even while the voters could not reach each other.
@@ -128,16 +128,16 @@ impl Mutant {
         Self::OldIdVotes,
         Self::AppendNotFlushed,
         Self::LagUnchecked,
-        Self::ToldForgotten,
+        Self::FlushPositionForgotten,
         Self::RewoundAnswersEarly,
         Self::OldGenerationVotes,
         Self::BestPassedOver,
         Self::OldEpochGranted,
         Self::AttachedUncompared,
-        Self::WaitsForEver,
+        Self::WaitsWithoutDeadline,
         Self::LetGoByOne,
         Self::SlowForSilent,
-        Self::OldOrderObeyed,
+        Self::StaleCommandExecuted,
         Self::ReleasedUnanswered,
         Self::GuardUnburied,
         Self::FollowNotCalledOff,
@@ -150,18 +150,18 @@ impl Mutant {
         Self::ReadUncompared,
         Self::OldTakenForNew,
         Self::CopyMovedAhead,
-        Self::AloneForEver,
+        Self::AlonePermanently,
         Self::KilledAtTheLapse,
         Self::SilenceCountedOn,
     ];
 
     /// The profile of runs that can expose this mutant; `None` if any run can.
-    pub fn seen_where(self) -> Option<Profile> {
-        let only = |kinds: &[Fault]| Some(Profile::calm_but(kinds.to_vec()));
-        let beside = |trouble: Trouble| {
+    pub fn exposing_profile(self) -> Option<Profile> {
+        let only = |kinds: &[Fault]| Some(Profile::calm_except(kinds.to_vec()));
+        let with_permanent_fault = |fault: PermanentFault| {
             Some(Profile {
-                trouble: Some(trouble),
-                ..Profile::calm_but(vec![Fault::PostgresDies])
+                permanent_fault: Some(fault),
+                ..Profile::calm_except(vec![Fault::PostgresDies])
             })
         };
         match self {
@@ -169,23 +169,23 @@ impl Mutant {
             // lease.
             Self::SlowForSilent => Some(Profile {
                 drop_percent: 30,
-                ..Profile::calm_but(Fault::SPARE_PRIMARIES.to_vec())
+                ..Profile::calm_except(Fault::HARMLESS_TO_PRIMARY.to_vec())
             }),
             // A primary that kept writing in isolation returns to a cluster whose commits wait for
             // every replica.
             Self::RewoundAnswersEarly => Some(Profile {
                 synchronous: true,
-                pause_ms: 3000,
-                ..Profile::calm_but(vec![Fault::NodeCut, Fault::NodeDies])
+                fault_interval_ms: 3000,
+                ..Profile::calm_except(vec![Fault::NodeCut, Fault::NodeDies])
             }),
             // One of two synchronous standbys receives nothing, and then the primary and the other
             // standby crash.
             Self::LetGoByOne => Some(Profile {
                 synchronous: true,
-                ..Profile::calm_but(vec![Fault::PairCut, Fault::NodeDies, Fault::NodeCut])
+                ..Profile::calm_except(vec![Fault::PairCut, Fault::NodeDies, Fault::NodeCut])
             }),
             // PostgreSQL exits and restarts while a handover is draining sessions.
-            Self::OldOrderObeyed => only(&[Fault::Switchover, Fault::PostgresDies]),
+            Self::StaleCommandExecuted => only(&[Fault::Switchover, Fault::PostgresDies]),
             // A primary is still writing when replicas that have just begun to follow it report
             // their positions.
             Self::FollowNotCalledOff => only(&[Fault::OperatorFailover]),
@@ -204,33 +204,35 @@ impl Mutant {
             Self::OldTakenForNew => Some(Profile::with_lost_replica()),
             // A replica with such a copy becomes primary before its consumer has read more.
             Self::CopyMovedAhead => Some(Profile {
-                users: true,
-                pause_ms: 8000,
-                chaos: 60 * SECOND,
-                ..Profile::calm_but(vec![Fault::NodeDies])
+                user_workloads: true,
+                fault_interval_ms: 8000,
+                chaos_duration: 60 * SECOND,
+                ..Profile::calm_except(vec![Fault::NodeDies])
             }),
             // The first primary freezes after the others have become voters.
-            Self::AloneForEver => Some(Profile {
+            Self::AlonePermanently => Some(Profile {
                 begins_alone: true,
-                ..Profile::calm_but(vec![Fault::SidecarFreezes])
+                ..Profile::calm_except(vec![Fault::SidecarFreezes])
             }),
             // Two failovers while a query blocks replay.
             Self::UnreplayedJudged => only(&[Fault::ReplayHeld, Fault::NodeDies]),
             // One replica is cut off, and then the only other one.
             Self::FigureStands => Some(Profile {
                 max_lag: 2000,
-                ..Profile::calm_but(vec![Fault::ProberDeaf, Fault::PairCut, Fault::NodeDies])
+                ..Profile::calm_except(vec![Fault::ProberDeaf, Fault::PairCut, Fault::NodeDies])
             }),
-            Self::FailuresForgotten => beside(Trouble::Promotions).map(|profile| Profile {
-                max_lag: 0,
-                ..profile
-            }),
-            Self::StalledLeaderStays => beside(Trouble::Agent),
+            Self::FailuresForgotten => {
+                with_permanent_fault(PermanentFault::Promotions).map(|profile| Profile {
+                    max_lag: 0,
+                    ..profile
+                })
+            }
+            Self::StalledLeaderStays => with_permanent_fault(PermanentFault::Agent),
             // The members that are left are behind, and every voter that received a later position
             // was restarted.
-            Self::ToldForgotten => Some(Profile {
+            Self::FlushPositionForgotten => Some(Profile {
                 max_lag: 0,
-                ..Profile::calm_but(vec![Fault::OthersDie, Fault::PairCut])
+                ..Profile::calm_except(vec![Fault::OthersDie, Fault::PairCut])
             }),
             _ => None,
         }
@@ -238,9 +240,9 @@ impl Mutant {
 
     /// Substrings of the [`Failure`](crate::judges::failure::Failure) messages that expose this
     /// mutant. Any other failure does not prove that the simulator checks the broken rule.
-    pub fn seen_as(self) -> &'static [&'static str] {
+    pub fn expected_failures(self) -> &'static [&'static str] {
         match self {
-            Self::LagUnchecked | Self::ToldForgotten | Self::FigureStands => &["P3 bound"],
+            Self::LagUnchecked | Self::FlushPositionForgotten | Self::FigureStands => &["P3 bound"],
             Self::ReceiverRuns
             | Self::AdoptedBelieved
             | Self::BestPassedOver
@@ -255,12 +257,12 @@ impl Mutant {
             | Self::PostmasterOnly
             | Self::OldEpochGranted
             | Self::GuardUnburied => &["P5 "],
-            Self::AloneForEver => &["P1 ", "P5 "],
+            Self::AlonePermanently => &["P1 ", "P5 "],
             Self::KilledAtTheLapse => &["P15 "],
             Self::ReleasedUnanswered => &["P5 ", "acknowledged a write of epoch"],
             Self::LeaseBelieved => &["P6 start"],
             Self::TimelineReused => &["P6 epochs and timelines"],
-            Self::OldOrderObeyed => &["P6 order"],
+            Self::StaleCommandExecuted => &["P6 order"],
             Self::HandPromotionUnseen | Self::ForkIdsBelieved => &["P7 "],
             // Applications may read diverged data on the standby before it attaches.
             Self::AttachedUncompared => &["P7 ", "P12 "],
@@ -280,7 +282,7 @@ impl Mutant {
             // member reports.
             Self::TimelineUnassigned
             | Self::LossForgotten
-            | Self::WaitsForEver
+            | Self::WaitsWithoutDeadline
             | Self::StalledLeaderStays => &["P10 "],
         }
     }

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::checkers::failure::Failure;
-use crate::checkers::simulation::Trial;
-use crate::faults::profile::Planned;
+use crate::checkers::simulation::Simulation;
+use crate::faults::profile::PlannedFault;
 use crate::model::{Options, Shape};
 use crate::mutant::Mutant;
 
@@ -23,7 +23,7 @@ pub struct Outcome {
     /// How often each outcome occurred.
     pub counts: BTreeMap<String, u64>,
     /// The planned faults.
-    pub plan: Vec<Planned>,
+    pub plan: Vec<PlannedFault>,
 }
 
 /// The cluster shape for a seed: usually three members, otherwise five, two with a witness, or one.
@@ -49,12 +49,12 @@ pub fn run(seed: u64, mutant: Option<Mutant>, tracing: bool) -> Outcome {
 
 /// Runs one seed with the given options.
 pub fn run_with(seed: u64, options: &Options) -> Outcome {
-    let mut trial = Trial::new(seed, shape_of(seed), options);
-    while trial.step() {}
+    let mut simulation = Simulation::new(seed, shape_of(seed), options);
+    while simulation.step() {}
     #[allow(clippy::cast_precision_loss)]
-    let seconds = trial.world.now as f64 / 1e9;
-    let plan = trial.world.plan.clone();
-    let (failure, counts) = trial.end();
+    let seconds = simulation.world.now as f64 / 1e9;
+    let plan = simulation.world.plan.clone();
+    let (failure, counts) = simulation.finish();
     Outcome {
         seed,
         failure: failure.map(|failure| (failure, seconds)),

@@ -15,7 +15,7 @@ const RUNS_MAX: u32 = 400;
 
 /// A failing seed and the faults needed to reproduce its failure.
 #[derive(Clone, Debug)]
-pub struct Shrunk {
+pub struct ShrunkRun {
     /// The seed.
     pub seed: u64,
     /// The remaining faults: index in the plan, kind, and injection time.
@@ -31,7 +31,7 @@ pub struct Shrunk {
 }
 
 /// Prints the remaining faults and the command that reproduces the failure.
-impl fmt::Display for Shrunk {
+impl fmt::Display for ShrunkRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kept, seed) = (self.faults.len(), self.seed);
         writeln!(
@@ -56,11 +56,11 @@ impl fmt::Display for Shrunk {
 }
 
 /// Removes faults as long as the run fails in the same way. Returns `None` if the seed passes.
-pub fn shrink(seed: u64, mutant: Option<Mutant>) -> Option<Shrunk> {
-    let whole = run(seed, mutant, false);
-    let mut failure = whole.failure?;
+pub fn shrink(seed: u64, mutant: Option<Mutant>) -> Option<ShrunkRun> {
+    let original = run(seed, mutant, false);
+    let mut failure = original.failure?;
     let rule = failure.0.rule();
-    let mut kept: Vec<usize> = (0..whole.plan.len()).collect();
+    let mut kept: Vec<usize> = (0..original.plan.len()).collect();
     let mut runs = 1;
     let mut attempt = |left: &[usize]| {
         let options = Options {
@@ -99,12 +99,18 @@ pub fn shrink(seed: u64, mutant: Option<Mutant>) -> Option<Shrunk> {
     }
     let faults = kept
         .iter()
-        .map(|number| (*number, whole.plan[*number].fault, whole.plan[*number].at))
+        .map(|number| {
+            (
+                *number,
+                original.plan[*number].fault,
+                original.plan[*number].at,
+            )
+        })
         .collect();
-    Some(Shrunk {
+    Some(ShrunkRun {
         seed,
         faults,
-        planned: whole.plan.len(),
+        planned: original.plan.len(),
         failure,
         runs,
         mutant,

@@ -36,7 +36,7 @@ impl Clock {
     }
 
     /// The earliest real time at which the clock shows at least `reading`.
-    pub fn when(&self, reading: Mono) -> Nanos {
+    pub fn real_time_at(&self, reading: Mono) -> Nanos {
         if reading == Mono::NEVER {
             return Nanos::MAX;
         }

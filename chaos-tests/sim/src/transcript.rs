@@ -11,15 +11,15 @@ use crate::model::World;
 
 impl World {
     /// Appends an event on a node to the transcript.
-    pub(crate) fn chronicle(&mut self, node: usize, text: impl FnOnce() -> String) {
+    pub(crate) fn transcribe(&mut self, node: usize, text: impl FnOnce() -> String) {
         let name = self.nodes[node].name.to_string();
-        if let Some(chronicle) = &mut self.chronicle {
-            chronicle.push(format!("{name}: {}", text()));
+        if let Some(transcript) = &mut self.transcript {
+            transcript.push(format!("{name}: {}", text()));
         }
     }
 
-    pub(crate) fn chronicle_commit(&mut self, command: &Command, refusal: Option<&Refusal>) {
-        let Some(chronicle) = &mut self.chronicle else {
+    pub(crate) fn transcribe_commit(&mut self, command: &Command, refusal: Option<&Refusal>) {
+        let Some(transcript) = &mut self.transcript else {
             return;
         };
         let text = match command {
@@ -84,8 +84,8 @@ impl World {
                 SyncStep::Done => "commits wait so".to_owned(),
                 SyncStep::Off => "commits wait for no standby".to_owned(),
             },
-            Command::Operation(order) => match &order.change {
-                Change::Upgrade(step) => upgrade_step(step),
+            Command::Operation(operation) => match &operation.change {
+                Change::Upgrade(step) => describe_upgrade_step(step),
                 change => format!("an operator orders {change:?}"),
             },
             Command::Lost { epoch, .. } => format!("what epoch {epoch} does without is journaled"),
@@ -101,14 +101,14 @@ impl World {
                 format!("{commits} commits of epoch {epoch} have no standby")
             }
         };
-        chronicle.push(match refusal {
+        transcript.push(match refusal {
             None => text,
             Some(refusal) => format!("refused, {refusal}: {text}"),
         });
     }
 
     /// Appends the member's own status and its view of the cluster's, if they changed.
-    pub(crate) fn chronicle_why(&mut self, node: usize, before: &Rationale) {
+    pub(crate) fn transcribe_status(&mut self, node: usize, before: &Rationale) {
         let Some(sidecar) = &self.nodes[node].sidecar else {
             return;
         };
@@ -117,16 +117,16 @@ impl World {
             let reason = now
                 .reason
                 .map_or_else(String::new, |reason| format!(" ({})", reason.code()));
-            self.chronicle(node, || format!("{}{reason}", now.state));
+            self.transcribe(node, || format!("{}{reason}", now.state));
         }
         let about = |why: &Rationale| why.cluster.as_ref().map(|(reason, _)| *reason);
         if let (Some(reason), true) = (about(&now), about(&now) != about(before)) {
-            self.chronicle(node, || format!("the cluster waits ({})", reason.code()));
+            self.transcribe(node, || format!("the cluster waits ({})", reason.code()));
         }
     }
 }
 
-fn upgrade_step(step: &UpgradeStep) -> String {
+fn describe_upgrade_step(step: &UpgradeStep) -> String {
     match step {
         UpgradeStep::Begin { to, subscriber, .. } => {
             format!("PostgreSQL {to} is to take over on {subscriber}")

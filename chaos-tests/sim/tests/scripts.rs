@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use pgha_sim::script::play;
 
 /// Output that no script may contain, even if reviewed.
-const NEVER: [&str; 3] = ["BROKEN", "NOT IN TIME", "NOTHING was acknowledged"];
+const FORBIDDEN_OUTPUT: [&str; 3] = ["BROKEN", "NOT IN TIME", "NOTHING was acknowledged"];
 
 fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts")
@@ -46,7 +46,7 @@ fn rows(table: usize) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn every_script_gives_its_reviewed_text() {
+fn every_script_matches_its_expected_output() {
     let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
     let mut wrong = Vec::new();
     for (name, reviewed) in scripts() {
@@ -56,7 +56,7 @@ fn every_script_gives_its_reviewed_text() {
         } else if now != reviewed {
             wrong.push(format!("{name} gives something else now:\n{now}"));
         }
-        if let Some(word) = NEVER.into_iter().find(|word| now.contains(word)) {
+        if let Some(word) = FORBIDDEN_OUTPUT.into_iter().find(|word| now.contains(word)) {
             wrong.push(format!("{name}: {word}\n{now}"));
         }
     }
@@ -64,7 +64,7 @@ fn every_script_gives_its_reviewed_text() {
 }
 
 #[test]
-fn every_script_says_in_words_what_it_is_for() {
+fn every_script_has_a_description() {
     for (name, text) in scripts() {
         assert!(remarks(&text).count() > 0, "{name} says nothing");
     }
@@ -91,15 +91,15 @@ fn a_known_outage_without_a_script_has_a_reason() {
 }
 
 #[test]
-fn a_script_that_cannot_be_carried_out_says_where_and_why() {
-    let last_order = |order: &str| {
-        let text = format!("# told\n> cluster members 3 seed 1\n> form\n> {order}\n");
+fn invalid_script_reports_line_and_reason() {
+    let error_of = |directive: &str| {
+        let text = format!("# told\n> cluster members 3 seed 1\n> form\n> {directive}\n");
         let error = play(&text, false).expect_err("it cannot be carried out");
         let error = error.to_string();
         let what = error.strip_prefix("line 4: ");
         what.unwrap_or_else(|| panic!("{error}")).to_owned()
     };
-    for order in [
+    for directive in [
         "break everything",
         "fail lunch of n1",
         "remove wal",
@@ -107,15 +107,15 @@ fn a_script_that_cannot_be_carried_out_says_where_and_why() {
         "until n1 sings within 5s",
         "wipe store n1",
     ] {
-        assert_eq!(last_order(order), format!("`{order}` is no order"));
+        assert_eq!(error_of(directive), format!("`{directive}` is no order"));
     }
-    let nobody = last_order("wipe store of n9");
+    let nobody = error_of("wipe store of n9");
     assert!(nobody.starts_with("`n9` is nobody now"), "{nobody}");
-    let idle = last_order("fail clone of replica");
+    let idle = error_of("fail clone of replica");
     assert!(
         idle.ends_with("is at no such work now: wait for it"),
         "{idle}"
     );
-    let standby = last_order("remove wal of replica");
+    let standby = error_of("remove wal of replica");
     assert_eq!(standby, "replica is no primary that answers");
 }

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::num::NonZeroUsize;
 
-use pgha_sim::checkers::coverage::{EVENTFUL, shortcomings, table};
+use pgha_sim::checkers::coverage::{EVENTFUL, gaps, table};
 use pgha_sim::checkers::failure::Failure;
 use pgha_sim::faults::profile::Profile;
 use pgha_sim::model::Options;
@@ -15,7 +15,7 @@ use pgha_sim::shrink::shrink;
 /// has five, two have a witness and one has a single member.
 const SEEDS: u64 = 2000;
 /// The first seed of a range that reaches full coverage.
-const FIRST: u64 = 2000;
+const FIRST_SEED: u64 = 2000;
 /// The minimum number of eventful runs.
 const EVENTFUL_MIN: u64 = 450;
 /// How many of the runs whose faults are harmless to the primary (one in 30) are checked in detail.
@@ -24,7 +24,7 @@ const CALM_RUNS: usize = 10;
 const MUTANT_SEEDS_MAX: u64 = 1200;
 /// Known seeds for mutants that take minutes to find. An outdated entry costs only that time: the
 /// test prints the seed to put here.
-const SEEN_BY: &[(Mutant, u64)] = &[
+const DETECTING_SEEDS: &[(Mutant, u64)] = &[
     (Mutant::BestPassedOver, 86),
     (Mutant::ClocksRunAway, 211),
     (Mutant::ForkIdsBelieved, 101),
@@ -42,7 +42,7 @@ fn threads() -> usize {
 }
 
 /// Prints directly to stderr, since the test runner hides the output of passing tests.
-fn tell(text: &str) {
+fn print_uncaptured(text: &str) {
     let _closed = writeln!(std::io::stderr(), "{text}");
 }
 
@@ -62,21 +62,21 @@ fn failures(summary: &Summary) -> String {
 }
 
 #[test]
-fn every_promise_is_kept_and_every_cluster_recovers() {
-    let summary = run_many(FIRST, SEEDS, threads(), None, 5);
+fn every_invariant_holds_and_every_cluster_recovers() {
+    let summary = run_many(FIRST_SEED, SEEDS, threads(), None, 5);
     assert!(summary.failures.is_empty(), "{}", failures(&summary));
     assert_eq!(summary.runs, SEEDS);
-    tell(&table(&summary));
+    print_uncaptured(&table(&summary));
     let eventful = summary.counts.get(EVENTFUL).copied().unwrap_or(0);
     assert!(eventful >= EVENTFUL_MIN, "only {eventful} {EVENTFUL}");
-    let shortcomings = shortcomings(&summary);
-    assert!(shortcomings.is_empty(), "{shortcomings:#?}");
+    let uncovered = gaps(&summary);
+    assert!(uncovered.is_empty(), "{uncovered:#?}");
 }
 
 /// P11: no lease is lost through a failed Raft leader, a slow log or a stalled disk.
 #[test]
-fn what_is_not_the_primarys_fate_changes_no_primary() {
-    let spared = (0..).filter(|seed| Profile::of(*seed).spares_primary());
+fn harmless_faults_cause_no_failover() {
+    let spared = (0..).filter(|seed| Profile::from_seed(*seed).spares_primary());
     let mut leaders = 0;
     for seed in spared.take(CALM_RUNS) {
         let outcome = run(seed, None, false);
@@ -89,9 +89,9 @@ fn what_is_not_the_primarys_fate_changes_no_primary() {
 }
 
 #[test]
-fn a_failing_seed_is_made_smaller_and_fails_again() {
+fn shrunk_run_reproduces_the_failure() {
     let mutant = Some(Mutant::GuardSleeps);
-    let (seed, _) = mutant.and_then(seen_by).expect("it is seen");
+    let (seed, _) = mutant.and_then(detecting_seed).expect("it is seen");
     let shrunk = shrink(seed, mutant).expect("it fails");
     assert!(shrunk.faults.len() < shrunk.planned, "{shrunk:?}");
     let options = Options {
@@ -114,27 +114,32 @@ fn a_seed_determines_everything() {
 }
 
 #[test]
-fn a_rule_broken_on_purpose_is_seen() {
-    let mut unseen = Vec::new();
+fn every_mutant_is_detected() {
+    let mut undetected = Vec::new();
     for mutant in Mutant::ALL {
-        match seen_by(mutant) {
-            Some((seed, failure)) => tell(&format!("{mutant:?}: seed {seed}: {failure}")),
-            None => unseen.push(mutant),
+        match detecting_seed(mutant) {
+            Some((seed, failure)) => {
+                print_uncaptured(&format!("{mutant:?}: seed {seed}: {failure}"))
+            }
+            None => undetected.push(mutant),
         }
     }
-    assert!(unseen.is_empty(), "not seen: {unseen:?}");
+    assert!(undetected.is_empty(), "not seen: {undetected:?}");
 }
 
 /// Finds a seed that exposes the mutant with its expected failure.
-fn seen_by(mutant: Mutant) -> Option<(u64, Failure)> {
-    let is_it = |failure: &Failure| {
+fn detecting_seed(mutant: Mutant) -> Option<(u64, Failure)> {
+    let is_expected = |failure: &Failure| {
         let text = failure.to_string();
-        mutant.seen_as().iter().any(|part| text.contains(part))
+        mutant
+            .expected_failures()
+            .iter()
+            .any(|part| text.contains(part))
     };
-    let known = SEEN_BY.iter().filter(|(of, _)| *of == mutant);
+    let known = DETECTING_SEEDS.iter().filter(|(of, _)| *of == mutant);
     let mut seeds = known.map(|(_, seed)| *seed).chain(0..MUTANT_SEEDS_MAX);
     seeds.find_map(|seed| {
         let (failure, _) = run(seed, Some(mutant), false).failure?;
-        is_it(&failure).then_some((seed, failure))
+        is_expected(&failure).then_some((seed, failure))
     })
 }

@@ -5,13 +5,13 @@ use pgha_core::command::Primary;
 use pgha_core::journal::JournalEntry;
 use pgha_core::{ClusterState, Command, Epoch, Level, Phase, invariant};
 
-use crate::checkers::Judges;
+use crate::checkers::Checkers;
 use crate::checkers::failure::Failure;
 use crate::kinds::Kind;
 use crate::model::World;
 use crate::model::raft::Entry;
 
-impl Judges {
+impl Checkers {
     /// Checks the newly committed entry at `index`. `before` is the state before it was applied.
     pub(super) fn check_commit(&mut self, world: &World, index: usize, before: &ClusterState) {
         let command = match &world.raft.log[index - 1] {
@@ -24,23 +24,25 @@ impl Judges {
             }
         };
         self.check(world, invariant::check_monotonic(before, &world.truth));
-        self.orders.note_pause(world);
+        self.operations.note_pause(world);
         if before.major != world.truth.major && world.truth.major.is_some() {
-            self.check_exchange(world, before);
+            self.check_cutover(world, before);
         }
         match command {
             Command::Primary(primary) => {
                 self.count(&format!("primary by {}", primary.kind.kind()));
                 if primary.late_opening.is_some() {
                     self.count("opening overtaken by a Revoke");
-                    self.openings.are_committed();
+                    self.openings.note_committed();
                 }
                 self.check_election(world, primary, before);
                 self.check_pause(world, primary, before);
-                self.told.note_promotion(primary);
+                self.flush_positions.note_promotion(primary);
             }
-            Command::Operation(order) => self.count(&format!("order {}", order.change.kind())),
-            Command::Opened(_) => self.openings.are_committed(),
+            Command::Operation(operation) => {
+                self.count(&format!("order {}", operation.change.kind()))
+            }
+            Command::Opened(_) => self.openings.note_committed(),
             _ => {}
         }
         if let Some(revoke) = command.revoke() {
@@ -55,28 +57,29 @@ impl Judges {
             Phase::Revoked(revoked) => revoked.requested_target(),
             Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         };
-        if let Some(entry) = entry_of(world, primary.epoch) {
+        if let Some(entry) = journal_entry(world, primary.epoch) {
             self.check(world, invariant::check_promotion(entry, target));
-            self.note_ordered_line(world, entry);
+            self.note_forced_history(world, entry);
         }
     }
 
     /// Checks a primary proposed by the Raft leader `node`.
     pub(super) fn check_proposal(&mut self, world: &World, node: usize, primary: &Primary) {
         if let Some(fork_id) = &primary.fork_id {
-            self.told.note_election(world, node, fork_id, primary);
+            self.flush_positions
+                .note_election(world, node, fork_id, primary);
             self.check_choice(world, node, primary);
         }
     }
 }
 
 /// The journal entry of this epoch.
-pub(super) fn entry_of(world: &World, epoch: Epoch) -> Option<&JournalEntry> {
+pub(super) fn journal_entry(world: &World, epoch: Epoch) -> Option<&JournalEntry> {
     let mut entries = world.truth.journal.iter().rev();
     entries.find(|entry| entry.epoch == epoch)
 }
 
-impl Judges {
+impl Checkers {
     /// Checks `node` after it has won a Raft election.
     pub(super) fn check_leader(&mut self, world: &World, node: usize) {
         self.count("raft leader elected");
@@ -101,11 +104,11 @@ impl Judges {
 
     /// Fails the run because the binary of `node` does not understand an entry, although it was not
     /// downgraded.
-    pub(super) fn fail_unknown(&mut self, world: &World, node: usize, level: Level) {
+    pub(super) fn fail_unknown_command(&mut self, world: &World, node: usize, level: Level) {
         let n = &world.nodes[node];
         let unknown = Failure::UnknownCommand {
             member: n.name.to_string(),
-            knows: n.knows,
+            knows: n.supported_level,
             level,
         };
         self.fail(world, unknown);

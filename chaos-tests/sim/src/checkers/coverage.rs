@@ -10,13 +10,13 @@ use pgha_core::operation::Change;
 use pgha_core::state::Refusal;
 
 use crate::checkers::failure::Failure;
-use crate::faults::fault::{Fault, Trouble};
+use crate::faults::fault::{Fault, PermanentFault};
 use crate::kinds::Kind;
 
 /// Coverage is enforced only for at least this many runs.
 pub const RUNS_MIN: u64 = 2000;
 /// At least one in this many runs must have [`CHANGES_MIN`] or more changes of primary.
-const EVENTFUL_OF: u64 = 5;
+const EVENTFUL_ONE_IN: u64 = 5;
 /// The number of changes of primary that makes a run eventful. Only an opening on a different
 /// member counts.
 pub const CHANGES_MIN: u64 = 3;
@@ -53,19 +53,24 @@ const NEVER: [(&str, &str); 14] = [
 ];
 
 /// An operator had to accept a loss before the cluster became healthy.
-pub(crate) const HELPED: &str = "operator accepts loss";
+pub(crate) const LOSS_ACCEPTED: &str = "operator accepts loss";
 /// An operator had to accept a loss although no data or store was destroyed and the lag limit was
 /// generous: no quorum remembers the primary's WAL position.
-pub(crate) const HELPED_UNEXCUSED: &str = "operator accepts loss where nothing was destroyed";
+pub(crate) const LOSS_ACCEPTED_UNJUSTIFIED: &str =
+    "operator accepts loss where nothing was destroyed";
 /// An operator manually promoted the member with the last remaining data.
-pub(crate) const HOPELESS: &str = "only data left that was promoted by hand";
+pub(crate) const UNRECOVERABLE: &str = "only data left that was promoted by hand";
 
 /// Outcomes that must be rare, with the maximum runs per thousand (one extra run is allowed).
 /// Otherwise a cluster that always waits for an operator would pass as recovering.
-const RARELY: [(&str, u64); 3] = [(HELPED, 30), (HELPED_UNEXCUSED, 5), (HOPELESS, 0)];
+const RARE_OUTCOMES: [(&str, u64); 3] = [
+    (LOSS_ACCEPTED, 30),
+    (LOSS_ACCEPTED_UNJUSTIFIED, 5),
+    (UNRECOVERABLE, 0),
+];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const MET: [&str; 81] = [
+const REQUIRED_OUTCOMES: [&str; 81] = [
     "PostgreSQL resumed",
     "PostgreSQL suspended",
     "answer held at the gate",
@@ -167,7 +172,7 @@ fn kinds<T: Kind>(what: &str) -> impl Iterator<Item = String> {
     T::KINDS.iter().map(move |kind| format!("{what} {kind}"))
 }
 
-fn wanted() -> impl Iterator<Item = String> {
+fn required_outcomes() -> impl Iterator<Item = String> {
     // These two are counted by the kinds of job and of stop.
     let actions = kinds::<Action>("action")
         .filter(|what| !["action Begin", "action Stop"].contains(&what.as_str()));
@@ -183,30 +188,34 @@ fn wanted() -> impl Iterator<Item = String> {
         .chain(kinds::<Maintenance>("maintenance"))
         .filter(|what| NEVER.iter().all(|(never, _)| never != what));
     let faults = Fault::ALL.map(|fault| format!("fault {fault:?}"));
-    let troubles = Trouble::ALL.map(|trouble| format!("stays broken {trouble:?}"));
+    let permanent_faults = PermanentFault::ALL.map(|trouble| format!("stays broken {trouble:?}"));
     let deaths = ["node", "sidecar"].into_iter().flat_map(|who| {
         (0..=ACTIONS_MAX).map(move |done| format!("death of a {who} after {done} actions"))
     });
-    let met = MET.iter().map(|what| (*what).to_owned());
-    met.chain(named).chain(faults).chain(troubles).chain(deaths)
+    let covered = REQUIRED_OUTCOMES.iter().map(|what| (*what).to_owned());
+    covered
+        .chain(named)
+        .chain(faults)
+        .chain(permanent_faults)
+        .chain(deaths)
 }
 
 /// Lists required outcomes that no run reached, and outcomes that too many runs reached.
-pub fn shortcomings(summary: &Summary) -> Vec<String> {
-    let mut missing: Vec<String> = wanted()
+pub fn gaps(summary: &Summary) -> Vec<String> {
+    let mut missing: Vec<String> = required_outcomes()
         .filter(|what| !summary.counts.contains_key(what))
         .map(|what| format!("{what}: in no run"))
         .collect();
     let never = NEVER.iter().map(|(what, _)| *what);
-    let met = never.filter(|what| summary.counts.contains_key(*what));
-    missing.extend(met.map(|what| format!("{what} was met: it is not to be in NEVER")));
+    let covered = never.filter(|what| summary.counts.contains_key(*what));
+    missing.extend(covered.map(|what| format!("{what} was met: it is not to be in NEVER")));
     missing.extend(
-        RARELY
+        RARE_OUTCOMES
             .iter()
-            .filter_map(|(what, most)| too_often(summary, what, *most)),
+            .filter_map(|(what, most)| check_frequency(summary, what, *most)),
     );
     let eventful = summary.counts.get(EVENTFUL).copied().unwrap_or(0);
-    let enough = summary.runs / EVENTFUL_OF;
+    let enough = summary.runs / EVENTFUL_ONE_IN;
     if eventful < enough {
         missing.push(format!(
             "{enough} runs with {CHANGES_MIN} changes of primary, only {eventful}"
@@ -215,16 +224,16 @@ pub fn shortcomings(summary: &Summary) -> Vec<String> {
     missing
 }
 
-fn too_often(summary: &Summary, what: &str, of_a_thousand: u64) -> Option<String> {
+fn check_frequency(summary: &Summary, what: &str, per_mille: u64) -> Option<String> {
     let runs = summary.runs_with.get(what).copied().unwrap_or(0);
-    let most = summary.runs * of_a_thousand / 1000 + 1;
+    let most = summary.runs * per_mille / 1000 + 1;
     (runs > most).then(|| format!("{what}: in {runs} runs, and in {most} at the most"))
 }
 
 /// Formats how often each outcome occurred, and in how many runs. Includes those that never did.
 pub fn table(summary: &Summary) -> String {
-    let met = summary.counts.keys().cloned();
-    let all: BTreeSet<String> = wanted().chain(met).collect();
+    let covered = summary.counts.keys().cloned();
+    let all: BTreeSet<String> = required_outcomes().chain(covered).collect();
     let mut text = format!("{:<52} {:>12} {:>9}\n", "what", "times", "in runs");
     for what in all {
         let times = summary.counts.get(&what).copied().unwrap_or(0);
@@ -247,15 +256,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_needs_an_operator_too_often_is_a_shortcoming() {
+    fn frequent_operator_intervention_fails_coverage() {
         let complains = |runs_with: u64| {
             let summary = Summary {
                 runs: 1000,
-                runs_with: [(HELPED.to_owned(), runs_with)].into(),
+                runs_with: [(LOSS_ACCEPTED.to_owned(), runs_with)].into(),
                 ..Summary::default()
             };
-            let shortcomings = shortcomings(&summary);
-            shortcomings.iter().any(|what| what.starts_with(HELPED))
+            let reported = gaps(&summary);
+            reported.iter().any(|what| what.starts_with(LOSS_ACCEPTED))
         };
         assert!(!complains(31));
         assert!(complains(32));

@@ -10,10 +10,10 @@ use pgha_core::{Epoch, Generation, Level};
 pub enum Failure {
     /// An invariant was violated.
     #[error("{0}")]
-    Promise(#[from] Violation),
+    Invariant(#[from] Violation),
     /// A healthy cluster became unhealthy without any fault.
     #[error("not whole any more {seconds} s after everything was mended: {what}")]
-    NotWhole {
+    Unhealthy {
         /// Seconds since all faults healed.
         seconds: u64,
         /// What is missing.
@@ -69,13 +69,13 @@ pub enum Failure {
     },
     /// The same events repeat without any time passing.
     #[error("spins at one moment: {event}")]
-    Spins {
+    Livelock {
         /// The repeating event.
         event: String,
     },
     /// The cost of a member that stays broken grows without limit.
     #[error("{times} {what} within {seconds} s beside one member that is broken")]
-    Grows {
+    UnboundedGrowth {
         /// The quantity that grows.
         what: &'static str,
         /// The count reached.
@@ -85,7 +85,7 @@ pub enum Failure {
     },
     /// A member acts against an operation that an operator requested.
     #[error("{member} {does} against an operator's order")]
-    Disobeys {
+    OperationIgnored {
         /// The offending member.
         member: String,
         /// What it does.
@@ -99,7 +99,7 @@ pub enum Failure {
     },
     /// A member of a healthy cluster keeps acting.
     #[error("not quiet although whole: {member} does {action}")]
-    NotQuiet {
+    NotQuiescent {
         /// The offending member.
         member: String,
         /// The repeated action.
@@ -111,7 +111,7 @@ impl Failure {
     /// The rule that was broken, whichever member broke it.
     pub fn rule(&self) -> (Discriminant<Self>, Option<Discriminant<Violation>>) {
         let violation = match self {
-            Self::Promise(violation) => Some(std::mem::discriminant(violation)),
+            Self::Invariant(violation) => Some(std::mem::discriminant(violation)),
             _ => None,
         };
         (std::mem::discriminant(self), violation)

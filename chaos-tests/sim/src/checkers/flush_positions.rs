@@ -12,7 +12,7 @@ use crate::time::Nanos;
 
 /// The positions that the grantors of one epoch received.
 #[derive(Default)]
-struct Holding {
+struct EpochRenewals {
     timing: Option<LeaseTiming>,
     /// For each renewal that a voter may still grant: the end of the WAL in it, and when the holder
     /// had read that.
@@ -22,12 +22,12 @@ struct Holding {
     /// The newest renewal that each voter granted.
     granted: BTreeMap<RaftId, u64>,
     /// The newest renewal that a quorum granted.
-    quorum: Option<QuorumTold>,
+    quorum: Option<QuorumPosition>,
 }
 
 /// The end of the WAL that a quorum received, and when the holder had read it.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct QuorumTold {
+pub(super) struct QuorumPosition {
     pub(super) at: Nanos,
     pub(super) flush_lsn: Lsn,
 }
@@ -38,40 +38,40 @@ pub(super) struct Election {
     /// The end of the chosen member's WAL, where its timeline forks.
     pub(super) lsn: Lsn,
     /// What a quorum had received for each epoch.
-    pub(super) quorum: BTreeMap<Epoch, QuorumTold>,
+    pub(super) quorum: BTreeMap<Epoch, QuorumPosition>,
     /// What a quorum still remembered for each epoch.
-    pub(super) known: BTreeMap<Epoch, QuorumTold>,
+    pub(super) remembered: BTreeMap<Epoch, QuorumPosition>,
 }
 
 /// The positions of all epochs.
 #[derive(Default)]
-pub(super) struct HeardPositions {
+pub(super) struct FlushPositions {
     /// The longest time that a voter takes to write a received position to disk.
     pub(super) slowest_write: Nanos,
-    holdings: BTreeMap<Epoch, Holding>,
+    renewals: BTreeMap<Epoch, EpochRenewals>,
     elections: BTreeMap<ForkId, Election>,
     /// The fork id of the promotion that began each epoch.
     promoted: BTreeMap<Epoch, ForkId>,
 }
 
-impl HeardPositions {
+impl FlushPositions {
     /// Records a renewal about to be sent, whose position was read at `read_at`.
     pub(super) fn note_renewal(&mut self, send: u64, read_at: Nanos, renewal: &Renewal<u64>) {
-        let holding = self.holdings.entry(renewal.epoch).or_default();
-        holding.timing = holding.timing.max(Some(renewal.timing));
-        holding.sends.insert(send, (read_at, renewal.flush_lsn));
-        holding.sent.insert(renewal.flush_lsn, read_at);
+        let renewals = self.renewals.entry(renewal.epoch).or_default();
+        renewals.timing = renewals.timing.max(Some(renewal.timing));
+        renewals.sends.insert(send, (read_at, renewal.flush_lsn));
+        renewals.sent.insert(renewal.flush_lsn, read_at);
     }
 
     /// Records a voter's grant of renewal number `send`. `quorums` are those that the holder needs.
     pub(super) fn note_grant(&mut self, quorums: &Quorums, by: RaftId, epoch: Epoch, send: u64) {
-        let Some(holding) = self.holdings.get_mut(&epoch) else {
+        let Some(renewals) = self.renewals.get_mut(&epoch) else {
             return;
         };
-        let newest = holding.granted.entry(by).or_insert(send);
+        let newest = renewals.granted.entry(by).or_insert(send);
         *newest = (*newest).max(send);
         let newest = |id: RaftId| {
-            let send = holding.granted.get(&id)?;
+            let send = renewals.granted.get(&id)?;
             Some(Mono::from_nanos(*send))
         };
         let Some(send) = quorums.reached_at(newest) else {
@@ -79,18 +79,18 @@ impl HeardPositions {
         };
         let send = send.since(Mono::ZERO).as_nanos();
         let send = u64::try_from(send).unwrap_or(u64::MAX);
-        holding.sends = holding.sends.split_off(&send);
-        let told = holding.sends.get(&send);
-        let told = told.map(|(at, flush_lsn)| QuorumTold {
+        renewals.sends = renewals.sends.split_off(&send);
+        let position = renewals.sends.get(&send);
+        let position = position.map(|(at, flush_lsn)| QuorumPosition {
             at: *at,
             flush_lsn: *flush_lsn,
         });
-        holding.quorum = holding.quorum.max(told);
+        renewals.quorum = renewals.quorum.max(position);
     }
 
     /// Records how long a voter takes to persist a received position.
-    pub(super) fn note_write(&mut self, takes: Nanos) {
-        self.slowest_write = self.slowest_write.max(takes);
+    pub(super) fn note_write(&mut self, duration: Nanos) {
+        self.slowest_write = self.slowest_write.max(duration);
     }
 
     /// Records a promotion proposed by the Raft leader `node`, with the settings that it has
@@ -106,49 +106,49 @@ impl HeardPositions {
         let election = Election {
             max_lag: state.settings.max_lag_on_failover,
             lsn: primary.lsn,
-            quorum: self.quorum_told(|holding| holding.quorum),
-            known: self.quorum_knows(world, node),
+            quorum: self.quorum_positions(|renewals| renewals.quorum),
+            remembered: self.remembered_positions(world, node),
         };
         self.elections.insert(fork_id.clone(), election);
     }
 
-    fn quorum_told(
+    fn quorum_positions(
         &self,
-        told: impl Fn(&Holding) -> Option<QuorumTold>,
-    ) -> BTreeMap<Epoch, QuorumTold> {
-        let holdings = self.holdings.iter();
-        let told = holdings.filter_map(|(epoch, holding)| Some((*epoch, told(holding)?)));
-        told.collect()
+        position: impl Fn(&EpochRenewals) -> Option<QuorumPosition>,
+    ) -> BTreeMap<Epoch, QuorumPosition> {
+        let epochs = self.renewals.iter();
+        let position = epochs.filter_map(|(epoch, renewals)| Some((*epoch, position(renewals)?)));
+        position.collect()
     }
 
     /// The position that a quorum of this node's voters still remembers for each epoch.
-    fn quorum_knows(&self, world: &World, node: usize) -> BTreeMap<Epoch, QuorumTold> {
+    fn remembered_positions(&self, world: &World, node: usize) -> BTreeMap<Epoch, QuorumPosition> {
         let quorums = world.electorate(node);
         let of = |id: RaftId| world.nodes.iter().position(|n| n.disk.raft_id == Some(id));
-        let known = |(epoch, holding): (&Epoch, &Holding)| {
+        let known = |(epoch, renewals): (&Epoch, &EpochRenewals)| {
             // No quorum can have a voter whose store is gone, so what that one knew makes no
             // difference.
             let lsn = |id: RaftId| match of(id) {
-                Some(node) => world.knows_told(node, *epoch),
+                Some(node) => world.remembered_flush_lsn(node, *epoch),
                 None => Some(Lsn(u64::MAX)),
             };
             let lsn = quorums.reached_at(|id| Some(Mono::from_nanos(lsn(id)?.0)))?;
             let nanos = lsn.since(Mono::ZERO).as_nanos();
             let flush_lsn = Lsn(u64::try_from(nanos).unwrap_or(u64::MAX));
-            let at = *holding.sent.get(&flush_lsn)?;
-            Some((*epoch, QuorumTold { at, flush_lsn }))
+            let at = *renewals.sent.get(&flush_lsn)?;
+            Some((*epoch, QuorumPosition { at, flush_lsn }))
         };
-        self.holdings.iter().filter_map(known).collect()
+        self.renewals.iter().filter_map(known).collect()
     }
 
     /// What a quorum has received for this epoch until now.
-    pub(super) fn quorum_of(&self, epoch: Epoch) -> Option<QuorumTold> {
-        self.holdings.get(&epoch)?.quorum
+    pub(super) fn quorum_of(&self, epoch: Epoch) -> Option<QuorumPosition> {
+        self.renewals.get(&epoch)?.quorum
     }
 
     /// The longest timing by which the holder of this epoch renewed its lease, if it ever did.
     pub(super) fn timing_of(&self, epoch: Epoch) -> Option<LeaseTiming> {
-        self.holdings.get(&epoch)?.timing
+        self.renewals.get(&epoch)?.timing
     }
 
     /// How the promotion that this epoch began with was chosen.

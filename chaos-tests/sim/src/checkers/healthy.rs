@@ -8,21 +8,25 @@ use pgha_core::major_upgrade::Stage;
 use pgha_core::report::MemberState;
 use pgha_core::{Command, MemberKind, RaftId};
 
-use crate::faults::fault::Trouble;
+use crate::faults::fault::PermanentFault;
 use crate::model::World;
 use crate::model::node::Node;
 
 /// Why the cluster is not healthy, or `None` if it is.
-pub(super) fn missing(world: &World) -> Option<String> {
+pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
     let Some(record) = world.truth.primary() else {
         return Some(format!(
             "no primary: {:?} {}",
             world.truth.phase,
-            states(world)
+            describe_members(world)
         ));
     };
     if !record.opened {
-        return Some(format!("{} has not opened: {}", record.node, states(world)));
+        return Some(format!(
+            "{} has not opened: {}",
+            record.node,
+            describe_members(world)
+        ));
     }
     let primary = world.index_of(&record.node);
     let data = primary.and_then(|primary| world.nodes[primary].disk.data.as_ref());
@@ -32,20 +36,21 @@ pub(super) fn missing(world: &World) -> Option<String> {
     if world.truth.handover.is_some() {
         return Some("a handover is under way".to_owned());
     }
-    if let Some(missing) = version_missing(world) {
-        return Some(missing);
+    if let Some(problem) = upgrade_problem(world) {
+        return Some(problem);
     }
     let mut members = world.truth.data_members();
     let tagged = members.any(|(_, member)| member.tags.replicate_from.is_some());
-    let tagged = tagged && world.chronicle.is_none();
+    let tagged = tagged && world.transcript.is_none();
     if world.truth.paused || world.truth.scheduled.is_some() || tagged {
         return Some("an operator's order is in force".to_owned());
     }
-    if let Some(missing) = votes_missing(world).or_else(|| level_missing(world)) {
-        return Some(missing);
+    if let Some(problem) = membership_problem(world).or_else(|| level_problem(world)) {
+        return Some(problem);
     }
     // A hung agent does not resume its pooler, just as it does not update its routes.
-    let acts = (0..world.nodes.len()).filter(|node| !world.has(*node, Trouble::Agent));
+    let acts = (0..world.nodes.len())
+        .filter(|node| !world.has_permanent_fault(*node, PermanentFault::Agent));
     let runs = acts.filter_map(|node| world.nodes[node].sidecar.as_ref());
     let mut pools = runs.flat_map(|sidecar| &sidecar.local.pools);
     if pools.any(|pool| pool.paused.is_some()) {
@@ -53,7 +58,7 @@ pub(super) fn missing(world: &World) -> Option<String> {
     }
     let end = data.end();
     for (index, node) in world.nodes.iter().enumerate() {
-        if index != primary && is_excused(world, index) {
+        if index != primary && is_exempt(world, index) {
             continue;
         }
         let Some(sidecar) = &node.sidecar else {
@@ -74,13 +79,13 @@ pub(super) fn missing(world: &World) -> Option<String> {
             }
         };
         if !good {
-            return Some(states(world));
+            return Some(describe_members(world));
         }
     }
     None
 }
 
-fn states(world: &World) -> String {
+fn describe_members(world: &World) -> String {
     let of = |node: &Node| {
         node.sidecar.as_ref().map_or_else(
             || format!("{}: down", node.name),
@@ -97,15 +102,15 @@ fn states(world: &World) -> String {
 }
 
 /// Describes the mismatch, unless every member votes under its Raft id from the cluster state.
-fn votes_missing(world: &World) -> Option<String> {
+fn membership_problem(world: &World) -> Option<String> {
     let newest = world.raft.newest_membership()?;
     let wanted: BTreeSet<RaftId> = world.truth.members.values().map(|m| m.raft_id).collect();
     let have: BTreeSet<RaftId> = world.nodes.iter().filter_map(|n| n.disk.raft_id).collect();
     let known: BTreeSet<RaftId> = newest.nodes.keys().copied().collect();
     let good = world.votes_are_settled(newest) && known == wanted && have == wanted;
     let stale = (0..world.nodes.len())
-        .filter(|n| !is_excused(world, *n))
-        .find(|n| world.effective(*n) != Some(newest));
+        .filter(|n| !is_exempt(world, *n))
+        .find(|n| world.effective_membership(*n) != Some(newest));
     (!good || stale.is_some()).then(|| {
         format!(
             "voters {:?}, members {wanted:?}, running {have:?}",
@@ -116,36 +121,45 @@ fn votes_missing(world: &World) -> Option<String> {
 
 /// Describes an unfinished major upgrade or a leftover shadow instance. In a script, rollback may
 /// stay available.
-fn version_missing(world: &World) -> Option<String> {
+fn upgrade_problem(world: &World) -> Option<String> {
     if let Some(upgrade) = &world.truth.upgrade {
-        let rests = world.chronicle.is_some() && upgrade.stage == Stage::Switched;
+        let rests = world.transcript.is_some() && upgrade.stage == Stage::Switched;
         let stage = &upgrade.stage;
-        return (!rests).then(|| format!("a change of version is {stage:?}: {}", states(world)));
+        return (!rests).then(|| {
+            format!(
+                "a change of version is {stage:?}: {}",
+                describe_members(world)
+            )
+        });
     }
     let mut nodes = world.nodes.iter().enumerate();
-    let (_, n) = nodes.find(|(node, n)| n.disk.twin.is_some() && !is_excused(world, *node))?;
-    Some(format!("{} keeps its twin: {}", n.name, states(world)))
+    let (_, n) = nodes.find(|(node, n)| n.disk.shadow.is_some() && !is_exempt(world, *node))?;
+    Some(format!(
+        "{} keeps its twin: {}",
+        n.name,
+        describe_members(world)
+    ))
 }
 
 /// Describes a feature level below that of the oldest binary. The level rises once all members are
 /// present.
-fn level_missing(world: &World) -> Option<String> {
-    let lowest = world.nodes.iter().map(|node| node.knows).min()?;
+fn level_problem(world: &World) -> Option<String> {
+    let lowest = world.nodes.iter().map(|node| node.supported_level).min()?;
     let level = world.truth.level;
-    let stays = level < lowest && world.minority.is_none() && world.chronicle.is_none();
+    let stays = level < lowest && world.broken_member.is_none() && world.transcript.is_none();
     stays.then(|| format!("the feature level is {level} and every program knows {lowest}"))
 }
 
 /// Whether `node` is exempt from the check because it is broken or cannot reach a member that it
 /// needs.
-pub(super) fn is_excused(world: &World, node: usize) -> bool {
-    let Some(minority) = &world.minority else {
+pub(super) fn is_exempt(world: &World, node: usize) -> bool {
+    let Some(broken) = &world.broken_member else {
         return false;
     };
-    if minority.trouble != Trouble::Link {
-        return minority.node == node;
+    if broken.fault != PermanentFault::Link {
+        return broken.node == node;
     }
-    let ends = [minority.node, minority.other];
+    let ends = [broken.node, broken.other];
     let needs = |other: usize| {
         let primary = world.truth.primary().map(|record| &record.node);
         primary == Some(&world.nodes[other].name) || world.raft.leader == Some(other)
@@ -154,8 +168,8 @@ pub(super) fn is_excused(world: &World, node: usize) -> bool {
 }
 
 /// Whether `node` may keep retrying, as both endpoints of a cut link do.
-pub(super) fn may_be_restless(world: &World, node: usize) -> bool {
-    is_excused(world, node) || is_end(world, node)
+pub(super) fn may_keep_retrying(world: &World, node: usize) -> bool {
+    is_exempt(world, node) || is_link_endpoint(world, node)
 }
 
 /// Whether this action proposes a loss report from an endpoint of the cut link. A new Raft leader
@@ -164,17 +178,17 @@ pub(super) fn was_cut_off(world: &World, action: &Action) -> bool {
     let Action::Propose(command) = action else {
         return false;
     };
-    let told_by = match command.as_ref() {
+    let reporter = match command.as_ref() {
         Command::Lost { by, .. } => world.index_of(by),
         _ => None,
     };
-    told_by.is_some_and(|by| is_end(world, by))
+    reporter.is_some_and(|by| is_link_endpoint(world, by))
 }
 
-fn is_end(world: &World, node: usize) -> bool {
+fn is_link_endpoint(world: &World, node: usize) -> bool {
     let link = world
-        .minority
+        .broken_member
         .as_ref()
-        .filter(|m| m.trouble == Trouble::Link);
+        .filter(|m| m.fault == PermanentFault::Link);
     link.is_some_and(|m| [m.node, m.other].contains(&node))
 }

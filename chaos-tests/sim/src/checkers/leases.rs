@@ -8,7 +8,7 @@ use pgha_core::journal::Cause;
 use pgha_core::lease::{Deadlines, Hold};
 use pgha_core::state::PrimaryRecord;
 
-use crate::checkers::Judges;
+use crate::checkers::Checkers;
 use crate::model::World;
 use crate::model::node::Node;
 use crate::time::{MS, Nanos};
@@ -52,13 +52,13 @@ pub(super) fn deadlines(world: &World, node: usize, epoch: Epoch) -> Option<Dead
 
 /// Whether there was time to empty this node's process tree after its lease expired: for the guard
 /// at its deadline, or for the sidecar once it considers the guard dead.
-fn is_watched(world: &World, node: usize) -> bool {
+fn had_time_to_fence(world: &World, node: usize) -> bool {
     let n = &world.nodes[node];
     let since = match &n.sidecar {
-        _ if n.guard_runs() => n.thawed,
+        _ if n.guard_runs() => n.thawed_at,
         // A sidecar that cleans up after its predecessor waits longer for an unresponsive guard.
-        Some(sidecar) if n.sidecar_runs() && n.claim.is_none() => {
-            n.thawed.max(sidecar.started).max(n.guard.missed_at)
+        Some(sidecar) if n.sidecar_runs() && n.cleanup.is_none() => {
+            n.thawed_at.max(sidecar.started).max(n.guard.missed_at)
         }
         Some(_) | None => return false,
     };
@@ -71,7 +71,7 @@ fn lease_epoch(n: &Node) -> Option<Epoch> {
 }
 
 /// The epochs of which a lease, a gate or a process may be left on this node.
-fn epochs_left(n: &Node) -> impl Iterator<Item = Epoch> {
+fn remaining_epochs(n: &Node) -> impl Iterator<Item = Epoch> {
     let gate = n.sidecar.as_ref().map(|s| s.gate.epoch);
     let gate = gate.filter(|epoch| *epoch > Epoch::NONE);
     let tree = n.postgres.as_ref().and_then(|p| p.epoch);
@@ -81,10 +81,10 @@ fn epochs_left(n: &Node) -> impl Iterator<Item = Epoch> {
         .flatten()
 }
 
-impl Judges {
+impl Checkers {
     /// Checks gates, leases and process trees. Runs after every step.
     pub(super) fn check_leases(&mut self, world: &World) {
-        if world.profile.wild_clocks {
+        if world.profile.excessive_drift {
             let held = (0..world.nodes.len()).filter(|node| held_epoch(world, *node).is_some());
             if held.count() > 1 {
                 self.count("two leases by wild clocks");
@@ -92,7 +92,7 @@ impl Judges {
             return;
         }
         self.check(world, invariant::check_one_gate(gates(world)));
-        let earliest = world.nodes.iter().flat_map(epochs_left).min();
+        let earliest = world.nodes.iter().flat_map(remaining_epochs).min();
         for node in 0..world.nodes.len() {
             // Fast path: usually nothing remains of an earlier epoch.
             if lease_epoch(&world.nodes[node]) <= earliest {
@@ -136,7 +136,7 @@ impl Judges {
     fn check_trees(&mut self, world: &World, holder: usize, held: Epoch) {
         let runs = |node: &usize| {
             let n = &world.nodes[*node];
-            let fair = *node != holder && is_watched(world, *node);
+            let fair = *node != holder && had_time_to_fence(world, *node);
             let epoch = n
                 .postgres
                 .as_ref()
@@ -166,13 +166,13 @@ impl Judges {
     }
 }
 
-impl Judges {
+impl Checkers {
     /// Checks that no epoch starts in a run whose faults are harmless to the primary. A member that
     /// never opened its gate in the previous epoch does not count as primary: its Raft disk was
     /// stalled, or it waited for a long lease.
     pub(super) fn check_role_kept(&mut self, world: &World) {
         let ended = Epoch(world.truth.epoch.0.saturating_sub(1));
-        if world.profile.spares_primary() && world.line.has_opened(ended) {
+        if world.profile.spares_primary() && world.history.has_opened(ended) {
             self.check(world, invariant::check_primary_stable([world.truth.epoch]));
         }
     }
@@ -211,13 +211,13 @@ impl Judges {
         let now = n.now(world.now);
         let renewed = deadlines(world, node, record.epoch).is_some_and(|d| now < d.hold);
         let lease = self
-            .told
+            .flush_positions
             .timing_of(record.epoch)
             .map(|timing| timing.lease());
         let gap = sidecar.holder.as_ref().and_then(|holder| holder.last_gap());
         let held_since = sidecar.held_since.max(gap.map(|gap| gap.ended)).zip(lease);
         let throughout = held_since.is_some_and(|(since, lease)| now > since + lease);
-        if renewed && throughout && !world.profile.wild_clocks {
+        if renewed && throughout && !world.profile.excessive_drift {
             self.check(world, invariant::check_primary_stable([world.truth.epoch]));
         }
     }

@@ -5,26 +5,26 @@ use std::collections::BTreeMap;
 use pgha_core::report::{MemberReport, ReadStatus};
 use pgha_core::{ClusterState, Epoch, Lsn, SystemIdentifier, invariant};
 
-use crate::checkers::Judges;
+use crate::checkers::Checkers;
 use crate::model::World;
 use crate::model::wal::{DataDirectory, Record};
 
 /// The end of WAL of each member's shadow instance at its last report. A disk may be lost between
 /// that report and the cutover.
-pub(super) type TwinEnds = BTreeMap<(SystemIdentifier, usize), Lsn>;
+pub(super) type ShadowEnds = BTreeMap<(SystemIdentifier, usize), Lsn>;
 
-impl Judges {
-    pub(super) fn note_twin(&mut self, world: &World, node: usize) {
-        if let Some(twin) = &world.nodes[node].disk.twin {
-            let data = &twin.data;
-            self.twins
+impl Checkers {
+    pub(super) fn note_shadow(&mut self, world: &World, node: usize) {
+        if let Some(shadow) = &world.nodes[node].disk.shadow {
+            let data = &shadow.data;
+            self.shadows
                 .insert((data.system_identifier, node), data.end());
         }
     }
 
     /// Checks a cutover to the shadow instances, and remaps each write to its position in the new
     /// data for the other checkers.
-    pub(super) fn check_exchange(&mut self, world: &World, before: &ClusterState) {
+    pub(super) fn check_cutover(&mut self, world: &World, before: &ClusterState) {
         let Some(upgrade) = &before.upgrade else {
             return;
         };
@@ -34,39 +34,47 @@ impl Judges {
             (None, false) => "version changed",
         });
         self.check_former_losses(world, &before.lineage);
-        let wal = world.sealed_twin().map_or(&[][..], |data| &data.wal);
+        let wal = world.proven_shadow().map_or(&[][..], |data| &data.wal);
         let kept = self.writes.iter().filter(|write| write.lost_in.is_none());
         let kept = kept.map(|write| write.origin);
         let checked = invariant::check_each_commit_once(world.truth.epoch, kept, commits(wal));
         self.check(world, checked);
-        let mut twins = world.nodes.iter().filter_map(|it| it.disk.twin.as_ref());
-        let differed = twins.any(|it| {
+        let mut shadows = world.nodes.iter().filter_map(|it| it.disk.shadow.as_ref());
+        let differed = shadows.any(|it| {
             it.differs && Some(it.data.system_identifier) == world.truth.system_identifier
         });
         self.check(world, invariant::check_versions_equal(before, differed));
         // A Raft leader uses the state of its own shadow instance before reporting it, and may
         // crash in between.
         for node in 0..world.nodes.len() {
-            self.note_twin(world, node);
+            self.note_shadow(world, node);
         }
-        let whole = self.twins.iter().filter(|((data, _), end)| {
+        let complete = self.shadows.iter().filter(|((data, _), end)| {
             Some(*data) == world.truth.system_identifier && Some(**end) >= world.truth.cutover_end
         });
-        self.check(world, invariant::check_replica_kept(before, whole.count()));
-        let places: BTreeMap<u64, usize> = wal.iter().map(|it| it.origin).zip(0..).collect();
+        self.check(
+            world,
+            invariant::check_replica_kept(before, complete.count()),
+        );
+        let indexes: BTreeMap<u64, usize> = wal.iter().map(|it| it.origin).zip(0..).collect();
         let stopped = before.granted_epoch();
         for write in self.writes.iter_mut().filter(|it| it.lost_in.is_none()) {
-            if let Some(index) = places.get(&write.origin) {
-                write.moves(*index, &wal[*index], stopped);
+            if let Some(index) = indexes.get(&write.origin) {
+                write.remap(*index, &wal[*index], stopped);
             }
         }
     }
 
     /// Checks that `data` has all commits from before the cutover when a gate opens on it. A
     /// failover may lose only later ones.
-    pub(super) fn check_moved(&mut self, world: &World, data: &DataDirectory, epoch: Epoch) {
+    pub(super) fn check_migrated_writes(
+        &mut self,
+        world: &World,
+        data: &DataDirectory,
+        epoch: Epoch,
+    ) {
         let due = self.writes.iter().filter(|write| {
-            write.has_moved
+            write.is_migrated
                 && write.lost_in.is_none()
                 && !self.is_accepted(world, &write.missing_in(epoch))
         });
@@ -94,12 +102,12 @@ impl Judges {
     }
 
     /// Checks that `node` may delete its shadow instance, or run it as the subscriber.
-    pub(super) fn check_twin(&mut self, world: &World, node: usize, does: &'static str) {
+    pub(super) fn check_shadow(&mut self, world: &World, node: usize, does: &'static str) {
         let n = &world.nodes[node];
-        let Some(twin) = &n.disk.twin else { return };
+        let Some(shadow) = &n.disk.shadow else { return };
         let data = n.disk.data.as_ref().map(|data| data.system_identifier);
-        let twin = twin.data.system_identifier;
-        let checked = invariant::check_shadow_preserved(&n.name, does, &world.truth, data, twin);
+        let shadow = shadow.data.system_identifier;
+        let checked = invariant::check_shadow_preserved(&n.name, does, &world.truth, data, shadow);
         self.check(world, checked);
     }
 }

@@ -26,73 +26,73 @@ use std::collections::BTreeMap;
 use pgha_core::invariant::{self, Violation};
 
 use crate::checkers::failure::Failure;
-use crate::checkers::flush_positions::HeardPositions;
-use crate::checkers::operations::Orders;
+use crate::checkers::flush_positions::FlushPositions;
+use crate::checkers::operations::OperationChecker;
 use crate::checkers::reads::Reads;
 use crate::checkers::recovery::Recovery;
-use crate::checkers::writes::Acknowledged;
+use crate::checkers::writes::AcknowledgedWrite;
 use crate::model::World;
 use crate::model::observation::{Observation, Observer};
 use promotions::Openings;
 
 /// The checkers of one run and their state.
 #[derive(Default)]
-struct Judges {
+struct Checkers {
     /// The first failure.
     failure: Option<Failure>,
     /// How often each outcome occurred.
     counts: BTreeMap<String, u64>,
     /// The number of further events at the current instant.
-    at_once: u32,
-    writes: Vec<Acknowledged>,
+    events_at_instant: u32,
+    writes: Vec<AcknowledgedWrite>,
     openings: Openings,
-    told: HeardPositions,
+    flush_positions: FlushPositions,
     reads: Reads,
     recovery: Recovery,
-    orders: Orders,
+    operations: OperationChecker,
     /// The number of clones and rewinds that the permanently broken member has started.
-    copies: u64,
-    twins: major_upgrade::TwinEnds,
+    clones: u64,
+    shadows: major_upgrade::ShadowEnds,
 }
 
-impl Observer for Judges {
+impl Observer for Checkers {
     fn observe(&mut self, world: &World, what: Observation<'_>) {
         match what {
-            Observation::Met(what) => self.count(what),
+            Observation::Outcome(what) => self.count(what),
             Observation::Acted(node, action) => self.check_action(world, node, action),
-            Observation::StartOrdered(node, epoch) => self.check_start(world, node, epoch),
-            Observation::StopObeyed(node, epoch) => self.check_stop(world, node, epoch),
+            Observation::StartRequested(node, epoch) => self.check_start(world, node, epoch),
+            Observation::StopAccepted(node, epoch) => self.check_stop(world, node, epoch),
             Observation::Elected(node) => self.check_leader(world, node),
-            Observation::UnknownSent(node, level) => self.fail_unknown(world, node, level),
+            Observation::UnknownSent(node, level) => self.fail_unknown_command(world, node, level),
             Observation::HistoryShared {
                 node,
                 upstream,
                 believed,
-                truly,
+                actual,
             } => {
                 let [node, upstream] = [node, upstream].map(|node| &world.nodes[node].name);
                 self.check(
                     world,
-                    invariant::check_shared_history(node, upstream, believed, truly),
+                    invariant::check_shared_history(node, upstream, believed, actual),
                 );
             }
             Observation::Reported(node, report) => {
-                self.note_twin(world, node);
+                self.note_shadow(world, node);
                 self.check_offered(world, node, report);
-                self.check_answer(world, node, report);
+                self.check_reported_position(world, node, report);
             }
-            Observation::TwinChanged(node, does) => self.check_twin(world, node, does),
-            Observation::LossAccepted(reason) => self.loss_accepted(world, reason),
+            Observation::ShadowChanged(node, does) => self.check_shadow(world, node, does),
+            Observation::LossAccepted(reason) => self.note_loss_accepted(world, reason),
             Observation::Launched { node, primary } => self.check_launch(world, node, primary),
             Observation::Promoted {
                 node,
                 end,
                 history_ahead,
             } => self.check_promotion(world, node, end, history_ahead),
-            Observation::PromotedByHand(node) => self.note_fork(world, node),
+            Observation::PromotedManually(node) => self.note_fork(world, node),
             Observation::ReplicasRead => {
                 self.check_reads(world);
-                self.check_flawed_reads(world);
+                self.check_read_integrity(world);
             }
             Observation::Consumed { node, from, read } if read.is_some_and(|read| read < from) => {
                 let member = world.nodes[node].name.to_string();
@@ -108,7 +108,7 @@ impl Observer for Judges {
                 send,
                 read_at,
                 renewal,
-            } => self.told.note_renewal(send, read_at, renewal),
+            } => self.flush_positions.note_renewal(send, read_at, renewal),
             Observation::Granted {
                 holder,
                 by,
@@ -116,14 +116,14 @@ impl Observer for Judges {
                 send,
             } => {
                 let quorums = world.electorate(holder);
-                self.told.note_grant(&quorums, by, epoch, send);
+                self.flush_positions.note_grant(&quorums, by, epoch, send);
             }
-            Observation::PositionWritten(takes) => self.told.note_write(takes),
+            Observation::PositionWritten(duration) => self.flush_positions.note_write(duration),
         }
     }
 }
 
-impl Judges {
+impl Checkers {
     fn count(&mut self, what: &str) {
         match self.counts.get_mut(what) {
             Some(count) => *count += 1,

@@ -10,15 +10,15 @@ use pgha_core::report::MemberReport;
 use pgha_core::state::Fitness;
 use pgha_core::{Phase, StartKind};
 
-use crate::checkers::Judges;
+use crate::checkers::Checkers;
 use crate::model::World;
-use crate::model::reader::HELD;
+use crate::model::reader::REPLAY_BLOCKED;
 
-impl Judges {
+impl Checkers {
     /// Checks a proposed promotion: no member within the timeline history that has reported to the
     /// leader may have more WAL, or the same WAL and better readiness.
     pub(super) fn check_choice(&mut self, world: &World, leader: usize, primary: &Primary) {
-        self.check_room(world, leader, primary);
+        self.check_free_space(world, leader, primary);
         if primary.kind != StartKind::Promotion {
             return;
         }
@@ -37,36 +37,36 @@ impl Judges {
         }
         let lease = n.disk.state.settings.lease().lease();
         let now = n.now(world.now);
-        let answers = |heard: &&ReceivedReport| {
-            let standing = heard.report.wal_position.as_ref();
-            let current = standing.is_some_and(|standing| {
-                standing.epoch == n.disk.state.epoch
-                    && standing.index == revoked.index
-                    && !standing.former_primary
+        let answers = |peer: &&ReceivedReport| {
+            let position = peer.report.wal_position.as_ref();
+            let current = position.is_some_and(|position| {
+                position.epoch == n.disk.state.epoch
+                    && position.index == revoked.index
+                    && !position.former_primary
             });
-            current && heard.refused_at.is_none() && now < heard.at + lease / 2
+            current && peer.refused_at.is_none() && now < peer.at + lease / 2
         };
         let chosen = sidecar.peers.get(&primary.node);
-        let readiness = chosen.map_or(sidecar.local.readiness, |heard| heard.report.readiness);
-        let ahead = sidecar.peers.values().filter(answers).find_map(|heard| {
-            let other = world.index_of(&heard.report.name)?;
+        let readiness = chosen.map_or(sidecar.local.readiness, |peer| peer.report.readiness);
+        let ahead = sidecar.peers.values().filter(answers).find_map(|peer| {
+            let other = world.index_of(&peer.report.name)?;
             let data = world.nodes[other].disk.data.as_ref()?;
-            let is_level = heard.report.wal_position.as_ref()?.position.end == primary.lsn;
+            let is_tied = peer.report.wal_position.as_ref()?.position.end == primary.lsn;
             let was_primary =
-                (revoked.previous.as_ref()).is_some_and(|it| it.node == heard.report.name);
+                (revoked.previous.as_ref()).is_some_and(|it| it.node == peer.report.name);
             let is_readier =
-                heard.report.readiness < readiness && !was_primary && !n.disk.state.paused;
+                peer.report.readiness < readiness && !was_primary && !n.disk.state.paused;
             let further = data.timeline() == primary.parent
-                && (data.end() > primary.lsn || is_level && is_readier);
-            let on_line = world.is_on_line(other);
+                && (data.end() > primary.lsn || is_tied && is_readier);
+            let in_history = world.is_in_history(other);
             // Exempt a member that keeps failing, has a full disk or an integrity problem, or was
             // excluded by an operator.
-            let member = world.truth.members.get(&heard.report.name)?;
-            let fails = world.truth.is_failing_repeatedly(&heard.report.name)
-                || !heard.report.is_healthy()
+            let member = world.truth.members.get(&peer.report.name)?;
+            let fails = world.truth.is_failing_repeatedly(&peer.report.name)
+                || !peer.report.is_healthy()
                 || member.no_failover_reason().is_some();
-            (further && on_line && !fails && heard.report.name != primary.node)
-                .then(|| (heard.report.name.clone(), data.end()))
+            (further && in_history && !fails && peer.report.name != primary.node)
+                .then(|| (peer.report.name.clone(), data.end()))
         });
         let Some((other, end)) = ahead else { return };
         self.count("better one passed over");
@@ -82,28 +82,33 @@ impl Judges {
     }
 
     /// Checks that no epoch goes to a member that reported having no space for WAL.
-    fn check_room(&mut self, world: &World, leader: usize, primary: &Primary) {
+    fn check_free_space(&mut self, world: &World, leader: usize, primary: &Primary) {
         let Some(sidecar) = &world.nodes[leader].sidecar else {
             return;
         };
-        let heard = sidecar.peers.get(&primary.node);
-        let room = heard.map_or(sidecar.local.free_space, |heard| heard.report.free_space);
+        let peer = sidecar.peers.get(&primary.node);
+        let free_space = peer.map_or(sidecar.local.free_space, |peer| peer.report.free_space);
         let starts = matches!(primary.kind, StartKind::Promotion | StartKind::Restart);
-        if starts && room == FreeSpace::Exhausted {
-            let spent = Violation::Promoted {
+        if starts && free_space == FreeSpace::Exhausted {
+            let violation = Violation::Promoted {
                 epoch: primary.epoch,
                 node: primary.node.clone(),
                 why: "its disk has no room for WAL".to_owned(),
             };
-            self.fail(world, spent);
+            self.fail(world, violation);
         }
     }
 }
 
-impl Judges {
+impl Checkers {
     /// Checks that a member receives no WAL after reporting its position. If a query blocked
     /// replay, the report must match the fully replayed data.
-    pub(super) fn check_answer(&mut self, world: &World, node: usize, report: &MemberReport) {
+    pub(super) fn check_reported_position(
+        &mut self,
+        world: &World,
+        node: usize,
+        report: &MemberReport,
+    ) {
         let answer = report.wal_position.as_ref().filter(|s| !s.former_primary);
         let (Some(answer), Some(data)) = (answer, &world.nodes[node].disk.data) else {
             return;
@@ -120,19 +125,19 @@ impl Judges {
             );
         }
         // A member that was manually promoted since its last probe notices that at the next one.
-        if !self.counts.contains_key(HELD) || !world.nodes[node].reads_standby() {
+        if !self.counts.contains_key(REPLAY_BLOCKED) || !world.nodes[node].is_running_standby() {
             return;
         }
         let state = &world.nodes[node].disk.state;
         let fit = |position| state.fitness(&report.name, position) == Fitness::OnHistory;
-        let (told, is) = (fit(&answer.position), fit(&data.position()));
-        if told != is {
+        let (reported, actual) = (fit(&answer.position), fit(&data.position()));
+        if reported != actual {
             self.fail(
                 world,
                 Violation::Promoted {
                     epoch: answer.epoch,
                     node: report.name.clone(),
-                    why: format!("on the line by its answer: {told}, by its data: {is}"),
+                    why: format!("on the line by its answer: {reported}, by its data: {actual}"),
                 },
             );
         }

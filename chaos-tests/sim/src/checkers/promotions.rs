@@ -5,12 +5,12 @@ use pgha_core::invariant::{StartView, Violation};
 use pgha_core::journal::JournalEntry;
 use pgha_core::{Epoch, Lsn, StartKind, TimelineId, invariant};
 
-use crate::checkers::Judges;
+use crate::checkers::Checkers;
 use crate::checkers::leases::{deadlines, held_epoch};
 use crate::model::World;
 use crate::time::MS;
 
-impl Judges {
+impl Checkers {
     /// Checks the data of `node` before PostgreSQL starts on it.
     pub(super) fn check_launch(&mut self, world: &World, node: usize, primary: bool) {
         let n = &world.nodes[node];
@@ -41,7 +41,7 @@ impl Judges {
         if let Some(postgres) = &n.postgres {
             self.check(
                 world,
-                invariant::check_command_epoch(&n.name, epoch, postgres.ordered),
+                invariant::check_command_epoch(&n.name, epoch, postgres.command_epoch),
             );
         }
     }
@@ -91,9 +91,9 @@ impl Judges {
 fn may_complete(world: &World, node: usize, epoch: Epoch) -> bool {
     let n = &world.nodes[node];
     // If the node was frozen meanwhile, its PostgreSQL may continue before its guard does.
-    let thawing = world.now < n.thawed + 100 * MS;
+    let thawing = world.now < n.thawed_at + 100 * MS;
     // The same holds for a node whose sidecar has just died.
-    let orphaned = n.sidecar.is_none() || n.claim.is_some();
+    let orphaned = n.sidecar.is_none() || n.cleanup.is_some();
     // And for a PostgreSQL that is being stopped at the end of its epoch, since its grants are
     // still valid.
     let kill_at = n.postgres.as_ref().and_then(|p| Some(p.deadlines?.kill));
@@ -108,15 +108,15 @@ fn may_complete(world: &World, node: usize, epoch: Epoch) -> bool {
 #[derive(Default)]
 pub(super) struct Openings {
     /// Histories that operators chose over the cluster's own; kept until a primary opens.
-    ordered: Vec<Vec<u64>>,
+    forced_histories: Vec<Vec<u64>>,
     /// The nodes that opened, each with its timeline, in order.
     served: Vec<(usize, TimelineId)>,
 }
 
 impl Openings {
     /// Records a committed opening: that primary now defines the cluster's history.
-    pub(super) fn are_committed(&mut self) {
-        self.ordered.clear();
+    pub(super) fn note_committed(&mut self) {
+        self.forced_histories.clear();
     }
 
     /// Counts the openings whose member or timeline differs from the previous one.
@@ -126,9 +126,9 @@ impl Openings {
     }
 }
 
-impl Judges {
+impl Checkers {
     /// Records the history that an operator chose by accepting a loss.
-    pub(super) fn note_ordered_line(&mut self, world: &World, entry: &JournalEntry) {
+    pub(super) fn note_forced_history(&mut self, world: &World, entry: &JournalEntry) {
         let Some(target) = entry.cause.accepts_loss_for() else {
             return;
         };
@@ -136,7 +136,7 @@ impl Judges {
             .index_of(target)
             .filter(|_| entry.primary.as_ref() == Some(target));
         if let Some(data) = node.and_then(|node| world.nodes[node].disk.data.as_ref()) {
-            self.openings.ordered.push(data.chains());
+            self.openings.forced_histories.push(data.chains());
         }
     }
 
@@ -149,13 +149,13 @@ impl Judges {
             let used =
                 invariant::check_retired_data_unused(&n.name, "takes writes", &n.disk.state, found);
             self.check(world, used);
-            self.check_moved(world, data, epoch);
+            self.check_migrated_writes(world, data, epoch);
         }
-        self.check_line(world, node, epoch);
+        self.check_history(world, node, epoch);
         self.check_lost(world, node, epoch);
     }
 
-    fn check_line(&mut self, world: &World, node: usize, epoch: Epoch) {
+    fn check_history(&mut self, world: &World, node: usize, epoch: Epoch) {
         let n = &world.nodes[node];
         let (Some(record), Some(data)) = (n.disk.state.primary(), &n.disk.data) else {
             return;
@@ -168,15 +168,19 @@ impl Judges {
             .iter()
             .position(|r| promoted && r.timeline > head)
             .unwrap_or(data.wal.len());
-        let is_on = |line: &[u64]| {
-            let common = inherited.min(line.len());
-            common == 0 || line[common - 1] == data.wal[common - 1].chain
+        let is_on = |history: &[u64]| {
+            let common = inherited.min(history.len());
+            common == 0 || history[common - 1] == data.wal[common - 1].chain
         };
-        let ordered = self.openings.ordered.iter().any(|line| is_on(line));
-        if !is_on(world.line.records()) && !ordered {
+        let is_forced = self
+            .openings
+            .forced_histories
+            .iter()
+            .any(|history| is_on(history));
+        if !is_on(world.history.records()) && !is_forced {
             let why = format!(
                 "its data is not on the cluster's line ({inherited} records, the line has {})",
-                world.line.records().len()
+                world.history.records().len()
             );
             let node = n.name.clone();
             self.fail(world, Violation::Promoted { epoch, node, why });

@@ -6,25 +6,25 @@ use std::time::Duration;
 use pgha_core::decide::STALE_READ_TIMEOUT;
 use pgha_core::{Nonce, invariant};
 
-use crate::checkers::Judges;
+use crate::checkers::Checkers;
 use crate::checkers::leases::gates;
-use crate::faults::fault::Trouble;
+use crate::faults::fault::PermanentFault;
 use crate::model::World;
 use crate::model::wal::Record;
 use crate::time::{MS, Nanos};
 
 /// How long a sidecar may take to close its read-only port after detecting divergence, or after it
 /// thaws.
-const SHUTS_WITHIN: Nanos = 20 * MS;
+const PORT_CLOSE_TIMEOUT: Nanos = 20 * MS;
 /// How long a sidecar may take to detect that its replica receives no WAL, or that the primary
 /// changed.
-const NOTICES_WITHIN: Duration = Duration::from_secs(10);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The records that readers must not see, and when each member could have detected them.
 #[derive(Default)]
 pub(super) struct Reads {
     /// The first record after each manual promotion.
-    forked: Vec<Forked>,
+    forked: Vec<ForkedRecord>,
     /// Since when each sidecar has known what its data holds.
     settled_since: BTreeMap<Nonce, Nanos>,
     /// The last time that each node was receiving WAL, or that no gate was open.
@@ -32,26 +32,26 @@ pub(super) struct Reads {
 }
 
 /// A record outside the cluster's history, written by a manually promoted standby.
-struct Forked {
+struct ForkedRecord {
     by: usize,
     index: usize,
     chain: u64,
     at: Nanos,
 }
 
-impl Forked {
+impl ForkedRecord {
     fn is_in(&self, wal: &[Record]) -> bool {
         let record = wal.get(self.index);
         record.is_some_and(|record| record.chain == self.chain)
     }
 }
 
-impl Judges {
+impl Checkers {
     /// Marks this node's newest record as the first one after a manual promotion.
     pub(super) fn note_fork(&mut self, world: &World, node: usize) {
         let wal = world.nodes[node].disk.data.as_ref().map(|data| &data.wal);
         if let Some((last, before)) = wal.and_then(|wal| wal.split_last()) {
-            self.reads.forked.push(Forked {
+            self.reads.forked.push(ForkedRecord {
                 by: node,
                 index: before.len(),
                 chain: last.chain,
@@ -87,7 +87,7 @@ impl Judges {
         for (node, n) in world.nodes.iter().enumerate() {
             let receiver = n.postgres.as_ref().and_then(|p| p.receiver.as_ref());
             let receives = receiver.is_some_and(|receiver| {
-                receiver.attached.is_some() && world.linked(node, receiver.from)
+                receiver.attached.is_some() && world.is_linked(node, receiver.from)
             });
             if !is_written || receives {
                 self.reads.arrived_at.insert(node, world.now);
@@ -96,29 +96,32 @@ impl Judges {
     }
 
     /// Checks that no stale replica passes the health check of load balancers.
-    fn check_welcome(&mut self, world: &World) {
+    fn check_staleness(&mut self, world: &World) {
         self.note_arrivals(world);
         // The limit depends on accurate clocks.
         let replicas = world.nodes.iter().enumerate();
-        let replicas = replicas.filter(|(_, n)| !world.profile.wild_clocks && n.sidecar_runs());
+        let replicas = replicas.filter(|(_, n)| !world.profile.excessive_drift && n.sidecar_runs());
         for (node, n) in replicas {
             let until = n
                 .sidecar
                 .as_ref()
-                .and_then(|sidecar| sidecar.welcomes_until);
+                .and_then(|sidecar| sidecar.read_check_until);
             if until.is_none_or(|until| n.now(world.now) >= until) {
                 continue;
             }
             let arrived_at = self.reads.arrived_at.get(&node).copied();
             let age = Duration::from_nanos(world.now - arrived_at.unwrap_or_default());
-            let most = STALE_READ_TIMEOUT + NOTICES_WITHIN;
-            self.check(world, invariant::check_read_freshness(&n.name, age, most));
+            let max_age = STALE_READ_TIMEOUT + DETECTION_TIMEOUT;
+            self.check(
+                world,
+                invariant::check_read_freshness(&n.name, age, max_age),
+            );
         }
     }
 
     /// Checks what each replica exposes through its read-only port.
     pub(super) fn check_reads(&mut self, world: &World) {
-        self.check_welcome(world);
+        self.check_staleness(world);
         self.note_settled(world);
         for (node, n) in world.nodes.iter().enumerate() {
             let (Some(sidecar), Some(postgres), Some(data)) =
@@ -126,19 +129,21 @@ impl Judges {
             else {
                 continue;
             };
-            let answers = n.sidecar_runs() && n.postgres_runs() && !world.has(node, Trouble::Agent);
+            let answers = n.sidecar_runs()
+                && n.postgres_runs()
+                && !world.has_permanent_fault(node, PermanentFault::Agent);
             if !sidecar.serves_readers || !answers {
                 continue;
             }
             // A member that still follows the promoted standby detects the fork when it next
             // inspects its data.
             let settled_since = self.reads.settled_since.get(&sidecar.me.nonce);
-            let looked = settled_since.is_some_and(|at| world.now > at + SHUTS_WITHIN);
-            let shown = &data.wal[..postgres.replayed.unwrap_or(data.wal.len())];
-            let finds = |forked: &Forked| {
-                forked.is_in(shown)
-                    && (forked.by == node || looked)
-                    && world.now > forked.at.max(n.thawed) + SHUTS_WITHIN
+            let has_checked = settled_since.is_some_and(|at| world.now > at + PORT_CLOSE_TIMEOUT);
+            let visible = &data.wal[..postgres.replayed.unwrap_or(data.wal.len())];
+            let finds = |forked: &ForkedRecord| {
+                forked.is_in(visible)
+                    && (forked.by == node || has_checked)
+                    && world.now > forked.at.max(n.thawed_at) + PORT_CLOSE_TIMEOUT
             };
             let foreign = self.reads.forked.iter().any(finds);
             self.count("replica read");

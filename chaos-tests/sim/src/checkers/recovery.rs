@@ -8,107 +8,107 @@ use pgha_core::invariant;
 use pgha_core::lineage::Position;
 use pgha_core::state::Fitness;
 
-use crate::checkers::Judges;
-use crate::checkers::coverage::HOPELESS;
+use crate::checkers::Checkers;
+use crate::checkers::coverage::UNRECOVERABLE;
 use crate::checkers::failure::Failure;
-use crate::checkers::healthy::missing;
-use crate::checkers::healthy::{may_be_restless, was_cut_off};
+use crate::checkers::healthy::unhealthy_reason;
+use crate::checkers::healthy::{may_keep_retrying, was_cut_off};
 use crate::model::World;
 use crate::model::node::Node;
 use crate::time::{MS, Nanos, SECOND};
 
 /// How long the cluster may take to become healthy after all faults have healed. Covers a hung
 /// promotion (30 s) and a replica that finds its WAL removed (30 s).
-const RECOVERY_MAX: Nanos = 90 * SECOND;
-/// The longest lease that `RECOVERY_MAX` covers.
+const RECOVERY_TIMEOUT: Nanos = 90 * SECOND;
+/// The longest lease that `RECOVERY_TIMEOUT` covers.
 const USUAL_LEASE: Duration = Duration::from_secs(4);
 /// How long a healthy cluster may take to become quiescent.
-const SETTLING: Nanos = 8 * SECOND;
+const SETTLE_TIME: Nanos = 8 * SECOND;
 /// How long the cluster must stay quiescent.
-const QUIET: Nanos = 10 * SECOND;
+const QUIET_PERIOD: Nanos = 10 * SECOND;
 
 /// The state of the liveness check.
 #[derive(Default)]
 pub(super) struct Recovery {
     /// When the cluster became healthy.
-    whole_since: Option<Nanos>,
+    healthy_since: Option<Nanos>,
     /// No data is left that can be proven to be the cluster's, and pgha did not cause that.
-    hopeless: bool,
+    unrecoverable: bool,
 }
 
 /// What the simulation does after a recovery check.
-pub(super) enum Next {
+pub(super) enum RecoveryAction {
     /// Time passes.
-    Nothing,
+    Wait,
     /// The cluster has shown that it works without the member that is still broken.
-    LastMend,
+    HealLastMember,
     /// An operator may step in if the cluster is waiting for one.
-    Operator,
+    CallOperator,
 }
 
-impl Judges {
+impl Checkers {
     /// Checks that no member acts once the cluster is healthy and has settled.
     pub(super) fn check_quiet(&mut self, world: &World, node: usize, action: &Action) {
-        if let Some(since) = self.recovery.whole_since
-            && world.now > since + settling(world)
-            && !may_be_restless(world, node)
+        if let Some(since) = self.recovery.healthy_since
+            && world.now > since + settle_time(world)
+            && !may_keep_retrying(world, node)
             && !was_cut_off(world, action)
-            && !answers_broken(world, action)
+            && !is_reply_to_broken_member(world, action)
             // Copies of a slot keep advancing as long as its consumer reads.
             && !matches!(action, Action::CompareCopies { .. })
         {
             let member = world.nodes[node].name.to_string();
             let action = format!("{action:?}");
-            self.fail(world, Failure::NotQuiet { member, action });
+            self.fail(world, Failure::NotQuiescent { member, action });
         }
     }
 
     /// Checks, after the faults have healed, that the cluster is healthy or still has time to
     /// recover.
-    pub(super) fn watch_recovery(&mut self, world: &World) -> Next {
-        let Some(healed) = world.recovers_since() else {
-            return Next::Nothing;
+    pub(super) fn watch_recovery(&mut self, world: &World) -> RecoveryAction {
+        let Some(healed) = world.recovery_start() else {
+            return RecoveryAction::Wait;
         };
         self.check_growth(world);
         if world.now < healed {
-            return Next::Nothing;
+            return RecoveryAction::Wait;
         }
-        match missing(world) {
-            None => self.see_whole(world, healed),
-            Some(what) => self.see_missing(world, healed, what),
+        match unhealthy_reason(world) {
+            None => self.on_healthy(world, healed),
+            Some(what) => self.on_unhealthy(world, healed, what),
         }
     }
 
-    fn see_whole(&mut self, world: &World, healed: Nanos) -> Next {
-        if self.is_quiet(world) && world.minority.is_some() {
-            self.recovery.whole_since = None;
-            return Next::LastMend;
+    fn on_healthy(&mut self, world: &World, healed: Nanos) -> RecoveryAction {
+        if self.is_quiet(world) && world.broken_member.is_some() {
+            self.recovery.healthy_since = None;
+            return RecoveryAction::HealLastMember;
         }
-        if self.recovery.whole_since.is_none() {
-            self.recovery.whole_since = Some(world.now);
+        if self.recovery.healthy_since.is_none() {
+            self.recovery.healthy_since = Some(world.now);
             let ms = (world.now - healed) / MS;
             world.trace(None, || format!("whole after {ms} ms"));
         }
-        Next::Nothing
+        RecoveryAction::Wait
     }
 
-    fn see_missing(&mut self, world: &World, healed: Nanos, what: String) -> Next {
-        let since = self.recovery.whole_since;
-        let settled = since.is_some_and(|since| world.now > since + settling(world));
+    fn on_unhealthy(&mut self, world: &World, healed: Nanos, what: String) -> RecoveryAction {
+        let since = self.recovery.healthy_since;
+        let settled = since.is_some_and(|since| world.now > since + settle_time(world));
         if !settled {
-            self.recovery.whole_since = None;
+            self.recovery.healthy_since = None;
         }
-        let longest = recovery_max(world);
+        let longest = recovery_timeout(world);
         let overdue = world.now > healed + longest;
-        if overdue && only_unproven(world) {
-            self.count(HOPELESS);
-            self.recovery.hopeless = true;
-            return Next::Nothing;
+        if overdue && has_only_unproven_data(world) {
+            self.count(UNRECOVERABLE);
+            self.recovery.unrecoverable = true;
+            return RecoveryAction::Wait;
         }
         if settled {
             let seconds = (world.now - healed) / SECOND;
-            self.fail(world, Failure::NotWhole { seconds, what });
-            return Next::Nothing;
+            self.fail(world, Failure::Unhealthy { seconds, what });
+            return RecoveryAction::Wait;
         }
         let [waited, most] = [world.now - healed, longest].map(Duration::from_nanos);
         self.check(
@@ -116,39 +116,39 @@ impl Judges {
             invariant::check_wait_bounded(Some(&what), waited, most),
         );
         match overdue {
-            true => Next::Nothing,
-            false => Next::Operator,
+            true => RecoveryAction::Wait,
+            false => RecoveryAction::CallOperator,
         }
     }
 
     /// Whether the run is finished.
     pub(super) fn is_over(&self, world: &World) -> bool {
-        (self.is_quiet(world) && world.minority.is_none()) || self.recovery.hopeless
+        (self.is_quiet(world) && world.broken_member.is_none()) || self.recovery.unrecoverable
     }
 
     fn is_quiet(&self, world: &World) -> bool {
-        let since = self.recovery.whole_since;
-        since.is_some_and(|since| world.now > since + settling(world) + QUIET)
+        let since = self.recovery.healthy_since;
+        since.is_some_and(|since| world.now > since + settle_time(world) + QUIET_PERIOD)
     }
 }
 
 /// The recovery timeout, extended because the next holder and each restarted voter wait for a long
 /// lease to expire.
-fn recovery_max(world: &World) -> Nanos {
-    RECOVERY_MAX.saturating_add(long_lease(world).saturating_mul(4))
+fn recovery_timeout(world: &World) -> Nanos {
+    RECOVERY_TIMEOUT.saturating_add(extra_lease_time(world).saturating_mul(4))
 }
 
 /// Whether the primary assigns a turn to clone while a member is permanently broken. That member
 /// keeps asking for one.
-fn answers_broken(world: &World, action: &Action) -> bool {
-    world.minority.is_some() && matches!(action, Action::GiveTurn(_))
+fn is_reply_to_broken_member(world: &World, action: &Action) -> bool {
+    world.broken_member.is_some() && matches!(action, Action::GiveTurn(_))
 }
 
-fn settling(world: &World) -> Nanos {
-    SETTLING.saturating_add(long_lease(world).saturating_mul(2))
+fn settle_time(world: &World) -> Nanos {
+    SETTLE_TIME.saturating_add(extra_lease_time(world).saturating_mul(2))
 }
 
-fn long_lease(world: &World) -> Nanos {
+fn extra_lease_time(world: &World) -> Nanos {
     let promised = world
         .truth
         .settings
@@ -159,14 +159,14 @@ fn long_lease(world: &World) -> Nanos {
 
 /// Whether no remaining data can prove its origin: it was manually promoted, followed such data, or
 /// ends right after a promotion. An operator has to inspect it.
-fn only_unproven(world: &World) -> bool {
+fn has_only_unproven_data(world: &World) -> bool {
     let data = |n: &Node| n.disk.data.clone().filter(|_| !n.disk.marker);
     let left = world.nodes.iter().filter_map(|n| Some((n, data(n)?)));
     let mut left = left.peekable();
-    let somebody_was = world.nodes.iter().any(|n| n.promoted_by_hand);
+    let any_promoted_manually = world.nodes.iter().any(|n| n.promoted_manually);
     let was_or_followed = |n: &Node, position: &Position| {
-        let given_to_nobody = world.truth.lineage.path_to(position.timeline).is_none();
-        n.promoted_by_hand || (somebody_was && given_to_nobody)
+        let is_unassigned = world.truth.lineage.path_to(position.timeline).is_none();
+        n.promoted_manually || (any_promoted_manually && is_unassigned)
     };
     // The primary was lost right after its promotion, with the row that proves the timeline.
     let ends_before_row = |position: &Position| {

@@ -4,39 +4,39 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::checkers::Judges;
+use crate::checkers::Checkers;
 use crate::checkers::coverage::{CHANGES_MIN, EVENTFUL};
 use crate::checkers::failure::Failure;
-use crate::checkers::healthy::missing;
+use crate::checkers::healthy::unhealthy_reason;
 use crate::checkers::leases::gates;
-use crate::checkers::recovery::Next;
+use crate::checkers::recovery::RecoveryAction;
 use crate::model::event::Event;
 use crate::model::{Options, Shape, World};
 use crate::time::Nanos;
 
 /// More events than this at one instant indicate a livelock.
-const EVENTS_AT_ONCE_MAX: u32 = 10_000;
+const EVENTS_PER_INSTANT_MAX: u32 = 10_000;
 
 /// A simulated world and its checkers.
-pub struct Trial {
+pub struct Simulation {
     /// The world.
     pub world: World,
-    judges: Rc<RefCell<Judges>>,
+    checkers: Rc<RefCell<Checkers>>,
 }
 
-impl Trial {
+impl Simulation {
     /// Creates a run that is fully determined by `seed`.
     pub fn new(seed: u64, shape: Shape, options: &Options) -> Self {
-        let judges = Rc::<RefCell<Judges>>::default();
-        let world = World::new(seed, shape, options, judges.clone());
-        Self { world, judges }
+        let checkers = Rc::<RefCell<Checkers>>::default();
+        let world = World::new(seed, shape, options, checkers.clone());
+        Self { world, checkers }
     }
 
     /// Creates a run whose only faults come from a script.
     pub fn scripted(seed: u64, shape: Shape, tracing: bool) -> Self {
-        let judges = Rc::<RefCell<Judges>>::default();
-        let world = World::scripted(seed, shape, tracing, judges.clone());
-        Self { world, judges }
+        let checkers = Rc::<RefCell<Checkers>>::default();
+        let world = World::scripted(seed, shape, tracing, checkers.clone());
+        Self { world, checkers }
     }
 
     /// Processes the next event. Returns false when the run is over.
@@ -45,84 +45,90 @@ impl Trial {
         let Some(event) = self.world.next_event() else {
             return false;
         };
-        self.judges().count_at_once(&self.world, before, &event);
-        let looks = matches!(event, Event::RaftTick);
+        self.checkers().check_livelock(&self.world, before, &event);
+        let is_tick = matches!(event, Event::RaftTick);
         self.world.dispatch(event);
-        if looks {
+        if is_tick {
             self.watch_recovery();
         }
-        let mut judges = self.judges();
-        if looks {
-            judges.check_stopped(&self.world);
+        let mut checkers = self.checkers();
+        if is_tick {
+            checkers.check_stopped(&self.world);
         }
-        judges.check_leases(&self.world);
-        judges.failure.is_none() && !judges.is_over(&self.world)
+        checkers.check_leases(&self.world);
+        checkers.failure.is_none() && !checkers.is_over(&self.world)
     }
 
     fn watch_recovery(&mut self) {
-        let next = self.judges().watch_recovery(&self.world);
+        let next = self.checkers().watch_recovery(&self.world);
         match next {
-            Next::Nothing => {}
-            Next::LastMend => self.world.last_is_mended(),
-            Next::Operator => self.world.operator_helps(),
+            RecoveryAction::Wait => {}
+            RecoveryAction::HealLastMember => self.world.heal_permanent_fault(),
+            RecoveryAction::CallOperator => self.world.unblock_by_operator(),
         }
     }
 
     /// Whether there is a primary that serves, and every other member follows it.
-    pub fn is_whole(&self) -> bool {
-        missing(&self.world).is_none()
+    pub fn is_healthy(&self) -> bool {
+        unhealthy_reason(&self.world).is_none()
     }
 
     /// Whether no gate lets a write through.
-    pub fn nobody_writes(&self) -> bool {
+    pub fn has_no_open_gate(&self) -> bool {
         !gates(&self.world).any(|gate| gate.is_open())
     }
 
-    fn judges(&self) -> RefMut<'_, Judges> {
-        self.judges.borrow_mut()
+    fn checkers(&self) -> RefMut<'_, Checkers> {
+        self.checkers.borrow_mut()
     }
 
     /// Whether anything went wrong.
     pub fn has_failed(&self) -> bool {
-        self.judges().failure.is_some()
+        self.checkers().failure.is_some()
     }
 
     /// Takes the recorded failure, if any. The run can continue afterwards.
     pub fn take_failure(&mut self) -> Option<Failure> {
-        self.judges().failure.take()
+        self.checkers().failure.take()
     }
 
     /// Checks the losses so far, and returns the numbers of acknowledged and of lost writes.
     pub fn count_writes(&mut self) -> (usize, usize) {
-        let mut judges = self.judges();
-        judges.check_losses(&self.world);
-        let lost = judges.writes.iter().filter(|write| write.lost_in.is_some());
-        (judges.writes.len(), lost.count())
+        let mut checkers = self.checkers();
+        checkers.check_losses(&self.world);
+        let lost = checkers
+            .writes
+            .iter()
+            .filter(|write| write.lost_in.is_some());
+        (checkers.writes.len(), lost.count())
     }
 
     /// Runs the final checks, and returns the failure, if any, and the outcome counts.
-    pub fn end(self) -> (Option<Failure>, BTreeMap<String, u64>) {
-        let mut judges = self.judges();
-        if judges.failure.is_none() {
-            judges.check_losses(&self.world);
+    pub fn finish(self) -> (Option<Failure>, BTreeMap<String, u64>) {
+        let mut checkers = self.checkers();
+        if checkers.failure.is_none() {
+            checkers.check_losses(&self.world);
         }
-        if judges.openings.changes_of_primary() >= CHANGES_MIN {
-            judges.count(EVENTFUL);
+        if checkers.openings.changes_of_primary() >= CHANGES_MIN {
+            checkers.count(EVENTFUL);
         }
-        (judges.failure.take(), std::mem::take(&mut judges.counts))
+        (
+            checkers.failure.take(),
+            std::mem::take(&mut checkers.counts),
+        )
     }
 }
 
-impl Judges {
+impl Checkers {
     /// Fails a run that spins: time does not advance any more.
-    fn count_at_once(&mut self, world: &World, before: Nanos, event: &Event) {
-        self.at_once = match world.now == before {
-            true => self.at_once + 1,
+    fn check_livelock(&mut self, world: &World, before: Nanos, event: &Event) {
+        self.events_at_instant = match world.now == before {
+            true => self.events_at_instant + 1,
             false => 0,
         };
-        if self.at_once > EVENTS_AT_ONCE_MAX {
+        if self.events_at_instant > EVENTS_PER_INSTANT_MAX {
             let event = format!("{event:?}");
-            self.fail(world, Failure::Spins { event });
+            self.fail(world, Failure::Livelock { event });
         }
     }
 }

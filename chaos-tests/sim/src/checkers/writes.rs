@@ -5,8 +5,8 @@ use pgha_core::invariant::MissingWrite;
 use pgha_core::lineage::Lineage;
 use pgha_core::{Epoch, Lsn, MemberKind, StartKind, TimelineId, invariant};
 
-use crate::checkers::Judges;
-use crate::checkers::commits::entry_of;
+use crate::checkers::Checkers;
+use crate::checkers::commits::journal_entry;
 use crate::checkers::failure::Failure;
 use crate::model::World;
 use crate::model::event::Session;
@@ -16,7 +16,7 @@ use crate::mutant::Mutant;
 use crate::time::Nanos;
 
 /// A write that was acknowledged to a client.
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgedWrite {
     /// The index of its record in the WAL.
     pub(super) index: usize,
     /// A hash of the record and all before it.
@@ -24,9 +24,9 @@ pub(super) struct Acknowledged {
     /// Identifies the write across major versions.
     pub(super) origin: u64,
     /// A major upgrade migrated the write to the new data.
-    pub(super) has_moved: bool,
+    pub(super) is_migrated: bool,
     /// The write was lost before the last cutover, and that loss has been checked.
-    is_judged: bool,
+    is_checked: bool,
     /// The end of its record.
     end: Lsn,
     /// The timeline that it was written on.
@@ -38,18 +38,18 @@ pub(super) struct Acknowledged {
     /// When it was acknowledged.
     at: Nanos,
     /// Which standbys were known to have it at that time.
-    pub(super) confirmed: Confirmed,
+    pub(super) confirmed: Confirmation,
     /// The first epoch that lacks it.
     pub(super) lost_in: Option<Epoch>,
 }
 
-impl Acknowledged {
+impl AcknowledgedWrite {
     /// Points the write at its record in the new data after a cutover, as if the primary of `epoch`
     /// had written it there.
-    pub(super) fn moves(&mut self, index: usize, record: &Record, epoch: Epoch) {
+    pub(super) fn remap(&mut self, index: usize, record: &Record, epoch: Epoch) {
         (self.index, self.chain, self.epoch) = (index, record.chain, epoch);
         (self.end, self.timeline) = (record.end, record.timeline);
-        self.has_moved = true;
+        self.is_migrated = true;
         // The shadow instance of an absent member lacks it.
         self.confirmed.everywhere = false;
     }
@@ -65,12 +65,12 @@ impl Acknowledged {
     }
 }
 
-impl Judges {
+impl Checkers {
     /// Records a write whose commit acknowledgement has passed the gate.
     pub(super) fn note_acknowledged(&mut self, world: &World, session: &Session) {
         let (n, epoch) = (&world.nodes[session.node], session.epoch);
-        let opened = world.line.newest_opened();
-        if opened > epoch && world.profile.wild_clocks {
+        let opened = world.history.newest_opened();
+        if opened > epoch && world.profile.excessive_drift {
             return self.count("late acknowledgement by a wild clock");
         }
         if opened > epoch {
@@ -86,18 +86,18 @@ impl Judges {
         let Some(record) = data.and_then(|data| data.wal.get(session.index)) else {
             return;
         };
-        self.writes.push(Acknowledged {
+        self.writes.push(AcknowledgedWrite {
             index: session.index,
             chain: session.chain,
             origin: record.origin,
-            has_moved: false,
-            is_judged: false,
+            is_migrated: false,
+            is_checked: false,
             end: record.end,
             timeline: record.timeline,
             epoch,
             node: session.node,
             at: world.now,
-            confirmed: Confirmed::now(world),
+            confirmed: Confirmation::now(world),
             lost_in: None,
         });
         self.count("acknowledged write");
@@ -107,7 +107,7 @@ impl Judges {
         let Some(data) = &world.nodes[node].disk.data else {
             return;
         };
-        let (mut missing, mut times, mut promised) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut missing, mut times, mut guaranteed) = (Vec::new(), Vec::new(), Vec::new());
         let mut returned = Vec::new();
         for write in &mut self.writes {
             let there = data
@@ -122,20 +122,20 @@ impl Judges {
                 write.lost_in = Some(epoch);
                 let gone = write.missing_in(epoch);
                 times.push((gone, write.at));
-                promised.extend(write.confirmed.promised.then_some(gone));
+                guaranteed.extend(write.confirmed.guaranteed.then_some(gone));
                 missing.push(gone);
             }
         }
-        self.check_promise(world, &promised);
+        self.check_guaranteed_writes(world, &guaranteed);
         returned
             .into_iter()
-            .for_each(|lost_in| self.check_fate(world, lost_in, epoch));
+            .for_each(|lost_in| self.check_reappeared_commit(world, lost_in, epoch));
         if !missing.is_empty() {
             self.count("opening with loss");
             missing.iter().for_each(|_| self.count("lost write"));
         }
-        self.check_bound(world, &times);
-        if let Some(entry) = entry_of(world, epoch) {
+        self.check_loss_bound(world, &times);
+        if let Some(entry) = journal_entry(world, epoch) {
             if entry.kind != Some(StartKind::Promotion) {
                 // Writes missing since the data's promotion were lost by that promotion, whose
                 // primary may never have served.
@@ -153,12 +153,12 @@ impl Judges {
 
     /// Checks a commit that `epoch` has and the primary of `lost_in` lacked. Once its opening was
     /// committed, that primary reported the commit to clients as rolled back.
-    fn check_fate(&mut self, world: &World, lost_in: Epoch, epoch: Epoch) {
+    fn check_reappeared_commit(&mut self, world: &World, lost_in: Epoch, epoch: Epoch) {
         let journal = world.truth.journal.iter();
         let mut since = journal.filter(|entry| entry.epoch > lost_in);
         if since.any(|entry| entry.cause.accepts_loss_for().is_some()) {
             self.count("lost write that an operator brought back");
-        } else if entry_of(world, lost_in).is_some_and(|entry| entry.opened) {
+        } else if journal_entry(world, lost_in).is_some_and(|entry| entry.opened) {
             self.fail(world, Failure::CommitReturned { lost_in, epoch });
         } else {
             self.count("lost write that came back after an opening that was never committed");
@@ -171,11 +171,11 @@ impl Judges {
             .writes
             .iter()
             .filter_map(|write| {
-                let missing = write.missing_in(write.lost_in.filter(|_| !write.is_judged)?);
+                let missing = write.missing_in(write.lost_in.filter(|_| !write.is_checked)?);
                 let node = &world.nodes[write.node];
                 let destroyed = node.destroyed_at.is_some_and(|at| write.at <= at);
-                Some(match (destroyed, node.end_held) {
-                    _ if write.has_moved => (missing, "loss of former data judged", false),
+                Some(match (destroyed, node.wal_held_open) {
+                    _ if write.is_migrated => (missing, "loss of former data judged", false),
                     (false, _) => (missing, "loss judged", true),
                     (true, true) => (missing, "loss of watched data judged", true),
                     (true, false) => (missing, "loss of destroyed data judged", false),
@@ -183,7 +183,7 @@ impl Judges {
             })
             .collect();
         for (missing, what, final_only) in lost {
-            if !final_only && was_on_a_line_of_its_own(world, &world.truth.lineage, &missing) {
+            if !final_only && was_on_separate_branch(world, &world.truth.lineage, &missing) {
                 continue;
             }
             self.count(what);
@@ -197,11 +197,11 @@ impl Judges {
     /// were destroyed.
     pub(super) fn check_former_losses(&mut self, world: &World, lineage: &Lineage) {
         let mut lost = Vec::new();
-        for write in self.writes.iter_mut().filter(|write| !write.is_judged) {
-            write.is_judged = write.lost_in.is_some();
+        for write in self.writes.iter_mut().filter(|write| !write.is_checked) {
+            write.is_checked = write.lost_in.is_some();
             lost.extend(write.lost_in.map(|epoch| write.missing_in(epoch)));
         }
-        lost.retain(|missing| !was_on_a_line_of_its_own(world, lineage, missing));
+        lost.retain(|missing| !was_on_separate_branch(world, lineage, missing));
         for missing in lost {
             self.count("loss of former data judged");
             let checked = invariant::check_loss_reported(&missing, &world.truth.journal, false);
@@ -213,8 +213,8 @@ impl Judges {
 /// Whether the epoch that lost the write had forked from the write's timeline earlier, as after two
 /// failovers that accepted a loss. Other members then report the tail of the other timeline, which
 /// does not cover a write whose data is destroyed.
-fn was_on_a_line_of_its_own(world: &World, lineage: &Lineage, missing: &MissingWrite) -> bool {
-    let entry = entry_of(world, missing.epoch);
+fn was_on_separate_branch(world: &World, lineage: &Lineage, missing: &MissingWrite) -> bool {
+    let entry = journal_entry(world, missing.epoch);
     let timeline = entry.and_then(|entry| entry.timeline);
     let fork = timeline.and_then(|timeline| lineage.forks.get(&timeline));
     fork.is_some_and(|fork| fork.parent != missing.timeline)
@@ -222,14 +222,14 @@ fn was_on_a_line_of_its_own(world: &World, lineage: &Lineage, missing: &MissingW
 
 /// How a write was acknowledged.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Confirmed {
+pub(super) struct Confirmation {
     /// The synchronous guarantee was in force, so elections consider the confirming standbys.
-    pub(super) promised: bool,
+    pub(super) guaranteed: bool,
     /// Every other data member had it.
     pub(super) everywhere: bool,
 }
 
-impl Confirmed {
+impl Confirmation {
     pub(super) fn now(world: &World) -> Self {
         let Some(in_force) = world.truth.guaranteed_sets() else {
             return Self::default();
@@ -239,15 +239,15 @@ impl Confirmed {
         let others = world.nodes.iter().filter(has_data).count() - 1;
         let all = in_force.newest().count() == others && !in_force.is_changing();
         Self {
-            promised: true,
+            guaranteed: true,
             everywhere: all && others > 0,
         }
     }
 }
 
-impl Judges {
+impl Checkers {
     /// Checks P2 for acknowledged synchronous writes that a newly opened primary lacks.
-    pub(super) fn check_promise(&mut self, world: &World, missing: &[MissingWrite]) {
+    pub(super) fn check_guaranteed_writes(&mut self, world: &World, missing: &[MissingWrite]) {
         let Some(last) = missing.first() else {
             return;
         };
@@ -269,7 +269,7 @@ impl Judges {
         let writes = writes.filter(|w| w.confirmed.everywhere && w.lost_in.is_none());
         let kept: Vec<bool> = writes.map(|w| has(w.index, w.chain)).collect();
         // That mutant exists to prove the check of openings, and this check would fail first.
-        if kept.is_empty() || world.is(Mutant::LetGoByOne) {
+        if kept.is_empty() || world.is_mutant(Mutant::LetGoByOne) {
             return;
         }
         let lost = kept.iter().filter(|kept| !**kept).count();

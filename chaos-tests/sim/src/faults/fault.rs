@@ -98,7 +98,7 @@ pub enum Fault {
 impl Fault {
     /// Faults that must not demote a primary: loss of the Raft leader, a slow log, a stalled disk,
     /// or a change of the lease time.
-    pub const SPARE_PRIMARIES: [Self; 6] = [
+    pub const HARMLESS_TO_PRIMARY: [Self; 6] = [
         Self::LeaderChanges,
         Self::LeaderDies,
         Self::ApplySlow,
@@ -164,7 +164,7 @@ impl Fault {
 
     /// Whether the plan only arms the fault, which takes effect at the next decision or promotion,
     /// or once its command is committed.
-    pub(crate) fn strikes_later(self) -> bool {
+    pub(crate) fn is_deferred(self) -> bool {
         matches!(
             self,
             Self::SidecarDiesDeciding
@@ -180,23 +180,25 @@ impl Fault {
     }
 
     /// The operator's action that led to this command.
-    pub(crate) fn ordered_by(command: &Command) -> Option<Self> {
+    pub(crate) fn from_command(command: &Command) -> Option<Self> {
         match command {
             Command::Handover { .. } => Some(Self::Switchover),
             Command::ChangeSettings(_) | Command::SetSettings { .. } => Some(Self::Settings),
-            Command::Operation(order) if matches!(order.change, Change::Settings(_)) => {
+            Command::Operation(operation) if matches!(operation.change, Change::Settings(_)) => {
                 Some(Self::Settings)
             }
-            Command::Operation(order) if matches!(order.change, Change::Switchover { .. }) => {
+            Command::Operation(operation)
+                if matches!(operation.change, Change::Switchover { .. }) =>
+            {
                 Some(Self::Switchover)
             }
-            Command::Operation(order) if matches!(order.change, Change::Failover(_)) => {
+            Command::Operation(operation) if matches!(operation.change, Change::Failover(_)) => {
                 Some(Self::OperatorFailover)
             }
-            Command::Operation(order) if matches!(order.change, Change::Upgrade(_)) => {
-                (order.by == OPERATOR).then_some(Self::Upgrade)
+            Command::Operation(operation) if matches!(operation.change, Change::Upgrade(_)) => {
+                (operation.by == OPERATOR).then_some(Self::Upgrade)
             }
-            Command::Operation(order) => (order.by == OPERATOR).then_some(Self::Order),
+            Command::Operation(operation) => (operation.by == OPERATOR).then_some(Self::Order),
             Command::Revoke(revoke) => matches!(revoke.cause, Cause::OperatorFailover { .. })
                 .then_some(Self::OperatorFailover),
             _ => None,
@@ -206,7 +208,7 @@ impl Fault {
 
 /// The event that heals a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mend {
+pub enum Heal {
     /// The link carries messages again.
     Link(usize, usize),
     /// The sidecar resumes.
@@ -233,7 +235,7 @@ pub enum Mend {
 
 /// A fault that remains on one member after all others have healed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum PermanentFault {
     /// Its file system is broken: neither a promotion nor a start as primary succeeds.
     Promotions,
     /// PostgreSQL does not start at all.
@@ -246,7 +248,7 @@ pub enum Trouble {
     Link,
 }
 
-impl Trouble {
+impl PermanentFault {
     /// All permanent faults.
     pub const ALL: [Self; 5] = [
         Self::Promotions,

@@ -5,19 +5,19 @@ use pgha_core::Settings;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::faults::fault::{Fault, Trouble};
+use crate::faults::fault::{Fault, PermanentFault};
 use crate::time::{MS, Nanos, SECOND};
 
 /// Makes clocks run up to 40% too fast or too slow.
-const WILD_TIMES: i64 = 400;
+const EXCESSIVE_DRIFT_FACTOR: i64 = 400;
 
 /// The profile of a run, drawn once.
 #[derive(Clone, Debug)]
 pub struct Profile {
     /// How long faults are injected.
-    pub chaos: Nanos,
+    pub chaos_duration: Nanos,
     /// Milliseconds between two faults, on average.
-    pub pause_ms: u64,
+    pub fault_interval_ms: u64,
     /// The percentage of messages that are lost.
     pub drop_percent: u32,
     /// The percentage of messages that are duplicated.
@@ -42,23 +42,23 @@ pub struct Profile {
     pub kinds: Vec<Fault>,
     /// Clocks drift far more than the lease allows for. Only the checks that depend on clocks are
     /// skipped.
-    pub wild_clocks: bool,
+    pub excessive_drift: bool,
     /// Most changes of settings by operators switch between short leases and long ones.
     pub long_leases: bool,
     /// The fault that remains on one member after all others have healed.
-    pub trouble: Option<Trouble>,
+    pub permanent_fault: Option<PermanentFault>,
     /// Operators stop and start members, pause the cluster, and plan switchovers.
-    pub orders: bool,
+    pub operations: bool,
     /// The cluster starts with one voter, which then makes the others voters.
     pub begins_alone: bool,
     /// Some standbys ignore new settings until they are restarted.
-    pub clings: bool,
+    pub ignores_reloads: bool,
     /// Users consume changes through a slot, run bulk loads, and connect through poolers.
-    pub users: bool,
+    pub user_workloads: bool,
     /// Disks fill up and are freed again.
     pub full_disks: bool,
     /// Hosts have temporary collation mismatches, and pages become corrupt.
-    pub flaws: bool,
+    pub integrity_problems: bool,
     /// Operators change the major version of PostgreSQL.
     pub upgrades: bool,
 }
@@ -67,8 +67,8 @@ impl Profile {
     /// A profile without random faults.
     pub fn calm() -> Self {
         Self {
-            chaos: 0,
-            pause_ms: 0,
+            chaos_duration: 0,
+            fault_interval_ms: 0,
             drop_percent: 0,
             duplicate_percent: 0,
             slow_percent: 0,
@@ -80,24 +80,24 @@ impl Profile {
             max_lag: Settings::default().max_lag_on_failover,
             once: None,
             kinds: Vec::new(),
-            wild_clocks: false,
+            excessive_drift: false,
             long_leases: false,
-            trouble: None,
-            orders: false,
+            permanent_fault: None,
+            operations: false,
             begins_alone: false,
-            clings: false,
-            users: false,
+            ignores_reloads: false,
+            user_workloads: false,
             full_disks: false,
-            flaws: false,
+            integrity_problems: false,
             upgrades: false,
         }
     }
 
     /// A profile with frequent faults of only these kinds.
-    pub fn calm_but(kinds: Vec<Fault>) -> Self {
+    pub fn calm_except(kinds: Vec<Fault>) -> Self {
         Self {
-            chaos: 20 * SECOND,
-            pause_ms: 500,
+            chaos_duration: 20 * SECOND,
+            fault_interval_ms: 500,
             kinds,
             ..Self::calm()
         }
@@ -105,7 +105,7 @@ impl Profile {
 
     /// Whether the primary must keep its role through every fault of this run (P11).
     pub fn spares_primary(&self) -> bool {
-        self.has_only(&Fault::SPARE_PRIMARIES) || self.has_only(&Fault::SHARED_OUTAGES)
+        self.has_only(&Fault::HARMLESS_TO_PRIMARY) || self.has_only(&Fault::SHARED_OUTAGES)
     }
 
     /// Whether sessions must survive every fault of this run (P15).
@@ -125,30 +125,34 @@ impl Profile {
             && self.kinds.iter().all(|kind| kinds.contains(kind))
             && percents.iter().all(|percent| *percent == 0)
             && self.once.is_none()
-            && !self.orders
+            && !self.operations
             && !self.full_disks
-            && !self.flaws
+            && !self.integrity_problems
             && !self.upgrades
-            && !self.wild_clocks
+            && !self.excessive_drift
     }
 
     /// The factor by which clocks exceed their allowed error.
-    pub(crate) fn clock_rate_times(&self) -> i64 {
-        if self.wild_clocks { WILD_TIMES } else { 1 }
+    pub(crate) fn drift_factor(&self) -> i64 {
+        if self.excessive_drift {
+            EXCESSIVE_DRIFT_FACTOR
+        } else {
+            1
+        }
     }
 
     /// The profile for a seed. One run in 30 has only faults that are harmless to the primary, and
     /// 4% have only hiccups. 1% each have a crash recovery that times out, failovers with blocked
     /// replay, or a replica that is cut off for long.
-    pub fn of(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed ^ 0x000F_1E1D);
         match rng.random_range(0..300) {
             0..10 => Self {
                 long_leases: true,
-                ..Self::calm_but(Fault::SPARE_PRIMARIES.to_vec())
+                ..Self::calm_except(Fault::HARMLESS_TO_PRIMARY.to_vec())
             },
             10..13 => Self::with_endless_recovery(rng),
-            13..16 => Self::calm_but(vec![Fault::ReplayHeld, Fault::NodeDies]),
+            13..16 => Self::calm_except(vec![Fault::ReplayHeld, Fault::NodeDies]),
             16..19 => Self::with_lost_replica(),
             19..25 => Self::with_hiccups(&Fault::SHARED_OUTAGES, rng.random()),
             25..31 => Self::with_hiccups(&Fault::HICCUPS, rng.random()),
@@ -156,15 +160,16 @@ impl Profile {
                 let drawn = Self::draw(rng);
                 // Not drawn at random, so that the rest of the seed stays the same. These users
                 // allow any loss.
-                let usual = Settings::default().max_lag_on_failover;
-                let users = seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == usual;
-                let flaws = seed % 8 == 6;
+                let default_max_lag = Settings::default().max_lag_on_failover;
+                let user_workloads =
+                    seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == default_max_lag;
+                let integrity_problems = seed % 8 == 6;
                 Self {
-                    users,
+                    user_workloads,
                     full_disks: seed % 8 == 5,
-                    flaws,
+                    integrity_problems,
                     // The model of a shadow instance has neither user slots nor pages.
-                    upgrades: seed % 7 == 3 && !users && !flaws,
+                    upgrades: seed % 7 == 3 && !user_workloads && !integrity_problems,
                     ..drawn
                 }
             }
@@ -178,27 +183,27 @@ impl Profile {
             false => (Fault::DataDiskHangs, 60),
         };
         Self {
-            chaos: at + seconds * SECOND,
-            pause_ms: 5000,
+            chaos_duration: at + seconds * SECOND,
+            fault_interval_ms: 5000,
             once: Some((fault, at)),
-            ..Self::calm_but(Fault::SPARE_PRIMARIES.to_vec())
+            ..Self::calm_except(Fault::HARMLESS_TO_PRIMARY.to_vec())
         }
     }
 
     pub(crate) fn with_hiccups(kinds: &[Fault], synchronous: bool) -> Self {
         Self {
-            chaos: 60 * SECOND,
-            pause_ms: 3000,
+            chaos_duration: 60 * SECOND,
+            fault_interval_ms: 3000,
             synchronous,
-            ..Self::calm_but(kinds.to_vec())
+            ..Self::calm_except(kinds.to_vec())
         }
     }
 
     pub(crate) fn with_lost_replica() -> Self {
         Self {
-            chaos: 60 * SECOND,
+            chaos_duration: 60 * SECOND,
             once: Some((Fault::ReplicaLost, 5 * SECOND)),
-            pause_ms: 5000,
+            fault_interval_ms: 5000,
             kinds: vec![Fault::Settings],
             ..Self::calm()
         }
@@ -216,8 +221,8 @@ impl Profile {
             if calm { 0 } else { rng.random_range(0..=most) }
         };
         Self {
-            chaos: rng.random_range(10..50) * SECOND,
-            pause_ms: rng.random_range(300..5000),
+            chaos_duration: rng.random_range(10..50) * SECOND,
+            fault_interval_ms: rng.random_range(300..5000),
             drop_percent: percent(rng, 15),
             duplicate_percent: percent(rng, 10),
             slow_percent: percent(rng, 10),
@@ -238,16 +243,16 @@ impl Profile {
             } else {
                 kinds
             },
-            wild_clocks: rng.random_range(0..8) == 0,
+            excessive_drift: rng.random_range(0..8) == 0,
             long_leases: rng.random_range(0..5) == 0,
-            trouble: (rng.random_range(0..5) < 2)
-                .then(|| Trouble::ALL[rng.random_range(0..Trouble::ALL.len())]),
-            orders: rng.random_range(0..4) == 0,
+            permanent_fault: (rng.random_range(0..5) < 2)
+                .then(|| PermanentFault::ALL[rng.random_range(0..PermanentFault::ALL.len())]),
+            operations: rng.random_range(0..4) == 0,
             begins_alone: rng.random_range(0..10) == 0,
-            clings: rng.random_range(0..6) == 0,
-            users: false,
+            ignores_reloads: rng.random_range(0..6) == 0,
+            user_workloads: false,
             full_disks: false,
-            flaws: false,
+            integrity_problems: false,
             upgrades: false,
         }
     }
@@ -255,52 +260,64 @@ impl Profile {
 
 /// One fault of the plan.
 #[derive(Clone, Debug)]
-pub struct Planned {
+pub struct PlannedFault {
     /// The injection time.
     pub at: Nanos,
     /// The kind of fault.
     pub fault: Fault,
     /// The random seed that determines the fault's target and duration.
-    pub luck: u64,
+    pub seed: u64,
 }
 
 /// The faults of a run with this seed.
-pub fn draw(seed: u64, profile: &Profile) -> Vec<Planned> {
+pub fn draw(seed: u64, profile: &Profile) -> Vec<PlannedFault> {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x5EED);
     let mut at = rng.random_range(500..8000) * MS;
     let mut plan = Vec::new();
-    while at < profile.chaos {
-        plan.push(Planned {
+    while at < profile.chaos_duration {
+        plan.push(PlannedFault {
             at,
             fault: profile.kinds[rng.random_range(0..profile.kinds.len())],
-            luck: rng.random(),
+            seed: rng.random(),
         });
-        at += rng.random_range(1..=2 * profile.pause_ms) * MS;
+        at += rng.random_range(1..=2 * profile.fault_interval_ms) * MS;
     }
-    if let Some((fault, at)) = profile.once.filter(|(_, at)| *at < profile.chaos) {
-        let luck = rng.random();
-        plan.push(Planned { at, fault, luck });
+    if let Some((fault, at)) = profile.once.filter(|(_, at)| *at < profile.chaos_duration) {
+        let fault_seed = rng.random();
+        plan.push(PlannedFault {
+            at,
+            fault,
+            seed: fault_seed,
+        });
     }
-    if profile.orders {
-        plan.extend(orders(seed ^ 0x000D_E2ED, Fault::Order, profile.chaos));
+    if profile.operations {
+        plan.extend(operations(
+            seed ^ 0x000D_E2ED,
+            Fault::Order,
+            profile.chaos_duration,
+        ));
     }
     if profile.upgrades {
-        plan.extend(orders(seed ^ 0x0007_2175, Fault::Upgrade, profile.chaos));
+        plan.extend(operations(
+            seed ^ 0x0007_2175,
+            Fault::Upgrade,
+            profile.chaos_duration,
+        ));
     }
     plan
 }
 
 /// Plans the operator's operations. Uses its own random source, so that the other faults of the
 /// seed stay the same.
-fn orders(seed: u64, fault: Fault, chaos: Nanos) -> Vec<Planned> {
+fn operations(seed: u64, fault: Fault, chaos: Nanos) -> Vec<PlannedFault> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut at = rng.random_range(1000..6000) * MS;
     let mut plan = Vec::new();
     while at < chaos {
-        plan.push(Planned {
+        plan.push(PlannedFault {
             at,
             fault,
-            luck: rng.random(),
+            seed: rng.random(),
         });
         at += rng.random_range(300..5000) * MS;
     }

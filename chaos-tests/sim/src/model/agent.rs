@@ -20,7 +20,7 @@ use crate::time::{MS, SECOND};
 
 impl World {
     /// Schedules a decision because its input has changed.
-    pub fn dirty(&mut self, node: usize) {
+    pub fn mark_dirty(&mut self, node: usize) {
         let delay = self.rng.random_range(0..=2 * MS);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
@@ -28,13 +28,13 @@ impl World {
         if !sidecar.decision_due {
             sidecar.decision_due = true;
             let nonce = sidecar.me.nonce;
-            self.sidecar_in(node, delay, NodeEvent::Decide(nonce));
+            self.schedule_sidecar(node, delay, NodeEvent::Decide(nonce));
         }
     }
 
     /// Gathers the input, decides, and executes the actions.
     pub fn decide_now(&mut self, node: usize) {
-        if self.nodes[node].claim.is_some() {
+        if self.nodes[node].cleanup.is_some() {
             if let Some(sidecar) = &mut self.nodes[node].sidecar {
                 sidecar.decision_due = false;
             }
@@ -48,22 +48,22 @@ impl World {
             at: String::new(),
             wall_seconds: self.now / SECOND,
         };
-        let unlimited = self.is(Mutant::LagUnchecked).then(|| {
+        let unlimited = self.is_mutant(Mutant::LagUnchecked).then(|| {
             let mut state = self.nodes[node].disk.state.clone();
             state.settings.max_lag_on_failover = u64::MAX;
             state
         });
-        let forgotten = self.is(Mutant::FailuresForgotten).then(|| {
+        let forgotten = self.is_mutant(Mutant::FailuresForgotten).then(|| {
             let mut state = self.nodes[node].disk.state.clone();
             let futile = state.journal.iter_mut().filter(|entry| !entry.opened);
             futile.for_each(|entry| entry.kind = None);
             state
         });
-        let passes_over = self.is(Mutant::BestPassedOver);
-        let ageless = self.is(Mutant::WaitsForEver);
-        let impatient = self.is(Mutant::SlowForSilent);
-        let early = self.is(Mutant::LevelRaisedEarly);
-        let unbroken = self.is(Mutant::SilenceCountedOn);
+        let passes_over = self.is_mutant(Mutant::BestPassedOver);
+        let ageless = self.is_mutant(Mutant::WaitsWithoutDeadline);
+        let impatient = self.is_mutant(Mutant::SlowForSilent);
+        let early = self.is_mutant(Mutant::LevelRaisedEarly);
+        let unbroken = self.is_mutant(Mutant::SilenceCountedOn);
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
@@ -72,7 +72,7 @@ impl World {
             sidecar
                 .peers
                 .values_mut()
-                .for_each(|heard| heard.since = Mono::ZERO);
+                .for_each(|peer| peer.since = Mono::ZERO);
         }
         sidecar.decision_due = false;
         sidecar.noticed.update(&n.disk.state, now);
@@ -81,9 +81,9 @@ impl World {
             since.phase = now;
         }
         let without_best = passes_over.then(|| without_best(&sidecar.peers));
-        let silenced = impatient.then(|| slow_for_silent(&sidecar.peers, now));
-        let believed = early.then(|| taken_for_newest(&sidecar.peers));
-        let misheard = without_best.or(silenced).or(believed);
+        let silenced = impatient.then(|| with_slow_as_silent(&sidecar.peers, now));
+        let believed = early.then(|| with_newest_level(&sidecar.peers));
+        let mutated_peers = without_best.or(silenced).or(believed);
         let input = Input {
             me: &sidecar.me,
             now,
@@ -94,7 +94,7 @@ impl World {
             since,
             raft: &sidecar.raft.view,
             local: &sidecar.local,
-            peers: misheard.as_ref().unwrap_or(&sidecar.peers),
+            peers: mutated_peers.as_ref().unwrap_or(&sidecar.peers),
             fresh: &fresh,
         };
         let decision = decide(&input);
@@ -102,8 +102,11 @@ impl World {
         let before = std::mem::replace(&mut sidecar.why, decision.why);
         sidecar.wake += 1;
         let (nonce, wake) = (sidecar.me.nonce, sidecar.wake);
-        let after = n.clock.when(decision.wake_at).saturating_sub(self.now);
-        self.sidecar_in(node, after, NodeEvent::Wake(nonce, wake));
+        let after = n
+            .clock
+            .real_time_at(decision.wake_at)
+            .saturating_sub(self.now);
+        self.schedule_sidecar(node, after, NodeEvent::Wake(nonce, wake));
         if changed {
             let cluster = self.nodes[node]
                 .sidecar
@@ -114,26 +117,26 @@ impl World {
             }
             let why = self.nodes[node].sidecar.as_ref().map(|s| s.why.clone());
             self.trace(Some(node), || format!("is {why:?}"));
-            self.chronicle_why(node, &before);
+            self.transcribe_status(node, &before);
         }
         let awaits = self.nodes[node].sidecar.as_ref();
         if awaits.is_some_and(|s| s.why.reason == Some(Reason::AwaitsStandbys)) {
             // Its history is the cluster's from now on, though clients wait.
             let epoch = self.nodes[node].disk.state.epoch;
-            self.gate_opened(node, epoch);
+            self.on_gate_opened(node, epoch);
         }
-        self.carry_out(node, decision.actions);
-        self.tell_changes(node);
+        self.execute(node, decision.actions);
+        self.report_changes(node);
     }
 
     /// Fills in what the executor does not know: lease, gate, grants.
     pub(super) fn gather(&mut self, node: usize) {
-        let believes = self.is(Mutant::LeaseBelieved);
-        let forgetful = self.is(Mutant::ToldForgotten);
-        self.find_flaws(node);
-        self.view_lease(node);
+        let believes = self.is_mutant(Mutant::LeaseBelieved);
+        let forgetful = self.is_mutant(Mutant::FlushPositionForgotten);
+        self.detect_integrity_problems(node);
+        self.refresh_lease_view(node);
         self.tick_health(node);
-        let room = self.room(node);
+        let free_space = self.free_space(node);
         let now = self.nodes[node].now(self.now);
         let n = &mut self.nodes[node];
         let about = n.disk.state.granted_epoch();
@@ -143,13 +146,15 @@ impl World {
         };
         sidecar.local.adopted = n.disk.adopted;
         // Only scripts slow links down for long enough to be measured.
-        let slowest = self.slowed.values().max().map(|one_way| Facts {
+        let slowest = self.link_delays.values().max().map(|one_way| Facts {
             round_trip_us: [(String::new(), one_way * 2 / 1000)].into(),
             ..Facts::default()
         });
         sidecar.local.latency = latency(&slowest);
-        let absent_wal_max = (!room.is_enough()).then_some(0);
-        sidecar.local.set_free_space(room, absent_wal_max, now);
+        let absent_wal_max = (!free_space.is_enough()).then_some(0);
+        sidecar
+            .local
+            .set_free_space(free_space, absent_wal_max, now);
         if believes && sidecar.holder.is_some() {
             let deadlines = timing.deadlines(now);
             sidecar.local.lease.hold = Hold::Held(deadlines);
@@ -170,7 +175,7 @@ impl World {
     }
 
     /// Fills in the lease as it is now.
-    pub(super) fn view_lease(&mut self, node: usize) {
+    pub(super) fn refresh_lease_view(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             let held_since = sidecar.held_since;
@@ -183,17 +188,17 @@ impl World {
     /// Probes PostgreSQL and schedules the next probe.
     pub fn probe(&mut self, node: usize) {
         if let Some(nonce) = self.nonce(node) {
-            let pause = self.span(300, 700);
-            self.sidecar_in(node, pause, NodeEvent::Probe(nonce));
+            let pause = self.random_delay(300, 700);
+            self.schedule_sidecar(node, pause, NodeEvent::Probe(nonce));
         }
-        if self.nodes[node].kind == MemberKind::Data && self.nodes[node].claim.is_none() {
+        if self.nodes[node].kind == MemberKind::Data && self.nodes[node].cleanup.is_none() {
             self.probe_now(node);
         }
     }
 }
 
 /// Longer than the time between two reports of a quick member.
-const SLOW: Duration = Duration::from_millis(150);
+const SLOW_REPORT_AGE: Duration = Duration::from_millis(150);
 
 /// The reports as they were received, but without the answer of the member with the most WAL,
 /// if another member has answered.
@@ -201,11 +206,11 @@ pub(crate) fn without_best(
     peers: &BTreeMap<MemberName, ReceivedReport>,
 ) -> BTreeMap<MemberName, ReceivedReport> {
     let mut others = peers.clone();
-    let standing =
-        |heard: &ReceivedReport| heard.report.wal_position.as_ref().map(|s| s.position.end);
-    let answered = peers.values().filter_map(standing).count();
+    let position =
+        |peer: &ReceivedReport| peer.report.wal_position.as_ref().map(|s| s.position.end);
+    let answered = peers.values().filter_map(position).count();
     if answered > 1
-        && let Some(best) = others.values_mut().max_by_key(|heard| standing(heard))
+        && let Some(best) = others.values_mut().max_by_key(|peer| position(peer))
     {
         best.report.wal_position = None;
     }
@@ -214,24 +219,27 @@ pub(crate) fn without_best(
 
 /// The received reports, with each member whose report is late marked as having lost contact with
 /// the primary.
-pub(crate) fn slow_for_silent(
+pub(crate) fn with_slow_as_silent(
     peers: &BTreeMap<MemberName, ReceivedReport>,
     now: Mono,
 ) -> BTreeMap<MemberName, ReceivedReport> {
     let mut others = peers.clone();
-    for heard in others.values_mut().filter(|heard| heard.at + SLOW < now) {
-        heard.report.grant.silent = true;
+    for peer in others
+        .values_mut()
+        .filter(|peer| peer.at + SLOW_REPORT_AGE < now)
+    {
+        peer.report.grant.silent = true;
     }
     others
 }
 
 /// The received reports, with every binary marked as the newest version.
-pub(crate) fn taken_for_newest(
+pub(crate) fn with_newest_level(
     peers: &BTreeMap<MemberName, ReceivedReport>,
 ) -> BTreeMap<MemberName, ReceivedReport> {
     let mut others = peers.clone();
-    for heard in others.values_mut() {
-        heard.report.knows = NEWEST;
+    for peer in others.values_mut() {
+        peer.report.knows = NEWEST;
     }
     others
 }

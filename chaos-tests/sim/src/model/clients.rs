@@ -13,30 +13,30 @@ use crate::time::MS;
 
 impl World {
     /// Runs one round of client activity on every node.
-    pub fn clients(&mut self) {
+    pub fn run_clients(&mut self) {
         let pause = self.rng.random_range(10 * MS..60 * MS);
         self.queue.push(self.now + pause, Event::Clients);
         for node in 0..self.nodes.len() {
-            if self.nodes[node].writable() && self.chance(10) {
+            if self.nodes[node].is_writable() && self.chance(10) {
                 self.write(node, RecordKind::Background);
             }
-            self.client_writes(node);
-            self.receive_outside(node);
-            self.users_work(node);
+            self.try_client_write(node);
+            self.run_external_receiver(node);
+            self.run_user_workload(node);
             if self.profile.upgrades && self.nodes[node].kind == MemberKind::Data {
-                self.twin_works(node);
+                self.step_shadow(node);
             }
         }
         self.observe(Observation::ReplicasRead);
     }
 
-    fn client_writes(&mut self, node: usize) {
+    fn try_client_write(&mut self, node: usize) {
         // A client that waits for its commit sends nothing more.
         if self.profile.synchronous && self.chance(85) {
             return;
         }
         let n = &self.nodes[node];
-        if !n.sidecar_runs() || !n.writable() {
+        if !n.sidecar_runs() || !n.is_writable() {
             return;
         }
         let Some(sidecar) = &n.sidecar else { return };
@@ -71,7 +71,7 @@ impl World {
             let timeline = data.timeline();
             data.insert(bytes, timeline, kind, origin);
         }
-        self.written(node);
+        self.on_wal_written(node);
     }
 
     /// Handles a commit acknowledgement that arrives at the gate.
@@ -83,9 +83,9 @@ impl World {
             chain,
             ..
         } = session;
-        let unchecked = self.is(Mutant::GateUncheckedAfterResume);
+        let unchecked = self.is_mutant(Mutant::GateUncheckedAfterResume);
         let n = &mut self.nodes[node];
-        let resumed = unchecked && n.thawed > 0 && self.now < n.thawed + 5 * MS;
+        let resumed = unchecked && n.thawed_at > 0 && self.now < n.thawed_at + 5 * MS;
         if n.up && (n.frozen || n.sidecar_frozen) {
             return n.deferred.push(Event::Acknowledge(session));
         }
@@ -107,10 +107,10 @@ impl World {
             let waiting = &mut self.nodes[node].waiting_for_disk;
             return waiting.push(Event::Acknowledge(session));
         }
-        if end.is_none_or(|end| !self.is_let_go(node, end)) {
+        if end.is_none_or(|end| !self.is_commit_released(node, end)) {
             let ended = self.nodes[node].postgres.as_ref().map(|p| p.id) != Some(session.postgres);
             if !ended {
-                let again = self.span(30, 200);
+                let again = self.random_delay(30, 200);
                 self.queue
                     .push(self.now + again, Event::Acknowledge(session));
             }
@@ -127,7 +127,7 @@ impl World {
             }
             Some(_) => {
                 self.count("answer held at the gate");
-                let again = self.span(10, 100);
+                let again = self.random_delay(10, 100);
                 self.queue
                     .push(self.now + again, Event::Acknowledge(session));
             }

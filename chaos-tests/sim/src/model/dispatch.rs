@@ -17,15 +17,15 @@ impl World {
             Event::Node { node, layer, what } => self.on_node(node, layer, what),
             Event::RaftTick => self.raft_tick(),
             Event::Commit(proposal) => self.commit(*proposal),
-            Event::Clients => self.clients(),
+            Event::Clients => self.run_clients(),
             Event::Acknowledge(session) => self.acknowledge(session),
-            Event::Fault(fault) => self.strike(fault),
-            Event::Planned(number) => self.planned(number),
-            Event::Mend(mend) => self.mend_due(mend),
-            Event::Heal => self.heal(),
-            Event::OrdersEnd => self.orders_end(),
-            Event::LastBlow => self.last_blow(),
-            Event::Recover(node, tries) => self.recovery_ordered(node, tries),
+            Event::Fault(fault) => self.inject(fault),
+            Event::Planned(number) => self.inject_planned(number),
+            Event::HealFault(heal) => self.heal_if_due(heal),
+            Event::HealAll => self.heal_all(),
+            Event::RevertOperations => self.revert_operations(),
+            Event::FinalCrash => self.inject_final_crash(),
+            Event::Recover(node, tries) => self.request_recovery(node, tries),
         }
     }
 
@@ -42,20 +42,20 @@ impl World {
             let event = Event::Node { node, layer, what };
             return self.nodes[node].waiting_for_disk.push(event);
         }
-        if self.waits_for_agent(node, &what) || self.waits_for_resumption(node, &what) {
+        if self.defer_if_agent_hung(node, &what) || self.defer_if_suspended(node, &what) {
             return;
         }
         match what {
-            NodeEvent::PostgresReady(id) => self.postgres_ready(node, id),
-            NodeEvent::PostgresEnds(id, mode, why) => self.postgres_ends(node, id, mode, &why),
-            NodeEvent::PostgresPromotes(id, job) => self.postgres_promotes(node, id, job),
+            NodeEvent::PostgresReady(id) => self.on_postgres_ready(node, id),
+            NodeEvent::PostgresExits(id, mode, why) => self.on_postgres_exit(node, id, mode, &why),
+            NodeEvent::PostgresPromotes(id, job) => self.finish_promotion(node, id, job),
             NodeEvent::Stream(id) => self.stream(node, id),
-            NodeEvent::SenderReads(id, standby) => self.sender_reads(node, id, standby),
-            NodeEvent::CheckpointerReads(id) => self.checkpointer_reads(node, id),
-            NodeEvent::PromotedByHand => self.promote_by_hand(node),
+            NodeEvent::SenderReloads(id, standby) => self.reload_sender(node, id, standby),
+            NodeEvent::CheckpointerReloads(id) => self.reload_checkpointer(node, id),
+            NodeEvent::PromotedManually => self.promote_manually(node),
             NodeEvent::GuardWakes(_) | NodeEvent::AckMissed(_) => self.on_guard(node, what),
-            NodeEvent::SidecarStarts => self.sidecar_starts(node),
-            NodeEvent::Claims(id) => self.claims(node, id),
+            NodeEvent::SidecarStarts => self.start_sidecar(node),
+            NodeEvent::PollLeftovers(id) => self.poll_leftovers(node, id),
             other => self.on_sidecar(node, other),
         }
     }
@@ -67,52 +67,56 @@ impl World {
         let me = sidecar.me.nonce;
         match what {
             NodeEvent::Receive(from, generation, message) => {
-                self.called(node, from, generation, *message);
+                self.on_call(node, from, generation, *message);
             }
-            NodeEvent::GenerationTold(nonce, newer) if nonce == me => {
-                self.heard_generation(node, newer);
+            NodeEvent::NewerGeneration(nonce, newer) if nonce == me => {
+                self.on_newer_generation(node, newer);
             }
-            NodeEvent::GuardMissed(id) => self.guard_missed(node, id),
-            NodeEvent::LeftoversGone(nonce) if nonce == me => self.leftovers_gone(node),
+            NodeEvent::GuardMissed(id) => self.on_guard_timeout(node, id),
+            NodeEvent::LeftoversGone(nonce) if nonce == me => self.on_leftovers_gone(node),
             NodeEvent::Wake(nonce, wake) if nonce == me && sidecar.wake == wake => {
                 self.decide_now(node);
             }
             NodeEvent::Decide(nonce) if nonce == me => self.decide_now(node),
             NodeEvent::Renew(nonce, epoch) if nonce == me => self.renew(node, epoch),
-            NodeEvent::Adopted(nonce, epoch) if nonce == me => self.adopted(node, epoch),
-            NodeEvent::Kept(nonce, told) if nonce == me => self.kept(node, told),
-            NodeEvent::Tell(nonce) if nonce == me => self.tell(node),
+            NodeEvent::Adopted(nonce, epoch) if nonce == me => self.on_adopted(node, epoch),
+            NodeEvent::PositionPersisted(nonce, position) if nonce == me => {
+                self.on_position_persisted(node, position)
+            }
+            NodeEvent::SendReport(nonce) if nonce == me => self.send_report(node),
             NodeEvent::Probe(nonce) if nonce == me => self.probe(node),
             NodeEvent::ProbeOnce(nonce) if nonce == me => self.probe_now(node),
-            NodeEvent::Compares(nonce, upstream, copies, load) if nonce == me => {
-                self.compares(node, upstream, &copies, &load);
+            NodeEvent::CompareSlots(nonce, upstream, copies, load) if nonce == me => {
+                self.finish_slot_comparison(node, upstream, &copies, &load);
             }
             NodeEvent::Apply(nonce) if nonce == me => self.apply(node),
             NodeEvent::Job(nonce, job, step) if nonce == me => self.job_step(node, job, step),
-            NodeEvent::Point(nonce, number, upstream) if nonce == me => {
-                self.point_ordered(node, number, upstream);
+            NodeEvent::SetUpstream(nonce, number, upstream) if nonce == me => {
+                self.apply_queued_upstream(node, number, upstream);
             }
-            NodeEvent::Proposed(nonce, number) if nonce == me => self.proposed(node, number),
-            NodeEvent::Started(nonce) if nonce == me => self.started(node),
+            NodeEvent::Proposed(nonce, number) if nonce == me => {
+                self.on_proposal_result(node, number)
+            }
+            NodeEvent::Started(nonce) if nonce == me => self.on_started(node),
             NodeEvent::Synchronized(nonce, id, set, barrier) if nonce == me => {
-                self.synchronized(node, id, set, barrier);
+                self.on_synchronized(node, id, set, barrier);
             }
-            NodeEvent::Orders(nonce, guard, order)
+            NodeEvent::SendCommand(nonce, guard, command)
                 if nonce == me && sidecar.guard == Some(guard) =>
             {
-                self.order(node, order);
+                self.send_guard_command(node, command);
             }
-            NodeEvent::StartRefused(nonce) if nonce == me => self.start_refused(node),
+            NodeEvent::StartRefused(nonce) if nonce == me => self.on_start_refused(node),
             NodeEvent::AssumeRefused(nonce) if nonce == me => self.drop_lease(node),
-            NodeEvent::Assumed(nonce, epoch) if nonce == me => self.assumed(node, epoch),
-            NodeEvent::TreeEmpty(nonce, ended) if nonce == me => self.tree_empty(node, ended),
-            NodeEvent::GuardGone(nonce, id) if nonce == me => self.bury_guard(node, id),
-            NodeEvent::Examined(nonce) if nonce == me => self.examined(node),
-            NodeEvent::DataRemoved(nonce) if nonce == me => self.data_removed(node),
-            NodeEvent::LeftRecovery(nonce) if nonce == me => self.left_recovery(node),
-            NodeEvent::Refused(nonce, by) if nonce == me => self.refused(node, by),
-            NodeEvent::Removed(nonce) if nonce == me => self.may_leave_cluster(node),
-            NodeEvent::Leaves(nonce, tries) if nonce == me => self.leaves(node, tries),
+            NodeEvent::Assumed(nonce, epoch) if nonce == me => self.on_assumed(node, epoch),
+            NodeEvent::TreeEmpty(nonce, ended) if nonce == me => self.on_tree_empty(node, ended),
+            NodeEvent::GuardGone(nonce, id) if nonce == me => self.reap_guard(node, id),
+            NodeEvent::Examined(nonce) if nonce == me => self.on_examined(node),
+            NodeEvent::DataRemoved(nonce) if nonce == me => self.on_data_removed(node),
+            NodeEvent::LeftRecovery(nonce) if nonce == me => self.on_left_recovery(node),
+            NodeEvent::Refused(nonce, by) if nonce == me => self.on_refused(node, by),
+            NodeEvent::Removed(nonce) if nonce == me => self.try_leave_cluster(node),
+            NodeEvent::PollShutdown(nonce, tries) if nonce == me => self.poll_shutdown(node, tries),
             // The event belongs to an earlier process of this node, or was superseded.
             _ => {}
         }

@@ -8,7 +8,7 @@ use pgha_core::report::{MemberReport, ReleaseNote};
 use pgha_core::sync::SyncSet;
 use pgha_core::{Command, Epoch, Generation, Lsn, MemberName, Mono, Nonce, RaftId};
 
-use crate::faults::fault::{Fault, Mend};
+use crate::faults::fault::{Fault, Heal};
 use crate::time::Nanos;
 
 /// The secret that releases a lease. It need not be strong in the simulator.
@@ -39,13 +39,13 @@ pub enum Event {
     /// Injects the planned fault with this index.
     Planned(usize),
     /// A fault heals.
-    Mend(Mend),
+    HealFault(Heal),
     /// All faults heal.
-    Heal,
+    HealAll,
     /// Operators revert their operations.
-    OrdersEnd,
+    RevertOperations,
     /// The primary's PostgreSQL crashes once more while a member is permanently broken.
-    LastBlow,
+    FinalCrash,
     /// An operator recovers the cluster from this member alone; includes the attempt count.
     Recover(usize, u32),
 }
@@ -82,7 +82,7 @@ pub enum NodeEvent {
     /// The sidecar starts.
     SidecarStarts,
     /// A starting sidecar polls for its predecessor's leftover processes.
-    Claims(u64),
+    PollLeftovers(u64),
     /// Leftovers of an earlier sidecar are gone.
     LeftoversGone(Nonce),
     /// The decision's wake time came.
@@ -94,14 +94,14 @@ pub enum NodeEvent {
     /// The adopted epoch is on disk.
     Adopted(Nonce, Epoch),
     /// The position that a holder reported is on disk.
-    Kept(Nonce, (Epoch, Lsn)),
+    PositionPersisted(Nonce, (Epoch, Lsn)),
     /// A report is due.
-    Tell(Nonce),
+    SendReport(Nonce),
     /// The periodic probe of PostgreSQL is due.
     Probe(Nonce),
     /// Compares slot copies with the primary's slots: the existing copies, and those to load at the
     /// next start.
-    Compares(Nonce, Upstream, Vec<String>, Vec<String>),
+    CompareSlots(Nonce, Upstream, Vec<String>, Vec<String>),
     /// PostgreSQL is probed because something happened.
     ProbeOnce(Nonce),
     /// Committed entries are applied.
@@ -109,11 +109,11 @@ pub enum NodeEvent {
     /// A step of a job.
     Job(Nonce, u64, u8),
     /// The queued request with this number to change the WAL receiver's upstream is due.
-    Point(Nonce, u64, Upstream),
+    SetUpstream(Nonce, u64, Upstream),
     /// A message arrives, with the generation of its sender.
     Receive(usize, Generation, Box<Message>),
     /// A call was refused because the peer has this newer generation.
-    GenerationTold(Nonce, Generation),
+    NewerGeneration(Nonce, Generation),
     /// The data directory was read.
     Examined(Nonce),
     /// The sidecar sees that the data directory is gone.
@@ -125,7 +125,7 @@ pub enum NodeEvent {
     /// The guard reports that the start has begun.
     Started(Nonce),
     /// The sidecar sends a command to this guard.
-    Orders(Nonce, u64, Order),
+    SendCommand(Nonce, u64, GuardCommand),
     /// The guard refused to start PostgreSQL.
     StartRefused(Nonce),
     /// The guard refused to hold the tree as a primary's.
@@ -133,7 +133,7 @@ pub enum NodeEvent {
     /// The guard holds the tree as the primary's of this epoch.
     Assumed(Nonce, Epoch),
     /// The tree is empty.
-    TreeEmpty(Nonce, Ended),
+    TreeEmpty(Nonce, TreeExit),
     /// The guard with this number is gone.
     GuardGone(Nonce, u64),
     /// The address of a member refused a connection.
@@ -141,25 +141,25 @@ pub enum NodeEvent {
     /// This postmaster, and perhaps the checkpointer, has reloaded the synchronous standby set.
     Synchronized(Nonce, u64, SyncSet<MemberName>, bool),
     /// The walsender of this standby reloads the synchronous standby set.
-    SenderReads(u64, usize),
+    SenderReloads(u64, usize),
     /// The checkpointer reloads the synchronous standby set.
-    CheckpointerReads(u64),
+    CheckpointerReloads(u64),
     /// PostgreSQL accepts connections.
     PostgresReady(u64),
     /// PostgreSQL is gone.
-    PostgresEnds(u64, StopMode, String),
+    PostgresExits(u64, StopMode, String),
     /// PostgreSQL leaves recovery.
     PostgresPromotes(u64, u64),
     /// The WAL receiver polls for more WAL.
     Stream(u64),
     /// An operator manually promotes the standby.
-    PromotedByHand,
+    PromotedManually,
     /// The guard's deadline.
     GuardWakes(u64),
     /// A command reaches the guard.
-    Ordered(Order),
+    CommandReceived(GuardCommand),
     /// The guard finds this epoch's tree empty; includes the deadline of the epoch's lease.
-    TreeEnded(Option<Epoch>, Option<Mono>, String),
+    TreeExited(Option<Epoch>, Option<Mono>, String),
     /// The sidecar has not taken over the secret of this epoch.
     AckMissed(Epoch),
     /// The guard has not responded to the sidecar in time.
@@ -167,21 +167,21 @@ pub enum NodeEvent {
     /// The member was removed from the cluster, and its PostgreSQL has had time to stop.
     Removed(Nonce),
     /// Graceful shutdown: the sidecar exits once nothing runs, or after a timeout.
-    Leaves(Nonce, u32),
+    PollShutdown(Nonce, u32),
 }
 
 /// A command to a guard.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct GuardCommand {
     /// The epoch that the sidecar acts for.
     pub epoch: Epoch,
     /// What the guard is asked to do.
-    pub wish: Wish,
+    pub request: GuardRequest,
 }
 
 /// What a sidecar asks its guard to do.
 #[derive(Clone, Debug)]
-pub enum Wish {
+pub enum GuardRequest {
     /// Leave the release of this epoch to the sidecar, which has the secret.
     Ack,
     /// Hold the running tree as the primary's of this epoch, with its deadline and its secret.
@@ -195,7 +195,7 @@ pub enum Wish {
 
 /// The exit of a process tree, as reported to its sidecar.
 #[derive(Clone, Debug)]
-pub struct Ended {
+pub struct TreeExit {
     /// The guard that reports it; `None` if the sidecar found out by itself.
     pub by: Option<u64>,
     /// The epoch for which the guard held the tree as a primary's.
@@ -245,7 +245,7 @@ pub enum Message {
         note: ReleaseNote,
     },
     /// A heartbeat of the Raft leader.
-    Beat {
+    Heartbeat {
         /// Its term.
         term: u64,
         /// What it knows to be committed.
@@ -254,7 +254,7 @@ pub enum Message {
         fresh: bool,
     },
     /// A follower answers.
-    BeatAnswer {
+    HeartbeatAck {
         /// The follower.
         by: RaftId,
         /// Its term.

@@ -10,38 +10,38 @@ use pgha_core::report::ReleaseNote;
 use rand::Rng;
 
 use crate::model::World;
-use crate::model::event::{NodeEvent, Order, Wish};
+use crate::model::event::{GuardCommand, GuardRequest, NodeEvent};
 use crate::model::observation::Observation;
 use crate::mutant::Mutant;
 
 impl World {
     /// Executes a decision's actions in sequence; a crash may come after any number of them.
-    pub fn carry_out(&mut self, node: usize, mut actions: Vec<Action>) {
-        let dies = self.dies_in_decision.filter(|dies| dies.node == node);
-        let dies = dies.filter(|dies| actions.len() >= dies.actions_min);
-        if let Some(dies) = dies {
-            self.dies_in_decision = None;
+    pub fn execute(&mut self, node: usize, mut actions: Vec<Action>) {
+        let crash = self.decision_crash.filter(|crash| crash.node == node);
+        let crash = crash.filter(|crash| actions.len() >= crash.actions_min);
+        if let Some(crash) = crash {
+            self.decision_crash = None;
             let done = self.rng.random_range(0..=actions.len());
             actions.truncate(done);
-            self.dies_after(done, dies.whole);
+            self.count_decision_crash(done, crash.whole_node);
         }
         for action in actions {
             self.trace(Some(node), || format!("does {action:?}"));
             self.observe(Observation::Acted(node, &action));
-            self.carry_out_one(node, action);
+            self.execute_one(node, action);
             if self.nodes[node].sidecar.is_none() {
                 return;
             }
         }
-        if let Some(dies) = dies {
-            self.die(node, dies.whole);
+        if let Some(crash) = crash {
+            self.crash(node, crash.whole_node);
         }
     }
 
-    fn carry_out_one(&mut self, node: usize, action: Action) {
+    fn execute_one(&mut self, node: usize, action: Action) {
         match action {
             // Asynchronous: the other actions do not wait for it, and a crash may come first.
-            Action::Adopt(epoch) => self.adopts(node, epoch),
+            Action::Adopt(epoch) => self.adopt_epoch(node, epoch),
             Action::HoldLease(epoch) => self.hold_lease(node, epoch),
             Action::DropLease => self.drop_lease(node),
             Action::OpenGate(epoch) => self.open_gate(node, epoch),
@@ -79,11 +79,11 @@ impl World {
             }
             Action::Synchronize { set, barrier } => self.synchronize(node, set, barrier),
             Action::ReconnectStandbys(standbys) => self.reconnect(node, &standbys),
-            Action::Repair(damage) => {
+            Action::Repair(corruption) => {
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
-                    sidecar.local.request_repair(damage);
+                    sidecar.local.request_repair(corruption);
                 }
-                self.dirty(node);
+                self.mark_dirty(node);
             }
             Action::GiveTurn(name) => {
                 let now = self.nodes[node].now(self.now);
@@ -94,7 +94,7 @@ impl World {
             Action::RequestFetch(fetch) => {
                 let now = self.nodes[node].now(self.now);
                 self.count("WAL fetched before an election");
-                self.chronicle(node, || {
+                self.transcribe(node, || {
                     format!("lets {} fetch WAL from {}", fetch.member, fetch.from)
                 });
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {
@@ -119,7 +119,7 @@ impl World {
     /// Opens the gate until the lease's deadlines. Does nothing if the node does not hold the
     /// lease.
     fn open_gate(&mut self, node: usize, epoch: Epoch) {
-        let stuck = self.is(Mutant::GateNeverCloses);
+        let stuck = self.is_mutant(Mutant::GateNeverCloses);
         let now = self.nodes[node].now(self.now);
         let has_ended = self.nodes[node].guard.ended >= epoch;
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
@@ -141,8 +141,8 @@ impl World {
             hold_at: deadlines.hold,
             close_at: deadlines.close,
         };
-        self.gate_opened(node, epoch);
-        self.dirty(node);
+        self.on_gate_opened(node, epoch);
+        self.mark_dirty(node);
     }
 
     fn drain_gate(&mut self, node: usize, epoch: Epoch) {
@@ -154,14 +154,14 @@ impl World {
     }
 
     pub(crate) fn close_gate(&mut self, node: usize) {
-        if self.is(Mutant::GateNeverCloses) {
+        if self.is_mutant(Mutant::GateNeverCloses) {
             return;
         }
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.gate = GateSetting::CLOSED;
             sidecar.draining = false;
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Starts a primary. Rechecks the lease first, because time has passed since the decision.
@@ -169,7 +169,7 @@ impl World {
         if self.nodes[node].postgres.is_some() {
             return;
         }
-        self.observe(Observation::StartOrdered(node, epoch));
+        self.observe(Observation::StartRequested(node, epoch));
         let since = self.nodes[node].now(self.now);
         self.start(node, Tree::Primary { epoch, since }, None);
     }
@@ -182,11 +182,11 @@ impl World {
         let Some(secret) = sidecar.secrets.remove(&epoch) else {
             return;
         };
-        self.observe(Observation::StartOrdered(node, epoch));
-        self.need_guard(node);
-        let wish = Wish::Assume(secret);
-        self.order(node, Order { epoch, wish });
-        self.dirty(node);
+        self.observe(Observation::StartRequested(node, epoch));
+        self.ensure_guard(node);
+        let request = GuardRequest::Assume(secret);
+        self.send_guard_command(node, GuardCommand { epoch, request });
+        self.mark_dirty(node);
     }
 
     /// Starts PostgreSQL through the guard and resets the sidecar's view of it.
@@ -204,26 +204,26 @@ impl World {
         };
         let now = n.clock.read(self.now);
         if let (Tree::Standby { .. }, Some(data)) = (&tree, &mut n.disk.data) {
-            data.take_copies(std::mem::take(&mut sidecar.loaded));
+            data.install_slot_copies(std::mem::take(&mut sidecar.loaded));
         }
-        sidecar.following += 1;
+        sidecar.follow_sequence += 1;
         sidecar.local.record_start(tree.clone());
         if let Some(upstream) = &upstream {
             sidecar.local.set_upstream(upstream.clone(), now);
         }
         self.configure_start(node, &tree);
-        self.need_guard(node);
-        let wish = Wish::Start(tree, secret, upstream);
-        self.order(node, Order { epoch, wish });
-        self.dirty(node);
+        self.ensure_guard(node);
+        let request = GuardRequest::Start(tree, secret, upstream);
+        self.send_guard_command(node, GuardCommand { epoch, request });
+        self.mark_dirty(node);
     }
 
     /// The guard has begun the start.
-    pub fn started(&mut self, node: usize) {
+    pub fn on_started(&mut self, node: usize) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.local.confirm_start();
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Sends a stop command. Repeating it has no effect; a more forceful mode restarts the timer.
@@ -240,17 +240,17 @@ impl World {
         }
         let drains = mode == StopMode::Fast && sidecar.local.gate_open.is_some();
         let (nonce, guard) = (sidecar.me.nonce, sidecar.guard.unwrap_or_default());
-        let wish = Wish::Stop(mode);
-        let order = Order { epoch, wish };
+        let request = GuardRequest::Stop(mode);
+        let command = GuardCommand { epoch, request };
         // The handover waits for sessions to drain, and longer for those that log in meanwhile.
         if drains && self.fault_chance(50) {
             let longest_ms = if self.chance(50) { 100 } else { 2100 };
-            let drained = self.span(1, longest_ms);
-            self.sidecar_in(node, drained, NodeEvent::Orders(nonce, guard, order));
+            let drained = self.random_delay(1, longest_ms);
+            self.schedule_sidecar(node, drained, NodeEvent::SendCommand(nonce, guard, command));
         } else {
-            self.order(node, order);
+            self.send_guard_command(node, command);
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Sends the secret to every voter. This process never collects the epoch again.
@@ -280,6 +280,6 @@ impl World {
             }],
         };
         self.send_release(node, epoch, secret, note);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 }

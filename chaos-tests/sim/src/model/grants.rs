@@ -6,7 +6,7 @@ use pgha_core::lease::{Answer, Renewal, RenewalRefusal};
 use pgha_core::report::ReleaseNote;
 use pgha_core::{Epoch, Lsn};
 
-use crate::faults::fault::Mend;
+use crate::faults::fault::Heal;
 use crate::kinds::Kind;
 use crate::model::World;
 use crate::model::event::{Message, NodeEvent, ReleaseSecret};
@@ -18,32 +18,32 @@ impl World {
     /// How long a started member waits before it grants, by the settings that this node has
     /// applied.
     pub fn start_wait(&self, node: usize) -> Duration {
-        if self.is(Mutant::GrantorForgets) {
+        if self.is_mutant(Mutant::GrantorForgets) {
             return Duration::ZERO;
         }
         self.nodes[node].disk.state.settings.start_wait()
     }
 
     /// A grantor decides on a renewal.
-    pub fn renewal(&mut self, node: usize, from: usize, send: u64, renewal: Renewal<u64>) {
+    pub fn on_renewal(&mut self, node: usize, from: usize, send: u64, renewal: Renewal<u64>) {
         let now = self.nodes[node].now(self.now);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
         let answer = sidecar.grantor.renew(now, &renewal);
-        self.keep_told(node);
-        let obeys = self.is(Mutant::OldEpochGranted);
+        self.persist_position(node);
+        let grants_old_epoch = self.is_mutant(Mutant::OldEpochGranted);
         let granted = match answer {
             Answer::Granted => true,
-            Answer::Refused(RenewalRefusal::OldEpoch) if obeys => true,
+            Answer::Refused(RenewalRefusal::OldEpoch) if grants_old_epoch => true,
             Answer::Refused(refusal) => {
                 self.count(&format!("renewal refused {}", refusal.kind()));
                 false
             }
             // The voter does not answer: the holder's next renewal arrives in time.
-            Answer::AdoptFirst(epoch) => return self.adopts(node, epoch),
+            Answer::AdoptFirst(epoch) => return self.adopt_epoch(node, epoch),
         };
-        let adopted = if obeys {
+        let adopted = if grants_old_epoch {
             renewal.epoch
         } else {
             self.nodes[node].disk.adopted
@@ -68,14 +68,14 @@ impl World {
             adopted,
         };
         if from == node {
-            self.answered(node, by, renewal.epoch, send, granted, adopted);
+            self.on_renewal_answer(node, by, renewal.epoch, send, granted, adopted);
         } else {
             self.send(node, from, &message);
         }
     }
 
     /// Starts persisting the adopted epoch.
-    pub fn adopts(&mut self, node: usize, epoch: Epoch) {
+    pub fn adopt_epoch(&mut self, node: usize, epoch: Epoch) {
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
@@ -85,28 +85,28 @@ impl World {
         sidecar.adopting = Some(epoch);
         let me = sidecar.me.nonce;
         let delay = if self.nodes[node].disk_stalls {
-            self.span(200, 5000)
+            self.random_delay(200, 5000)
         } else {
-            self.span(1, 20)
+            self.random_delay(1, 20)
         };
-        self.sidecar_in(node, delay, NodeEvent::Adopted(me, epoch));
+        self.schedule_sidecar(node, delay, NodeEvent::Adopted(me, epoch));
     }
 
     /// The adopted epoch is on disk: the grantor may answer for it, and an older holder on this
     /// node stops.
-    pub fn adopted(&mut self, node: usize, epoch: Epoch) {
+    pub fn on_adopted(&mut self, node: usize, epoch: Epoch) {
         let n = &mut self.nodes[node];
         n.disk.adopted = n.disk.adopted.max(epoch);
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
         sidecar.grantor.adopt(epoch);
-        self.heard_epoch(node, epoch);
-        self.dirty(node);
+        self.on_epoch_seen(node, epoch);
+        self.mark_dirty(node);
     }
 
     /// A release arrived.
-    pub fn released(
+    pub fn on_release(
         &mut self,
         node: usize,
         epoch: Epoch,
@@ -117,54 +117,60 @@ impl World {
             && sidecar.grantor.release(epoch, secret).is_valid()
         {
             sidecar.notes.entry(epoch).or_insert(note);
-            self.dirty(node);
+            self.mark_dirty(node);
         }
     }
 }
 
 /// How long a write takes.
-const WRITE: Nanos = 10 * MS;
+const WRITE_DELAY: Nanos = 10 * MS;
 /// How long a write takes on a stalled disk.
-const STALLED_WRITE: Nanos = 2000 * MS;
+const STALLED_WRITE_DELAY: Nanos = 2000 * MS;
 
 impl World {
     /// Writes the last position that the voter of this node received. If a write is under way,
     /// the newest position follows it.
-    pub(crate) fn keep_told(&mut self, node: usize) {
+    pub(crate) fn persist_position(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        let told = sidecar.grantor.reported();
-        let Some(newest) = told.filter(|_| !sidecar.keeping && n.disk.told != told) else {
+        let position = sidecar.grantor.reported();
+        let Some(newest) =
+            position.filter(|_| !sidecar.persisting_position && n.disk.holder_position != position)
+        else {
             return;
         };
-        sidecar.keeping = true;
+        sidecar.persisting_position = true;
         let nonce = sidecar.me.nonce;
-        let takes = if n.disk_stalls { STALLED_WRITE } else { WRITE };
-        self.observe(Observation::PositionWritten(takes));
-        self.sidecar_in(node, takes, NodeEvent::Kept(nonce, newest));
+        let delay = if n.disk_stalls {
+            STALLED_WRITE_DELAY
+        } else {
+            WRITE_DELAY
+        };
+        self.observe(Observation::PositionWritten(delay));
+        self.schedule_sidecar(node, delay, NodeEvent::PositionPersisted(nonce, newest));
     }
 
     /// Completes the write of a received position.
-    pub(crate) fn kept(&mut self, node: usize, told: (Epoch, Lsn)) {
+    pub(crate) fn on_position_persisted(&mut self, node: usize, position: (Epoch, Lsn)) {
         let n = &mut self.nodes[node];
-        n.disk.told = Some(told);
+        n.disk.holder_position = Some(position);
         if let Some(sidecar) = &mut n.sidecar {
-            sidecar.keeping = false;
+            sidecar.persisting_position = false;
         }
-        self.keep_told(node);
+        self.persist_position(node);
     }
 
     /// The flush position of the holder of `epoch` that this node's voter knows, or would know
     /// after a restart.
-    pub(crate) fn knows_told(&self, node: usize, epoch: Epoch) -> Option<Lsn> {
+    pub(crate) fn remembered_flush_lsn(&self, node: usize, epoch: Epoch) -> Option<Lsn> {
         let n = &self.nodes[node];
         match &n.sidecar {
             Some(sidecar) => sidecar.grantor.flush_lsn(epoch),
             None => {
-                let told = n.disk.told.filter(|(of, _)| *of == epoch);
-                told.map(|(_, flush_lsn)| flush_lsn)
+                let position = n.disk.holder_position.filter(|(of, _)| *of == epoch);
+                position.map(|(_, flush_lsn)| flush_lsn)
             }
         }
     }
@@ -173,45 +179,48 @@ impl World {
 impl World {
     /// Blocks the sidecar's probes, as too many connections or a catalog lock would. PostgreSQL
     /// still serves its clients.
-    pub(crate) fn deafen_prober(&mut self) {
+    pub(crate) fn block_probes(&mut self) {
         let serves = |node: &usize| {
             let n = &self.nodes[*node];
-            n.writable() && n.postgres.as_ref().is_some_and(|p| p.epoch.is_some())
+            n.is_writable() && n.postgres.as_ref().is_some_and(|p| p.epoch.is_some())
         };
         let Some(node) = (0..self.nodes.len()).find(serves) else {
             return;
         };
         if let Some(postgres) = &mut self.nodes[node].postgres {
-            postgres.deaf = true;
+            postgres.ignores_probes = true;
             let id = postgres.id;
-            self.mend_in(500, 9000, Mend::Prober(node, id));
+            self.heal_in(500, 9000, Heal::Prober(node, id));
         }
     }
 
-    pub(crate) fn prober_hears(&mut self, node: usize, id: u64) {
+    pub(crate) fn unblock_probes(&mut self, node: usize, id: u64) {
         let postgres = self.nodes[node].postgres.as_mut();
         if let Some(postgres) = postgres.filter(|p| p.id == id) {
-            postgres.deaf = false;
+            postgres.ignores_probes = false;
         }
     }
 
     /// The position in the next renewal, and when it was read. If PostgreSQL does not answer,
     /// the sidecar reads it from the WAL files, as often as `LeaseTiming::flush_lsn_max_age` says.
-    pub(crate) fn figure(&mut self, node: usize) -> (Nanos, Lsn) {
-        let unread = self.is(Mutant::FigureStands);
+    pub(crate) fn sample_flush_position(&mut self, node: usize) -> (Nanos, Lsn) {
+        let unread = self.is_mutant(Mutant::FigureStands);
         let now = self.now;
         let n = &mut self.nodes[node];
         let holder = n.sidecar.as_ref().and_then(|s| s.holder.as_ref());
-        let most = holder.map_or(0, |holder| holder.timing().flush_lsn_max_age().as_nanos());
+        let max_age = holder.map_or(0, |holder| holder.timing().flush_lsn_max_age().as_nanos());
         let flushed = n.disk.data.as_ref().map_or(Lsn::ZERO, |data| data.flushed);
         let Some(postgres) = &mut n.postgres else {
             return (now, flushed);
         };
-        let stands = |(read, _): &(Nanos, Lsn)| {
-            postgres.deaf && (unread || u128::from(now.saturating_sub(*read)) < most)
+        let is_reused = |(read, _): &(Nanos, Lsn)| {
+            postgres.ignores_probes && (unread || u128::from(now.saturating_sub(*read)) < max_age)
         };
-        let figure = postgres.figure.filter(stands).unwrap_or((now, flushed));
-        postgres.figure = Some(figure);
-        figure
+        let sample = postgres
+            .flush_sample
+            .filter(is_reused)
+            .unwrap_or((now, flushed));
+        postgres.flush_sample = Some(sample);
+        sample
     }
 }

@@ -45,7 +45,7 @@ impl World {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.local.abandon();
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// The data disk stalls, and the sidecar's test write with it.

@@ -18,19 +18,21 @@ use crate::time::{Nanos, SECOND};
 const SLOT_BYTES_MAX: u64 = 16 << 10;
 
 /// The step in which a cancelled job has ended.
-pub(crate) const CANCELLED: u8 = 9;
+pub(crate) const CANCELLED_STEP: u8 = 9;
 
 impl World {
     /// Prepares a job by first writing the marker that P8 requires.
     pub fn prepare_job(&mut self, node: usize, kind: &JobKind) {
         match kind {
-            JobKind::Initialize => self.mark(node),
+            JobKind::Initialize => self.set_marker(node),
             // Nothing is touched before the source has answered.
-            JobKind::Clone { from, .. } if self.answers(node, from) => {
-                self.nodes[node].disk.copying = !self.nodes[node].disk.marker;
-                self.mark(node);
+            JobKind::Clone { from, .. } if self.is_reachable(node, from) => {
+                self.nodes[node].disk.cloning = !self.nodes[node].disk.marker;
+                self.set_marker(node);
             }
-            JobKind::Rewind { from, .. } if self.answers_as_primary(node, from) => self.mark(node),
+            JobKind::Rewind { from, .. } if self.is_reachable_primary(node, from) => {
+                self.set_marker(node)
+            }
             JobKind::Clone { .. } | JobKind::Rewind { .. } | JobKind::Exchange => {}
             JobKind::Promote { .. } | JobKind::DetachAndReadEnd | JobKind::Checkpoint { .. } => {}
         }
@@ -38,20 +40,20 @@ impl World {
 
     /// Marks the data as being modified. While the job runs, the sidecar learns about the data only
     /// from the job.
-    fn mark(&mut self, node: usize) {
+    fn set_marker(&mut self, node: usize) {
         self.nodes[node].disk.marker = true;
     }
 
-    pub(crate) fn unmark(&mut self, node: usize, done: JobDone) {
+    pub(crate) fn clear_marker_and_finish(&mut self, node: usize, done: JobDone) {
         self.nodes[node].disk.marker = false;
-        self.nodes[node].disk.copying = false;
+        self.nodes[node].disk.cloning = false;
         self.job_done(node, done);
     }
 
     /// Handles a failed clone whose sidecar is still alive.
-    pub(crate) fn copy_fails(&mut self, node: usize) {
+    pub(crate) fn on_clone_failed(&mut self, node: usize) {
         let disk = &mut self.nodes[node].disk;
-        if std::mem::take(&mut disk.copying) {
+        if std::mem::take(&mut disk.cloning) {
             disk.marker = false;
         }
     }
@@ -65,22 +67,22 @@ impl World {
         let (kind, unassigned) = (running.kind.clone(), running.unassigned);
         let job_seen = sidecar.and_then(|s| s.local.job.as_ref());
         if job_seen.is_some_and(|seen| seen.cancelled) {
-            if step == CANCELLED {
-                self.copy_fails(node);
+            if step == CANCELLED_STEP {
+                self.on_clone_failed(node);
                 self.job_failed(node, "it was cancelled");
             }
             return;
         }
         match (kind, step) {
             (JobKind::Initialize, _) => self.initialize(node),
-            (JobKind::DetachAndReadEnd, 1) => self.cut_receiver(node, job),
+            (JobKind::DetachAndReadEnd, 1) => self.stop_receiver(node, job),
             (JobKind::DetachAndReadEnd, _) => self.settle(node, job, step),
             (JobKind::Promote { .. }, 1) => self.promote(node, job),
             (JobKind::Promote { epoch }, 2) => self.store_fork_id(node, epoch),
             (JobKind::Promote { .. }, _) => self.job_failed(node, "it is not on its timeline"),
             (JobKind::Clone { from, .. }, _) => self.clone_from(node, &from),
             (JobKind::Rewind { from, epoch }, _) => self.rewind_to(node, &from, epoch, unassigned),
-            (JobKind::Exchange, _) => self.exchange(node),
+            (JobKind::Exchange, _) => self.swap_data_directories(node),
             (JobKind::Checkpoint { handover }, _) => self.checkpoint(node, handover),
         }
     }
@@ -94,12 +96,12 @@ impl World {
         let fresh = DataDirectory::initialized(identifier, origin);
         self.nodes[node].disk.data = Some(fresh);
         self.nodes[node].disk.initialized = true;
-        self.unmark(node, JobDone::Initialized);
+        self.clear_marker_and_finish(node, JobDone::Initialized);
     }
 
-    pub(super) fn again(&mut self, node: usize, job: u64, step: u8, after: Nanos) {
+    pub(super) fn schedule_job_step(&mut self, node: usize, job: u64, step: u8, after: Nanos) {
         let nonce = self.nonce(node).unwrap_or_default();
-        self.sidecar_in(node, after, NodeEvent::Job(nonce, job, step));
+        self.schedule_sidecar(node, after, NodeEvent::Job(nonce, job, step));
     }
 
     fn promote(&mut self, node: usize, job: u64) {
@@ -110,23 +112,23 @@ impl World {
         let others = n.disk.state.data_members().filter(|(m, _)| **m != n.name);
         let slots: Vec<String> = others.map(|(m, _)| slot_name(record.timeline, m)).collect();
         let id = n.postgres.as_ref().map_or(0, |p| p.id);
-        if !self.slots_for_promotion(node, &slots) {
+        if !self.create_promotion_slots(node, &slots) {
             return self.job_failed(node, "there is no room for slots");
         }
         let n = &mut self.nodes[node];
         if let (Some(data), Some(sidecar)) = (&mut n.disk.data, &n.sidecar) {
             data.drop_unsafe_copies(&sidecar.local.slot_copies);
         }
-        if !self.can_lead(node) || self.fault_chance(self.profile.job_fails_percent) {
+        if !self.can_become_primary(node) || self.fault_chance(self.profile.job_fails_percent) {
             self.count("promotion failed");
             return self.job_failed(node, "the promotion failed");
         }
         let backlog = self.nodes[node].health.backlog;
         self.nodes[node].health.replays_until = self.now + backlog;
-        let after = backlog + self.span(40, 450);
-        self.tree_in(node, after, NodeEvent::PostgresPromotes(id, job));
+        let after = backlog + self.random_delay(40, 450);
+        self.schedule_tree(node, after, NodeEvent::PostgresPromotes(id, job));
         // The wait for `pg_promote` has a timeout.
-        self.again(node, job, 8, backlog + 30 * SECOND);
+        self.schedule_job_step(node, job, 8, backlog + 30 * SECOND);
     }
 
     fn store_fork_id(&mut self, node: usize, epoch: Epoch) {
@@ -163,13 +165,13 @@ impl World {
             steps: Vec::new(),
         };
         self.count("promotion done");
-        self.written(node);
+        self.on_wal_written(node);
         self.job_done(node, JobDone::Promoted(opened, now));
         self.probe_now(node);
     }
 
     fn checkpoint(&mut self, node: usize, handover: Option<u64>) {
-        if !self.nodes[node].writable() {
+        if !self.nodes[node].is_writable() {
             return self.job_failed(node, "PostgreSQL does not answer");
         }
         let origin = self.fresh_id();
@@ -189,7 +191,7 @@ impl World {
             let kept = least.unwrap_or_else(|| data.end()).max(most);
             data.kept_from = data.kept_from.max(kept);
         }
-        self.written(node);
+        self.on_wal_written(node);
         self.job_done(node, JobDone::Checkpointed(handover));
         self.probe_now(node);
     }
@@ -199,7 +201,7 @@ impl World {
     pub(crate) fn begin_job(&mut self, node: usize, kind: JobKind) {
         let id = self.fresh_id();
         let now = self.nodes[node].now(self.now);
-        let unassigned = self.unassigned(node);
+        let unassigned = self.unassigned_timeline(node);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
@@ -207,7 +209,7 @@ impl World {
             return;
         }
         let nonce = sidecar.me.nonce;
-        sidecar.following += 1;
+        sidecar.follow_sequence += 1;
         sidecar.local.begin_job(kind.clone(), now);
         sidecar.job = Some(RunningJob {
             id,
@@ -215,22 +217,22 @@ impl World {
             unassigned,
         });
         self.prepare_job(node, &kind);
-        let delay = self.job_time(&kind);
-        self.sidecar_in(node, delay, NodeEvent::Job(nonce, id, 1));
-        self.dirty(node);
+        let delay = self.job_duration(&kind);
+        self.schedule_sidecar(node, delay, NodeEvent::Job(nonce, id, 1));
+        self.mark_dirty(node);
     }
 
-    fn job_time(&mut self, kind: &JobKind) -> Nanos {
+    fn job_duration(&mut self, kind: &JobKind) -> Nanos {
         match kind {
-            JobKind::Initialize => self.span(200, 1500),
-            JobKind::DetachAndReadEnd if self.fault_chance(10) => self.span(100, 2500),
-            JobKind::DetachAndReadEnd => self.span(2, 25),
+            JobKind::Initialize => self.random_delay(200, 1500),
+            JobKind::DetachAndReadEnd if self.fault_chance(10) => self.random_delay(100, 2500),
+            JobKind::DetachAndReadEnd => self.random_delay(2, 25),
             // The shadow instance may be slow to stop.
-            JobKind::Exchange if self.seed.is_multiple_of(3) => self.span(1, 1500),
-            JobKind::Promote { .. } | JobKind::Exchange => self.span(1, 5),
-            JobKind::Clone { .. } => self.span(300, 3000),
-            JobKind::Rewind { .. } => self.span(100, 1500),
-            JobKind::Checkpoint { .. } => self.span(20, 400),
+            JobKind::Exchange if self.seed.is_multiple_of(3) => self.random_delay(1, 1500),
+            JobKind::Promote { .. } | JobKind::Exchange => self.random_delay(1, 5),
+            JobKind::Clone { .. } => self.random_delay(300, 3000),
+            JobKind::Rewind { .. } => self.random_delay(100, 1500),
+            JobKind::Checkpoint { .. } => self.random_delay(20, 400),
         }
     }
 
@@ -246,15 +248,15 @@ impl World {
         match sidecar.job.as_ref().map(|job| job.id).filter(|_| replacing) {
             // The job waits for the killed process to exit.
             Some(id) => {
-                let ends = self.span(1, 300);
-                self.sidecar_in(node, ends, NodeEvent::Job(nonce, id, CANCELLED));
+                let ends = self.random_delay(1, 300);
+                self.schedule_sidecar(node, ends, NodeEvent::Job(nonce, id, CANCELLED_STEP));
             }
             None => {
                 sidecar.job = None;
                 self.examine(node);
             }
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// The running job is done.
@@ -264,7 +266,7 @@ impl World {
             sidecar.local.finish_job(done);
         }
         self.examine(node);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// The running job failed.
@@ -282,6 +284,6 @@ impl World {
         self.count(&format!("job failed {name}"));
         self.trace(Some(node), || format!("{name} failed: {detail}"));
         self.examine(node);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 }

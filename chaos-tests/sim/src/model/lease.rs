@@ -13,13 +13,16 @@ use crate::model::observation::Observation;
 use crate::mutant::Mutant;
 
 /// A PostgreSQL that answered nothing for this long is hung.
-pub(crate) const HANG: Duration = Duration::from_secs(10);
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     /// Starts acquiring the lease of `epoch`, and drops any earlier one.
     pub fn hold_lease(&mut self, node: usize, epoch: Epoch) {
         let secret: ReleaseSecret = self.rng.random();
-        let Some(membership) = self.effective(node).map(|membership| membership.id) else {
+        let Some(membership) = self
+            .effective_membership(node)
+            .map(|membership| membership.id)
+        else {
             return;
         };
         let Some(me) = self.nodes[node].disk.raft_id else {
@@ -38,7 +41,7 @@ impl World {
         if let Some(old) = current {
             sidecar.local.resigned = sidecar.local.resigned.max(old);
         }
-        self.end_deadlines(node);
+        self.bound_deadlines(node);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
@@ -49,7 +52,7 @@ impl World {
         sidecar.release_hash = release_hash(&secret);
         sidecar.secrets.insert(epoch, secret);
         sidecar.renews_at = 0;
-        self.sidecar_in(node, 0, NodeEvent::Renew(nonce, epoch));
+        self.schedule_sidecar(node, 0, NodeEvent::Renew(nonce, epoch));
     }
 
     /// Renews with the lease time that this node has applied, while its log still names the
@@ -71,11 +74,11 @@ impl World {
         let renew = NodeEvent::Renew(sidecar.me.nonce, record.epoch);
         self.count("lease time changed under a holder");
         self.move_deadlines(node);
-        self.sidecar_in(node, 0, renew);
+        self.schedule_sidecar(node, 0, renew);
     }
 
     /// Limits infinite deadlines to one lease time from now, because their lease is being dropped.
-    pub(super) fn end_deadlines(&mut self, node: usize) {
+    pub(super) fn bound_deadlines(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
@@ -89,15 +92,15 @@ impl World {
         if sidecar.gate.epoch == epoch {
             sidecar.gate.close_at = sidecar.gate.close_at.min(deadlines.close);
         }
-        self.guard_deadline(node, epoch, deadlines.into());
+        self.set_guard_deadlines(node, epoch, deadlines.into());
     }
 
     /// Sets the gate's and guard's deadlines from the held lease. Returns whether a lease is held.
     pub(super) fn move_deadlines(&mut self, node: usize) -> bool {
         let now = self.nodes[node].now(self.now);
         let (stuck, alone) = (
-            self.is(Mutant::GateNeverCloses),
-            self.is(Mutant::AloneForEver),
+            self.is_mutant(Mutant::GateNeverCloses),
+            self.is_mutant(Mutant::AlonePermanently),
         );
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return false;
@@ -116,7 +119,7 @@ impl World {
             // A later epoch is on its way to the holder.
             return true;
         }
-        if self.guard_deadline(node, epoch, deadlines.into())
+        if self.set_guard_deadlines(node, epoch, deadlines.into())
             && !stuck
             && let Some(sidecar) = &mut self.nodes[node].sidecar
             && sidecar.gate.epoch == epoch
@@ -128,7 +131,7 @@ impl World {
 
     /// Stops renewing.
     pub fn drop_lease(&mut self, node: usize) {
-        self.end_deadlines(node);
+        self.bound_deadlines(node);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
@@ -141,12 +144,12 @@ impl World {
     /// Sends the next renewal to every voter.
     pub fn renew(&mut self, node: usize, epoch: Epoch) {
         let now = self.nodes[node].now(self.now);
-        let Some(membership) = self.effective(node).cloned() else {
+        let Some(membership) = self.effective_membership(node).cloned() else {
             return;
         };
         let start_wait = self.start_wait(node);
-        let (read_at, flush_lsn) = self.figure(node);
-        let stalls = self.agent_stalls(node);
+        let (read_at, flush_lsn) = self.sample_flush_position(node);
+        let stalls = self.is_agent_stalled(node);
         let n = &mut self.nodes[node];
         let adopted = n.disk.adopted;
         let Some(sidecar) = &mut n.sidecar else {
@@ -154,7 +157,7 @@ impl World {
         };
         let hung = sidecar
             .silent_since
-            .is_some_and(|since| now.since(since) >= HANG);
+            .is_some_and(|since| now.since(since) >= HANG_TIMEOUT);
         let hung = hung || sidecar.local.abandoned.is_some();
         let Some(holder) = sidecar.holder.as_mut().filter(|h| h.epoch() == epoch) else {
             return;
@@ -170,11 +173,11 @@ impl World {
         let asked = holder.renewal_targets(members, now);
         let (held, no_end) = (holder.is_held(now), holder.is_unlimited());
         let Some(send) = holder.send(now) else {
-            return self.dirty(node);
+            return self.mark_dirty(node);
         };
-        let every = n.clock.when(now + holder.next_renewal_in(now));
+        let every = n.clock.real_time_at(now + holder.next_renewal_in(now));
         sidecar.renews_at = every;
-        self.sidecar_in(
+        self.schedule_sidecar(
             node,
             every.saturating_sub(self.now),
             NodeEvent::Renew(nonce, epoch),
@@ -208,7 +211,7 @@ impl World {
                 continue;
             }
             if me == Some(to) {
-                self.renewal(node, node, send, renewal.clone());
+                self.on_renewal(node, node, send, renewal.clone());
             } else if index != node {
                 let renewal = renewal.clone();
                 self.send(node, index, &Message::Renewal { to, send, renewal });
@@ -216,14 +219,14 @@ impl World {
         }
     }
 
-    pub(super) fn heard_epoch(&mut self, node: usize, adopted: Epoch) {
-        let stuck = self.is(Mutant::GateNeverCloses);
+    pub(super) fn on_epoch_seen(&mut self, node: usize, adopted: Epoch) {
+        let stuck = self.is_mutant(Mutant::GateNeverCloses);
         let current = self.nodes[node]
             .sidecar
             .as_ref()
             .and_then(|s| s.holder.as_ref());
         if current.is_some_and(|holder| adopted > holder.epoch()) {
-            self.end_deadlines(node);
+            self.bound_deadlines(node);
         }
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
@@ -235,12 +238,12 @@ impl World {
         if adopted > holder.epoch() && sidecar.gate.epoch == holder.epoch() && !stuck {
             // Its sessions wait for a reinstatement.
             sidecar.gate.close_at = Mono::from_nanos(1);
-            self.dirty(node);
+            self.mark_dirty(node);
         }
     }
 
     /// A grantor has answered.
-    pub fn answered(
+    pub fn on_renewal_answer(
         &mut self,
         node: usize,
         by: RaftId,
@@ -250,7 +253,7 @@ impl World {
         adopted: Epoch,
     ) {
         let now = self.nodes[node].now(self.now);
-        self.heard_epoch(node, adopted);
+        self.on_epoch_seen(node, adopted);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
@@ -272,7 +275,7 @@ impl World {
         let long = sidecar.holder.as_ref();
         let long = long.is_some_and(|holder| holder.timing().lease_ms() >= 10_000);
         if !was_held {
-            self.dirty(node);
+            self.mark_dirty(node);
         }
         if first && long {
             self.count("lease of ten seconds or more held");
@@ -302,7 +305,7 @@ impl World {
             note,
         } = message
         {
-            self.released(node, epoch, &secret, note);
+            self.on_release(node, epoch, &secret, note);
         }
     }
 }

@@ -14,18 +14,18 @@ use crate::model::wal::DataDirectory;
 use crate::time::MS;
 
 /// The leftover PostgreSQL has this long for an orderly stop.
-const FAST: Duration = Duration::from_secs(10);
+const FAST_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an immediate shutdown may take before the leftover PostgreSQL is killed.
-const IMMEDIATE: Duration = Duration::from_secs(3);
+const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The additional time after which a guard that has not exited is killed.
-const GUARD_LEAVES: Duration = Duration::from_secs(7);
+const GUARD_EXIT_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A Raft leader without an agent transfers leadership after this time.
-const LEADS_MAX: Duration = Duration::from_secs(1);
+const STEP_DOWN_DELAY: Duration = Duration::from_secs(1);
 
 /// A sidecar's wait for leftover processes to exit.
 #[derive(Clone, Copy, Debug)]
-pub struct Claim {
+pub struct Cleanup {
     id: u64,
     /// When it was started.
     since: Mono,
@@ -33,42 +33,42 @@ pub struct Claim {
 
 impl World {
     /// Starts a new sidecar process.
-    pub fn sidecar_starts(&mut self, node: usize) {
+    pub fn start_sidecar(&mut self, node: usize) {
         let n = &self.nodes[node];
-        if n.sidecar.is_some() || n.claim.is_some() {
+        if n.sidecar.is_some() || n.cleanup.is_some() {
             return;
         }
-        self.another_program(node);
+        self.maybe_replace_binary(node);
         if self.is_outdated_at_start(node) {
             return;
         }
         let n = &self.nodes[node];
         let since = n.now(self.now);
         if n.postgres.is_none() || (self.may_adopt(node) && self.chance(60)) {
-            return self.takes_part(node, since);
+            return self.init_sidecar(node, since);
         }
         let id = self.fresh_id();
-        self.nodes[node].claim = Some(Claim { id, since });
+        self.nodes[node].cleanup = Some(Cleanup { id, since });
         self.count("sidecar waits for what is left over");
         if self.nodes[node].disk.raft_id.is_some() {
-            self.takes_part(node, since);
+            self.init_sidecar(node, since);
         }
-        self.claims(node, id);
+        self.poll_leftovers(node, id);
     }
 
     /// Whether a new sidecar can adopt the running standby. If in doubt, it stops it.
     pub(crate) fn may_adopt(&self, node: usize) -> bool {
         let n = &self.nodes[node];
-        let is_whole = |data: &DataDirectory| data.rewound.is_none() && !n.disk.marker;
+        let is_complete = |data: &DataDirectory| data.rewound.is_none() && !n.disk.marker;
         let runs_on = |postgres: &Postgres| {
-            let answers = postgres.ready && !postgres.hung && !postgres.deaf;
+            let answers = postgres.ready && !postgres.hung && !postgres.ignores_probes;
             let is_standby = postgres.epoch.is_none() && !postgres.writable && !postgres.pinned;
-            answers && is_standby && postgres.stopping.is_none() && !postgres.headless
+            answers && is_standby && postgres.stopping.is_none() && !postgres.postmaster_dead
         };
         n.disk.raft_id.is_some()
             && n.guard_runs()
-            && n.guard.seen <= n.disk.adopted
-            && n.disk.data.as_ref().is_some_and(is_whole)
+            && n.guard.highest_epoch <= n.disk.adopted
+            && n.disk.data.as_ref().is_some_and(is_complete)
             && n.postgres.as_ref().is_some_and(runs_on)
     }
 
@@ -88,43 +88,44 @@ impl World {
     }
 
     /// Polls for leftover processes, escalating the stop mode over time.
-    pub(crate) fn claims(&mut self, node: usize, id: u64) {
+    pub(crate) fn poll_leftovers(&mut self, node: usize, id: u64) {
         let n = &mut self.nodes[node];
-        let Some(claim) = n.claim.filter(|claim| claim.id == id) else {
+        let Some(cleanup) = n.cleanup.filter(|cleanup| cleanup.id == id) else {
             return;
         };
         let Some(postgres) = &n.postgres else {
-            n.claim = None;
+            n.cleanup = None;
             return match self.nonce(node) {
-                Some(nonce) => self.sidecar_in(node, 0, NodeEvent::LeftoversGone(nonce)),
-                None => self.takes_part(node, claim.since),
+                Some(nonce) => self.schedule_sidecar(node, 0, NodeEvent::LeftoversGone(nonce)),
+                None => self.init_sidecar(node, cleanup.since),
             };
         };
-        let waited = n.clock.read(self.now).since(claim.since);
+        let waited = n.clock.read(self.now).since(cleanup.since);
         let stuck = n.guard.alive && n.guard.frozen;
         let mode = if stuck {
-            (waited >= FAST + IMMEDIATE + GUARD_LEAVES).then_some(StopMode::Kill)
-        } else if !n.guard.alive || waited >= FAST + IMMEDIATE {
+            (waited >= FAST_STOP_TIMEOUT + IMMEDIATE_STOP_TIMEOUT + GUARD_EXIT_TIMEOUT)
+                .then_some(StopMode::Kill)
+        } else if !n.guard.alive || waited >= FAST_STOP_TIMEOUT + IMMEDIATE_STOP_TIMEOUT {
             Some(StopMode::Kill)
-        } else if waited >= FAST {
+        } else if waited >= FAST_STOP_TIMEOUT {
             Some(StopMode::Immediate)
         } else {
             Some(StopMode::Fast)
         };
-        let harder = mode.filter(|mode| postgres.stopping.is_none_or(|before| before < *mode));
-        if let Some(mode) = harder {
+        let escalated = mode.filter(|mode| postgres.stopping.is_none_or(|before| before < *mode));
+        if let Some(mode) = escalated {
             if stuck {
                 n.guard = Guard::default();
             }
             self.signal(node, mode, "left over");
         }
-        self.sidecar_in(node, 10 * MS, NodeEvent::Claims(id));
+        self.schedule_sidecar(node, 10 * MS, NodeEvent::PollLeftovers(id));
     }
 
     /// Whether `node` has been without an agent for too long to lead.
     pub(crate) fn lacks_agent(&self, node: usize) -> bool {
         let n = &self.nodes[node];
-        let lacks = |claim: Claim| n.now(self.now).since(claim.since) > LEADS_MAX;
-        n.claim.is_some_and(lacks)
+        let lacks = |cleanup: Cleanup| n.now(self.now).since(cleanup.since) > STEP_DOWN_DELAY;
+        n.cleanup.is_some_and(lacks)
     }
 }

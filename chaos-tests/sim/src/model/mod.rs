@@ -44,11 +44,11 @@ use pgha_core::{ClusterState, Lsn, MemberName, Nonce};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::faults::fault::Mend;
-use crate::faults::profile::{Planned, Profile};
+use crate::faults::fault::Heal;
+use crate::faults::profile::{PlannedFault, Profile};
 use crate::model::event::{Event, Layer, NodeEvent, Queue};
-use crate::model::history::Line;
-use crate::model::inject::broken_member::Minority;
+use crate::model::history::ClusterHistory;
+use crate::model::inject::broken_member::BrokenMember;
 use crate::model::node::Node;
 use crate::model::observation::{Observation, Observer};
 use crate::model::raft::Raft;
@@ -90,35 +90,35 @@ pub struct World {
     /// `cut[a][b]`: nothing goes from a to b.
     pub cut: Vec<Vec<bool>>,
     /// The extra delay of each link, by sender and recipient.
-    pub slowed: BTreeMap<(usize, usize), Nanos>,
+    pub link_delays: BTreeMap<(usize, usize), Nanos>,
     /// When each active fault heals.
-    pub mends: BTreeMap<Mend, Nanos>,
+    pub heals: BTreeMap<Heal, Nanos>,
     /// The fault profile of this run.
     pub profile: Profile,
     /// The planned faults.
-    pub plan: Vec<Planned>,
+    pub plan: Vec<PlannedFault>,
     /// The replicated log.
     pub raft: Raft,
     /// The state after every committed entry.
     pub truth: ClusterState,
     /// The history that the cluster's primaries write.
-    pub line: Line,
+    pub history: ClusterHistory,
     /// When fault injection stopped.
     pub healed: Option<Nanos>,
     /// The member that stays broken after the other faults have healed.
-    pub minority: Option<Minority>,
+    pub broken_member: Option<BrokenMember>,
     /// The node that dies in the middle of the next decision that has actions.
-    pub dies_in_decision: Option<DiesDeciding>,
+    pub decision_crash: Option<DecisionCrash>,
     /// At the next promotion, an operator manually promotes another replica concurrently.
-    pub by_hand_meanwhile: bool,
+    pub manual_promotion_armed: bool,
     /// How often an operator had to unblock the cluster.
-    pub operator_helped: u32,
+    pub operator_interventions: u32,
     /// The slot that its consumer read last, and how far.
     pub consumed: Option<(u64, Lsn)>,
     /// The slot and position that the consumer last read on each node.
     pub consumed_at: BTreeMap<usize, (u64, Lsn)>,
     /// The transcript of a scripted run; `None` if the faults are random.
-    pub chronicle: Option<Vec<String>>,
+    pub transcript: Option<Vec<String>>,
     mutant: Option<Mutant>,
     next_id: u64,
     tracing: bool,
@@ -127,18 +127,18 @@ pub struct World {
 
 /// A node or sidecar that dies in the middle of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiesDeciding {
+pub struct DecisionCrash {
     /// The node.
     pub node: usize,
     /// Whether the whole node dies, or only its sidecar.
-    pub whole: bool,
+    pub whole_node: bool,
     /// Only in a decision with at least this many actions.
     pub actions_min: usize,
 }
 
 impl World {
     /// Whether this mutant is active.
-    pub fn is(&self, mutant: Mutant) -> bool {
+    pub fn is_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
@@ -149,13 +149,15 @@ impl World {
     }
 
     /// A random duration between `from_ms` and `to_ms`.
-    pub fn span(&mut self, from_ms: u64, to_ms: u64) -> Nanos {
+    pub fn random_delay(&mut self, from_ms: u64, to_ms: u64) -> Nanos {
         self.rng.random_range(from_ms * MS..=to_ms * MS)
     }
 
     /// Returns true with the given probability, but never after all faults have healed.
     pub fn fault_chance(&mut self, percent: u32) -> bool {
-        self.healed.is_none() && self.chronicle.is_none() && self.rng.random_range(0..100) < percent
+        self.healed.is_none()
+            && self.transcript.is_none()
+            && self.rng.random_range(0..100) < percent
     }
 
     /// Returns true with the given probability.
@@ -164,14 +166,14 @@ impl World {
     }
 
     /// Schedules an event for the sidecar of `node`.
-    pub fn sidecar_in(&mut self, node: usize, after: Nanos, what: NodeEvent) {
+    pub fn schedule_sidecar(&mut self, node: usize, after: Nanos, what: NodeEvent) {
         let layer = Layer::Sidecar;
         let at = self.now.saturating_add(after);
         self.queue.push(at, Event::Node { node, layer, what });
     }
 
     /// Schedules an event for the guard or PostgreSQL of `node`.
-    pub fn tree_in(&mut self, node: usize, after: Nanos, what: NodeEvent) {
+    pub fn schedule_tree(&mut self, node: usize, after: Nanos, what: NodeEvent) {
         let layer = Layer::Tree;
         let at = self.now.saturating_add(after);
         self.queue.push(at, Event::Node { node, layer, what });
@@ -184,7 +186,7 @@ impl World {
 
     /// Counts an outcome for coverage.
     pub fn count(&mut self, what: &str) {
-        self.observe(Observation::Met(what));
+        self.observe(Observation::Outcome(what));
     }
 
     /// Prints what happens, if tracing is on.
@@ -203,7 +205,7 @@ impl World {
     }
 
     /// Whether `a` and `b` can reach each other.
-    pub fn linked(&self, a: usize, b: usize) -> bool {
+    pub fn is_linked(&self, a: usize, b: usize) -> bool {
         a == b || (!self.cut[a][b] && !self.cut[b][a])
     }
 

@@ -16,7 +16,7 @@ impl World {
         if self.cut[from][to] {
             return self.count("message cut off");
         }
-        if self.nodes[to].claim.is_some() && self.nodes[to].sidecar.is_none() {
+        if self.nodes[to].cleanup.is_some() && self.nodes[to].sidecar.is_none() {
             return self.count("call that nobody answers yet");
         }
         if !self.nodes[to].up || self.nodes[to].sidecar.is_none() {
@@ -33,11 +33,11 @@ impl World {
                 self.count("message lost");
                 continue;
             }
-            let slowed = self.slowed.get(&(from, to)).copied().unwrap_or(0);
-            let delay = self.transit() + slowed;
+            let slowed = self.link_delays.get(&(from, to)).copied().unwrap_or(0);
+            let delay = self.transit_time() + slowed;
             let message = Box::new(message.clone());
             let generation = self.nodes[from].disk.generation;
-            self.sidecar_in(to, delay, NodeEvent::Receive(from, generation, message));
+            self.schedule_sidecar(to, delay, NodeEvent::Receive(from, generation, message));
         }
     }
 
@@ -49,11 +49,11 @@ impl World {
     }
 
     /// How long a message takes.
-    pub fn transit(&mut self) -> Nanos {
+    pub fn transit_time(&mut self) -> Nanos {
         let usual = self.rng.random_range(MS / 10..=3 * MS);
         if self.fault_chance(self.profile.slow_percent) {
             self.count("message late");
-            usual + self.span(20, self.profile.slow_ms)
+            usual + self.random_delay(20, self.profile.slow_ms)
         } else {
             usual
         }
@@ -63,38 +63,38 @@ impl World {
     fn refuse(&mut self, from: usize, to: usize) {
         let kernel = self.nodes[to].up && !self.nodes[to].frozen && !self.cut[to][from];
         if let (true, Some(nonce)) = (kernel, self.nonce(from)) {
-            let delay = self.transit();
-            self.sidecar_in(from, delay, NodeEvent::Refused(nonce, to));
+            let delay = self.transit_time();
+            self.schedule_sidecar(from, delay, NodeEvent::Refused(nonce, to));
         }
     }
 
     /// A connection to the sidecar of `by` was refused.
-    pub fn refused(&mut self, node: usize, by: usize) {
+    pub fn on_refused(&mut self, node: usize, by: usize) {
         let name = self.nodes[by].name.clone();
         let now = self.nodes[node].now(self.now);
         let sidecar = self.nodes[node].sidecar.as_mut();
-        let heard = sidecar.and_then(|sidecar| sidecar.peers.get_mut(&name));
-        if let Some(heard) = heard
-            && heard.refused_at.is_none()
+        let peer = sidecar.and_then(|sidecar| sidecar.peers.get_mut(&name));
+        if let Some(peer) = peer
+            && peer.refused_at.is_none()
         {
-            heard.refused_at = Some(now);
-            self.dirty(node);
+            peer.refused_at = Some(now);
+            self.mark_dirty(node);
         }
     }
 
     /// A member accepts a call only from a member of the same generation, and both learn of the
     /// later generation.
-    pub fn called(&mut self, node: usize, from: usize, generation: Generation, message: Message) {
+    pub fn on_call(&mut self, node: usize, from: usize, generation: Generation, message: Message) {
         let mine = self.nodes[node].disk.generation;
-        if generation == mine || self.is(Mutant::OldGenerationVotes) {
+        if generation == mine || self.is_mutant(Mutant::OldGenerationVotes) {
             return self.receive(node, from, message);
         }
         if generation > mine {
-            return self.heard_generation(node, generation);
+            return self.on_newer_generation(node, generation);
         }
         if let (false, Some(nonce)) = (self.cut[node][from], self.nonce(from)) {
-            let delay = self.transit();
-            self.sidecar_in(from, delay, NodeEvent::GenerationTold(nonce, mine));
+            let delay = self.transit_time();
+            self.schedule_sidecar(from, delay, NodeEvent::NewerGeneration(nonce, mine));
         }
     }
 
@@ -103,7 +103,7 @@ impl World {
             Message::Renewal { to, send, renewal } => {
                 // Every call names its recipient, and no member answers for another one.
                 if self.nodes[node].disk.raft_id == Some(to) {
-                    self.renewal(node, from, send, renewal);
+                    self.on_renewal(node, from, send, renewal);
                 }
             }
             Message::Answer {
@@ -115,26 +115,26 @@ impl World {
                 adopted,
             } => {
                 if self.nonce(node) == Some(nonce) {
-                    self.answered(node, by, epoch, send, granted, adopted);
+                    self.on_renewal_answer(node, by, epoch, send, granted, adopted);
                 }
             }
-            Message::Report(sent, report) => self.heard(node, sent, *report),
+            Message::Report(sent, report) => self.on_report(node, sent, *report),
             Message::Release {
                 epoch,
                 secret,
                 note,
-            } => self.released(node, epoch, &secret, note),
-            Message::Beat {
+            } => self.on_release(node, epoch, &secret, note),
+            Message::Heartbeat {
                 term,
                 committed,
                 fresh,
-            } => self.beat(node, from, term, committed, fresh),
-            Message::BeatAnswer { by, term } => self.beat_answered(node, by, term),
+            } => self.on_heartbeat(node, from, term, committed, fresh),
+            Message::HeartbeatAck { by, term } => self.on_heartbeat_ack(node, by, term),
         }
     }
 
     /// Handles a peer's report. Reports use one stream at a time, so they are never reordered.
-    fn heard(&mut self, node: usize, sent: Nanos, report: MemberReport) {
+    fn on_report(&mut self, node: usize, sent: Nanos, report: MemberReport) {
         let now = self.nodes[node].now(self.now);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
@@ -144,22 +144,22 @@ impl World {
             return;
         }
         *newest = sent;
-        let news = sidecar
+        let changed = sidecar
             .peers
             .get(&report.name)
             .is_none_or(|known| known.report != report || known.refused_at.is_some());
         let since = sidecar.peers.get(&report.name).map_or(now, |known| {
             ReceivedReport::since_after(known.since, known.at, known.refused_at.is_some(), now)
         });
-        let heard = ReceivedReport {
+        let peer = ReceivedReport {
             at: now,
             since,
             refused_at: None,
             report,
         };
-        sidecar.peers.insert(heard.report.name.clone(), heard);
-        if news {
-            self.dirty(node);
+        sidecar.peers.insert(peer.report.name.clone(), peer);
+        if changed {
+            self.mark_dirty(node);
         }
     }
 }

@@ -6,11 +6,11 @@ use pgha_core::{
 };
 
 use crate::model::event::Event;
-use crate::model::leftovers::Claim;
-use crate::model::raft::Tail;
-use crate::model::shadow::Twin;
+use crate::model::leftovers::Cleanup;
+use crate::model::raft::UncommittedMembership;
+use crate::model::shadow::Shadow;
 use crate::model::sidecar::Sidecar;
-use crate::model::synchronous::Told;
+use crate::model::synchronous::StandbyNames;
 use crate::model::tree::{Guard, Postgres};
 use crate::model::wal::DataDirectory;
 use crate::time::{Clock, Nanos};
@@ -23,9 +23,9 @@ pub struct Node {
     /// Data or witness.
     pub kind: MemberKind,
     /// The highest feature level that its binary supports.
-    pub knows: Level,
+    pub supported_level: Level,
     /// Whether its binary was ever downgraded.
-    pub stepped_back: bool,
+    pub downgraded: bool,
     /// Its clock.
     pub clock: Clock,
     /// Whether it has power.
@@ -47,21 +47,21 @@ pub struct Node {
     /// The sidecar.
     pub sidecar: Option<Sidecar>,
     /// Set while a new sidecar waits for leftover processes to exit.
-    pub claim: Option<Claim>,
+    pub cleanup: Option<Cleanup>,
     /// A backend that escaped being killed: its epoch, and until when it runs.
     pub straggler: Option<(Epoch, Nanos)>,
     /// Whether it was ever wiped.
     pub wiped: bool,
-    /// When its data was last removed. What that data held is unknown since, unless `end_held`.
+    /// When its data was last removed. What that data held is unknown since, unless `wal_held_open`.
     pub destroyed_at: Option<Nanos>,
     /// An operator ran `pg_ctl promote` on it.
-    pub promoted_by_hand: bool,
+    pub promoted_manually: bool,
     /// Its data will be removed once PostgreSQL has exited.
-    pub removal: bool,
+    pub wipe_pending: bool,
     /// The sidecar that held the newest WAL open when the data was removed still runs.
-    pub end_held: bool,
+    pub wal_held_open: bool,
     /// When it thawed last.
-    pub thawed: Nanos,
+    pub thawed_at: Nanos,
     /// Commits are applied late here.
     pub apply_slow: bool,
     /// Nothing reaches the disk of its Raft store.
@@ -71,9 +71,9 @@ pub struct Node {
     /// Faults that its sidecar's health checks can detect.
     pub health: super::health::HealthFaults,
     /// The free space on the data disk, as set by a script.
-    pub room: FreeSpace,
+    pub free_space: FreeSpace,
     /// Injected integrity problems.
-    pub flaws: super::integrity::TrueFlaws,
+    pub integrity: super::integrity::IntegrityFaults,
     /// Events that wait until the data disk accepts writes again.
     pub waiting_for_disk: Vec<Event>,
     /// It stays powered off until an operator has recovered the cluster without it.
@@ -92,7 +92,7 @@ pub struct Disk {
     /// The highest adopted epoch.
     pub adopted: Epoch,
     /// The last position that a holder reported to this voter.
-    pub told: Option<(Epoch, Lsn)>,
+    pub holder_position: Option<(Epoch, Lsn)>,
     /// The epoch and the shutdown checkpoint of the last planned stop of a primary.
     pub clean_stop: Option<(Epoch, Lsn)>,
     /// The highest Raft term.
@@ -100,7 +100,7 @@ pub struct Disk {
     /// How many entries of the log are stored.
     pub stored: usize,
     /// What is stored after these entries and may never be committed.
-    pub tail: Option<Tail>,
+    pub tail: Option<UncommittedMembership>,
     /// How many of these entries were applied.
     pub applied: usize,
     /// The state after the applied entries.
@@ -110,13 +110,13 @@ pub struct Disk {
     /// PostgreSQL's directory.
     pub data: Option<DataDirectory>,
     /// The configured `synchronous_standby_names`.
-    pub told_names: Told,
+    pub standby_names: StandbyNames,
     /// The shadow instance of a major upgrade.
-    pub twin: Option<Twin>,
+    pub shadow: Option<Shadow>,
     /// A step that changes the data was begun and not completed.
     pub marker: bool,
     /// The marked step is a clone next to complete data, which survives if the clone fails.
-    pub copying: bool,
+    pub cloning: bool,
     /// pgha's own `initdb` made the data and it holds nothing yet: if the cluster forms
     /// elsewhere, this data may be replaced.
     pub initialized: bool,
@@ -155,7 +155,7 @@ impl Node {
     }
 
     /// Whether its PostgreSQL could take a write.
-    pub fn writable(&self) -> bool {
+    pub fn is_writable(&self) -> bool {
         self.postgres_runs() && self.postgres.as_ref().is_some_and(|p| p.writable)
     }
 }

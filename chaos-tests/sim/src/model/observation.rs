@@ -13,13 +13,13 @@ use crate::time::Nanos;
 /// Something that has just happened.
 pub enum Observation<'a> {
     /// A named outcome, counted for coverage.
-    Met(&'a str),
+    Outcome(&'a str),
     /// This node has decided on this action, and carries it out.
     Acted(usize, &'a Action),
     /// This node's sidecar commands its guard to run PostgreSQL as the primary of this epoch.
-    StartOrdered(usize, Epoch),
+    StartRequested(usize, Epoch),
     /// This node's guard accepts a stop command of this epoch.
-    StopObeyed(usize, Epoch),
+    StopAccepted(usize, Epoch),
     /// This node has won an election of the Raft leader.
     Elected(usize),
     /// This node receives an entry of a feature level that its binary does not support.
@@ -33,7 +33,7 @@ pub enum Observation<'a> {
         /// The end of the common history, as PostgreSQL's tools determine it.
         believed: Lsn,
         /// The actual end of the common history, by the origin of each record.
-        truly: Lsn,
+        actual: Lsn,
     },
     /// This node sends this report to the other members.
     Reported(usize, &'a MemberReport),
@@ -56,9 +56,9 @@ pub enum Observation<'a> {
         history_ahead: bool,
     },
     /// An operator manually promoted this node's standby, which has written its first record.
-    PromotedByHand(usize),
+    PromotedManually(usize),
     /// This node is about to perform the described action on its shadow instance.
-    TwinChanged(usize, &'static str),
+    ShadowChanged(usize, &'static str),
     /// Applications read on every replica that admits them.
     ReplicasRead,
     /// The consumer of a declared slot has read changes.

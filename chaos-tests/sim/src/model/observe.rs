@@ -8,10 +8,10 @@ use pgha_core::decide::{
 use pgha_core::report::SlotReport;
 use pgha_core::{ForkId, Mono};
 
-use crate::faults::fault::Trouble;
+use crate::faults::fault::PermanentFault;
 use crate::model::World;
-use crate::model::event::{Ended, Message, NodeEvent, Order, Wish};
-use crate::model::lease::HANG;
+use crate::model::event::{GuardCommand, GuardRequest, Message, NodeEvent, TreeExit};
+use crate::model::lease::HANG_TIMEOUT;
 use crate::model::observation::Observation;
 use crate::model::wal::DataDirectory;
 use crate::mutant::Mutant;
@@ -19,15 +19,15 @@ use crate::time::{MS, SECOND};
 
 impl World {
     /// Updates the sidecar's view after its guard has reported that no process is left.
-    pub fn tree_empty(&mut self, node: usize, ended: Ended) {
-        let Ended {
+    pub fn on_tree_empty(&mut self, node: usize, ended: TreeExit) {
+        let TreeExit {
             by,
             epoch,
             secret,
             why,
         } = ended;
         let now = self.nodes[node].now(self.now);
-        let reads = self.span(2, 120);
+        let reads = self.random_delay(2, 120);
         let reads_end = !self.fault_chance(10);
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
@@ -65,8 +65,8 @@ impl World {
         }
         sidecar.silent_since = None;
         if let Some((epoch, _)) = given_back {
-            let wish = Wish::Ack;
-            self.order(node, Order { epoch, wish });
+            let request = GuardRequest::Ack;
+            self.send_guard_command(node, GuardCommand { epoch, request });
         }
 
         let sidecar = self.nodes[node].sidecar.as_ref();
@@ -77,33 +77,33 @@ impl World {
         if broken {
             self.job_failed(node, "PostgreSQL ended");
         }
-        self.sidecar_in(node, reads, NodeEvent::Examined(nonce));
-        self.dirty(node);
+        self.schedule_sidecar(node, reads, NodeEvent::Examined(nonce));
+        self.mark_dirty(node);
     }
 
     /// The files were read.
-    pub fn examined(&mut self, node: usize) {
+    pub fn on_examined(&mut self, node: usize) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.examining = false;
         }
         self.examine(node);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Handles the removal of the data directory under a PostgreSQL that may still be running.
-    pub fn data_removed(&mut self, node: usize) {
+    pub fn on_data_removed(&mut self, node: usize) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.local.record_data_removed();
         }
         self.count("removed data noticed");
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Reads control file and `pg_wal`.
     pub fn examine(&mut self, node: usize) {
-        let unseen = self.is(Mutant::MarkerUnseen);
-        let promotion_unseen = self.is(Mutant::HandPromotionUnseen);
-        let kept = self.others_keep_line(node);
+        let unseen = self.is_mutant(Mutant::MarkerUnseen);
+        let promotion_unseen = self.is_mutant(Mutant::HandPromotionUnseen);
+        let kept = self.others_have_history(node);
         let at = self.now;
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
@@ -115,13 +115,13 @@ impl World {
         let reads_end = sidecar.reads_end && n.postgres.is_none();
         let end_of = |data: &DataDirectory| (data.timeline(), data.end());
         let mut end = n.disk.data.as_ref().filter(|_| reads_end).map(end_of);
-        if n.postgres.is_none() && n.removal {
+        if n.postgres.is_none() && n.wipe_pending {
             // This may have become the last good copy meanwhile, and a wipe cannot be undone.
-            n.removal = false;
+            n.wipe_pending = false;
             if kept {
                 n.disk.data = None;
                 n.destroyed_at = Some(at);
-                n.end_held = end.is_some();
+                n.wal_held_open = end.is_some();
             }
         } else if sidecar.local.start_failures.count > 0 {
             let data = n.disk.data.as_ref();
@@ -159,17 +159,17 @@ impl World {
     /// Schedules a probe because something has changed.
     pub fn probe_soon(&mut self, node: usize) {
         if let Some(nonce) = self.nonce(node) {
-            let delay = self.span(1, 6);
-            self.sidecar_in(node, delay, NodeEvent::ProbeOnce(nonce));
+            let delay = self.random_delay(1, 6);
+            self.schedule_sidecar(node, delay, NodeEvent::ProbeOnce(nonce));
         }
     }
 
     /// Probes PostgreSQL once.
     pub fn probe_now(&mut self, node: usize) {
-        let unseen = self.is(Mutant::HandPromotionUnseen);
+        let unseen = self.is_mutant(Mutant::HandPromotionUnseen);
         let now = self.nodes[node].now(self.now);
-        let senders = self.senders_shown(node);
-        self.view_lease(node);
+        let senders = self.sender_stats(node);
+        self.refresh_lease_view(node);
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
@@ -181,13 +181,15 @@ impl World {
             sidecar.silent_since = None;
             return;
         }
-        let silent = postgres.hung || postgres.deaf;
+        let silent = postgres.hung || postgres.ignores_probes;
         if !postgres.ready || silent {
             if silent {
                 let since = *sidecar.silent_since.get_or_insert(now);
-                if now.since(since) >= HANG && !std::mem::replace(&mut sidecar.local.hung, true) {
+                if now.since(since) >= HANG_TIMEOUT
+                    && !std::mem::replace(&mut sidecar.local.hung, true)
+                {
                     self.count("PostgreSQL taken for hung");
-                    self.dirty(node);
+                    self.mark_dirty(node);
                 }
             }
             return;
@@ -249,31 +251,31 @@ impl World {
             local.settled = settled;
         }
         if !same {
-            self.dirty(node);
+            self.mark_dirty(node);
         }
     }
 }
 
 impl World {
     /// Sends the report again, whether it changed or not.
-    pub fn tell(&mut self, node: usize) {
+    pub fn send_report(&mut self, node: usize) {
         if let Some(nonce) = self.nonce(node) {
-            self.sidecar_in(node, 150 * MS, NodeEvent::Tell(nonce));
+            self.schedule_sidecar(node, 150 * MS, NodeEvent::SendReport(nonce));
         }
-        if self.nodes[node].claim.is_some() || self.hears_of_removal(node) {
+        if self.nodes[node].cleanup.is_some() || self.poll_removal(node) {
             return;
         }
-        if self.has(node, Trouble::Agent) {
-            return self.repeats_report(node);
+        if self.has_permanent_fault(node, PermanentFault::Agent) {
+            return self.repeat_report(node);
         }
-        self.pools(node);
+        self.update_pooler(node);
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
-            sidecar.told = None;
+            sidecar.last_report = None;
         }
-        self.tell_changes(node);
+        self.report_changes(node);
     }
 
-    pub(super) fn tell_changes(&mut self, node: usize) {
+    pub(super) fn report_changes(&mut self, node: usize) {
         self.gather(node);
         let now: Mono = self.nodes[node].now(self.now);
         let n = &mut self.nodes[node];
@@ -298,20 +300,20 @@ impl World {
         let report = report(&input, &sidecar.why);
         let reading = report.as_ref().and_then(|report| report.reading);
         let arrives = replay_progress(&input);
-        self.admits_readers(node, reading, arrives);
+        self.update_read_admission(node, reading, arrives);
         let n = &mut self.nodes[node];
         let (Some(mut report), Some(sidecar)) = (report, &mut n.sidecar) else {
             return;
         };
         report.applied_index = n.disk.applied as u64;
         if sidecar
-            .told
+            .last_report
             .as_ref()
-            .is_some_and(|(told, _)| *told == report)
+            .is_some_and(|(last, _)| *last == report)
         {
             return;
         }
-        sidecar.told = Some((report.clone(), now));
+        sidecar.last_report = Some((report.clone(), now));
         self.observe(Observation::Reported(node, &report));
         self.broadcast(node, &Message::Report(self.now, Box::new(report)));
     }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use pgha_core::decide::{JobKind, StopMode, Tree};
 use pgha_core::{Epoch, Lsn};
 
-use crate::faults::fault::{Mend, Trouble};
+use crate::faults::fault::{Heal, PermanentFault};
 use crate::model::World;
 use crate::model::event::NodeEvent;
-use crate::model::job::CANCELLED;
+use crate::model::job::CANCELLED_STEP;
 use crate::model::observation::Observation;
 use crate::model::tree::Postgres;
 use crate::model::wal::RecordKind;
@@ -18,7 +18,7 @@ use crate::time::SECOND;
 
 impl World {
     /// Starts the tree.
-    pub fn launch(&mut self, node: usize, tree: &Tree, ordered: Epoch) {
+    pub fn launch(&mut self, node: usize, tree: &Tree, command_epoch: Epoch) {
         let id = self.fresh_id();
         let primary = matches!(tree, Tree::Primary { .. });
         self.observe(Observation::Launched { node, primary });
@@ -45,38 +45,39 @@ impl World {
             stopping: None,
             hung: false,
             replayed: None,
-            holds_next: false,
-            deaf: false,
-            clings: self.profile.clings && id.is_multiple_of(3),
-            figure: None,
-            headless: false,
+            blocks_at_fork: false,
+            ignores_probes: false,
+            ignores_reloads: self.profile.ignores_reloads && id.is_multiple_of(3),
+            flush_sample: None,
+            postmaster_dead: false,
             receiver: None,
-            waits: n.disk.told_names.waits(),
-            told: n.disk.told_names.clone(),
+            waits: n.disk.standby_names.waits(),
+            standby_names: n.disk.standby_names.clone(),
             senders: BTreeMap::new(),
-            outside: Lsn::ZERO,
-            ordered,
+            external_flush_lsn: Lsn::ZERO,
+            command_epoch,
             deadlines: None,
-            judged_at: 0,
+            next_check_at: 0,
             suspended: None,
         });
-        let broken = self.has(node, Trouble::Starts) || (primary && !self.can_lead(node));
+        let broken = self.has_permanent_fault(node, PermanentFault::Starts)
+            || (primary && !self.can_become_primary(node));
         if broken || self.fault_chance(self.profile.start_fails_percent) {
-            let delay = self.span(10, 200);
+            let delay = self.random_delay(10, 200);
             let why = "it does not start".to_owned();
-            let ends = NodeEvent::PostgresEnds(id, StopMode::Kill, why);
-            return self.tree_in(node, delay, ends);
+            let exit = NodeEvent::PostgresExits(id, StopMode::Kill, why);
+            return self.schedule_tree(node, delay, exit);
         }
         let delay = if recovers {
-            self.span(40, 400)
+            self.random_delay(40, 400)
         } else {
-            self.span(20, 120)
+            self.random_delay(20, 120)
         };
-        self.tree_in(node, delay, NodeEvent::PostgresReady(id));
+        self.schedule_tree(node, delay, NodeEvent::PostgresReady(id));
     }
 
     /// PostgreSQL accepts connections. A primary has written the checkpoint that ends its recovery.
-    pub fn postgres_ready(&mut self, node: usize, id: u64) {
+    pub fn on_postgres_ready(&mut self, node: usize, id: u64) {
         let origin = self.fresh_id();
         let n = &mut self.nodes[node];
         let Some(postgres) = n.postgres.as_mut().filter(|p| p.id == id) else {
@@ -102,7 +103,7 @@ impl World {
         }
         self.trace(Some(node), || "PostgreSQL is ready".to_owned());
         self.observe(Observation::Ready(node));
-        self.written(node);
+        self.on_wal_written(node);
         self.probe_soon(node);
     }
 
@@ -115,23 +116,23 @@ impl World {
         postgres.stopping = Some(mode);
         let (id, hung, epoch) = (postgres.id, postgres.hung, postgres.epoch);
         let secret = n.guard.secret.filter(|(of, _)| Some(*of) == epoch);
-        if let (Some((epoch, secret)), true) = (secret, self.is(Mutant::ReleasedEarly)) {
-            self.guard_releases(node, epoch, secret, why);
+        if let (Some((epoch, secret)), true) = (secret, self.is_mutant(Mutant::ReleasedEarly)) {
+            self.release_by_guard(node, epoch, secret, why);
         }
         let delay = match mode {
-            StopMode::Kill => self.span(3, 60),
+            StopMode::Kill => self.random_delay(3, 60),
             StopMode::Fast | StopMode::Immediate if hung => return,
-            StopMode::Immediate if self.fault_chance(4) => self.span(1000, 3000),
-            StopMode::Immediate => self.span(8, 40),
-            StopMode::Fast if self.fault_chance(8) => self.span(2000, 9000),
-            StopMode::Fast => self.span(20, 200),
+            StopMode::Immediate if self.fault_chance(4) => self.random_delay(1000, 3000),
+            StopMode::Immediate => self.random_delay(8, 40),
+            StopMode::Fast if self.fault_chance(8) => self.random_delay(2000, 9000),
+            StopMode::Fast => self.random_delay(20, 200),
         };
-        let ends = NodeEvent::PostgresEnds(id, mode, why.to_owned());
-        self.tree_in(node, delay, ends);
+        let exit = NodeEvent::PostgresExits(id, mode, why.to_owned());
+        self.schedule_tree(node, delay, exit);
     }
 
     /// The tree is proven empty.
-    pub fn postgres_ends(&mut self, node: usize, id: u64, mode: StopMode, why: &str) {
+    pub fn on_postgres_exit(&mut self, node: usize, id: u64, mode: StopMode, why: &str) {
         let matches = self.nodes[node]
             .postgres
             .as_ref()
@@ -142,7 +143,7 @@ impl World {
         if mode == StopMode::Fast {
             self.shut_down(node);
         }
-        let only_postmaster = self.is(Mutant::PostmasterOnly) && mode == StopMode::Kill;
+        let only_postmaster = self.is_mutant(Mutant::PostmasterOnly) && mode == StopMode::Kill;
         let n = &mut self.nodes[node];
         let ended = n.postgres.take();
         let (epoch, kill_at) =
@@ -151,8 +152,8 @@ impl World {
             n.straggler = Some((epoch, self.now + 2 * SECOND));
         }
         self.trace(Some(node), || format!("PostgreSQL is gone ({why})"));
-        self.chronicle(node, || format!("PostgreSQL is gone: {why}"));
-        self.tree_ended(node, epoch, kill_at, why);
+        self.transcribe(node, || format!("PostgreSQL is gone: {why}"));
+        self.on_tree_exit(node, epoch, kill_at, why);
     }
 
     /// A fast stop: the shutdown checkpoint is written and sent before the walsenders end.
@@ -165,24 +166,24 @@ impl World {
         let id = postgres.id;
         let Some(data) = &mut n.disk.data else { return };
         data.stop_cleanly(origin);
-        self.written(node);
-        self.feeds_the_rest(node);
+        self.on_wal_written(node);
+        self.drain_to_shadows(node);
         for other in 0..self.nodes.len() {
             let attached = self.nodes[other].postgres_runs()
                 && self.nodes[other].postgres.as_ref().is_some_and(|p| {
                     let receiver = p.receiver.as_ref();
                     receiver.is_some_and(|r| r.from == node && r.attached == Some(id))
                 });
-            if attached && self.linked(node, other) && !self.fault_chance(10) {
+            if attached && self.is_linked(node, other) && !self.fault_chance(10) {
                 self.copy_wal(other, node, usize::MAX);
             }
         }
     }
 
     /// PostgreSQL leaves recovery on the timeline that was assigned, if it can.
-    pub fn postgres_promotes(&mut self, node: usize, id: u64, job: u64) {
+    pub fn finish_promotion(&mut self, node: usize, id: u64, job: u64) {
         let origin = self.fresh_id();
-        let reused = self.is(Mutant::TimelineUnassigned);
+        let reused = self.is_mutant(Mutant::TimelineUnassigned);
         let n = &mut self.nodes[node];
         let (Some(postgres), Some(data)) = (&mut n.postgres, &mut n.disk.data) else {
             return;
@@ -203,7 +204,7 @@ impl World {
         postgres.receiver = None;
         // Promotion terminates the queries that block replay.
         postgres.replayed = None;
-        postgres.holds_next = false;
+        postgres.blocks_at_fork = false;
         data.was_primary = true;
         data.append(96, assigned, RecordKind::EndOfRecovery, origin);
         data.newest_history = assigned;
@@ -213,9 +214,9 @@ impl World {
             history_ahead,
         });
         let nonce = self.nonce(node).unwrap_or_default();
-        let delay = self.span(3, 30);
-        self.sidecar_in(node, delay, NodeEvent::Job(nonce, job, 2));
-        self.written(node);
+        let delay = self.random_delay(3, 30);
+        self.schedule_sidecar(node, delay, NodeEvent::Job(nonce, job, 2));
+        self.on_wal_written(node);
     }
 }
 
@@ -229,10 +230,12 @@ impl World {
                 // both.
                 NodeEvent::PostgresReady(_)
                 | NodeEvent::PostgresPromotes(..)
-                | NodeEvent::PostgresEnds(_, StopMode::Fast, _)
-                | NodeEvent::PromotedByHand
+                | NodeEvent::PostgresExits(_, StopMode::Fast, _)
+                | NodeEvent::PromotedManually
                 | NodeEvent::Stream(_) => true,
-                NodeEvent::Job(_, _, step) => *step != CANCELLED && self.job_writes(node, *step),
+                NodeEvent::Job(_, _, step) => {
+                    *step != CANCELLED_STEP && self.job_writes(node, *step)
+                }
                 _ => false,
             }
     }
@@ -254,7 +257,7 @@ impl World {
     }
 
     /// Ends the stall and requeues the events that waited for the disk.
-    pub(crate) fn data_disk_goes_on(&mut self, node: usize) {
+    pub(crate) fn resume_data_disk(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         n.data_disk_stalls = false;
         n.health.test_pending_since = None;
@@ -263,25 +266,25 @@ impl World {
         }
     }
     /// The disk accepts no writes for a random time in this range.
-    pub(crate) fn data_disk_stalls(&mut self, node: usize, from_ms: u64, to_ms: u64) {
+    pub(crate) fn stall_data_disk_for(&mut self, node: usize, from_ms: u64, to_ms: u64) {
         self.stall_data_disk(node);
-        self.mend_in(from_ms, to_ms, Mend::DataDisk(node));
+        self.heal_in(from_ms, to_ms, Heal::DataDisk(node));
     }
 
     /// Stalls the primary's disk for longer than is tolerated.
-    pub(crate) fn data_disk_hangs(&mut self) {
+    pub(crate) fn hang_primary_disk(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {
-            self.data_disk_stalls(primary, 12_000, 60_000);
+            self.stall_data_disk_for(primary, 12_000, 60_000);
         }
     }
 
     /// Crashes the primary and hangs its crash recovery in I/O that the sidecar's test write does
     /// not detect.
-    pub(crate) fn recovery_stalls(&mut self) {
+    pub(crate) fn stall_crash_recovery(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         if let Some(primary) = primary.and_then(|name| self.index_of(&name)) {
-            self.data_disk_stalls(primary, 130_000, 190_000);
+            self.stall_data_disk_for(primary, 130_000, 190_000);
             self.nodes[primary].health.test_pending_since = None;
             self.signal(primary, StopMode::Kill, "killed by somebody");
         }

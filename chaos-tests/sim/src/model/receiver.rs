@@ -8,7 +8,7 @@ use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::observation::Observation;
 use crate::model::tree::Receiver;
-use crate::model::wal::{DataDirectory, RecordKind, Unattached};
+use crate::model::wal::{AttachError, DataDirectory, RecordKind};
 use crate::mutant::Mutant;
 use crate::time::MS;
 
@@ -24,38 +24,38 @@ impl World {
             return;
         }
         sidecar.local.set_upstream(upstream.clone(), now);
-        sidecar.following += 1;
-        let (nonce, number) = (sidecar.me.nonce, sidecar.following);
+        sidecar.follow_sequence += 1;
+        let (nonce, number) = (sidecar.me.nonce, sidecar.follow_sequence);
         if self.fault_chance(60) {
-            let delay = self.span(0, 300);
-            self.sidecar_in(node, delay, NodeEvent::Point(nonce, number, upstream));
-            self.dirty(node);
+            let delay = self.random_delay(0, 300);
+            self.schedule_sidecar(node, delay, NodeEvent::SetUpstream(nonce, number, upstream));
+            self.mark_dirty(node);
         } else {
-            self.point_ordered(node, number, upstream);
+            self.apply_queued_upstream(node, number, upstream);
         }
     }
 
     /// Executes a queued request to follow, unless a job or a start superseded it: the standby
     /// would then receive more WAL than it has reported.
-    pub(crate) fn point_ordered(&mut self, node: usize, number: u64, upstream: Upstream) {
-        let obeys = self.is(Mutant::FollowNotCalledOff);
+    pub(crate) fn apply_queued_upstream(&mut self, node: usize, number: u64, upstream: Upstream) {
+        let ignores_cancel = self.is_mutant(Mutant::FollowNotCalledOff);
         let runs = self.nodes[node].postgres_runs();
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
-        let overtaken = sidecar.following != number;
-        if runs && (!overtaken || obeys) {
-            return self.point(node, upstream);
+        let superseded = sidecar.follow_sequence != number;
+        if runs && (!superseded || ignores_cancel) {
+            return self.set_upstream(node, upstream);
         }
         sidecar.local.record_follow_failure(&upstream);
-        if overtaken {
+        if superseded {
             self.count("order to follow called off");
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Points the running PostgreSQL's WAL receiver at `upstream`.
-    pub(crate) fn point(&mut self, node: usize, upstream: Upstream) {
+    pub(crate) fn set_upstream(&mut self, node: usize, upstream: Upstream) {
         let from = self.index_of(&upstream.node);
         let (Some(postgres), Some(from)) = (&mut self.nodes[node].postgres, from) else {
             return;
@@ -70,9 +70,9 @@ impl World {
             });
         }
         let id = postgres.id;
-        let delay = self.span(2, 40);
-        self.tree_in(node, delay, NodeEvent::Stream(id));
-        self.dirty(node);
+        let delay = self.random_delay(2, 40);
+        self.schedule_tree(node, delay, NodeEvent::Stream(id));
+        self.mark_dirty(node);
     }
 
     /// Polls the upstream once for more WAL.
@@ -85,14 +85,14 @@ impl World {
         };
         let replays = postgres.recovering && !postgres.hung;
         let pause = self.rng.random_range(5 * MS..30 * MS);
-        self.tree_in(node, pause, NodeEvent::Stream(id));
+        self.schedule_tree(node, pause, NodeEvent::Stream(id));
         let n = &self.nodes[node];
         let replays = replays && n.up && !n.frozen;
         if !n.postgres_runs() && !replays {
             return;
         }
         let from = receiver.from;
-        let serving = self.linked(node, from) && self.nodes[from].postgres_runs();
+        let serving = self.is_linked(node, from) && self.nodes[from].postgres_runs();
         let upstream = self.nodes[from].postgres.as_ref().map(|p| p.id);
         let slots = self.nodes[from].disk.data.as_ref().map(|data| &data.slots);
         // PostgreSQL disconnects the reader of a dropped slot.
@@ -104,24 +104,24 @@ impl World {
         }
         // Replay requests a receiver once it has read all WAL that is there.
         let asked_for =
-            self.nodes[node].replay_is_free() && self.nodes[node].flaws.replaced != Some(id);
+            self.nodes[node].can_replay() && self.nodes[node].integrity.replaced != Some(id);
         if receiver.attached.is_none() && (!asked_for || !self.attach(node, from, &receiver.slot)) {
             return;
         }
         if self.nodes[from].health.sends_no_wal {
             return;
         }
-        let most = self.rng.random_range(1..60);
-        self.copy_wal(node, from, most);
+        let max_records = self.rng.random_range(1..60);
+        self.copy_wal(node, from, max_records);
         let data = self.nodes[node].disk.data.as_ref();
         if replays && data.is_some_and(|data| data.end() >= data.consistent_at) {
-            self.tree_in(node, MS, NodeEvent::PostgresReady(id));
+            self.schedule_tree(node, MS, NodeEvent::PostgresReady(id));
         }
     }
 
     /// Mutant only: attaches the standby to the primary without comparing their histories.
-    pub(crate) fn follows_whoever(&mut self, node: usize) {
-        if !self.is(Mutant::AttachedUncompared) {
+    pub(crate) fn follow_unchecked(&mut self, node: usize) {
+        if !self.is_mutant(Mutant::AttachedUncompared) {
             return;
         }
         let n = &self.nodes[node];
@@ -162,7 +162,7 @@ impl World {
         };
         if kept < other.kept_from {
             self.count("not attached: slot lost");
-            self.turned_away(node);
+            self.reject_receiver(node);
             return false;
         }
         // The receiver fetches the history files first, whether or not it can stream afterwards.
@@ -189,14 +189,14 @@ impl World {
             postgres.target = newest;
         }
         if let Err(why) = attached {
-            if why == Unattached::Removed {
-                self.turned_away(node);
+            if why == AttachError::Removed {
+                self.reject_receiver(node);
             }
             self.count(match why {
-                Unattached::Timeline => "not attached: timeline",
-                Unattached::Ahead => "not attached: ahead",
-                Unattached::Boundary => "not attached: boundary",
-                Unattached::Removed => "not attached: removed",
+                AttachError::Timeline => "not attached: timeline",
+                AttachError::Ahead => "not attached: ahead",
+                AttachError::Boundary => "not attached: boundary",
+                AttachError::Removed => "not attached: removed",
             });
             return false;
         }
@@ -204,20 +204,20 @@ impl World {
             node,
             upstream: from,
             believed: at,
-            truly: shared,
+            actual: shared,
         });
         self.count("receiver attached");
-        self.receiver_begins(node, id);
+        self.start_receiver(node, id);
         true
     }
 
     /// The primary has accepted the receiver, and then lacks the WAL that comes next. Until the
     /// receiver ends, its state is `streaming`.
-    fn turned_away(&mut self, node: usize) {
-        self.receiver_begins(node, None);
+    fn reject_receiver(&mut self, node: usize) {
+        self.start_receiver(node, None);
     }
 
-    fn receiver_begins(&mut self, node: usize, attached: Option<u64>) {
+    fn start_receiver(&mut self, node: usize, attached: Option<u64>) {
         let process = self.fresh_id();
         let postgres = self.nodes[node].postgres.as_mut();
         let receiver = postgres.and_then(|p| p.receiver.as_mut()).map(|receiver| {
@@ -226,12 +226,12 @@ impl World {
             receiver.from
         });
         if let (Some(from), Some(_)) = (receiver, attached) {
-            self.sender_begins(from, node, process);
+            self.start_sender(from, node, process);
         }
         self.probe_soon(node);
     }
 
-    pub(crate) fn copy_wal(&mut self, node: usize, from: usize, most: usize) {
+    pub(crate) fn copy_wal(&mut self, node: usize, from: usize, max_records: usize) {
         let Some(source) = self.nodes[from].disk.data.as_ref() else {
             return;
         };
@@ -243,9 +243,9 @@ impl World {
             true => source.flushed_count(),
             false => source.wal.len(),
         };
-        let end = start.saturating_add(most).min(sent).max(start);
+        let end = start.saturating_add(max_records).min(sent).max(start);
         let (mut records, newest) = (source.wal[start..end].to_vec(), source.timeline());
-        if !self.nodes[node].replay_is_free() {
+        if !self.nodes[node].can_replay() {
             // Replay has to request the next timeline.
             let timeline = own.timeline();
             records.retain(|record| record.timeline == timeline);
@@ -258,7 +258,7 @@ impl World {
         own.flushed = own.end();
         own.newest_history = own.newest_history.max(newest);
         let at = own.end();
-        self.reader_meets(node, start);
+        self.apply_recovery_conflict(node, start);
         let slot = self.nodes[node]
             .postgres
             .as_ref()
@@ -284,7 +284,7 @@ const SLOTS_MAX: usize = 10;
 impl DataDirectory {
     /// Creates the missing slots at the last checkpoint. Returns false if the slot limit is
     /// reached.
-    fn make_slots(&mut self, names: &[String]) -> bool {
+    fn create_slots(&mut self, names: &[String]) -> bool {
         let kept = self.redo.max(self.kept_from);
         for name in names {
             if !self.slots.contains_key(name) && self.slots.len() >= SLOTS_MAX {
@@ -301,20 +301,20 @@ impl DataDirectory {
 
     /// Creates the missing slots, dropping others only if the limit is reached. Returns false if
     /// they still do not fit.
-    fn make_slots_in_place(&mut self, names: &[String]) -> bool {
-        if self.make_slots(names) {
+    fn create_slots_evicting(&mut self, names: &[String]) -> bool {
+        if self.create_slots(names) {
             return true;
         }
         self.drop_slots_except(names);
-        self.make_slots(names)
+        self.create_slots(names)
     }
 }
 
 impl World {
     /// Makes the slots before a promotion, so that returning members find the WAL from there on.
-    pub(crate) fn slots_for_promotion(&mut self, node: usize, names: &[String]) -> bool {
+    pub(crate) fn create_promotion_slots(&mut self, node: usize, names: &[String]) -> bool {
         let data = self.nodes[node].disk.data.as_mut();
-        data.is_some_and(|data| data.make_slots_in_place(names))
+        data.is_some_and(|data| data.create_slots_evicting(names))
     }
 
     pub(crate) fn keep_slots(&mut self, node: usize, names: &[String]) {
@@ -322,11 +322,11 @@ impl World {
             return;
         }
         if let Some(data) = &mut self.nodes[node].disk.data
-            && data.make_slots(names)
+            && data.create_slots(names)
         {
             data.drop_slots_except(names);
         }
         let nonce = self.nonce(node).unwrap_or_default();
-        self.sidecar_in(node, 2 * MS, NodeEvent::ProbeOnce(nonce));
+        self.schedule_sidecar(node, 2 * MS, NodeEvent::ProbeOnce(nonce));
     }
 }

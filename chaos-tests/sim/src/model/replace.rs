@@ -4,7 +4,7 @@ use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::{Epoch, MemberName, TimelineId};
 
-use crate::faults::fault::Trouble;
+use crate::faults::fault::PermanentFault;
 use crate::model::World;
 use crate::model::observation::Observation;
 use crate::model::wal::{DataDirectory, Record, RecordKind};
@@ -18,19 +18,20 @@ const REPLACED: JobDone = JobDone::Replaced {
 };
 
 impl World {
-    pub(crate) fn answers(&self, node: usize, from: &MemberName) -> bool {
-        self.index_of(from)
-            .is_some_and(|source| self.linked(node, source) && self.nodes[source].postgres_runs())
+    pub(crate) fn is_reachable(&self, node: usize, from: &MemberName) -> bool {
+        self.index_of(from).is_some_and(|source| {
+            self.is_linked(node, source) && self.nodes[source].postgres_runs()
+        })
     }
 
     /// A standby refuses a session that requires write access.
-    pub(crate) fn answers_as_primary(&self, node: usize, from: &MemberName) -> bool {
+    pub(crate) fn is_reachable_primary(&self, node: usize, from: &MemberName) -> bool {
         let source = self.index_of(from).map(|source| &self.nodes[source]);
-        self.answers(node, from) && source.is_some_and(|source| source.writable())
+        self.is_reachable(node, from) && source.is_some_and(|source| source.is_writable())
     }
 
     /// The timeline of this node's data, if the node knows of no assignment by the cluster.
-    pub(crate) fn unassigned(&self, node: usize) -> Option<TimelineId> {
+    pub(crate) fn unassigned_timeline(&self, node: usize) -> Option<TimelineId> {
         let n = &self.nodes[node];
         let local = &n.sidecar.as_ref()?.local;
         let settled = local
@@ -42,27 +43,27 @@ impl World {
     }
 
     /// The data of `from`, if the job has begun and the source can be read now.
-    fn source(&mut self, node: usize, from: &MemberName) -> Option<DataDirectory> {
+    fn source_data(&mut self, node: usize, from: &MemberName) -> Option<DataDirectory> {
         let source = self.index_of(from)?;
-        let good = self.answers(node, from)
+        let good = self.is_reachable(node, from)
             && self.nodes[node].disk.marker
-            && !self.has(node, Trouble::Copies)
+            && !self.has_permanent_fault(node, PermanentFault::Copies)
             && !self.fault_chance(self.profile.job_fails_percent);
         let data = self.nodes[source].disk.data.as_ref()?;
-        good.then(|| data.copy())
+        good.then(|| data.base_backup())
     }
 
     pub(crate) fn clone_from(&mut self, node: usize, from: &MemberName) {
-        match self.source(node, from) {
+        match self.source_data(node, from) {
             Some(copy) => {
                 self.count_fork(node, &copy);
                 self.nodes[node].disk.data = Some(copy);
-                self.nodes[node].flaws.is_copied(self.now);
+                self.nodes[node].integrity.note_cloned(self.now);
                 self.count("clone");
-                self.unmark(node, REPLACED);
+                self.clear_marker_and_finish(node, REPLACED);
             }
             None => {
-                self.copy_fails(node);
+                self.on_clone_failed(node);
                 self.job_failed(node, "the source ended");
             }
         }
@@ -85,7 +86,7 @@ impl World {
     }
 
     /// This node's WAL that diverged from the primary's history, and the number of commits in it.
-    fn gives_up(&self, node: usize) -> Option<((Epoch, LostRange), u64)> {
+    fn diverged_wal(&self, node: usize) -> Option<((Epoch, LostRange), u64)> {
         let n = &self.nodes[node];
         let state = &n.disk.state;
         let settled = n.sidecar.as_ref()?.local.settled.as_ref()?;
@@ -106,8 +107,8 @@ impl World {
         epoch: Epoch,
         unassigned: Option<TimelineId>,
     ) {
-        let primary = self.answers_as_primary(node, from);
-        let Some(mut copy) = self.source(node, from).filter(|_| primary) else {
+        let primary = self.is_reachable_primary(node, from);
+        let Some(mut copy) = self.source_data(node, from).filter(|_| primary) else {
             return self.job_failed(node, "the source ended");
         };
         let Some(own) = &self.nodes[node].disk.data else {
@@ -117,7 +118,7 @@ impl World {
             return self.job_failed(node, "the source has not checkpointed on its timeline");
         }
         let (timeline, believed) = own.common_by_history(&copy);
-        let truly = own.common_with(&copy);
+        let actual = own.common_with(&copy);
         let own_redo = own.redo;
         if unassigned == Some(timeline) {
             self.count("rewind to a twin refused");
@@ -128,15 +129,15 @@ impl World {
                 node,
                 upstream,
                 believed,
-                truly,
+                actual,
             });
         }
         self.count_fork(node, &copy);
-        let lost = self.gives_up(node);
+        let lost = self.diverged_wal(node);
         // The pages are as new as the source; the WAL between its checkpoint and them is copied or
         // not.
         let mut redo = copy.redo;
-        if self.is(Mutant::RewoundAnswersEarly) {
+        if self.is_mutant(Mutant::RewoundAnswersEarly) {
             // Replay begins at the last checkpoint before the fork, and the data answers from there
             // on.
             redo = own_redo.min(believed);
@@ -155,6 +156,6 @@ impl World {
             commits: lost.map(|(_, commits)| commits),
             rewound: Some(epoch),
         };
-        self.unmark(node, done);
+        self.clear_marker_and_finish(node, done);
     }
 }

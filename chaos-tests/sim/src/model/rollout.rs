@@ -22,7 +22,7 @@ const RELEASED: [Level; 5] = [
 
 /// The initial feature level of each node. Not drawn at random, so that the rest of the seed stays
 /// the same.
-pub(crate) fn drawn(seed: u64, count: usize) -> Vec<Level> {
+pub(crate) fn levels_for_seed(seed: u64, count: usize) -> Vec<Level> {
     let mixed = |node: usize, releases| RELEASED[(node + (seed / 12) as usize) % releases];
     let knows = |node: usize| match seed / 3 % 4 {
         0 => Level::KNOWN,
@@ -34,7 +34,7 @@ pub(crate) fn drawn(seed: u64, count: usize) -> Vec<Level> {
 }
 
 /// The lowest level at which a binary understands an entry and the resulting state.
-fn needs(entry: &Entry) -> Level {
+fn required_level(entry: &Entry) -> Level {
     match entry {
         Entry::Command(Command::RaiseLevel { level, .. }) => *level,
         Entry::Command(command) => command.level(),
@@ -45,11 +45,11 @@ fn needs(entry: &Entry) -> Level {
 impl World {
     /// May replace the binary before a start. Operators downgrade by one version while the level
     /// allows it, and eventually install the newest.
-    pub(crate) fn another_program(&mut self, node: usize) {
-        if self.chronicle.is_some() || self.now < SECOND {
+    pub(crate) fn maybe_replace_binary(&mut self, node: usize) {
+        if self.transcript.is_some() || self.now < SECOND {
             return;
         }
-        let knows = self.nodes[node].knows;
+        let knows = self.nodes[node].supported_level;
         let back = RELEASED.into_iter().rfind(|level| *level < knows);
         if self.healed.is_some() || self.chance(30) {
             self.install(node, NEWEST);
@@ -57,17 +57,17 @@ impl World {
             && self.chance(20)
         {
             self.install(node, back);
-            self.nodes[node].stepped_back = true;
+            self.nodes[node].downgraded = true;
             self.count("program one version back");
         }
     }
 
     fn install(&mut self, node: usize, level: Level) {
-        if self.nodes[node].knows != level {
+        if self.nodes[node].supported_level != level {
             self.trace(Some(node), || {
                 format!("its program knows feature level {level}")
             });
-            self.nodes[node].knows = level;
+            self.nodes[node].supported_level = level;
         }
     }
 
@@ -76,31 +76,33 @@ impl World {
     pub(crate) fn is_outdated_at_start(&mut self, node: usize) -> bool {
         let disk = &self.nodes[node].disk;
         let stored = self.raft.log.iter().take(disk.stored).skip(disk.applied);
-        let level = stored.map(needs).fold(disk.state.level, Level::max);
-        level > self.nodes[node].knows && self.refuses_to_start(node)
+        let level = stored
+            .map(required_level)
+            .fold(disk.state.level, Level::max);
+        level > self.nodes[node].supported_level && self.refuse_outdated_start(node)
     }
 
     /// Fails the start of a binary that is older than the cluster's level.
-    pub(crate) fn refuses_to_start(&mut self, node: usize) -> bool {
+    pub(crate) fn refuse_outdated_start(&mut self, node: usize) -> bool {
         self.count("program too old for the level");
         self.install(node, NEWEST);
-        let again = self.span(300, 2000);
-        self.sidecar_in(node, again, NodeEvent::SidecarStarts);
+        let again = self.random_delay(300, 2000);
+        self.schedule_sidecar(node, again, NodeEvent::SidecarStarts);
         true
     }
 
     /// Whether the binary of `node` supports its next entry. A binary that was downgraded while the
     /// level rose does not, and exits. No other member may ever receive such an entry.
-    pub(crate) fn knows_next_entry(&mut self, node: usize) -> bool {
+    pub(crate) fn check_next_entry_level(&mut self, node: usize) -> bool {
         let n = &self.nodes[node];
-        let level = needs(&self.raft.log[n.disk.applied]);
-        if level <= n.knows {
+        let level = required_level(&self.raft.log[n.disk.applied]);
+        if level <= n.supported_level {
             return true;
         }
-        if n.stepped_back {
+        if n.downgraded {
             self.count("program too old for an entry");
             self.install(node, NEWEST);
-            self.die(node, false);
+            self.crash(node, false);
         } else {
             self.observe(Observation::UnknownSent(node, level));
         }

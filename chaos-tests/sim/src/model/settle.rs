@@ -3,59 +3,59 @@
 use pgha_core::decide::JobDone;
 
 use crate::model::World;
-use crate::model::reader::HELD;
+use crate::model::reader::REPLAY_BLOCKED;
 use crate::mutant::Mutant;
 
 /// How long a job tries to open a session.
-const CONNECT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// The outcome name for a standby that did not detach from its primary.
-pub(crate) const CLINGS: &str = "a standby clings to its primary";
+pub(crate) const RELOAD_IGNORED: &str = "a standby clings to its primary";
 
 impl World {
-    pub(super) fn cut_receiver(&mut self, node: usize, job: u64) {
-        let believed = self.is(Mutant::AdoptedBelieved);
+    pub(super) fn stop_receiver(&mut self, node: usize, job: u64) {
+        let believed = self.is_mutant(Mutant::AdoptedBelieved);
         let n = &self.nodes[node];
-        let points = n
+        let has_upstream = n
             .sidecar
             .as_ref()
             .is_some_and(|s| s.local.upstream.is_some());
-        if points && n.postgres.as_ref().is_some_and(|p| p.clings) {
-            self.count(CLINGS);
+        if has_upstream && n.postgres.as_ref().is_some_and(|p| p.ignores_reloads) {
+            self.count(RELOAD_IGNORED);
             return self.job_failed(node, "PostgreSQL takes no other settings");
         }
-        let runs = self.is(Mutant::ReceiverRuns) || (believed && !points);
+        let runs = self.is_mutant(Mutant::ReceiverRuns) || (believed && !has_upstream);
         let n = &mut self.nodes[node];
         if let Some(postgres) = &mut n.postgres
             && !runs
         {
             postgres.receiver = None;
         }
-        let after = self.span(2, 60);
-        self.again(node, job, 2, after);
-        self.dirty(node);
+        let after = self.random_delay(2, 60);
+        self.schedule_job_step(node, job, 2, after);
+        self.mark_dirty(node);
     }
 
     pub(super) fn settle(&mut self, node: usize, job: u64, step: u8) {
-        let believed = self.is(Mutant::ForkIdsBelieved);
-        let hidden = self.is(Mutant::TailHidden);
-        let judged = self.is(Mutant::UnreplayedJudged);
+        let believed = self.is_mutant(Mutant::ForkIdsBelieved);
+        let hidden = self.is_mutant(Mutant::TailHidden);
+        let ignores_unreplayed = self.is_mutant(Mutant::UnreplayedJudged);
         if !self.nodes[node].postgres_runs() {
             let n = &self.nodes[node];
             let now = n.now(self.now);
             let begun = n.sidecar.as_ref().and_then(|s| s.local.job.as_ref());
             let begun = begun.map_or(now, |job| job.since);
             let replays = n.postgres.as_ref().is_some_and(|p| p.recovering);
-            if replays && now.since(begun) > CONNECT_MAX {
+            if replays && now.since(begun) > CONNECT_TIMEOUT {
                 return self.job_failed(node, "it is not consistent yet");
             }
-            let after = self.span(20, 60);
-            return self.again(node, job, 2, after);
+            let after = self.random_delay(20, 60);
+            return self.schedule_job_step(node, job, 2, after);
         }
         if step == 2
-            && let Some(waits) = self.catches_up(node)
+            && let Some(waits) = self.catch_up_delay(node)
         {
-            return self.again(node, job, 3, waits);
+            return self.schedule_job_step(node, job, 3, waits);
         }
         let n = &self.nodes[node];
         let Some(data) = &n.disk.data else {
@@ -65,7 +65,9 @@ impl World {
         let held = n.postgres.as_ref().and_then(|p| p.replayed);
         let held = held.filter(|records| *records < data.wal.len());
         let mut position = held.map_or_else(|| data.position(), |to| data.position_replayed(to));
-        let unreplayed = held.filter(|_| !judged).map(|_| n.now(self.now));
+        let unreplayed = held
+            .filter(|_| !ignores_unreplayed)
+            .map(|_| n.now(self.now));
         let lineage = &n.disk.state.lineage;
         let own = lineage.path_to(position.timeline).unwrap_or_default();
         for (timeline, _) in own.iter().filter(|_| believed) {
@@ -86,7 +88,7 @@ impl World {
             unreplayed,
         };
         if held.is_some() {
-            self.count(HELD);
+            self.count(REPLAY_BLOCKED);
         }
         self.job_done(node, settled);
         self.probe_now(node);

@@ -16,7 +16,7 @@ use super::{Options, Shape, World};
 use crate::faults::profile;
 use crate::faults::profile::Profile;
 use crate::model::event::{Event, NodeEvent, Queue};
-use crate::model::history::Line;
+use crate::model::history::ClusterHistory;
 use crate::model::node::{Disk, Node};
 use crate::model::observation::Observer;
 use crate::model::raft::{Entry, Raft};
@@ -27,8 +27,8 @@ use crate::mutant::Mutant;
 use crate::time::{Clock, MS, SECOND};
 
 /// The timeline of a server that was promoted twice before it was adopted.
-const TIMELINE: TimelineId = TimelineId(3);
-const RECORDS: u64 = 5;
+const ADOPTED_TIMELINE: TimelineId = TimelineId(3);
+const ADOPTED_RECORDS: u64 = 5;
 
 impl World {
     /// Creates a world of `shape` that is fully determined by `seed`.
@@ -45,10 +45,10 @@ impl World {
             tracing,
             only,
         } = options;
-        let profile = mutant.and_then(Mutant::seen_where);
-        let profile = profile.unwrap_or_else(|| Profile::of(seed));
-        let mut world = Self::unbegun(seed, shape, profile, (*mutant, *tracing), observer);
-        if world.is(Mutant::ClocksRunAway) {
+        let profile = mutant.and_then(Mutant::exposing_profile);
+        let profile = profile.unwrap_or_else(|| Profile::from_seed(seed));
+        let mut world = Self::unstarted(seed, shape, profile, (*mutant, *tracing), observer);
+        if world.is_mutant(Mutant::ClocksRunAway) {
             for (index, node) in world.nodes.iter_mut().enumerate() {
                 let rate = if index % 2 == 0 { -500_000 } else { 500_000 };
                 node.clock = Clock::new(0, SECOND, rate);
@@ -57,13 +57,14 @@ impl World {
         for (node, knows) in world
             .nodes
             .iter_mut()
-            .zip(rollout::drawn(seed, shape.data + shape.witnesses))
+            .zip(rollout::levels_for_seed(seed, shape.data + shape.witnesses))
         {
             let profile = &world.profile;
-            node.knows = match profile.synchronous || profile.users || profile.upgrades {
-                true => rollout::NEWEST,
-                false => knows,
-            };
+            node.supported_level =
+                match profile.synchronous || profile.user_workloads || profile.upgrades {
+                    true => rollout::NEWEST,
+                    false => knows,
+                };
         }
         world.begin();
         world.plan = profile::draw(seed, &world.profile);
@@ -72,11 +73,13 @@ impl World {
                 world.queue.push(planned.at, Event::Planned(number));
             }
         }
-        world.queue.push(world.profile.chaos, Event::Heal);
+        world
+            .queue
+            .push(world.profile.chaos_duration, Event::HealAll);
         world
     }
 
-    fn unbegun(
+    fn unstarted(
         seed: u64,
         shape: Shape,
         profile: Profile,
@@ -85,9 +88,9 @@ impl World {
     ) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let count = shape.data + shape.witnesses;
-        let rho_times = profile.clock_rate_times();
+        let drift_factor = profile.drift_factor();
         let nodes: Vec<Node> = (0..count)
-            .map(|index| node(index, index >= shape.data, rho_times, &mut rng))
+            .map(|index| new_node(index, index >= shape.data, drift_factor, &mut rng))
             .collect();
         Self {
             seed,
@@ -96,21 +99,21 @@ impl World {
             queue: Queue::default(),
             nodes,
             cut: vec![vec![false; count]; count],
-            slowed: BTreeMap::new(),
-            mends: BTreeMap::new(),
+            link_delays: BTreeMap::new(),
+            heals: BTreeMap::new(),
             profile,
             plan: Vec::new(),
             raft: Raft::default(),
             truth: ClusterState::default(),
-            line: Line::default(),
+            history: ClusterHistory::default(),
             healed: None,
-            minority: None,
-            dies_in_decision: None,
-            by_hand_meanwhile: false,
-            operator_helped: 0,
+            broken_member: None,
+            decision_crash: None,
+            manual_promotion_armed: false,
+            operator_interventions: 0,
             consumed: None,
             consumed_at: BTreeMap::new(),
-            chronicle: None,
+            transcript: None,
             mutant,
             next_id: 1,
             tracing,
@@ -125,14 +128,14 @@ impl World {
         tracing: bool,
         observer: Rc<RefCell<dyn Observer>>,
     ) -> Self {
-        let mut world = Self::unbegun(seed, shape, Profile::calm(), (None, tracing), observer);
-        world.chronicle = Some(Vec::new());
+        let mut world = Self::unstarted(seed, shape, Profile::calm(), (None, tracing), observer);
+        world.transcript = Some(Vec::new());
         world.begin();
         world
     }
 
     fn begin(&mut self) {
-        let adopted = self.moves_in();
+        let adopted = self.seed_existing_data();
         let create = Command::Create(self.create(adopted));
         let _ = self.truth.apply(2, &create);
         self.raft.generation = self.truth.generation;
@@ -141,8 +144,8 @@ impl World {
         for node in 0..self.nodes.len() {
             // Formation is not part of the model: every member has stored the first entries.
             self.nodes[node].disk.stored = self.raft.log.len();
-            let at = self.span(0, 200);
-            self.sidecar_in(node, at, NodeEvent::SidecarStarts);
+            let at = self.random_delay(0, 200);
+            self.schedule_sidecar(node, at, NodeEvent::SidecarStarts);
         }
         self.queue.push(20 * MS, Event::RaftTick);
         self.queue.push(50 * MS, Event::Clients);
@@ -150,18 +153,20 @@ impl World {
 
     /// Gives one member pre-existing data and another a standby of it, if all binaries support
     /// adoption. Avoids the first member by name, which would run initdb.
-    fn moves_in(&mut self) -> Option<Adopted> {
-        if !self.all_know(Level::SECOND) || self.chronicle.is_some() || !self.seed.is_multiple_of(2)
+    fn seed_existing_data(&mut self) -> Option<Adopted> {
+        if !self.all_support(Level::SECOND)
+            || self.transcript.is_some()
+            || !self.seed.is_multiple_of(2)
         {
             return None;
         }
         let system_identifier = SystemIdentifier(self.rng.random());
         let mut data = DataDirectory::initialized(system_identifier, self.fresh_id());
-        data.control_timeline = TIMELINE;
-        data.newest_history = TIMELINE;
-        for _ in 0..RECORDS {
+        data.control_timeline = ADOPTED_TIMELINE;
+        data.newest_history = ADOPTED_TIMELINE;
+        for _ in 0..ADOPTED_RECORDS {
             let origin = self.fresh_id();
-            data.append(0x1000, TIMELINE, RecordKind::Background, origin);
+            data.append(0x1000, ADOPTED_TIMELINE, RecordKind::Background, origin);
         }
         data.redo = data.end();
         let mut standby = data.clone();
@@ -170,7 +175,7 @@ impl World {
         standby.flushed = standby.end();
         standby.was_primary = false;
         data.clean = true;
-        self.line_begins_with(&data);
+        self.init_history(&data);
         let members = self
             .nodes
             .iter()
@@ -185,21 +190,21 @@ impl World {
         Some(Adopted {
             node: self.nodes[node].name.clone(),
             system_identifier,
-            timeline: TIMELINE,
+            timeline: ADOPTED_TIMELINE,
         })
     }
 
-    fn all_know(&self, level: Level) -> bool {
-        self.nodes.iter().all(|node| node.knows >= level)
+    fn all_support(&self, level: Level) -> bool {
+        self.nodes.iter().all(|node| node.supported_level >= level)
     }
 
-    fn first_settings(&self) -> Settings {
+    fn initial_settings(&self) -> Settings {
         let settings = Settings {
             max_lag_on_failover: self.profile.max_lag,
             ..Settings::default()
         };
-        if self.profile.users {
-            return users::declares(self.seed, settings);
+        if self.profile.user_workloads {
+            return users::settings_with_slot(self.seed, settings);
         }
         if !self.profile.synchronous {
             return settings;
@@ -207,14 +212,14 @@ impl World {
         let has_data = |node: &&Node| node.kind == MemberKind::Data;
         let data = self.nodes.iter().filter(has_data).count();
         // A member that stays broken would block every commit.
-        let may_block = self.profile.trouble.is_none();
-        synchronous::drawn(self.seed, data, may_block, settings)
+        let may_block = self.profile.permanent_fault.is_none();
+        synchronous::settings_for_seed(self.seed, data, may_block, settings)
     }
 
     fn create(&self, adopted: Option<Adopted>) -> Create {
-        let mut members = self.listed();
+        let mut members = self.initial_members();
         // A quarter of the worlds have two sites.
-        if self.chronicle.is_none() && self.seed % 8 >= 6 && self.all_know(Level::SECOND) {
+        if self.transcript.is_none() && self.seed % 8 >= 6 && self.all_support(Level::SECOND) {
             for member in members.values_mut().skip(1).step_by(2) {
                 member.tags.site = "far".to_owned();
             }
@@ -224,16 +229,16 @@ impl World {
             cluster_id: ClusterId::from("c1"),
             generation: Generation(1),
             members,
-            settings: self.first_settings(),
+            settings: self.initial_settings(),
             replication_secret: Secret::default(),
             adopted,
         }
     }
 }
 
-fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
+fn new_node(index: usize, witness: bool, drift_factor: i64, rng: &mut StdRng) -> Node {
     let reading = rng.random_range(0..1000 * SECOND);
-    let rate = rho_times * rng.random_range(-1000..=1000);
+    let rate = drift_factor * rng.random_range(-1000..=1000);
     Node {
         name: format!("n{}", index + 1).into(),
         kind: if witness {
@@ -241,8 +246,8 @@ fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
         } else {
             MemberKind::Data
         },
-        knows: Level::FIRST,
-        stepped_back: false,
+        supported_level: Level::FIRST,
+        downgraded: false,
         clock: Clock::new(0, reading, rate),
         up: true,
         frozen: false,
@@ -258,19 +263,19 @@ fn node(index: usize, witness: bool, rho_times: i64, rng: &mut StdRng) -> Node {
         guard_released: Epoch::NONE,
         sidecar: None,
         straggler: None,
-        claim: None,
+        cleanup: None,
         wiped: false,
         destroyed_at: None,
-        promoted_by_hand: false,
-        removal: false,
-        end_held: false,
-        thawed: 0,
+        promoted_manually: false,
+        wipe_pending: false,
+        wal_held_open: false,
+        thawed_at: 0,
         apply_slow: false,
         disk_stalls: false,
         data_disk_stalls: false,
         health: super::health::HealthFaults::default(),
-        room: pgha_core::free_space::FreeSpace::Enough,
-        flaws: super::integrity::TrueFlaws::default(),
+        free_space: pgha_core::free_space::FreeSpace::Enough,
+        integrity: super::integrity::IntegrityFaults::default(),
         waiting_for_disk: Vec::new(),
         lost: false,
     }

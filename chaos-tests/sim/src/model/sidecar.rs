@@ -11,9 +11,9 @@ use pgha_core::report::{MemberReport, ReleaseNote};
 use pgha_core::{Epoch, MemberName, Mono, RaftId, TimelineId};
 
 use crate::model::event::ReleaseSecret;
-use crate::model::raft::Facts;
-use crate::model::shadow::TwinWork;
-use crate::model::wal::DeclaredAt;
+use crate::model::raft::ViewInputs;
+use crate::model::shadow::ShadowWork;
+use crate::model::wal::DeclaredSlotState;
 use crate::time::Nanos;
 
 /// A job and its number.
@@ -70,24 +70,24 @@ pub struct Sidecar {
     /// The number of the latest wake timer; older timers are ignored.
     pub wake: u64,
     /// The last report that it sent, and when.
-    pub told: Option<(MemberReport, Mono)>,
+    pub last_report: Option<(MemberReport, Mono)>,
     /// A change of the synchronous standby set is being applied to PostgreSQL.
     pub synchronizing: bool,
     /// Copies of slots are being compared with the primary's.
     pub comparing: bool,
     /// Slot copies to install at the next start of PostgreSQL.
-    pub loaded: BTreeMap<String, DeclaredAt>,
+    pub loaded: BTreeMap<String, DeclaredSlotState>,
     /// The job that runs.
     pub job: Option<RunningJob>,
     /// The current work on its shadow instance.
-    pub twin: Option<TwinWork>,
+    pub shadow: Option<ShadowWork>,
     /// The number of the latest request to follow a member. A job or a start increments it, which
     /// cancels the request.
-    pub following: u64,
+    pub follow_sequence: u64,
     /// The adoption that is being written, for a grant.
     pub adopting: Option<Epoch>,
     /// The position that a holder reported is being written.
-    pub keeping: bool,
+    pub persisting_position: bool,
     /// Since when PostgreSQL has not answered.
     pub silent_since: Option<Mono>,
     /// The applications that may read here.
@@ -95,7 +95,7 @@ pub struct Sidecar {
     /// Whether its read-only port admits clients.
     pub serves_readers: bool,
     /// Until when its health check lets load balancers send reads here.
-    pub welcomes_until: Option<Mono>,
+    pub read_check_until: Option<Mono>,
     /// The reasons for its present state.
     pub why: Rationale,
     /// The data directory is being read after the tree ended.
@@ -116,7 +116,7 @@ pub struct RaftMemory {
     /// What the Raft leader reported as committed.
     pub committed: usize,
     /// Whether a current Raft leader has reported the commit index since this process started.
-    pub told: bool,
+    pub has_commit_index: bool,
     /// When leadership was last offered.
     pub transfer_tried: Option<Mono>,
     /// The proposal that is under way, and when it was made.
@@ -124,7 +124,7 @@ pub struct RaftMemory {
     /// The view that decisions get.
     pub view: RaftView,
     /// The inputs from which `view` was computed.
-    pub seen: Option<Facts>,
+    pub view_inputs: Option<ViewInputs>,
 }
 
 impl Sidecar {

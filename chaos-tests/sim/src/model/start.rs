@@ -15,29 +15,31 @@ use crate::time::MS;
 
 impl World {
     /// Initializes a sidecar that was started at `since`, once no earlier one runs on the node.
-    pub(crate) fn takes_part(&mut self, node: usize, since: Mono) {
+    pub(crate) fn init_sidecar(&mut self, node: usize, since: Mono) {
         if self.nodes[node].disk.raft_id.is_none() {
-            return self.asks_for_place(node);
+            return self.request_join(node);
         }
         if self.is_ruled_out_at_start(node) || self.is_removed_at_start(node) {
-            return self.asks_for_place(node);
+            return self.request_join(node);
         }
-        self.forgets_applied(node);
+        self.maybe_lose_applied(node);
         let nonce = Nonce(self.fresh_id());
         self.trace(Some(node), || format!("sidecar starts as {nonce}"));
         let (at, now) = (self.now, self.nodes[node].now(self.now));
         let wait = self.start_wait(node);
-        let forgetful = self.is(Mutant::ToldForgotten);
-        let membership = self.effective(node).map(|membership| membership.id);
+        let forgetful = self.is_mutant(Mutant::FlushPositionForgotten);
+        let membership = self
+            .effective_membership(node)
+            .map(|membership| membership.id);
         let n = &mut self.nodes[node];
-        let told = n.disk.told.filter(|_| !forgetful);
-        let grantor = Grantor::started(n.disk.adopted, told, membership, since, wait);
+        let position = n.disk.holder_position.filter(|_| !forgetful);
+        let grantor = Grantor::started(n.disk.adopted, position, membership, since, wait);
         n.sidecar = Some(Sidecar {
             me: Me {
                 name: n.name.clone(),
                 nonce,
                 kind: n.kind,
-                knows: n.knows,
+                knows: n.supported_level,
             },
             local: Local::default(),
             holder: None,
@@ -54,20 +56,20 @@ impl World {
             raft: RaftMemory::default(),
             decision_due: false,
             wake: 0,
-            told: None,
+            last_report: None,
             synchronizing: false,
             comparing: false,
             loaded: BTreeMap::new(),
             job: None,
-            twin: None,
-            following: 0,
+            shadow: None,
+            follow_sequence: 0,
             adopting: None,
-            keeping: false,
+            persisting_position: false,
             reported: BTreeMap::new(),
             silent_since: None,
             readers: Readers::default(),
             serves_readers: false,
-            welcomes_until: None,
+            read_check_until: None,
             why: Rationale::default(),
             draining: false,
             renews_at: 0,
@@ -80,31 +82,31 @@ impl World {
         {
             sidecar.grantor.record_named_epoch(record.epoch, now);
         }
-        self.lease_learns_membership(node);
-        self.may_be_sent_away(node);
-        if self.may_adopt(node) && self.nodes[node].claim.is_none() {
+        self.update_lease_membership(node);
+        self.schedule_leave_if_removed(node);
+        if self.may_adopt(node) && self.nodes[node].cleanup.is_none() {
             self.adopt_standby(node);
-        } else if self.nodes[node].claim.is_none() {
-            let leftovers = self.empty_leftovers(node);
-            self.sidecar_in(node, leftovers, NodeEvent::LeftoversGone(nonce));
+        } else if self.nodes[node].cleanup.is_none() {
+            let leftovers = self.kill_leftovers(node);
+            self.schedule_sidecar(node, leftovers, NodeEvent::LeftoversGone(nonce));
         }
-        self.sidecar_in(node, 0, NodeEvent::Tell(nonce));
-        self.sidecar_in(node, 100 * MS, NodeEvent::Probe(nonce));
+        self.schedule_sidecar(node, 0, NodeEvent::SendReport(nonce));
+        self.schedule_sidecar(node, 100 * MS, NodeEvent::Probe(nonce));
         self.refresh_view(node);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Continues startup once all leftover processes have exited.
-    pub fn leftovers_gone(&mut self, node: usize) {
+    pub fn on_leftovers_gone(&mut self, node: usize) {
         if self.nodes[node].postgres.is_some() {
             let nonce = self.nonce(node).unwrap_or_default();
-            let again = self.empty_leftovers(node);
-            return self.sidecar_in(node, again, NodeEvent::LeftoversGone(nonce));
+            let again = self.kill_leftovers(node);
+            return self.schedule_sidecar(node, again, NodeEvent::LeftoversGone(nonce));
         }
         if let Some(sidecar) = &mut self.nodes[node].sidecar {
             sidecar.local.tree = Tree::Empty;
         }
         self.examine(node);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 }

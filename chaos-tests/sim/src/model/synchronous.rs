@@ -16,14 +16,14 @@ use crate::time::Nanos;
 
 /// A value of `synchronous_standby_names`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct StandbyNames {
     /// The standbys.
     pub set: SyncSet<MemberName>,
     /// A name that no standby has: backends wait, and nothing releases them.
     pub placeholder: bool,
 }
 
-impl Told {
+impl StandbyNames {
     /// What PostgreSQL is started with.
     fn at_start(state: &ClusterState, tree: &Tree) -> Self {
         let set = state.sync_set();
@@ -51,7 +51,7 @@ pub struct WalSender {
     /// The receiver that it sends to.
     process: u64,
     /// The setting that it has loaded.
-    told: Told,
+    standby_names: StandbyNames,
     /// When it began.
     since: Nanos,
 }
@@ -63,7 +63,12 @@ fn micros(now: Nanos) -> i64 {
 
 /// The first settings of a cluster whose commits wait. Not drawn at random, so that the rest of the
 /// seed stays the same.
-pub(crate) fn drawn(seed: u64, data: usize, may_block: bool, settings: Settings) -> Settings {
+pub(crate) fn settings_for_seed(
+    seed: u64,
+    data: usize,
+    may_block: bool,
+    settings: Settings,
+) -> Settings {
     let others = data.saturating_sub(1);
     let some = (seed / 2).checked_rem(others.saturating_sub(1) as u64);
     let count = match some {
@@ -72,7 +77,7 @@ pub(crate) fn drawn(seed: u64, data: usize, may_block: bool, settings: Settings)
     };
     let slot = DeclaredSlot::Synchronous;
     let receives = (seed / 32).is_multiple_of(2).then_some(Some(slot));
-    let slots = receives.map(|slot| (NAME.0.clone(), slot));
+    let slots = receives.map(|slot| (EXTERNAL_NAME.0.clone(), slot));
     Settings {
         slots: slots.into_iter().collect(),
         sync_mode: match may_block && (seed / 16).is_multiple_of(2) {
@@ -92,12 +97,12 @@ impl World {
     /// Writes the setting with which PostgreSQL is about to start.
     pub(crate) fn configure_start(&mut self, node: usize, tree: &Tree) {
         let n = &mut self.nodes[node];
-        let told = Told::at_start(&n.disk.state, tree);
+        let standby_names = StandbyNames::at_start(&n.disk.state, tree);
         if let Some(sidecar) = &mut n.sidecar {
             let synchronous = &mut sidecar.local.synchronous;
-            synchronous.record_start(told.set.clone(), told.waits());
+            synchronous.record_start(standby_names.set.clone(), standby_names.waits());
         }
-        n.disk.told_names = told;
+        n.disk.standby_names = standby_names;
     }
 
     /// Writes the setting and makes PostgreSQL reload it.
@@ -115,15 +120,15 @@ impl World {
         }
         sidecar.local.synchronous.begin_change();
         let delay = match self.fault_chance(10) {
-            true => self.span(50, 800),
-            false => self.span(1, 15),
+            true => self.random_delay(50, 800),
+            false => self.random_delay(1, 15),
         };
         let read = NodeEvent::Synchronized(nonce, id, set, barrier);
-        self.sidecar_in(node, delay, read);
+        self.schedule_sidecar(node, delay, read);
     }
 
     /// The postmaster has read the file, and its children will.
-    pub(crate) fn synchronized(
+    pub(crate) fn on_synchronized(
         &mut self,
         node: usize,
         id: u64,
@@ -139,63 +144,63 @@ impl World {
         let postgres = n.postgres.as_mut().filter(|p| p.id == id && runs);
         if let Some(postgres) = postgres {
             let placeholder = false;
-            let told = Told { set, placeholder };
-            postgres.told = told.clone();
+            let standby_names = StandbyNames { set, placeholder };
+            postgres.standby_names = standby_names.clone();
             postgres.waits = if barrier {
-                told.waits()
+                standby_names.waits()
             } else {
                 postgres.waits
             };
             let senders: Vec<_> = postgres.senders.keys().copied().collect();
-            n.disk.told_names = told.clone();
+            n.disk.standby_names = standby_names.clone();
             if let Some(sidecar) = &mut n.sidecar {
                 let synchronous = &mut sidecar.local.synchronous;
-                synchronous.record_reload(told.set, at, barrier, now);
+                synchronous.record_reload(standby_names.set, at, barrier, now);
             }
             for standby in senders {
-                let delay = self.reads_in();
-                self.tree_in(node, delay, NodeEvent::SenderReads(id, standby));
+                let delay = self.reload_delay();
+                self.schedule_tree(node, delay, NodeEvent::SenderReloads(id, standby));
             }
-            let delay = self.reads_in();
-            self.tree_in(node, delay, NodeEvent::CheckpointerReads(id));
+            let delay = self.reload_delay();
+            self.schedule_tree(node, delay, NodeEvent::CheckpointerReloads(id));
             self.probe_soon(node);
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// How long a process takes to reload its configuration.
-    fn reads_in(&mut self) -> Nanos {
+    fn reload_delay(&mut self) -> Nanos {
         match self.fault_chance(10) {
-            true => self.span(20, 1500),
-            false => self.span(0, 4),
+            true => self.random_delay(20, 1500),
+            false => self.random_delay(0, 4),
         }
     }
 
-    pub(crate) fn sender_reads(&mut self, node: usize, id: u64, standby: usize) {
+    pub(crate) fn reload_sender(&mut self, node: usize, id: u64, standby: usize) {
         let postgres = self.nodes[node].postgres.as_mut();
         if let Some(postgres) = postgres.filter(|p| p.id == id)
             && let Some(sender) = postgres.senders.get_mut(&standby)
         {
-            sender.told = postgres.told.clone();
+            sender.standby_names = postgres.standby_names.clone();
             self.probe_soon(node);
         }
     }
 
-    pub(crate) fn checkpointer_reads(&mut self, node: usize, id: u64) {
+    pub(crate) fn reload_checkpointer(&mut self, node: usize, id: u64) {
         let postgres = self.nodes[node].postgres.as_mut();
         if let Some(postgres) = postgres.filter(|p| p.id == id) {
-            postgres.waits = postgres.told.waits();
+            postgres.waits = postgres.standby_names.waits();
         }
     }
 
     /// A receiver of `standby` begins to stream from `node`.
-    pub(crate) fn sender_begins(&mut self, node: usize, standby: usize, process: u64) {
+    pub(crate) fn start_sender(&mut self, node: usize, standby: usize, process: u64) {
         let since = self.now;
         if let Some(postgres) = &mut self.nodes[node].postgres {
-            let told = postgres.told.clone();
+            let standby_names = postgres.standby_names.clone();
             let sender = WalSender {
                 process,
-                told,
+                standby_names,
                 since,
             };
             postgres.senders.insert(standby, sender);
@@ -209,10 +214,10 @@ impl World {
             sidecar.local.synchronous.record_reconnect(standbys, now);
         }
         if let Some(postgres) = &mut self.nodes[node].postgres
-            && standbys.contains(&NAME)
+            && standbys.contains(&EXTERNAL_NAME)
         {
-            postgres.senders.remove(&OUTSIDE);
-            postgres.outside = Lsn::ZERO;
+            postgres.senders.remove(&EXTERNAL_RECEIVER);
+            postgres.external_flush_lsn = Lsn::ZERO;
         }
         let standbys: Vec<_> = standbys
             .iter()
@@ -235,22 +240,32 @@ impl World {
         };
         let senders = postgres.senders.iter();
         let sending = senders.filter_map(|(standby, sender)| {
-            if *standby == OUTSIDE {
-                let name = &*NAME;
-                return Some((name, &sender.told.set, postgres.outside, sender.since));
+            if *standby == EXTERNAL_RECEIVER {
+                let name = &*EXTERNAL_NAME;
+                return Some((
+                    name,
+                    &sender.standby_names.set,
+                    postgres.external_flush_lsn,
+                    sender.since,
+                ));
             }
             let standby = &self.nodes[*standby];
             let receiver = standby.postgres.as_ref()?.receiver.as_ref()?;
             let is_its = receiver.from == node && receiver.attached == Some(postgres.id);
             let data = standby.disk.data.as_ref();
             let data = data.filter(|_| is_its && receiver.process == Some(sender.process))?;
-            Some((&standby.name, &sender.told.set, data.end(), sender.since))
+            Some((
+                &standby.name,
+                &sender.standby_names.set,
+                data.end(),
+                sender.since,
+            ))
         });
         sending.collect()
     }
 
     /// The walsenders of `node`, as `pg_stat_replication` shows them.
-    pub(crate) fn senders_shown(&self, node: usize) -> Vec<Sender> {
+    pub(crate) fn sender_stats(&self, node: usize) -> Vec<Sender> {
         let senders = self.senders(node).into_iter();
         let shown = senders.map(|(standby, set, flushed, since)| Sender {
             standby: standby.clone(),
@@ -262,11 +277,11 @@ impl World {
     }
 
     /// Whether PostgreSQL releases a client whose commit ends at `end`.
-    pub(crate) fn is_let_go(&self, node: usize, end: Lsn) -> bool {
+    pub(crate) fn is_commit_released(&self, node: usize, end: Lsn) -> bool {
         let n = &self.nodes[node];
         let Some(postgres) = &n.postgres else {
             // A backend that is still waiting when PostgreSQL exits sends no acknowledgement.
-            return !n.disk.told_names.waits();
+            return !n.disk.standby_names.waits();
         };
         if !postgres.waits {
             return true;
@@ -280,58 +295,59 @@ impl World {
                 flushed: *flushed,
             })
             .collect();
-        if self.is(Mutant::LetGoByOne) {
+        if self.is_mutant(Mutant::LetGoByOne) {
             return walsenders.iter().any(|one| one.flushed >= end);
         }
-        let mut judges = (0..walsenders.len()).filter_map(|one| released_by(one, &walsenders));
-        judges.any(|released| released >= end)
+        let mut releases = (0..walsenders.len()).filter_map(|one| released_by(one, &walsenders));
+        releases.any(|released| released >= end)
     }
 }
 
 /// The key of the external receiver's walsender, in place of a node index.
-pub(crate) const OUTSIDE: usize = usize::MAX;
+pub(crate) const EXTERNAL_RECEIVER: usize = usize::MAX;
 
 /// The external receiver's name, which is also its slot's.
-pub(crate) static NAME: LazyLock<MemberName> = LazyLock::new(|| MemberName::from("outside"));
+pub(crate) static EXTERNAL_NAME: LazyLock<MemberName> =
+    LazyLock::new(|| MemberName::from("outside"));
 
 impl World {
     /// Runs one step of the external receiver: connect through this node's gate, receive, stall or
     /// disconnect.
-    pub(crate) fn receive_outside(&mut self, node: usize) {
+    pub(crate) fn run_external_receiver(&mut self, node: usize) {
         if self.truth.receiver().is_none() {
             return;
         }
-        let admits = self.admits(node);
+        let admits = self.accepts_writes(node);
         let n = &self.nodes[node];
         let data = n.disk.data.as_ref();
-        let has_slot = data.is_some_and(|data| data.declared.contains_key(&NAME.0));
-        let is_there = n.writable()
+        let has_slot = data.is_some_and(|data| data.declared.contains_key(&EXTERNAL_NAME.0));
+        let is_connected = n.is_writable()
             && n.postgres
                 .as_ref()
-                .is_some_and(|postgres| postgres.senders.contains_key(&OUTSIDE));
-        if !is_there {
+                .is_some_and(|postgres| postgres.senders.contains_key(&EXTERNAL_RECEIVER));
+        if !is_connected {
             if admits && has_slot && self.chance(30) {
                 self.count("receiver outside connected");
-                self.sender_begins(node, OUTSIDE, 0);
+                self.start_sender(node, EXTERNAL_RECEIVER, 0);
             }
             return;
         }
-        let goes = self.fault_chance(3);
-        let stands_still = self.fault_chance(10);
+        let disconnects = self.fault_chance(3);
+        let stalls = self.fault_chance(10);
         let n = &mut self.nodes[node];
         let (Some(postgres), Some(data)) = (&mut n.postgres, &mut n.disk.data) else {
             return;
         };
-        if goes {
-            postgres.senders.remove(&OUTSIDE);
-            postgres.outside = Lsn::ZERO;
-        } else if !stands_still {
+        if disconnects {
+            postgres.senders.remove(&EXTERNAL_RECEIVER);
+            postgres.external_flush_lsn = Lsn::ZERO;
+        } else if !stalls {
             // PostgreSQL sends what is on its disk.
             if !n.data_disk_stalls {
                 data.flush_to(data.end());
             }
-            postgres.outside = data.flushed;
-            if let Some(slot) = data.declared.get_mut(&NAME.0) {
+            postgres.external_flush_lsn = data.flushed;
+            if let Some(slot) = data.declared.get_mut(&EXTERNAL_NAME.0) {
                 slot.from = slot.from.max(data.flushed);
             }
         }

@@ -7,7 +7,7 @@ use pgha_core::lease::TreeDeadlines;
 use pgha_core::{Epoch, Lsn, TimelineId};
 
 use crate::model::event::{NodeEvent, ReleaseSecret};
-use crate::model::synchronous::{Told, WalSender};
+use crate::model::synchronous::{StandbyNames, WalSender};
 use crate::time::Nanos;
 
 /// PostgreSQL's process tree.
@@ -34,32 +34,32 @@ pub struct Postgres {
     /// The number of records after which a query blocks replay.
     pub replayed: Option<usize>,
     /// Replay will wait for a reader where the next timeline begins.
-    pub holds_next: bool,
+    pub blocks_at_fork: bool,
     /// It serves clients, and does not answer its sidecar.
-    pub deaf: bool,
+    pub ignores_probes: bool,
     /// It ignores configuration reloads, and so stays attached to its primary.
-    pub clings: bool,
+    pub ignores_reloads: bool,
     /// The flush position that its sidecar read last, and when.
-    pub figure: Option<(Nanos, Lsn)>,
+    pub flush_sample: Option<(Nanos, Lsn)>,
     /// Its postmaster is dead, and its backends work on until they are killed.
-    pub headless: bool,
+    pub postmaster_dead: bool,
     /// Its WAL receiver, if it has one.
     pub receiver: Option<Receiver>,
     /// The `synchronous_standby_names` that its postmaster has loaded.
-    pub told: Told,
+    pub standby_names: StandbyNames,
     /// Whether its backends wait for standbys.
     pub waits: bool,
     /// Its walsenders, by the node that each sends to.
     pub senders: BTreeMap<usize, WalSender>,
     /// How far the receiver outside of the cluster has confirmed.
-    pub outside: Lsn,
+    pub external_flush_lsn: Lsn,
     /// The epoch of the command that started it or made it a primary's tree.
-    pub ordered: Epoch,
+    pub command_epoch: Epoch,
     /// When the guard suspends and empties the tree, by its node's clock: the last deadlines for
     /// its epoch that it received.
     pub deadlines: Option<TreeDeadlines>,
     /// When the guard next checks the deadlines.
-    pub judged_at: Nanos,
+    pub next_check_at: Nanos,
     /// While the guard keeps it suspended: the events deferred until it resumes.
     pub suspended: Option<Vec<NodeEvent>>,
 }
@@ -95,16 +95,16 @@ pub struct Guard {
     /// The last epoch whose tree it has seen end.
     pub ended: Epoch,
     /// The highest epoch of any command received.
-    pub seen: Epoch,
+    pub highest_epoch: Epoch,
     /// The epoch that it can release once the tree is empty.
     pub secret: Option<(Epoch, ReleaseSecret)>,
     /// A tree exit that its sidecar has not acknowledged.
-    pub unanswered: Option<Unanswered>,
+    pub pending_release: Option<PendingRelease>,
 }
 
 /// An epoch whose tree is empty and which has not been released yet.
 #[derive(Clone, Debug)]
-pub struct Unanswered {
+pub struct PendingRelease {
     /// The epoch.
     pub epoch: Epoch,
     /// Its secret.

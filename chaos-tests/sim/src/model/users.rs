@@ -12,14 +12,14 @@ use pgha_core::{Lsn, Settings};
 use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::observation::Observation;
-use crate::model::wal::{DataDirectory, DeclaredAt, RecordKind};
+use crate::model::wal::{DataDirectory, DeclaredSlotState, RecordKind};
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos, SECOND};
 
 /// The slot whose consumer gets each change.
 const FEED: &str = "feed";
 /// How long it takes to compare the copies of slots, with the pause before that.
-const COMPARING: Nanos = 3 * SECOND;
+const COMPARE_DELAY: Nanos = 3 * SECOND;
 /// More than a slot may keep for a member that does not read it.
 const LOAD_BYTES: u64 = 20 << 20;
 
@@ -46,11 +46,11 @@ impl DataDirectory {
 
     /// Installs the slot copies read from the primary when PostgreSQL starts. Until then a physical
     /// slot has retained the WAL.
-    pub(crate) fn take_copies(&mut self, loaded: BTreeMap<String, DeclaredAt>) {
+    pub(crate) fn install_slot_copies(&mut self, loaded: BTreeMap<String, DeclaredSlotState>) {
         for (name, copy) in loaded {
-            let place = self.declared.get_mut(&name);
-            if let Some(place) = place.filter(|place| place.from <= copy.from) {
-                *place = copy;
+            let slot = self.declared.get_mut(&name);
+            if let Some(slot) = slot.filter(|slot| slot.from <= copy.from) {
+                *slot = copy;
             }
         }
     }
@@ -58,7 +58,7 @@ impl DataDirectory {
 
 /// The initial settings for a run with user workloads. Any loss is allowed, since each bulk load
 /// exceeds the default limit.
-pub(crate) fn declares(seed: u64, settings: Settings) -> Settings {
+pub(crate) fn settings_with_slot(seed: u64, settings: Settings) -> Settings {
     let feed = DeclaredSlot::Logical {
         database: "app".to_owned(),
         plugin: "pgoutput".to_owned(),
@@ -95,7 +95,7 @@ impl World {
         keep: &BTreeMap<String, Option<Lsn>>,
         drop: &[String],
     ) {
-        let made = self.fresh_id();
+        let id = self.fresh_id();
         let n = &mut self.nodes[node];
         if !n.postgres_runs() {
             return;
@@ -110,25 +110,25 @@ impl World {
             let declared = declared.and_then(Option::as_ref);
             // On a replica a physical slot keeps the WAL for a logical one.
             let logical = from.is_none() && declared.is_some_and(|slot| !slot.is_physical());
-            let place = from.map_or(data.end(), |from| from.max(data.redo).max(data.kept_from));
+            let position = from.map_or(data.end(), |from| from.max(data.redo).max(data.kept_from));
             if let Some(slot) = data.declared.get_mut(name) {
                 // The action is idempotent, and only its consumer advances a logical slot.
                 if from.is_some() && !slot.logical {
-                    slot.from = slot.from.max(place);
+                    slot.from = slot.from.max(position);
                 }
                 continue;
             }
-            let slot = DeclaredAt {
+            let slot = DeclaredSlotState {
                 logical,
-                made,
-                from: place,
+                id,
+                from: position,
             };
             data.declared.insert(name.clone(), slot);
             if logical {
                 begun.push(SlotMade {
                     slot: name.clone(),
                     node: n.name.clone(),
-                    from: place,
+                    from: position,
                 });
             }
         }
@@ -148,22 +148,22 @@ impl World {
             return;
         };
         if !mem::replace(&mut sidecar.comparing, true) {
-            let compares = NodeEvent::Compares(sidecar.me.nonce, upstream, copies, load);
-            self.sidecar_in(node, COMPARING, compares);
+            let compares = NodeEvent::CompareSlots(sidecar.me.nonce, upstream, copies, load);
+            self.schedule_sidecar(node, COMPARE_DELAY, compares);
         }
     }
 
     /// Advances slot copies to their consumers' positions, and loads those to install at the next
     /// start.
-    pub(crate) fn compares(
+    pub(crate) fn finish_slot_comparison(
         &mut self,
         node: usize,
         upstream: Upstream,
         copies: &[String],
         load: &[String],
     ) {
-        let ahead = self.is(Mutant::CopyMovedAhead);
-        let answers = self.answers(node, &upstream.node);
+        let ahead = self.is_mutant(Mutant::CopyMovedAhead);
+        let answers = self.is_reachable(node, &upstream.node);
         let source = self.index_of(&upstream.node).filter(|_| answers);
         let source = source.and_then(|source| self.nodes[source].disk.data.clone());
         let now = self.nodes[node].now(self.now);
@@ -177,7 +177,7 @@ impl World {
             return;
         };
         let retains_catalog_rows = source.slots.contains_key(&upstream.slot);
-        let there = |names: &[String]| -> BTreeMap<String, DeclaredAt> {
+        let there = |names: &[String]| -> BTreeMap<String, DeclaredSlotState> {
             let logical = source.declared.iter().filter(|(_, slot)| slot.logical);
             let named = logical.filter(|(name, _)| names.contains(name));
             named
@@ -203,12 +203,12 @@ impl World {
         found.ready = sidecar.loaded.keys().cloned().collect();
         sidecar.local.record_slot_comparison(upstream, found, now);
         self.count("copies of slots compared");
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Lets the consumer read new changes, or another client run a bulk load.
-    pub(crate) fn users_work(&mut self, node: usize) {
-        if !self.profile.users || !self.admits(node) || self.chance(80) {
+    pub(crate) fn run_user_workload(&mut self, node: usize) {
+        if !self.profile.user_workloads || !self.accepts_writes(node) || self.chance(80) {
             return;
         }
         let loads = self.healed.is_none() && self.chance(2);
@@ -219,7 +219,7 @@ impl World {
         if loads {
             let timeline = data.timeline();
             data.insert(LOAD_BYTES, timeline, RecordKind::Background, origin);
-            self.written(node);
+            self.on_wal_written(node);
             return;
         }
         let (end, kept_from) = (data.flushed, data.kept_from);
@@ -229,44 +229,46 @@ impl World {
         };
         let from = feed.from;
         feed.from = from.max(end);
-        self.consumed = Some((feed.made, feed.from));
-        let here = self.consumed_at.insert(node, (feed.made, feed.from));
+        self.consumed = Some((feed.id, feed.from));
+        let here = self.consumed_at.insert(node, (feed.id, feed.from));
         // An operator may go back to a former primary, whose slot stands where the consumer left
         // it, on another timeline.
-        let before = here.filter(|here| *here == (feed.made, from)).or(before);
+        let before = here.filter(|here| *here == (feed.id, from)).or(before);
         // A recreated slot lacks earlier changes, and the journal records that.
-        let read = before.filter(|(made, _)| *made == feed.made);
+        let read = before.filter(|(made, _)| *made == feed.id);
         let read = read.map(|(_, read)| read);
         self.observe(Observation::Consumed { node, from, read });
     }
 
     /// Whether a client of this node gets a session that may write.
-    pub(crate) fn admits(&self, node: usize) -> bool {
+    pub(crate) fn accepts_writes(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         let sidecar = n.sidecar.as_ref().filter(|sidecar| !sidecar.draining);
         let gate = sidecar.map(|sidecar| sidecar.gate);
-        n.sidecar_runs() && n.writable() && gate.is_some_and(|gate| gate.may_pass(n.now(self.now)))
+        n.sidecar_runs()
+            && n.is_writable()
+            && gate.is_some_and(|gate| gate.may_pass(n.now(self.now)))
     }
 
     /// Pauses this node's pooler for as long as a primary requests that for a handover.
-    pub(crate) fn pools(&mut self, node: usize) {
-        if !self.profile.users {
+    pub(crate) fn update_pooler(&mut self, node: usize) {
+        if !self.profile.user_workloads {
             return;
         }
         let n = &mut self.nodes[node];
         let Some(sidecar) = &mut n.sidecar else {
             return;
         };
-        let told = sidecar.told.iter().map(|(report, _)| report);
-        let reports = sidecar.peers.values().map(|heard| &heard.report);
+        let own_report = sidecar.last_report.iter().map(|(report, _)| report);
+        let reports = sidecar.peers.values().map(|peer| &peer.report);
         let pool = PoolReport {
             port: 6432,
-            paused: pools_paused_for(&n.disk.state, reports.chain(told)),
+            paused: pools_paused_for(&n.disk.state, reports.chain(own_report)),
             ..PoolReport::default()
         };
         if !sidecar.local.pools.contains(&pool) {
             sidecar.local.set_pool_report(pool);
-            self.sidecar_in(
+            self.schedule_sidecar(
                 node,
                 MS,
                 NodeEvent::Decide(self.nonce(node).unwrap_or_default()),

@@ -44,11 +44,11 @@ impl Record {
 
 /// A slot that the users declared, in one data directory.
 #[derive(Clone, Debug)]
-pub struct DeclaredAt {
+pub struct DeclaredSlotState {
     /// Whether it is a logical slot.
     pub logical: bool,
     /// The id assigned when a primary created the slot; copies share it.
-    pub made: u64,
+    pub id: u64,
     /// Where its consumer resumes.
     pub from: Lsn,
 }
@@ -75,7 +75,7 @@ pub struct DataDirectory {
     /// Replication slots, with the oldest WAL that each keeps.
     pub slots: BTreeMap<String, Lsn>,
     /// The slots that the users declared.
-    pub declared: BTreeMap<String, DeclaredAt>,
+    pub declared: BTreeMap<String, DeclaredSlotState>,
     /// The oldest WAL that is still there.
     pub kept_from: Lsn,
     /// PostgreSQL admits no session before it has replayed the WAL up to here: a rewind copied
@@ -114,7 +114,7 @@ impl DataDirectory {
     }
 
     /// Takes a base backup.
-    pub fn copy(&self) -> Self {
+    pub fn base_backup(&self) -> Self {
         let mut copy = Self {
             slots: BTreeMap::new(),
             declared: BTreeMap::new(),
@@ -244,7 +244,7 @@ impl DataDirectory {
     }
 
     /// Where its WAL leaves `timeline`; `None` if it ends on that timeline or never was on it.
-    pub fn left(&self, timeline: TimelineId) -> Option<Lsn> {
+    pub fn switch_point(&self, timeline: TimelineId) -> Option<Lsn> {
         let after = self.wal.iter().position(|r| r.timeline > timeline)?;
         self.wal[..after]
             .last()
@@ -276,7 +276,7 @@ fn mix(value: u64) -> u64 {
 
 /// Why a receiver cannot stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unattached {
+pub enum AttachError {
     /// Its timeline is not in the other's history.
     Timeline,
     /// It is past the point where the other left its timeline, or ahead of the other.
@@ -290,19 +290,21 @@ pub enum Unattached {
 impl DataDirectory {
     /// Where a receiver with this data resumes in `upstream`, by what PostgreSQL compares: timeline
     /// numbers and record boundaries.
-    pub fn attach(&self, upstream: &Self) -> Result<usize, Unattached> {
+    pub fn attach(&self, upstream: &Self) -> Result<usize, AttachError> {
         let (timeline, end) = (self.timeline(), self.end());
         if !upstream.has_timeline(timeline) {
-            return Err(Unattached::Timeline);
+            return Err(AttachError::Timeline);
         }
-        let left = upstream.left(timeline).unwrap_or_else(|| upstream.end());
+        let left = upstream
+            .switch_point(timeline)
+            .unwrap_or_else(|| upstream.end());
         if end > left {
-            return Err(Unattached::Ahead);
+            return Err(AttachError::Ahead);
         }
         if end < upstream.kept_from {
-            return Err(Unattached::Removed);
+            return Err(AttachError::Removed);
         }
-        upstream.index_at(end).ok_or(Unattached::Boundary)
+        upstream.index_at(end).ok_or(AttachError::Boundary)
     }
 
     /// Whether this WAL is a prefix of that of `upstream`.
@@ -329,8 +331,8 @@ impl DataDirectory {
         for record in self.wal.iter().rev() {
             let timeline = record.timeline;
             if other.has_timeline(timeline) {
-                let ours = self.left(timeline).unwrap_or_else(|| self.end());
-                let theirs = other.left(timeline).unwrap_or_else(|| other.end());
+                let ours = self.switch_point(timeline).unwrap_or_else(|| self.end());
+                let theirs = other.switch_point(timeline).unwrap_or_else(|| other.end());
                 common = (timeline, ours.min(theirs));
                 break;
             }

@@ -2,207 +2,216 @@
 
 use pgha_core::decide::StopMode;
 
-use crate::faults::fault::Mend;
+use crate::faults::fault::Heal;
 use crate::model::wal::RecordKind;
-use crate::script::play::{Stage, Told};
-use crate::script::{Order, Part, Work};
+use crate::script::play::{DirectiveResult, ScriptRunner};
+use crate::script::{Component, Directive, ScriptJob};
 
-impl Stage {
-    pub(super) fn damage(&mut self, order: Order) -> Told {
-        match order {
-            Order::Kill(part, who) => {
-                let node = self.who(&who)?;
+impl ScriptRunner {
+    pub(super) fn inject_fault(&mut self, directive: Directive) -> DirectiveResult {
+        match directive {
+            Directive::Kill(part, who) => {
+                let node = self.resolve(&who)?;
                 return Ok(self.kill(part, node));
             }
-            Order::StopPostgres(who) => {
-                let node = self.who(&who)?;
-                self.trial
+            Directive::StopPostgres(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation
                     .world
                     .signal(node, StopMode::Fast, "stopped by hand");
             }
-            Order::StopSidecar(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.ask_to_stop(node);
+            Directive::StopSidecar(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.request_shutdown(node);
             }
-            Order::Freeze(part, who) => {
-                let node = self.who(&who)?;
-                self.trial.world.freeze(node, part == Part::Node);
+            Directive::Freeze(part, who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.freeze(node, part == Component::Node);
             }
-            Order::Thaw(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.mend(Mend::Node(node));
-                self.trial.world.mend(Mend::Sidecar(node));
+            Directive::Thaw(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.heal_fault(Heal::Node(node));
+                self.simulation.world.heal_fault(Heal::Sidecar(node));
             }
-            Order::Join => {
-                self.trial
+            Directive::HealLinks => {
+                self.simulation
                     .world
                     .cut
                     .iter_mut()
                     .for_each(|row| row.fill(false));
-                self.trial.world.slowed.clear();
+                self.simulation.world.link_delays.clear();
             }
-            Order::Slow(from, to, by) => {
-                let link = (self.who(&from)?, self.who(&to)?);
-                self.trial.world.slowed.insert(link, by);
+            Directive::Slow(from, to, by) => {
+                let link = (self.resolve(&from)?, self.resolve(&to)?);
+                self.simulation.world.link_delays.insert(link, by);
             }
-            Order::CutOneWay(from, to) => {
-                let (from, to) = (self.who(&from)?, self.who(&to)?);
-                self.trial.world.cut[from][to] = true;
+            Directive::CutOneWay(from, to) => {
+                let (from, to) = (self.resolve(&from)?, self.resolve(&to)?);
+                self.simulation.world.cut[from][to] = true;
             }
-            Order::Cut(one, other) => {
-                let (one, other) = (self.who(&one)?, self.who(&other)?);
+            Directive::Cut(one, other) => {
+                let (one, other) = (self.resolve(&one)?, self.resolve(&other)?);
                 self.cut(one, other);
             }
-            Order::CutOff(who) => {
-                let node = self.who(&who)?;
-                (0..self.trial.world.nodes.len()).for_each(|other| self.cut(node, other));
+            Directive::CutOff(who) => {
+                let node = self.resolve(&who)?;
+                (0..self.simulation.world.nodes.len()).for_each(|other| self.cut(node, other));
             }
-            Order::Hang(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.hang(node);
+            Directive::Hang(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.hang(node);
             }
-            Order::Answer(who) => {
-                let node = self.who(&who)?;
-                if let Some(id) = self.trial.world.nodes[node].postgres.as_ref().map(|p| p.id) {
-                    self.trial.world.unhang(node, id);
+            Directive::Unhang(who) => {
+                let node = self.resolve(&who)?;
+                if let Some(id) = self.simulation.world.nodes[node]
+                    .postgres
+                    .as_ref()
+                    .map(|p| p.id)
+                {
+                    self.simulation.world.unhang(node, id);
                 }
             }
-            Order::Fail(work, who) => {
-                let node = self.who(&who)?;
-                return self.fail(work, node);
+            Directive::Fail(work, who) => {
+                let node = self.resolve(&who)?;
+                return self.fail_job(work, node);
             }
-            other => return self.damage_disk(other),
+            other => return self.inject_disk_fault(other),
         }
         Ok(Vec::new())
     }
 
-    fn damage_disk(&mut self, order: Order) -> Told {
-        match order {
-            Order::Wipe(who) => {
-                let node = self.who(&who)?;
-                let ran = self.trial.world.nodes[node].up;
-                self.trial.world.wipe(node, false);
-                if !ran || self.trial.world.nodes[node].up {
+    fn inject_disk_fault(&mut self, directive: Directive) -> DirectiveResult {
+        match directive {
+            Directive::Wipe(who) => {
+                let node = self.resolve(&who)?;
+                let ran = self.simulation.world.nodes[node].up;
+                self.simulation.world.wipe(node, false);
+                if !ran || self.simulation.world.nodes[node].up {
                     return Err(format!(
                         "{who} keeps its data: one running node is wiped in a script, and only where somebody else has the data"
                     ));
                 }
             }
-            Order::WipeStore(who) => {
-                let node = self.who(&who)?;
-                let ran = self.trial.world.nodes[node].up;
-                self.trial.world.wipe_store(node);
-                if !ran || self.trial.world.nodes[node].up {
+            Directive::WipeStore(who) => {
+                let node = self.resolve(&who)?;
+                let ran = self.simulation.world.nodes[node].up;
+                self.simulation.world.wipe_store(node);
+                if !ran || self.simulation.world.nodes[node].up {
                     return Err(format!(
                         "{who} keeps its store: that of a running node is wiped, where three or more members all vote"
                     ));
                 }
             }
-            Order::RemoveData(who) => {
-                let node = self.who(&who)?;
-                if !self.trial.world.remove_data(node) {
+            Directive::RemoveData(who) => {
+                let node = self.resolve(&who)?;
+                if !self.simulation.world.remove_data(node) {
                     return Err(format!("{who} is no primary with a sidecar"));
                 }
             }
-            Order::RemoveWal(who) => {
-                let node = self.who(&who)?;
+            Directive::RemoveWal(who) => {
+                let node = self.resolve(&who)?;
                 return self
                     .remove_wal(node)
                     .ok_or_else(|| format!("{who} is no primary that answers"));
             }
-            Order::StallDisk(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.nodes[node].disk_stalls = true;
+            Directive::StallDisk(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.nodes[node].disk_stalls = true;
             }
-            Order::MendDisk(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.mend(Mend::Disk(node));
+            Directive::HealDisk(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.heal_fault(Heal::Disk(node));
             }
-            Order::StallDataDisk(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.stall_data_disk(node);
+            Directive::StallDataDisk(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.stall_data_disk(node);
             }
-            Order::Backlog(who, span) => {
-                let node = self.who(&who)?;
-                self.trial.world.nodes[node].health.backlog = span;
+            Directive::Backlog(who, span) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.nodes[node].health.backlog = span;
             }
-            Order::WithholdWal(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.nodes[node].health.sends_no_wal = true;
+            Directive::WithholdWal(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.nodes[node].health.sends_no_wal = true;
             }
-            Order::MendDataDisk(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.mend(Mend::DataDisk(node));
+            Directive::HealDataDisk(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.heal_fault(Heal::DataDisk(node));
             }
-            Order::LeaveRoom(who, room) => {
-                let node = self.who(&who)?;
-                self.trial.world.nodes[node].room = room;
-                self.trial.world.dirty(node);
+            Directive::SetFreeSpace(who, free_space) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.nodes[node].free_space = free_space;
+                self.simulation.world.mark_dirty(node);
             }
-            Order::Sort(who, differently) => {
-                let node = self.who(&who)?;
-                self.trial.world.nodes[node].flaws.sorts_differently = differently;
-                self.trial.world.dirty(node);
+            Directive::SetCollationMismatch(who, mismatch) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.nodes[node]
+                    .integrity
+                    .collation_mismatch = mismatch;
+                self.simulation.world.mark_dirty(node);
             }
-            Order::ReplaceBinaries => {
-                for n in &mut self.trial.world.nodes {
-                    n.flaws.replaced = n.postgres.as_ref().map(|postgres| postgres.id);
+            Directive::ReplaceBinaries => {
+                for n in &mut self.simulation.world.nodes {
+                    n.integrity.replaced = n.postgres.as_ref().map(|postgres| postgres.id);
                 }
             }
-            Order::DamagePage(who) => {
-                let node = self.who(&who)?;
-                let world = &mut self.trial.world;
-                let damage = pgha_core::integrity::Corruption(world.now + node as u64);
-                world.nodes[node].flaws.damage = Some(damage);
-                world.dirty(node);
+            Directive::CorruptPage(who) => {
+                let node = self.resolve(&who)?;
+                let world = &mut self.simulation.world;
+                let corruption = pgha_core::integrity::Corruption(world.now + node as u64);
+                world.nodes[node].integrity.corruption = Some(corruption);
+                world.mark_dirty(node);
             }
             other => return self.operate(other),
         }
         Ok(Vec::new())
     }
 
-    fn kill(&mut self, part: Part, node: usize) -> Vec<String> {
+    fn kill(&mut self, part: Component, node: usize) -> Vec<String> {
         match part {
-            Part::Node => self.trial.world.die(node, true),
-            Part::Sidecar => self.trial.world.die(node, false),
-            Part::Guard => self.trial.world.guard_dies(node),
-            Part::Postgres => self
-                .trial
-                .world
-                .signal(node, StopMode::Kill, "killed by somebody"),
+            Component::Node => self.simulation.world.crash(node, true),
+            Component::Sidecar => self.simulation.world.crash(node, false),
+            Component::Guard => self.simulation.world.kill_guard(node),
+            Component::Postgres => {
+                self.simulation
+                    .world
+                    .signal(node, StopMode::Kill, "killed by somebody")
+            }
         }
-        self.half_made(node)
+        self.report_incomplete_data(node)
     }
 
-    fn fail(&mut self, work: Work, node: usize) -> Told {
-        if !self.works(node, work) {
-            let name = &self.trial.world.nodes[node].name;
+    fn fail_job(&mut self, work: ScriptJob, node: usize) -> DirectiveResult {
+        if !self.is_running_job(node, work) {
+            let name = &self.simulation.world.nodes[node].name;
             return Err(format!("{name} is at no such work now: wait for it"));
         }
-        self.trial.world.job_failed(node, "somebody broke it off");
-        Ok(self.half_made(node))
+        self.simulation
+            .world
+            .job_failed(node, "somebody broke it off");
+        Ok(self.report_incomplete_data(node))
     }
 
     /// Reports a directory that holds neither the old data nor the new, which PostgreSQL would not
     /// notice.
-    fn half_made(&self, node: usize) -> Vec<String> {
-        let n = &self.trial.world.nodes[node];
+    fn report_incomplete_data(&self, node: usize) -> Vec<String> {
+        let n = &self.simulation.world.nodes[node];
         let text = || format!("{}: its data directory is half made", n.name);
         n.disk.marker.then(text).into_iter().collect()
     }
 
     fn cut(&mut self, one: usize, other: usize) {
         if one != other {
-            self.trial.world.cut[one][other] = true;
-            self.trial.world.cut[other][one] = true;
+            self.simulation.world.cut[one][other] = true;
+            self.simulation.world.cut[other][one] = true;
         }
     }
 
     /// A checkpoint where the slots may keep next to nothing: `max_slot_wal_keep_size` is too
     /// small.
     fn remove_wal(&mut self, node: usize) -> Option<Vec<String>> {
-        let world = &mut self.trial.world;
-        if !world.nodes[node].writable() {
+        let world = &mut self.simulation.world;
+        if !world.nodes[node].is_writable() {
             return None;
         }
         let id = world.nodes[node].postgres.as_ref().map(|p| p.id);
@@ -223,10 +232,10 @@ impl Stage {
         let kept = needed.map(|(_, lsn)| *lsn).fold(data.end(), Ord::min);
         data.kept_from = data.kept_from.max(kept);
         let lost = data.slots.iter().filter(|(_, lsn)| **lsn < data.kept_from);
-        let told = lost.map(|(slot, _)| format!("{name}: what {slot} kept is removed"));
-        let told = told.collect();
-        world.written(node);
+        let output = lost.map(|(slot, _)| format!("{name}: what {slot} kept is removed"));
+        let output = output.collect();
+        world.on_wal_written(node);
         world.probe_soon(node);
-        Some(told)
+        Some(output)
     }
 }

@@ -12,7 +12,7 @@ mod play;
 use pgha_core::free_space::FreeSpace;
 
 use crate::script::parse::Line;
-use crate::script::play::Stage;
+use crate::script::play::ScriptRunner;
 use crate::time::Nanos;
 
 /// A script that cannot be run.
@@ -31,7 +31,7 @@ pub struct ScriptError {
 ///
 /// Fails on an unknown directive or member.
 pub fn play(text: &str, tracing: bool) -> Result<String, ScriptError> {
-    let mut stage: Option<Stage> = None;
+    let mut runner: Option<ScriptRunner> = None;
     let mut out = String::new();
     for (number, line) in text.lines().enumerate() {
         let wrong = |what: String| ScriptError {
@@ -39,17 +39,17 @@ pub fn play(text: &str, tracing: bool) -> Result<String, ScriptError> {
             what,
         };
         match parse::line(line).map_err(wrong)? {
-            Line::Told => continue,
+            Line::Output => continue,
             Line::Text => {}
-            Line::Cluster { seed, shape } => stage = Some(Stage::new(seed, shape, tracing)),
-            Line::Order(order) => {
+            Line::Cluster { seed, shape } => runner = Some(ScriptRunner::new(seed, shape, tracing)),
+            Line::Directive(directive) => {
                 let needed = "an order before `> cluster members N seed S`";
-                let stage = stage.as_mut().ok_or_else(|| wrong(needed.to_owned()))?;
+                let runner = runner.as_mut().ok_or_else(|| wrong(needed.to_owned()))?;
                 out.push_str(line);
                 out.push('\n');
-                for told in stage.carry_out(order).map_err(wrong)? {
+                for output in runner.execute(directive).map_err(wrong)? {
                     out.push_str("    ");
-                    out.push_str(&told);
+                    out.push_str(&output);
                     out.push('\n');
                 }
                 continue;
@@ -62,11 +62,11 @@ pub fn play(text: &str, tracing: bool) -> Result<String, ScriptError> {
 }
 
 /// A reference to a member: its name, its current role, or an alias defined by the script.
-type Who = String;
+type MemberRef = String;
 
 /// A part of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum Component {
     Node,
     Sidecar,
     Guard,
@@ -75,7 +75,7 @@ enum Part {
 
 /// A member's background job, which may fail halfway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Work {
+enum ScriptJob {
     Clone,
     Rewind,
     Promotion,
@@ -90,86 +90,86 @@ enum Goal {
     /// The cluster's data is of this major version.
     Version(u32),
     /// No gate lets a write through.
-    NobodyWrites,
+    NoOpenGate,
     /// There is one primary, and all other members stream from it.
-    Whole,
+    Healthy,
     /// A member's PostgreSQL is gone.
-    Gone(Who),
+    Gone(MemberRef),
     /// A member's shadow instance is built.
-    HasTwin(Who),
+    HasShadow(MemberRef),
     /// A member has begun this work and not completed it.
-    Working(Who, Work),
+    Working(MemberRef, ScriptJob),
 }
 
 /// One directive of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Order {
+enum Directive {
     /// Runs until the cluster is healthy, discarding the transcript.
     Form,
     /// Defines an alias for the member that the reference currently resolves to.
-    Let(String, Who),
+    Let(String, MemberRef),
     Run(Nanos),
     Until(Goal, Nanos),
-    Kill(Part, Who),
+    Kill(Component, MemberRef),
     /// An operator stops PostgreSQL in an orderly way, bypassing the sidecar.
-    StopPostgres(Who),
+    StopPostgres(MemberRef),
     /// The sidecar gets SIGTERM.
-    StopSidecar(Who),
+    StopSidecar(MemberRef),
     /// A killed node or sidecar comes back.
-    Start(Who),
-    Freeze(Part, Who),
-    Thaw(Who),
+    Start(MemberRef),
+    Freeze(Component, MemberRef),
+    Thaw(MemberRef),
     /// The second member does not receive messages of the first any more.
-    CutOneWay(Who, Who),
-    Cut(Who, Who),
-    CutOff(Who),
+    CutOneWay(MemberRef, MemberRef),
+    Cut(MemberRef, MemberRef),
+    CutOff(MemberRef),
     /// Messages from the first to the second take this much longer.
-    Slow(Who, Who, Nanos),
+    Slow(MemberRef, MemberRef, Nanos),
     /// Restores all links and removes their delays.
-    Join,
+    HealLinks,
     /// The node dies, and its data directory is gone when it is back.
-    Wipe(Who),
+    Wipe(MemberRef),
     /// The node dies, and its Raft store is gone when it is back.
-    WipeStore(Who),
+    WipeStore(MemberRef),
     /// Removes the data directory under a running primary.
-    RemoveData(Who),
+    RemoveData(MemberRef),
     /// A primary removes all WAL that the slots of the connected standbys do not keep.
-    RemoveWal(Who),
+    RemoveWal(MemberRef),
     /// The present work of the member fails half way.
-    Fail(Work, Who),
+    Fail(ScriptJob, MemberRef),
     /// Nothing reaches the disk of the Raft store.
-    StallDisk(Who),
-    MendDisk(Who),
+    StallDisk(MemberRef),
+    HealDisk(MemberRef),
     /// Nothing reaches the disk of PostgreSQL's data.
-    StallDataDisk(Who),
+    StallDataDisk(MemberRef),
     /// A promotion of this member replays WAL for this long first.
-    Backlog(Who, Nanos),
+    Backlog(MemberRef, Nanos),
     /// This member sends its standbys history files, and no WAL.
-    WithholdWal(Who),
-    MendDataDisk(Who),
+    WithholdWal(MemberRef),
+    HealDataDisk(MemberRef),
     /// Sets the free space on PostgreSQL's disks.
-    LeaveRoom(Who, FreeSpace),
+    SetFreeSpace(MemberRef, FreeSpace),
     /// Sets or clears a collation mismatch on the host.
-    Sort(Who, bool),
+    SetCollationMismatch(MemberRef, bool),
     /// Corrupts a data page.
-    DamagePage(Who),
+    CorruptPage(MemberRef),
     /// A package upgrade replaces the binaries of every running PostgreSQL.
     ReplaceBinaries,
-    PromoteByHand(Who),
+    PromoteManually(MemberRef),
     /// At the next promotion, an operator manually promotes another replica to the same timeline
     /// number.
-    PromoteTwin,
-    Hang(Who),
-    Answer(Who),
-    Lead(Who),
-    Switchover(Option<Who>),
+    ForkTimeline,
+    Hang(MemberRef),
+    Unhang(MemberRef),
+    TransferLeadership(MemberRef),
+    Switchover(Option<MemberRef>),
     Failover {
-        to: Who,
+        to: MemberRef,
         allow_data_loss: bool,
     },
     Set(String, String),
     /// `quorum recover` on this member.
-    RecoverQuorum(Who),
+    RecoverQuorum(MemberRef),
     /// Commits a stale Revoke although the primary still renews its lease.
     RevokeLate,
     Heal,
@@ -178,15 +178,15 @@ enum Order {
     /// Prints the primary's slots.
     Slots,
     /// An operator has the first member stream from the second.
-    StreamFrom(Who, Who),
+    StreamFrom(MemberRef, MemberRef),
     /// An operator keeps the member from becoming primary.
-    KeepFromLeading(Who),
+    KeepFromLeading(MemberRef),
     /// Prints each standby's upstream.
     Streams,
     /// Rolls out the newest binary to every member, replacing release 0.1.0.
-    Upgrade,
+    Rollout,
     /// Starts an upgrade to the next major version, with this member as the subscriber.
-    ChangeVersion(Who),
+    MajorUpgrade(MemberRef),
     /// Rolls back to the former major version.
-    GoBack,
+    Rollback,
 }

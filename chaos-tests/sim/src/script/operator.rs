@@ -9,38 +9,40 @@ use pgha_core::operation::Change;
 use pgha_core::{Command, Tags};
 
 use crate::model::World;
-use crate::model::operator::operations::ordered;
-use crate::script::play::{Stage, Told};
-use crate::script::{Order, Who};
+use crate::model::operator::operations::operation_command;
+use crate::script::play::{DirectiveResult, ScriptRunner};
+use crate::script::{Directive, MemberRef};
 
 /// How long a switchover may take.
 const HANDOVER_MS: u64 = 10_000;
 
-impl Stage {
-    pub(super) fn operate(&mut self, order: Order) -> Told {
-        match order {
-            Order::PromoteByHand(who) => {
-                let node = self.who(&who)?;
-                self.trial.world.promote_by_hand(node);
+impl ScriptRunner {
+    pub(super) fn operate(&mut self, directive: Directive) -> DirectiveResult {
+        match directive {
+            Directive::PromoteManually(who) => {
+                let node = self.resolve(&who)?;
+                self.simulation.world.promote_manually(node);
             }
-            Order::PromoteTwin => self.trial.world.by_hand_meanwhile = true,
-            Order::RecoverQuorum(who) => {
-                let node = self.who(&who)?;
-                let refused = self.trial.world.recover_quorum(node).err();
+            Directive::ForkTimeline => self.simulation.world.manual_promotion_armed = true,
+            Directive::RecoverQuorum(who) => {
+                let node = self.resolve(&who)?;
+                let refused = self.simulation.world.recover_quorum(node).err();
                 return Ok(refused
                     .map(|why| format!("refused: {why}"))
                     .into_iter()
                     .collect());
             }
-            Order::RevokeLate => self.trial.world.revoke_late(),
-            Order::Lead(who) => self.trial.world.raft.transfer = Some(self.who(&who)?),
-            Order::StreamFrom(who, from) => {
-                let (node, from) = (self.who(&who)?, self.who(&from)?);
-                let nodes = &self.trial.world.nodes;
+            Directive::RevokeLate => self.simulation.world.revoke_late(),
+            Directive::TransferLeadership(who) => {
+                self.simulation.world.raft.transfer = Some(self.resolve(&who)?)
+            }
+            Directive::StreamFrom(who, from) => {
+                let (node, from) = (self.resolve(&who)?, self.resolve(&from)?);
+                let nodes = &self.simulation.world.nodes;
                 let (name, from) = (nodes[node].name.clone(), nodes[from].name.clone());
                 return Ok(self.propose(|world, _| {
                     let member = world.truth.members.get(&name);
-                    ordered(Change::Tag {
+                    operation_command(Change::Tag {
                         priority: member.map_or(100, |member| member.priority),
                         tags: Tags {
                             replicate_from: Some(from),
@@ -50,40 +52,40 @@ impl Stage {
                     })
                 }));
             }
-            Order::KeepFromLeading(who) => {
-                let node = self.who(&who)?;
-                let name = self.trial.world.nodes[node].name.clone();
+            Directive::KeepFromLeading(who) => {
+                let node = self.resolve(&who)?;
+                let name = self.simulation.world.nodes[node].name.clone();
                 return Ok(self.propose(|world, _| {
                     let member = world.truth.members.get(&name);
-                    ordered(Change::Tag {
+                    operation_command(Change::Tag {
                         priority: 0,
                         tags: member.map(|member| member.tags.clone()).unwrap_or_default(),
                         name,
                     })
                 }));
             }
-            Order::ChangeVersion(who) => {
-                let (node, world) = (self.who(&who)?, &mut self.trial.world);
+            Directive::MajorUpgrade(who) => {
+                let (node, world) = (self.resolve(&who)?, &mut self.simulation.world);
                 world.profile.upgrades = true;
-                let step = world.next_version(world.nodes[node].name.clone(), false);
-                return Ok(self.propose(|_, _| ordered(Change::Upgrade(step))));
+                let step = world.begin_upgrade_step(world.nodes[node].name.clone(), false);
+                return Ok(self.propose(|_, _| operation_command(Change::Upgrade(step))));
             }
-            Order::GoBack => {
-                let upgrade = self.trial.world.truth.upgrade.as_ref();
+            Directive::Rollback => {
+                let upgrade = self.simulation.world.truth.upgrade.as_ref();
                 let index = upgrade.ok_or("no change of version is under way")?.index;
-                let rows = self.trial.world.row_check(RowCheck::DEFAULT);
+                let rows = self.simulation.world.row_check(RowCheck::DEFAULT);
                 return Ok(self.propose(|_, _| {
-                    ordered(Change::Upgrade(UpgradeStep::Rollback { index, rows }))
+                    operation_command(Change::Upgrade(UpgradeStep::Rollback { index, rows }))
                 }));
             }
-            Order::Switchover(to) => return self.switch(to.as_ref()),
-            Order::Failover {
+            Directive::Switchover(to) => return self.switch_over(to.as_ref()),
+            Directive::Failover {
                 to,
                 allow_data_loss,
             } => return self.fail_over(&to, allow_data_loss),
-            Order::Set(key, value) => {
+            Directive::Set(key, value) => {
                 let (before, level) = {
-                    let truth = &self.trial.world.truth;
+                    let truth = &self.simulation.world.truth;
                     (truth.settings.clone(), truth.level)
                 };
                 let set = BTreeMap::from([(key, value)]);
@@ -97,9 +99,9 @@ impl Stage {
         Ok(Vec::new())
     }
 
-    fn switch(&mut self, to: Option<&Who>) -> Told {
-        let target = to.map(|who| self.who(who)).transpose()?;
-        let target = target.map(|node| self.trial.world.nodes[node].name.clone());
+    fn switch_over(&mut self, to: Option<&MemberRef>) -> DirectiveResult {
+        let target = to.map(|who| self.resolve(who)).transpose()?;
+        let target = target.map(|node| self.simulation.world.nodes[node].name.clone());
         Ok(self.propose(|world, _| Command::Handover {
             epoch: world.truth.epoch,
             target,
@@ -107,9 +109,9 @@ impl Stage {
         }))
     }
 
-    fn fail_over(&mut self, to: &Who, allow_data_loss: bool) -> Told {
-        let node = self.who(to)?;
-        let target = self.trial.world.nodes[node].name.clone();
+    fn fail_over(&mut self, to: &MemberRef, allow_data_loss: bool) -> DirectiveResult {
+        let node = self.resolve(to)?;
+        let target = self.simulation.world.nodes[node].name.clone();
         Ok(self.propose(|world, leader| {
             Command::Revoke(Revoke {
                 expected: world.truth.epoch,
@@ -125,7 +127,7 @@ impl Stage {
     }
 
     fn propose(&mut self, command: impl FnOnce(&World, usize) -> Command) -> Vec<String> {
-        let world = &mut self.trial.world;
+        let world = &mut self.simulation.world;
         let Some(leader) = world.raft.leader.filter(|leader| world.has_quorum(*leader)) else {
             return vec!["not taken: no raft leader has a quorum".to_owned()];
         };

@@ -5,157 +5,162 @@ use std::collections::BTreeMap;
 use pgha_core::decide::JobKind;
 use pgha_core::{Level, MemberKind};
 
-use crate::checkers::simulation::Trial;
-use crate::faults::fault::Mend;
+use crate::checkers::simulation::Simulation;
+use crate::faults::fault::Heal;
 use crate::model::Shape;
 use crate::model::event::NodeEvent;
 use crate::model::node::Node;
-use crate::script::{Goal, Order, Who, Work};
+use crate::script::{Directive, Goal, MemberRef, ScriptJob};
 use crate::time::{MS, Nanos, SECOND};
 
-const FORMED_WITHIN: Nanos = 60 * SECOND;
+const FORMATION_TIMEOUT: Nanos = 60 * SECOND;
 
 /// The output of a directive, or why it cannot be executed.
-pub(super) type Told = Result<Vec<String>, String>;
+pub(super) type DirectiveResult = Result<Vec<String>, String>;
 
 /// A simulation and the aliases that its script has defined.
-pub(super) struct Stage {
-    pub(super) trial: Trial,
+pub(super) struct ScriptRunner {
+    pub(super) simulation: Simulation,
     names: BTreeMap<String, usize>,
 }
 
-impl Stage {
+impl ScriptRunner {
     pub(super) fn new(seed: u64, shape: Shape, tracing: bool) -> Self {
         Self {
-            trial: Trial::scripted(seed, shape, tracing),
+            simulation: Simulation::scripted(seed, shape, tracing),
             names: BTreeMap::new(),
         }
     }
 
     /// Executes a directive and returns its output.
-    pub(super) fn carry_out(&mut self, order: Order) -> Told {
-        let mut told = self.act(order)?;
-        let world = &mut self.trial.world;
+    pub(super) fn execute(&mut self, directive: Directive) -> DirectiveResult {
+        let mut output = self.act(directive)?;
+        let world = &mut self.simulation.world;
         let mut all = world
-            .chronicle
+            .transcript
             .as_mut()
             .map(std::mem::take)
             .unwrap_or_default();
-        all.append(&mut told);
-        let failure = self.trial.take_failure();
+        all.append(&mut output);
+        let failure = self.simulation.take_failure();
         all.extend(failure.map(|failure| format!("BROKEN: {failure}")));
         Ok(all)
     }
 
-    fn act(&mut self, order: Order) -> Told {
-        match order {
-            Order::Let(name, who) => {
-                let node = self.who(&who)?;
+    fn act(&mut self, directive: Directive) -> DirectiveResult {
+        match directive {
+            Directive::Let(name, who) => {
+                let node = self.resolve(&who)?;
                 self.names.insert(name, node);
-                return Ok(vec![self.trial.world.nodes[node].name.to_string()]);
+                return Ok(vec![self.simulation.world.nodes[node].name.to_string()]);
             }
-            Order::Form => return self.form(),
-            Order::Run(span) => self.run(span),
-            Order::Until(goal, span) => return self.until(&goal, span),
-            Order::Start(who) => {
-                let node = self.who(&who)?;
-                let n = &self.trial.world.nodes[node];
+            Directive::Form => return self.form(),
+            Directive::Run(span) => self.run(span),
+            Directive::Until(goal, span) => return self.run_until(&goal, span),
+            Directive::Start(who) => {
+                let node = self.resolve(&who)?;
+                let n = &self.simulation.world.nodes[node];
                 match (n.up, &n.sidecar) {
-                    (false, _) => self.trial.world.mend(Mend::Boot(node)),
-                    (true, None) => self
-                        .trial
-                        .world
-                        .sidecar_in(node, MS, NodeEvent::SidecarStarts),
+                    (false, _) => self.simulation.world.heal_fault(Heal::Boot(node)),
+                    (true, None) => {
+                        self.simulation
+                            .world
+                            .schedule_sidecar(node, MS, NodeEvent::SidecarStarts)
+                    }
                     (true, Some(_)) => return Ok(vec![format!("{who} runs already")]),
                 }
             }
-            Order::Heal => self.trial.world.heal(),
-            Order::Writes => return Ok(vec![self.writes()]),
-            Order::Upgrade => {
-                for node in &mut self.trial.world.nodes {
-                    node.knows = Level::KNOWN;
+            Directive::Heal => self.simulation.world.heal_all(),
+            Directive::Writes => return Ok(vec![self.describe_writes()]),
+            Directive::Rollout => {
+                for node in &mut self.simulation.world.nodes {
+                    node.supported_level = Level::KNOWN;
                     if let Some(sidecar) = &mut node.sidecar {
                         sidecar.me.knows = Level::KNOWN;
                     }
                 }
                 self.run(2 * SECOND);
             }
-            Order::Streams => return Ok(self.streams()),
-            Order::Slots => {
-                let node = &self.trial.world.nodes[self.who(&"primary".to_owned())?];
+            Directive::Streams => return Ok(self.describe_streams()),
+            Directive::Slots => {
+                let node = &self.simulation.world.nodes[self.resolve(&"primary".to_owned())?];
                 let slots = node.disk.data.iter().flat_map(|data| data.slots.keys());
                 return Ok(slots
                     .map(|slot| format!("{} has {slot}", node.name))
                     .collect());
             }
-            other => return self.damage(other),
+            other => return self.inject_fault(other),
         }
         Ok(Vec::new())
     }
 
-    fn form(&mut self) -> Told {
-        let mut told = self.until(&Goal::Whole, FORMED_WITHIN)?;
-        self.trial.world.chronicle = Some(Vec::new());
-        let primary = self.trial.world.truth.primary();
+    fn form(&mut self) -> DirectiveResult {
+        let mut output = self.run_until(&Goal::Healthy, FORMATION_TIMEOUT)?;
+        self.simulation.world.transcript = Some(Vec::new());
+        let primary = self.simulation.world.truth.primary();
         let primary = primary.map(|record| format!("{} is primary", record.node));
-        told.extend(primary);
-        Ok(told)
+        output.extend(primary);
+        Ok(output)
     }
 
     fn run(&mut self, span: Nanos) {
-        let end = self.trial.world.now + span;
-        while self.trial.world.now < end && !self.trial.has_failed() {
-            self.trial.step();
+        let end = self.simulation.world.now + span;
+        while self.simulation.world.now < end && !self.simulation.has_failed() {
+            self.simulation.step();
         }
     }
 
-    fn until(&mut self, goal: &Goal, span: Nanos) -> Told {
+    fn run_until(&mut self, goal: &Goal, span: Nanos) -> DirectiveResult {
         // Resolve the member now: `primary` may be another member when the goal is reached.
-        let whom = match goal {
-            Goal::Gone(who) | Goal::HasTwin(who) | Goal::Working(who, _) => Some(self.who(who)?),
-            Goal::Open(_) | Goal::Version(_) | Goal::NobodyWrites | Goal::Whole => None,
+        let target = match goal {
+            Goal::Gone(who) | Goal::HasShadow(who) | Goal::Working(who, _) => {
+                Some(self.resolve(who)?)
+            }
+            Goal::Open(_) | Goal::Version(_) | Goal::NoOpenGate | Goal::Healthy => None,
         };
-        let end = self.trial.world.now + span;
-        while !self.is_reached(goal, whom) {
-            if self.trial.world.now >= end || self.trial.has_failed() {
+        let end = self.simulation.world.now + span;
+        while !self.is_reached(goal, target) {
+            if self.simulation.world.now >= end || self.simulation.has_failed() {
                 return Ok(vec!["NOT IN TIME".to_owned()]);
             }
-            self.trial.step();
+            self.simulation.step();
         }
         Ok(Vec::new())
     }
 
-    fn is_reached(&self, goal: &Goal, whom: Option<usize>) -> bool {
-        let world = &self.trial.world;
+    fn is_reached(&self, goal: &Goal, target: Option<usize>) -> bool {
+        let world = &self.simulation.world;
         match goal {
             Goal::Open(epoch) => world
                 .truth
                 .primary()
                 .is_some_and(|record| record.opened && record.epoch.0 >= *epoch),
             Goal::Version(major) => world.truth.major == Some(*major),
-            Goal::NobodyWrites => self.trial.nobody_writes(),
-            Goal::Whole => self.trial.is_whole(),
-            Goal::Gone(_) => whom.is_some_and(|node| world.nodes[node].postgres.is_none()),
-            Goal::HasTwin(_) => whom.is_some_and(|node| world.nodes[node].disk.twin.is_some()),
-            Goal::Working(_, work) => whom.is_some_and(|node| self.works(node, *work)),
+            Goal::NoOpenGate => self.simulation.has_no_open_gate(),
+            Goal::Healthy => self.simulation.is_healthy(),
+            Goal::Gone(_) => target.is_some_and(|node| world.nodes[node].postgres.is_none()),
+            Goal::HasShadow(_) => {
+                target.is_some_and(|node| world.nodes[node].disk.shadow.is_some())
+            }
+            Goal::Working(_, work) => target.is_some_and(|node| self.is_running_job(node, *work)),
         }
     }
 
     /// Whether the member does this work now.
-    pub(super) fn works(&self, node: usize, work: Work) -> bool {
-        let sidecar = self.trial.world.nodes[node].sidecar.as_ref();
+    pub(super) fn is_running_job(&self, node: usize, work: ScriptJob) -> bool {
+        let sidecar = self.simulation.world.nodes[node].sidecar.as_ref();
         let job = sidecar.and_then(|sidecar| sidecar.job.as_ref());
         job.is_some_and(|job| match job.kind {
-            JobKind::Clone { .. } => work == Work::Clone,
-            JobKind::Rewind { .. } => work == Work::Rewind,
-            JobKind::Promote { .. } => work == Work::Promotion,
-            JobKind::Checkpoint { .. } => work == Work::Checkpoint,
+            JobKind::Clone { .. } => work == ScriptJob::Clone,
+            JobKind::Rewind { .. } => work == ScriptJob::Rewind,
+            JobKind::Promote { .. } => work == ScriptJob::Promotion,
+            JobKind::Checkpoint { .. } => work == ScriptJob::Checkpoint,
             JobKind::Initialize | JobKind::DetachAndReadEnd | JobKind::Exchange => false,
         })
     }
 
-    fn streams(&self) -> Vec<String> {
-        let nodes = &self.trial.world.nodes;
+    fn describe_streams(&self) -> Vec<String> {
+        let nodes = &self.simulation.world.nodes;
         let upstream = |node: &Node| {
             let receiver = node.postgres.as_ref()?.receiver.as_ref()?;
             receiver.attached?;
@@ -165,9 +170,9 @@ impl Stage {
         nodes.iter().filter_map(upstream).collect()
     }
 
-    fn writes(&mut self) -> String {
-        let (acknowledged, lost) = self.trial.count_writes();
-        if let Some(failure) = self.trial.take_failure() {
+    fn describe_writes(&mut self) -> String {
+        let (acknowledged, lost) = self.simulation.count_writes();
+        if let Some(failure) = self.simulation.take_failure() {
             return format!("BROKEN: {failure}");
         }
         match (acknowledged, lost) {
@@ -177,8 +182,8 @@ impl Stage {
         }
     }
 
-    pub(super) fn who(&self, who: &Who) -> Result<usize, String> {
-        let world = &self.trial.world;
+    pub(super) fn resolve(&self, who: &MemberRef) -> Result<usize, String> {
+        let world = &self.simulation.world;
         let primary = world.truth.primary().map(|record| &record.node);
         let found = match who.as_str() {
             "primary" => primary.and_then(|name| world.index_of(name)),

@@ -16,7 +16,12 @@ const POLL_INTERVAL: Nanos = 10 * MS;
 impl World {
     /// Writes the deadlines of `epoch` to the guard's shared memory; they do not apply to a tree of
     /// another epoch. Returns whether the gate may stay open until then.
-    pub fn guard_deadline(&mut self, node: usize, epoch: Epoch, deadlines: TreeDeadlines) -> bool {
+    pub fn set_guard_deadlines(
+        &mut self,
+        node: usize,
+        epoch: Epoch,
+        deadlines: TreeDeadlines,
+    ) -> bool {
         let n = &mut self.nodes[node];
         if !n.has_guard() {
             return true;
@@ -27,32 +32,32 @@ impl World {
             postgres.deadlines = Some(deadlines);
             let at = match postgres.suspended {
                 Some(_) => self.now + POLL_INTERVAL,
-                None => n.clock.when(deadlines.suspend),
+                None => n.clock.real_time_at(deadlines.suspend),
             };
             if deadlines.suspend != Mono::NEVER || postgres.suspended.is_some() {
-                self.judge_at(node, at);
+                self.schedule_guard_check(node, at);
             }
         }
         is_live
     }
 
     /// Schedules a deadline check by the guard, unless an earlier one is pending.
-    fn judge_at(&mut self, node: usize, at: Nanos) {
+    fn schedule_guard_check(&mut self, node: usize, at: Nanos) {
         let Some(postgres) = &mut self.nodes[node].postgres else {
             return;
         };
-        if postgres.judged_at <= self.now || at < postgres.judged_at {
-            postgres.judged_at = at;
+        if postgres.next_check_at <= self.now || at < postgres.next_check_at {
+            postgres.next_check_at = at;
             let id = postgres.id;
-            self.tree_in(node, at.saturating_sub(self.now), NodeEvent::GuardWakes(id));
+            self.schedule_tree(node, at.saturating_sub(self.now), NodeEvent::GuardWakes(id));
         }
     }
 
     /// Checks the deadlines against the guard's own clock.
-    pub fn guard_wakes(&mut self, node: usize, id: u64) {
+    pub fn check_guard_deadlines(&mut self, node: usize, id: u64) {
         let now = self.nodes[node].now(self.now);
-        let sleeps = self.is(Mutant::GuardSleeps);
-        let kills = self.is(Mutant::KilledAtTheLapse);
+        let sleeps = self.is_mutant(Mutant::GuardSleeps);
+        let kills = self.is_mutant(Mutant::KilledAtTheLapse);
         let n = &mut self.nodes[node];
         if !n.guard.alive || sleeps {
             return;
@@ -82,7 +87,7 @@ impl World {
             }
         };
         if next != Mono::NEVER {
-            self.judge_at(node, self.nodes[node].clock.when(next));
+            self.schedule_guard_check(node, self.nodes[node].clock.real_time_at(next));
         }
     }
 
@@ -91,7 +96,7 @@ impl World {
         if let Some(postgres) = postgres.filter(|p| p.suspended.is_none()) {
             postgres.suspended = Some(Vec::new());
             self.count("PostgreSQL suspended");
-            self.chronicle(node, || "PostgreSQL is suspended".to_owned());
+            self.transcribe(node, || "PostgreSQL is suspended".to_owned());
         }
     }
 
@@ -101,22 +106,22 @@ impl World {
             return;
         };
         self.count("PostgreSQL resumed");
-        self.chronicle(node, || "PostgreSQL is resumed".to_owned());
+        self.transcribe(node, || "PostgreSQL is resumed".to_owned());
         for what in waiting {
-            self.tree_in(node, 0, what);
+            self.schedule_tree(node, 0, what);
         }
         self.probe_soon(node);
     }
 
     /// Defers an event of a suspended PostgreSQL until it resumes. Returns whether it was deferred.
-    pub(crate) fn waits_for_resumption(&mut self, node: usize, what: &NodeEvent) -> bool {
+    pub(crate) fn defer_if_suspended(&mut self, node: usize, what: &NodeEvent) -> bool {
         let needs_postgres = matches!(
             what,
             NodeEvent::PostgresReady(_)
                 | NodeEvent::PostgresPromotes(..)
-                | NodeEvent::PostgresEnds(_, StopMode::Fast | StopMode::Immediate, _)
-                | NodeEvent::SenderReads(..)
-                | NodeEvent::CheckpointerReads(_)
+                | NodeEvent::PostgresExits(_, StopMode::Fast | StopMode::Immediate, _)
+                | NodeEvent::SenderReloads(..)
+                | NodeEvent::CheckpointerReloads(_)
         );
         let postgres = self.nodes[node]
             .postgres

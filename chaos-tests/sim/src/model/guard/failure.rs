@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use pgha_core::decide::{StopMode, Tree};
 
-use crate::faults::fault::Mend;
+use crate::faults::fault::Heal;
 use crate::model::World;
-use crate::model::event::{NodeEvent, Wish};
+use crate::model::event::{GuardRequest, NodeEvent};
 use crate::model::tree::Guard;
 use crate::mutant::Mutant;
 use crate::time::Nanos;
 
 /// How long the guard may take to acknowledge a start command before the sidecar considers it dead.
-const STARTED_MAX: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Guard {
     /// Whether a command to hold a tree arrived while the guard was frozen.
-    fn is_to_assume(&self) -> bool {
-        let assume = |event: &NodeEvent| matches!(event, NodeEvent::Ordered(order) if matches!(order.wish, Wish::Assume(_)));
+    fn has_pending_assume(&self) -> bool {
+        let assume = |event: &NodeEvent| matches!(event, NodeEvent::CommandReceived(command) if matches!(command.request, GuardRequest::Assume(_)));
         self.waiting.iter().any(assume)
     }
 }
 
 impl World {
     /// The guard dies. Its sidecar learns of it at once, unless the sidecar is frozen.
-    pub(crate) fn guard_dies(&mut self, node: usize) {
+    pub(crate) fn kill_guard(&mut self, node: usize) {
         let at = self.now;
         let n = &mut self.nodes[node];
         let id = n.guard.id;
@@ -34,13 +34,13 @@ impl World {
         }
         n.guard.missed_at = at;
         if let Some(nonce) = self.nonce(node) {
-            self.sidecar_in(node, 0, NodeEvent::GuardGone(nonce, id));
+            self.schedule_sidecar(node, 0, NodeEvent::GuardGone(nonce, id));
         }
     }
 
     /// Freezes the guard, which stops its heartbeat. If it holds a primary's tree, the sidecar
     /// considers it dead after half a lease.
-    pub(crate) fn guard_freezes(&mut self, node: usize) {
+    pub(crate) fn freeze_guard(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         if !n.guard.alive || std::mem::replace(&mut n.guard.frozen, true) {
             return;
@@ -48,7 +48,7 @@ impl World {
         let id = n.guard.id;
         self.nodes[node].guard.missed_at = self.await_answer(node);
         let longest = if self.chance(50) { 900 } else { 15_000 };
-        self.mend_in(20, longest, Mend::Guard(node, id));
+        self.heal_in(20, longest, Heal::Guard(node, id));
     }
 
     /// The guard has to report within half a lease that it runs. Returns when that time is over.
@@ -57,45 +57,45 @@ impl World {
         let half = n.disk.state.settings.lease().lease() / 2;
         let half = u64::try_from(half.as_nanos()).unwrap_or(Nanos::MAX);
         let missed = NodeEvent::GuardMissed(n.guard.id);
-        self.sidecar_in(node, half, missed);
+        self.schedule_sidecar(node, half, missed);
         self.now.saturating_add(half)
     }
 
     /// Starts the timeout for a start command sent to a frozen guard.
     pub(super) fn await_start(&mut self, node: usize) {
         let n = &self.nodes[node];
-        let until = n.clock.when(n.now(self.now) + STARTED_MAX);
+        let until = n.clock.real_time_at(n.now(self.now) + START_TIMEOUT);
         let missed = NodeEvent::GuardMissed(n.guard.id);
-        self.sidecar_in(node, until.saturating_sub(self.now), missed);
+        self.schedule_sidecar(node, until.saturating_sub(self.now), missed);
     }
 
     /// Thaws the guard, which handles its pending events, deadlines first.
-    pub(crate) fn guard_thaws(&mut self, node: usize, id: u64) {
+    pub(crate) fn thaw_guard(&mut self, node: usize, id: u64) {
         let n = &mut self.nodes[node];
         if n.guard.id != id || !std::mem::take(&mut n.guard.frozen) {
             return;
         }
-        n.thawed = self.now;
+        n.thawed_at = self.now;
         let (deadlines, others): (Vec<_>, Vec<_>) = std::mem::take(&mut n.guard.waiting)
             .into_iter()
             .partition(|event| matches!(event, NodeEvent::GuardWakes(_)));
-        if n.postgres.as_ref().is_some_and(|p| p.headless) {
+        if n.postgres.as_ref().is_some_and(|p| p.postmaster_dead) {
             self.signal(node, StopMode::Kill, "its postmaster died");
         }
         for event in deadlines.into_iter().chain(others) {
             self.on_guard(node, event);
         }
-        self.sidecar_lost(node);
+        self.on_sidecar_lost(node);
     }
 
     /// Handles events that concern only the guard.
     pub(crate) fn on_guard(&mut self, node: usize, event: NodeEvent) {
         match event {
-            NodeEvent::AckMissed(epoch) => self.ack_missed(node, epoch),
-            NodeEvent::GuardWakes(id) => self.guard_wakes(node, id),
-            NodeEvent::Ordered(order) => self.obey(node, order),
-            NodeEvent::TreeEnded(epoch, kill_at, why) => {
-                self.tree_ended(node, epoch, kill_at, &why);
+            NodeEvent::AckMissed(epoch) => self.on_ack_timeout(node, epoch),
+            NodeEvent::GuardWakes(id) => self.check_guard_deadlines(node, id),
+            NodeEvent::CommandReceived(command) => self.run_guard_command(node, command),
+            NodeEvent::TreeExited(epoch, kill_at, why) => {
+                self.on_tree_exit(node, epoch, kill_at, &why);
             }
             _ => {}
         }
@@ -103,7 +103,7 @@ impl World {
 
     /// Handles an unresponsive guard. The timeout is half a lease under a deadline, and longer
     /// after a start.
-    pub(crate) fn guard_missed(&mut self, node: usize, id: u64) {
+    pub(crate) fn on_guard_timeout(&mut self, node: usize, id: u64) {
         let n = &self.nodes[node];
         let now = n.now(self.now);
         let Some(sidecar) = n.sidecar.as_ref().filter(|_| n.has_guard()) else {
@@ -112,22 +112,22 @@ impl World {
         let starting = sidecar.local.starting;
         let is_missed = match &sidecar.local.tree {
             Tree::Standby { since, .. } | Tree::Primary { since, .. } if starting => {
-                now >= *since + STARTED_MAX
+                now >= *since + START_TIMEOUT
             }
             Tree::Primary { .. } => true,
-            Tree::Standby { .. } => n.guard.is_to_assume(),
+            Tree::Standby { .. } => n.guard.has_pending_assume(),
             Tree::Unknown | Tree::Empty => false,
         };
         if n.guard.id == id && n.guard.frozen && is_missed {
             self.count("guard taken for dead");
-            self.bury_guard(node, id);
+            self.reap_guard(node, id);
         }
     }
 
     /// The sidecar, which is also a subreaper, empties the process tree. The secret was lost with
     /// the guard, so the lease has to expire.
-    pub(crate) fn bury_guard(&mut self, node: usize, id: u64) {
-        if self.is(Mutant::GuardUnburied) {
+    pub(crate) fn reap_guard(&mut self, node: usize, id: u64) {
+        if self.is_mutant(Mutant::GuardUnburied) {
             return;
         }
         let n = &mut self.nodes[node];
@@ -149,8 +149,8 @@ impl World {
         self.drop_lease(node);
         self.signal(node, StopMode::Kill, "its guard died");
         if nothing_left && believed {
-            self.tree_ended(node, None, None, "its guard died");
+            self.on_tree_exit(node, None, None, "its guard died");
         }
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 }

@@ -8,19 +8,19 @@ use pgha_core::decide::StopMode;
 use pgha_core::{Epoch, Mono};
 
 use crate::model::World;
-use crate::model::event::{Ended, NodeEvent, ReleaseSecret};
-use crate::model::tree::{Guard, Unanswered};
+use crate::model::event::{NodeEvent, ReleaseSecret, TreeExit};
+use crate::model::tree::{Guard, PendingRelease};
 use crate::mutant::Mutant;
 use crate::time::{MS, Nanos};
 
 /// A living sidecar takes the secret over within this time; otherwise its guard waits for the
 /// deadline.
-const ACK_WAIT: std::time::Duration = std::time::Duration::from_millis(50);
+const ACK_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl World {
     /// No process of the tree is left. The guard reports this to its sidecar, and gives the secret
     /// back.
-    pub(crate) fn tree_ended(
+    pub(crate) fn on_tree_exit(
         &mut self,
         node: usize,
         epoch: Option<Epoch>,
@@ -28,50 +28,50 @@ impl World {
         why: &str,
     ) {
         let now = self.nodes[node].now(self.now);
-        let impatient = self.is(Mutant::ReleasedUnanswered);
+        let releases_early = self.is_mutant(Mutant::ReleasedUnanswered);
         let n = &mut self.nodes[node];
         if n.guard.frozen {
-            let ended = NodeEvent::TreeEnded(epoch, kill_at, why.to_owned());
+            let ended = NodeEvent::TreeExited(epoch, kill_at, why.to_owned());
             return n.guard.waiting.push(ended);
         }
         n.guard.ended = n.guard.ended.max(epoch.unwrap_or_default());
-        let (hears, guard) = (n.has_guard(), n.guard.id);
+        let (is_connected, guard) = (n.has_guard(), n.guard.id);
         // The guard of an earlier sidecar has no sidecar to report to.
-        let told = hears || !n.guard.alive;
+        let is_reported = is_connected || !n.guard.alive;
         let secret = n.guard.secret.take().filter(|(of, _)| Some(*of) == epoch);
         if let Some((epoch, secret)) = secret {
-            let until = now + ACK_WAIT;
-            let until = until.max(kill_at.filter(|_| !impatient).unwrap_or_default());
-            n.guard.unanswered = Some(Unanswered {
+            let until = now + ACK_TIMEOUT;
+            let until = until.max(kill_at.filter(|_| !releases_early).unwrap_or_default());
+            n.guard.pending_release = Some(PendingRelease {
                 epoch,
                 secret,
                 why: why.to_owned(),
             });
-            let after = n.clock.when(until).saturating_sub(self.now);
-            self.tree_in(node, after, NodeEvent::AckMissed(epoch));
+            let after = n.clock.real_time_at(until).saturating_sub(self.now);
+            self.schedule_tree(node, after, NodeEvent::AckMissed(epoch));
         }
         let agent = self
             .nonce(node)
-            .filter(|_| told && self.nodes[node].claim.is_none());
+            .filter(|_| is_reported && self.nodes[node].cleanup.is_none());
         if let Some(nonce) = agent {
-            let delay = self.span(0, 3);
-            let ended = Ended {
-                by: hears.then_some(guard),
+            let delay = self.random_delay(0, 3);
+            let ended = TreeExit {
+                by: is_connected.then_some(guard),
                 epoch,
-                secret: secret.map(|(_, secret)| secret).filter(|_| hears),
+                secret: secret.map(|(_, secret)| secret).filter(|_| is_connected),
                 why: why.to_owned(),
             };
-            self.sidecar_in(node, delay, NodeEvent::TreeEmpty(nonce, ended));
+            self.schedule_sidecar(node, delay, NodeEvent::TreeEmpty(nonce, ended));
         }
-        if !hears {
-            self.release_unanswered(node);
+        if !is_connected {
+            self.send_pending_release(node);
         }
     }
 
     /// The sidecar has not taken over the secret of `epoch`, and its gate has closed by now.
-    pub(crate) fn ack_missed(&mut self, node: usize, epoch: Epoch) {
+    pub(crate) fn on_ack_timeout(&mut self, node: usize, epoch: Epoch) {
         let now = self.nodes[node].now(self.now);
-        let impatient = self.is(Mutant::ReleasedUnanswered);
+        let releases_early = self.is_mutant(Mutant::ReleasedUnanswered);
         let n = &mut self.nodes[node];
         let guard = &mut n.guard;
         if guard.frozen {
@@ -82,24 +82,28 @@ impl World {
             .board
             .map(|(of, deadlines)| (of, deadlines.kill))
             .filter(|(of, until)| *of == epoch && now < *until);
-        if let Some((_, until)) = later.filter(|_| !impatient) {
-            let after = n.clock.when(until).saturating_sub(self.now);
-            return self.tree_in(node, after, NodeEvent::AckMissed(epoch));
+        if let Some((_, until)) = later.filter(|_| !releases_early) {
+            let after = n.clock.real_time_at(until).saturating_sub(self.now);
+            return self.schedule_tree(node, after, NodeEvent::AckMissed(epoch));
         }
-        if guard.unanswered.as_ref().is_some_and(|u| u.epoch == epoch) {
+        if guard
+            .pending_release
+            .as_ref()
+            .is_some_and(|u| u.epoch == epoch)
+        {
             self.count("release beside a sidecar that stands still");
-            self.release_unanswered(node);
+            self.send_pending_release(node);
         }
     }
 
     /// The guard releases the epoch whose secret no sidecar has taken over.
-    pub(crate) fn release_unanswered(&mut self, node: usize) {
-        if let Some(ended) = self.nodes[node].guard.unanswered.take() {
-            self.guard_releases(node, ended.epoch, ended.secret, &ended.why);
+    pub(crate) fn send_pending_release(&mut self, node: usize) {
+        if let Some(ended) = self.nodes[node].guard.pending_release.take() {
+            self.release_by_guard(node, ended.epoch, ended.secret, &ended.why);
         }
     }
 
-    pub(crate) fn guard_releases(
+    pub(crate) fn release_by_guard(
         &mut self,
         node: usize,
         epoch: Epoch,
@@ -119,7 +123,7 @@ impl World {
     }
 
     /// A new sidecar empties what is left of the tree, and waits for it.
-    pub fn empty_leftovers(&mut self, node: usize) -> Nanos {
+    pub fn kill_leftovers(&mut self, node: usize) -> Nanos {
         let n = &mut self.nodes[node];
         if n.guard.frozen {
             // A guard that does not exit when asked is killed.
@@ -135,7 +139,7 @@ impl World {
 
     /// Kills a primary that has lost its sidecar, and with it the gate and the lease. A standby
     /// keeps running.
-    pub(crate) fn sidecar_lost(&mut self, node: usize) {
+    pub(crate) fn on_sidecar_lost(&mut self, node: usize) {
         let n = &self.nodes[node];
         if !n.guard_runs() || n.has_guard() {
             return;
@@ -143,6 +147,6 @@ impl World {
         if n.postgres.as_ref().is_some_and(|p| p.epoch.is_some()) {
             self.signal(node, StopMode::Kill, "its sidecar died");
         }
-        self.release_unanswered(node);
+        self.send_pending_release(node);
     }
 }

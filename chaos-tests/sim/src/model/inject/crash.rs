@@ -2,30 +2,30 @@
 
 use pgha_core::decide::StopMode;
 
-use crate::faults::fault::{Fault, Mend};
+use crate::faults::fault::{Fault, Heal};
 use crate::model::World;
 use crate::model::event::{Event, Layer, NodeEvent};
 use crate::model::tree::Guard;
 
 impl World {
     /// The sidecar, or the whole node, dies at once.
-    pub fn die(&mut self, node: usize, whole: bool) {
-        self.die_for(node, whole, 5000);
+    pub fn crash(&mut self, node: usize, whole_node: bool) {
+        self.crash_for(node, whole_node, 5000);
     }
 
-    fn die_for(&mut self, node: usize, whole: bool, longest_ms: u64) {
+    fn crash_for(&mut self, node: usize, whole_node: bool, longest_ms: u64) {
         let n = &mut self.nodes[node];
-        if !n.up || (!whole && n.sidecar.is_none()) {
+        if !n.up || (!whole_node && n.sidecar.is_none()) {
             return;
         }
-        self.trace(Some(node), || format!("dies (whole node: {whole})"));
+        self.trace(Some(node), || format!("dies (whole node: {whole_node})"));
         if self.raft.leader == Some(node) {
             self.raft.leader = None;
         }
         let n = &mut self.nodes[node];
         n.sidecar = None;
-        n.claim = None;
-        n.end_held = false;
+        n.cleanup = None;
+        n.wal_held_open = false;
         n.sidecar_frozen = false;
         // Messages that the sidecar had not read yet are in the buffers of its own sockets and
         // pipes, and are lost with it.
@@ -39,7 +39,7 @@ impl World {
             )
         };
         n.deferred.retain(|event| !sidecars(event));
-        if whole {
+        if whole_node {
             n.up = false;
             n.frozen = false;
             n.disk_stalls = false;
@@ -48,40 +48,40 @@ impl World {
             n.deferred.clear();
             n.postgres = None;
             n.guard = Guard::default();
-            self.power_is_lost(node);
-            return self.mend_in(300, 9000, Mend::Boot(node));
+            self.lose_power(node);
+            return self.heal_in(300, 9000, Heal::Boot(node));
         }
-        self.sidecar_lost(node);
-        if self.chronicle.is_none() {
-            let after = self.span(50, longest_ms);
-            self.sidecar_in(node, after, NodeEvent::SidecarStarts);
+        self.on_sidecar_lost(node);
+        if self.transcript.is_none() {
+            let after = self.random_delay(50, longest_ms);
+            self.schedule_sidecar(node, after, NodeEvent::SidecarStarts);
         }
     }
 
     /// The postmaster dies. The guard kills the remaining processes, unless the guard hangs.
-    pub(super) fn postmaster_dies(&mut self, node: usize) {
+    pub(super) fn kill_postmaster(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         match &mut n.postgres {
             Some(postgres) if n.guard.frozen => {
-                postgres.headless = true;
+                postgres.postmaster_dead = true;
                 self.count("backends outlive their postmaster");
             }
             Some(_) | None => self.signal(node, StopMode::Kill, "killed by somebody"),
         }
     }
 
-    pub(super) fn others_die(&mut self) {
+    pub(super) fn crash_other_sidecars(&mut self) {
         let primary = self.truth.primary().map(|record| record.node.clone());
         let Some(primary) = primary.and_then(|name| self.index_of(&name)) else {
             return;
         };
         for other in (0..self.nodes.len()).filter(|other| *other != primary) {
-            self.die_for(other, false, 200);
+            self.crash_for(other, false, 200);
             self.cut(&[(primary, other), (other, primary)]);
         }
-        let after = self.span(400, 1500);
-        let order = Event::Fault(Fault::OperatorFailover);
-        self.queue.push(self.now + after, order);
+        let after = self.random_delay(400, 1500);
+        let failover = Event::Fault(Fault::OperatorFailover);
+        self.queue.push(self.now + after, failover);
     }
 }
 
@@ -92,8 +92,8 @@ impl World {
             let receiver = self.nodes[other].postgres.as_ref();
             let receiver = receiver.and_then(|p| p.receiver.as_ref());
             let streams = receiver.is_some_and(|r| r.attached.is_some());
-            let serves = self.line.is_written_by(other);
-            other != node && self.is_on_line(other) && (streams || serves)
+            let serves = self.history.is_written_by(other);
+            other != node && self.is_in_history(other) && (streams || serves)
         });
         let n = &self.nodes[node];
         // The subscriber may be the only member with the upgraded data.
@@ -102,13 +102,13 @@ impl World {
                 .truth
                 .cutover_in_progress()
                 .is_none_or(|it| it.subscriber != n.name);
-        if !kept || !n.up || self.nodes.iter().any(|n| n.wiped) || !self.line.has_begun() {
+        if !kept || !n.up || self.nodes.iter().any(|n| n.wiped) || !self.history.has_begun() {
             return;
         }
         if sidecar_lives && self.remove_data(node) {
             return;
         }
-        self.die(node, true);
+        self.crash(node, true);
         let at = self.now;
         let n = &mut self.nodes[node];
         n.wiped = true;
@@ -126,9 +126,9 @@ impl World {
             return false;
         };
         n.wiped = true;
-        n.removal = true;
-        let notice = self.span(1, 1000);
-        self.sidecar_in(node, notice, NodeEvent::DataRemoved(nonce));
+        n.wipe_pending = true;
+        let delay = self.random_delay(1, 1000);
+        self.schedule_sidecar(node, delay, NodeEvent::DataRemoved(nonce));
         true
     }
 }

@@ -2,60 +2,60 @@
 
 use rand::Rng;
 
-use crate::faults::fault::Mend;
+use crate::faults::fault::Heal;
 use crate::model::World;
 use crate::model::event::{Event, Layer, NodeEvent};
 use crate::time::{Clock, MS, Nanos, SECOND};
 
 impl World {
     /// Schedules a fault to heal. In a script, faults never heal automatically.
-    pub(crate) fn mend_in(&mut self, from_ms: u64, to_ms: u64, mend: Mend) {
-        if self.chronicle.is_some() {
+    pub(crate) fn heal_in(&mut self, from_ms: u64, to_ms: u64, heal: Heal) {
+        if self.transcript.is_some() {
             return;
         }
-        let after = self.span(from_ms, to_ms);
-        self.mend_at(self.now + after, mend);
+        let after = self.random_delay(from_ms, to_ms);
+        self.heal_at(self.now + after, heal);
     }
 
     /// Schedules a fault to heal at `at`. Overlapping faults heal at the latest of their times.
-    pub(crate) fn mend_at(&mut self, at: Nanos, mend: Mend) {
-        let end = self.mends.entry(mend).or_default();
+    pub(crate) fn heal_at(&mut self, at: Nanos, heal: Heal) {
+        let end = self.heals.entry(heal).or_default();
         if at > *end {
             *end = at;
-            self.queue.push(at, Event::Mend(mend));
+            self.queue.push(at, Event::HealFault(heal));
         }
     }
 
     /// Heals a fault, unless an overlapping one lasts longer.
-    pub(crate) fn mend_due(&mut self, mend: Mend) {
-        if self.mends.get(&mend) == Some(&self.now) {
-            self.mends.remove(&mend);
-            self.mend(mend);
+    pub(crate) fn heal_if_due(&mut self, heal: Heal) {
+        if self.heals.get(&heal) == Some(&self.now) {
+            self.heals.remove(&heal);
+            self.heal_fault(heal);
         }
     }
 
     /// Heals one fault.
-    pub fn mend(&mut self, mend: Mend) {
-        match mend {
-            Mend::Link(from, to) => self.cut[from][to] = false,
-            Mend::Sidecar(node) => {
+    pub fn heal_fault(&mut self, heal: Heal) {
+        match heal {
+            Heal::Link(from, to) => self.cut[from][to] = false,
+            Heal::Sidecar(node) => {
                 if std::mem::take(&mut self.nodes[node].sidecar_frozen) {
                     self.thaw(node);
                 }
             }
-            Mend::Node(node) => {
+            Heal::Node(node) => {
                 if std::mem::take(&mut self.nodes[node].frozen) {
                     self.thaw(node);
                 }
             }
-            Mend::Postgres(node, id) => self.unhang(node, id),
-            Mend::Reader(node, id) => self.replay_goes_on(node, id),
-            Mend::Prober(node, id) => self.prober_hears(node, id),
-            Mend::Apply(node) => self.nodes[node].apply_slow = false,
-            Mend::Disk(node) => self.nodes[node].disk_stalls = false,
-            Mend::DataDisk(node) => self.data_disk_goes_on(node),
-            Mend::Guard(node, id) => self.guard_thaws(node, id),
-            Mend::Boot(node) => self.boot(node),
+            Heal::Postgres(node, id) => self.unhang(node, id),
+            Heal::Reader(node, id) => self.resume_replay(node, id),
+            Heal::Prober(node, id) => self.unblock_probes(node, id),
+            Heal::Apply(node) => self.nodes[node].apply_slow = false,
+            Heal::Disk(node) => self.nodes[node].disk_stalls = false,
+            Heal::DataDisk(node) => self.resume_data_disk(node),
+            Heal::Guard(node, id) => self.thaw_guard(node, id),
+            Heal::Boot(node) => self.boot(node),
         }
     }
 
@@ -73,7 +73,7 @@ impl World {
     /// Handles the deferred events now: those of the sidecar in their order, mixed with the others
     /// at random.
     fn thaw(&mut self, node: usize) {
-        self.nodes[node].thawed = self.now;
+        self.nodes[node].thawed_at = self.now;
         let waiting = std::mem::take(&mut self.nodes[node].deferred);
         let mut delay = 0;
         for event in waiting {
@@ -92,7 +92,7 @@ impl World {
             };
             self.queue.push(self.now + after, event);
         }
-        self.sidecar_lost(node);
+        self.on_sidecar_lost(node);
     }
 
     fn boot(&mut self, node: usize) {
@@ -100,26 +100,26 @@ impl World {
             return;
         }
         if self.is_kept_off(node) {
-            return self.mend_in(200, 400, Mend::Boot(node));
+            return self.heal_in(200, 400, Heal::Boot(node));
         }
         let reading = self.rng.random_range(0..10 * SECOND);
-        let rate = self.profile.clock_rate_times() * self.rng.random_range(-1000..=1000);
+        let rate = self.profile.drift_factor() * self.rng.random_range(-1000..=1000);
         let n = &mut self.nodes[node];
         n.up = true;
         n.clock = Clock::new(self.now, reading, rate);
-        let after = self.span(10, 300);
-        self.sidecar_in(node, after, NodeEvent::SidecarStarts);
+        let after = self.random_delay(10, 300);
+        self.schedule_sidecar(node, after, NodeEvent::SidecarStarts);
     }
 
     /// Heals all faults and stops injecting new ones.
-    pub fn heal(&mut self) {
+    pub fn heal_all(&mut self) {
         self.healed = Some(self.now);
-        self.mends.clear();
-        self.slowed.clear();
-        self.dies_in_decision = None;
-        self.by_hand_meanwhile = false;
+        self.heals.clear();
+        self.link_delays.clear();
+        self.decision_crash = None;
+        self.manual_promotion_armed = false;
         self.trace(None, || "everything is mended".to_owned());
-        let writes_yet: Vec<bool> = self
+        let has_pending_writes: Vec<bool> = self
             .nodes
             .iter()
             .map(|n| !n.waiting_for_disk.is_empty())
@@ -129,30 +129,30 @@ impl World {
                 self.cut[node][other] = false;
             }
             if self.nodes[node].frozen {
-                self.mend(Mend::Node(node));
+                self.heal_fault(Heal::Node(node));
             }
             if self.nodes[node].sidecar_frozen {
-                self.mend(Mend::Sidecar(node));
+                self.heal_fault(Heal::Sidecar(node));
             }
             if let Some(id) = self.nodes[node].postgres.as_ref().map(|p| p.id) {
                 self.unhang(node, id);
-                self.replay_goes_on(node, id);
-                self.prober_hears(node, id);
+                self.resume_replay(node, id);
+                self.unblock_probes(node, id);
             }
-            self.guard_thaws(node, self.nodes[node].guard.id);
+            self.thaw_guard(node, self.nodes[node].guard.id);
             self.nodes[node].apply_slow = false;
             self.nodes[node].disk_stalls = false;
-            self.data_disk_goes_on(node);
+            self.resume_data_disk(node);
             self.nodes[node].lost = false;
             self.boot(node);
             if self.nodes[node].sidecar.is_none() {
-                self.sidecar_in(node, 100 * MS, NodeEvent::SidecarStarts);
+                self.schedule_sidecar(node, 100 * MS, NodeEvent::SidecarStarts);
             }
         }
-        if self.profile.orders || self.chronicle.is_none() {
-            self.orders_end();
+        if self.profile.operations || self.transcript.is_none() {
+            self.revert_operations();
         }
-        self.stays_broken(&writes_yet);
+        self.inject_permanent_fault(&has_pending_writes);
     }
 }
 
@@ -161,26 +161,26 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::checkers::simulation::Trial;
+    use crate::checkers::simulation::Simulation;
     use crate::model::Options;
     use crate::run::shape_of;
 
     #[test]
-    fn a_link_that_is_cut_again_is_so_until_the_later_end() {
+    fn overlapping_link_cuts_heal_at_the_latest_time() {
         let options = Options {
             only: Some(BTreeSet::new()),
             ..Options::default()
         };
-        let mut trial = Trial::new(0, shape_of(0), &options);
-        trial.world.cut[0][1] = true;
+        let mut simulation = Simulation::new(0, shape_of(0), &options);
+        simulation.world.cut[0][1] = true;
         for seconds in [1, 3, 2] {
-            trial.world.mend_at(seconds * SECOND, Mend::Link(0, 1));
+            simulation.world.heal_at(seconds * SECOND, Heal::Link(0, 1));
         }
         let mut is_cut_at = |at: Nanos| {
-            while trial.world.now < at {
-                trial.step();
+            while simulation.world.now < at {
+                simulation.step();
             }
-            trial.world.cut[0][1]
+            simulation.world.cut[0][1]
         };
         assert!(is_cut_at(2900 * MS));
         assert!(!is_cut_at(3100 * MS));

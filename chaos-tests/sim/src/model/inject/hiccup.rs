@@ -4,27 +4,27 @@ use pgha_core::Command;
 use pgha_core::command::Revoke;
 use pgha_core::journal::Cause;
 
-use crate::faults::fault::{Fault, Mend};
+use crate::faults::fault::{Fault, Heal};
 use crate::model::World;
 
 impl World {
     /// The whole network is down, or all nodes are paused.
-    pub(super) fn shared_outage(&mut self, fault: Fault) {
+    pub(super) fn inject_shared_outage(&mut self, fault: Fault) {
         if self.profile.keeps_sessions() && !self.is_serving() {
             // Back-to-back outages would add up to more than a primary tolerates.
             return;
         }
         let longest = if self.chance(70) { 2500 } else { 20_000 };
-        let until = self.now + self.span(100, longest);
+        let until = self.now + self.random_delay(100, longest);
         for node in 0..self.nodes.len() {
             if fault == Fault::NetworkDown {
                 for other in (0..self.nodes.len()).filter(|other| *other != node) {
                     self.cut[node][other] = true;
-                    self.mend_at(until, Mend::Link(node, other));
+                    self.heal_at(until, Heal::Link(node, other));
                 }
             } else if self.nodes[node].up {
                 self.nodes[node].frozen = true;
-                self.mend_at(until, Mend::Node(node));
+                self.heal_at(until, Heal::Node(node));
             }
         }
     }
@@ -33,7 +33,7 @@ impl World {
     fn is_serving(&self) -> bool {
         let record = self.truth.primary().filter(|record| record.opened);
         let primary = record.and_then(|record| self.index_of(&record.node));
-        self.mends.is_empty() && primary.is_some_and(|node| self.admits(node))
+        self.heals.is_empty() && primary.is_some_and(|node| self.accepts_writes(node))
     }
 
     /// The Raft leader commits a Revoke for a silence that is long over, as it does with the entry
@@ -57,7 +57,7 @@ impl World {
             at: String::new(),
             steps: Vec::new(),
         };
-        self.struck(Fault::RevokeLate);
+        self.count_fault(Fault::RevokeLate);
         self.propose(leader, Command::Revoke(revoke));
     }
 }

@@ -17,7 +17,7 @@ use crate::faults::fault::Fault;
 use crate::model::World;
 use crate::model::event::NodeEvent;
 use crate::model::observation::Observation;
-use crate::model::operator::operations::{as_order, ordered};
+use crate::model::operator::operations::{as_operation, operation_command};
 use crate::model::wal::RecordKind;
 use crate::time::{MS, Nanos, SECOND};
 
@@ -25,44 +25,44 @@ impl World {
     /// Manually promotes a standby, once per run and only while another member has the data. An
     /// unassigned timeline may never become primary, so the run would otherwise just wait for an
     /// operator.
-    pub(crate) fn hand_promotion(&mut self, node: usize) {
+    pub(crate) fn try_manual_promotion(&mut self, node: usize) {
         let others = (0..self.nodes.len()).filter(|other| {
             let receiver = self.nodes[*other].postgres.as_ref().map(|p| &p.receiver);
             let elsewhere =
                 matches!(receiver, Some(Some(r)) if r.attached.is_some() && r.from != node);
             *other != node && elsewhere
         });
-        if others.count() == 0 || self.was_promoted_by_hand() {
+        if others.count() == 0 || self.was_promoted_manually() {
             return;
         }
-        self.promote_by_hand(node);
+        self.promote_manually(node);
     }
 
     /// If a manual promotion is armed, promotes another replica to the same timeline number as the
     /// member just named.
-    pub fn twin_of(&mut self, named: &pgha_core::MemberName) {
+    pub fn fork_timeline_of(&mut self, named: &pgha_core::MemberName) {
         let data = |node: &usize| self.nodes[*node].kind == MemberKind::Data;
         let others: Vec<usize> = (0..self.nodes.len())
             .filter(data)
             .filter(|node| self.nodes[*node].name != *named && self.nodes[*node].postgres_runs())
             .collect();
-        let first = !self.was_promoted_by_hand();
+        let first = !self.was_promoted_manually();
         let enough = (0..self.nodes.len()).filter(data).count() > 2;
-        if let (true, true, Some(twin)) = (first, enough, others.first())
-            && std::mem::take(&mut self.by_hand_meanwhile)
+        if let (true, true, Some(replica)) = (first, enough, others.first())
+            && std::mem::take(&mut self.manual_promotion_armed)
         {
-            self.struck(Fault::HandPromotionMeanwhile);
-            let after = self.span(1, 150);
-            self.tree_in(*twin, after, NodeEvent::PromotedByHand);
+            self.count_fault(Fault::HandPromotionMeanwhile);
+            let after = self.random_delay(1, 150);
+            self.schedule_tree(*replica, after, NodeEvent::PromotedManually);
         }
     }
 
-    fn was_promoted_by_hand(&self) -> bool {
-        self.nodes.iter().any(|n| n.promoted_by_hand)
+    fn was_promoted_manually(&self) -> bool {
+        self.nodes.iter().any(|n| n.promoted_manually)
     }
 
     /// Runs a bare `pg_ctl promote`.
-    pub fn promote_by_hand(&mut self, node: usize) {
+    pub fn promote_manually(&mut self, node: usize) {
         let origin = self.fresh_id();
         let n = &mut self.nodes[node];
         let (Some(postgres), Some(data)) = (&mut n.postgres, &mut n.disk.data) else {
@@ -72,32 +72,32 @@ impl World {
             return;
         }
         let timeline = data.newest_history.max(data.timeline()).next();
-        n.promoted_by_hand = true;
+        n.promoted_manually = true;
         postgres.writable = true;
         postgres.receiver = None;
         data.was_primary = true;
         data.newest_history = timeline;
         data.append(96, timeline, RecordKind::EndOfRecovery, origin);
-        self.observe(Observation::PromotedByHand(node));
-        self.notices_end_of_recovery(node);
+        self.observe(Observation::PromotedManually(node));
+        self.detect_manual_promotion(node);
         self.count("promotion by hand");
-        self.chronicle(node, || {
+        self.transcribe(node, || {
             format!("PostgreSQL is promoted by hand to timeline {timeline}")
         });
     }
 
-    pub(crate) fn ask_to_stop(&mut self, node: usize) {
+    pub(crate) fn request_shutdown(&mut self, node: usize) {
         let n = &mut self.nodes[node];
         if let Some(sidecar) = &mut n.sidecar {
             sidecar.local.shutting_down = true;
             let nonce = sidecar.me.nonce;
-            self.sidecar_in(node, 100 * MS, NodeEvent::Leaves(nonce, 300));
-            self.dirty(node);
+            self.schedule_sidecar(node, 100 * MS, NodeEvent::PollShutdown(nonce, 300));
+            self.mark_dirty(node);
         }
     }
 
     /// Checks whether a sidecar that is shutting down can exit.
-    pub fn leaves(&mut self, node: usize, tries: u32) {
+    pub fn poll_shutdown(&mut self, node: usize, tries: u32) {
         let n = &mut self.nodes[node];
         let Some(sidecar) = &n.sidecar else { return };
         let nonce = sidecar.me.nonce;
@@ -105,12 +105,12 @@ impl World {
         let witness = n.kind == MemberKind::Witness;
         if (empty || witness) && sidecar.local.releasable.is_none() {
             self.count("orderly end");
-            self.die(node, false);
+            self.crash(node, false);
         } else if tries == 0 {
             self.count("orderly end without patience");
-            self.die(node, false);
+            self.crash(node, false);
         } else {
-            self.sidecar_in(node, 100 * MS, NodeEvent::Leaves(nonce, tries - 1));
+            self.schedule_sidecar(node, 100 * MS, NodeEvent::PollShutdown(nonce, tries - 1));
         }
     }
 
@@ -123,14 +123,14 @@ impl World {
         let target = self.nodes[index].name.clone();
         let any = self.chance(30);
         let level = self.nodes[leader].disk.state.level;
-        let order = |change| as_order(change).into_command(level);
+        let to_command = |change| as_operation(change).into_command(level);
         let command = match fault {
-            Fault::Switchover => order(Change::Switchover {
+            Fault::Switchover => to_command(Change::Switchover {
                 epoch: self.truth.epoch,
                 to: (!any).then_some(target),
                 deadline_ms: self.rng.random_range(500..20_000),
             }),
-            Fault::OperatorFailover => order(Change::Failover(Box::new(Revoke {
+            Fault::OperatorFailover => to_command(Change::Failover(Box::new(Revoke {
                 expected: self.truth.epoch,
                 cause: Cause::OperatorFailover {
                     target,
@@ -140,7 +140,7 @@ impl World {
                 at: String::new(),
                 steps: Vec::new(),
             }))),
-            _ => match self.settings(leader) {
+            _ => match self.random_settings_change(leader) {
                 Some(command) => command,
                 None => return,
             },
@@ -150,7 +150,7 @@ impl World {
 
     /// A random settings change, encoded as the leader's binary would; `None` if it rejects the
     /// value.
-    fn settings(&mut self, leader: usize) -> Option<Command> {
+    fn random_settings_change(&mut self, leader: usize) -> Option<Command> {
         let long = self.profile.long_leases;
         let (key, value) = match self.rng.random_range(0..4) {
             1.. if long && self.chance(60) => {
@@ -169,7 +169,7 @@ impl World {
             }
         };
         let set = BTreeMap::from([(key.to_owned(), value)]);
-        let knows = self.nodes[leader].knows;
+        let knows = self.nodes[leader].supported_level;
         let mut state = self.nodes[leader].disk.state.clone();
         // Another change may have been committed first.
         state.settings.version -= u64::from(self.chance(20)).min(state.settings.version);
@@ -188,7 +188,7 @@ impl World {
         });
         Some(match command {
             Command::ChangeSettings(change) if state.level >= Level::SECOND => {
-                ordered(Change::Settings(Box::new(change)))
+                operation_command(Change::Settings(Box::new(change)))
             }
             other => other,
         })
@@ -196,13 +196,13 @@ impl World {
 }
 
 /// How long an operator waits before intervening.
-const OPERATOR_PATIENCE: Nanos = 10 * SECOND;
+const OPERATOR_DELAY: Nanos = 10 * SECOND;
 
 impl World {
     /// An operator accepts a loss beyond the limit, or the lack of a target.
-    pub(crate) fn operator_helps(&mut self) {
-        let healed = self.recovers_since().unwrap_or(self.now);
-        if self.now < healed + OPERATOR_PATIENCE * u64::from(self.operator_helped + 1) {
+    pub(crate) fn unblock_by_operator(&mut self) {
+        let healed = self.recovery_start().unwrap_or(self.now);
+        if self.now < healed + OPERATOR_DELAY * u64::from(self.operator_interventions + 1) {
             return;
         }
         let Some(leader) = self.raft.leader else {
@@ -210,14 +210,14 @@ impl World {
         };
         let stuck = self.nodes[leader].sidecar.as_ref().and_then(|s| {
             let (reason, text) = s.why.cluster.as_ref()?;
-            let his = matches!(
+            let needs_operator = matches!(
                 reason,
                 Reason::LagTooHigh
                     | Reason::StandbysMissing
                     | Reason::NoCandidate
                     | Reason::StartFailed
             );
-            his.then_some((*reason, text.clone()))
+            needs_operator.then_some((*reason, text.clone()))
         });
         // The operator follows the message's advice; diverged data may be all that is left.
         let advised = |text: &str, name: &str| {
@@ -226,7 +226,7 @@ impl World {
         };
         let target = stuck.and_then(|(reason, text)| {
             if reason == Reason::StartFailed
-                && let Some(best) = self.best_of_the_others()
+                && let Some(best) = self.best_healthy_member()
             {
                 return Some((reason, best));
             }
@@ -234,7 +234,7 @@ impl World {
             Some((reason, names.find(|name| advised(&text, name.as_str()))?))
         });
         if let Some((reason, target)) = target {
-            self.operator_helped += 1;
+            self.operator_interventions += 1;
             self.observe(Observation::LossAccepted(reason));
             let cause = Cause::OperatorFailover {
                 target,

@@ -13,7 +13,7 @@ use crate::model::event::Event;
 use crate::time::SECOND;
 
 /// Wraps a change as an operator's operation.
-pub(crate) fn as_order(change: Change) -> Operation {
+pub(crate) fn as_operation(change: Change) -> Operation {
     Operation {
         by: OPERATOR.to_owned(),
         at: String::new(),
@@ -22,23 +22,23 @@ pub(crate) fn as_order(change: Change) -> Operation {
 }
 
 /// Wraps a change as the command for an operator's operation.
-pub(crate) fn ordered(change: Change) -> Command {
-    Command::Operation(as_order(change))
+pub(crate) fn operation_command(change: Change) -> Command {
+    Command::Operation(as_operation(change))
 }
 
 impl World {
     /// Requests a random operation, with `node` as its target if it needs one.
-    pub(crate) fn operator_orders(&mut self, node: usize) {
+    pub(crate) fn request_random_operation(&mut self, node: usize) {
         if self.chance(25) {
             return self.maintain(node);
         }
-        let taken_back = self.still_ordered().filter(|_| self.chance(30));
-        let change = taken_back.unwrap_or_else(|| self.any_change(node));
-        self.propose_order(change);
+        let revert = self.next_revert().filter(|_| self.chance(30));
+        let change = revert.unwrap_or_else(|| self.random_change(node));
+        self.propose_operation(change);
     }
 
     /// Picks a random change, which may be a no-op.
-    fn any_change(&mut self, node: usize) -> Change {
+    fn random_change(&mut self, node: usize) -> Change {
         let name = self.nodes[node].name.clone();
         let in_seconds = self.now / SECOND + self.rng.random_range(0..8);
         match self.rng.random_range(0..12) {
@@ -59,7 +59,7 @@ impl World {
                 until: self.chance(30).then_some(in_seconds),
             },
             6 => Change::Resume,
-            7 => self.other_tags(name),
+            7 => self.random_tag_change(name),
             8 | 9 if self.may_be_removed(node) => Change::Remove {
                 raft_id: self.nodes[node].disk.raft_id.unwrap_or_default(),
                 may_return: self.chance(50),
@@ -75,7 +75,7 @@ impl World {
     /// Picks a new priority and perhaps an upstream, which may be the primary, the member itself or
     /// one that streams from it. Priority 0 is used only if another member can still become
     /// primary.
-    fn other_tags(&mut self, name: MemberName) -> Change {
+    fn random_tag_change(&mut self, name: MemberName) -> Change {
         let member = self.truth.members.get(&name);
         let mut tags = member.map(|member| member.tags.clone()).unwrap_or_default();
         let all: Vec<MemberName> = self.data_members();
@@ -102,18 +102,18 @@ impl World {
     }
 
     /// Sends the operation to the Raft leader, if there is one and the feature level allows it.
-    pub(super) fn propose_order(&mut self, change: Change) {
+    pub(super) fn propose_operation(&mut self, change: Change) {
         let leader = self.raft.leader.filter(|leader| self.has_quorum(*leader));
-        let order = ordered(change);
+        let operation = operation_command(change);
         if let Some(leader) = leader
-            && self.nodes[leader].disk.state.level >= order.level()
+            && self.nodes[leader].disk.state.level >= operation.level()
         {
-            self.propose(leader, order);
+            self.propose(leader, operation);
         }
     }
 
     /// A change that reverts one of the operations in force.
-    fn still_ordered(&self) -> Option<Change> {
+    fn next_revert(&self) -> Option<Change> {
         let state = &self.truth;
         if state.source.is_some() {
             return Some(Change::PromoteCluster);
@@ -124,10 +124,10 @@ impl World {
         if state.data_members().any(|(_, member)| member.tags.stopped) {
             return Some(Change::Start(self.data_members()));
         }
-        if let Some(change) = self.untagged() {
+        if let Some(change) = self.tag_revert() {
             return Some(change);
         }
-        if let Some(name) = self.sent_away() {
+        if let Some(name) = self.removed_member() {
             return Some(Change::Admit(name));
         }
         let why = "an operator gave it up".to_owned();
@@ -137,7 +137,7 @@ impl World {
 
     /// A change that resets a member's tags. With an upstream tag it would still switch upstreams
     /// 30 s after the last fault; with priority 0 it might be the last member with the data.
-    fn untagged(&self) -> Option<Change> {
+    fn tag_revert(&self) -> Option<Change> {
         let mut members = self.truth.data_members();
         let tagged = |member: &Member| member.tags.replicate_from.is_some() || member.priority == 0;
         let (name, member) = members.find(|(_, member)| tagged(member))?;
@@ -152,7 +152,7 @@ impl World {
     }
 
     /// A removed member that cannot rejoin until an operator admits it.
-    fn sent_away(&self) -> Option<MemberName> {
+    fn removed_member(&self) -> Option<MemberName> {
         let state = &self.truth;
         let mut removed = state.removed.iter();
         let away = removed.find(|removed| {
@@ -164,33 +164,33 @@ impl World {
 
     /// Reverts one operation at a time after the faults have healed. Keeps polling, as an operation
     /// may commit late.
-    pub(crate) fn orders_end(&mut self) {
-        if let Some(change) = self.version_accepted().or_else(|| self.still_ordered()) {
-            self.propose_order(change);
+    pub(crate) fn revert_operations(&mut self) {
+        if let Some(change) = self.upgrade_acceptance().or_else(|| self.next_revert()) {
+            self.propose_operation(change);
         }
-        self.queue.push(self.now + SECOND, Event::OrdersEnd);
+        self.queue.push(self.now + SECOND, Event::RevertOperations);
     }
 
     /// Sends a local operation to a member, which refuses it if its role does not allow it.
     fn maintain(&mut self, node: usize) {
-        let order = match self.chance(60) {
+        let operation = match self.chance(60) {
             true => Maintenance::Restart,
             false => Maintenance::Reinit,
         };
         let n = &mut self.nodes[node];
-        let able = n.kind == MemberKind::Data && n.sidecar_runs() && n.claim.is_none();
+        let able = n.kind == MemberKind::Data && n.sidecar_runs() && n.cleanup.is_none();
         let record = n.disk.state.primary();
         let serves = record.is_some_and(|record| record.opened);
         let is_named = record.is_some_and(|record| record.node == n.name);
-        let allows = match order {
+        let allows = match operation {
             Maintenance::Restart => !is_named || !(serves || n.disk.state.paused),
             Maintenance::Reinit => !is_named && serves,
         };
         if let Some(sidecar) = n.sidecar.as_mut().filter(|_| able && allows) {
-            sidecar.local.request_maintenance(order);
-            self.struck(Fault::Order);
-            self.count(&format!("maintenance {}", order.kind()));
-            self.dirty(node);
+            sidecar.local.request_maintenance(operation);
+            self.count_fault(Fault::Order);
+            self.count(&format!("maintenance {}", operation.kind()));
+            self.mark_dirty(node);
         }
     }
 }

@@ -13,11 +13,11 @@ const FIRST_MAJOR: u32 = 15;
 
 impl World {
     /// Requests a step that suits the upgrade's stage. For a new upgrade, `node` is the subscriber.
-    pub(crate) fn operator_changes_version(&mut self, node: usize) {
+    pub(crate) fn request_upgrade_step(&mut self, node: usize) {
         let roll = self.rng.random_range(0..100);
         let step = match &self.truth.upgrade {
             None if self.nodes[node].kind == MemberKind::Witness => return,
-            None => self.next_version(self.nodes[node].name.clone(), roll < 25),
+            None => self.begin_upgrade_step(self.nodes[node].name.clone(), roll < 25),
             Some(upgrade) => {
                 let (index, why) = (upgrade.index, "an operator ordered it".to_owned());
                 match roll {
@@ -36,11 +36,11 @@ impl World {
                 }
             }
         };
-        self.propose_order(Change::Upgrade(step));
+        self.propose_operation(Change::Upgrade(step));
     }
 
     /// The step that starts an upgrade to the next major version.
-    pub(crate) fn next_version(&self, subscriber: MemberName, in_place: bool) -> UpgradeStep {
+    pub(crate) fn begin_upgrade_step(&self, subscriber: MemberName, in_place: bool) -> UpgradeStep {
         let from = self.truth.major.unwrap_or(FIRST_MAJOR);
         UpgradeStep::Begin {
             epoch: self.truth.epoch,
@@ -60,19 +60,19 @@ impl World {
 
     /// The change by which an operator accepts the serving version after the last fault. An upgrade
     /// in progress must finish on its own, unless it waits for a permanently broken member.
-    pub(super) fn version_accepted(&self) -> Option<Change> {
+    pub(super) fn upgrade_acceptance(&self) -> Option<Change> {
         let upgrade = self.truth.upgrade.as_ref().filter(|it| it.is_live())?;
         let (index, why) = (upgrade.index, "an operator accepted it".to_owned());
-        let is_due = upgrade.stage == Stage::Switched || self.minority.is_some();
+        let is_due = upgrade.stage == Stage::Switched || self.broken_member.is_some();
         is_due.then_some(Change::Upgrade(UpgradeStep::End { index, why }))
     }
 
     /// May inject an extra fault, since a cutover is too short for planned faults to hit it.
-    pub(crate) fn fault_meets_switch(&mut self) {
+    pub(crate) fn inject_cutover_fault(&mut self) {
         if self.fault_chance(35) {
             let kinds = &self.profile.kinds;
             let fault = kinds[self.rng.random_range(0..kinds.len())];
-            let at = self.now + self.span(0, 600);
+            let at = self.now + self.random_delay(0, 600);
             self.queue.push(at, Event::Fault(fault));
         }
     }

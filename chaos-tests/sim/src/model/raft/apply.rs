@@ -19,24 +19,24 @@ impl World {
         let disk = &self.nodes[node].disk;
         let behind = disk.applied < sidecar.raft.committed.min(disk.stored);
         let nonce = sidecar.me.nonce;
-        if behind || !sidecar.raft.told {
+        if behind || !sidecar.raft.has_commit_index {
             let slow = self.nodes[node].apply_slow && self.healed.is_none();
             let delay = if slow {
-                self.span(5, 1500)
+                self.random_delay(5, 1500)
             } else {
-                self.span(0, 3)
+                self.random_delay(0, 3)
             };
-            self.sidecar_in(node, delay, NodeEvent::Apply(nonce));
+            self.schedule_sidecar(node, delay, NodeEvent::Apply(nonce));
         } else {
-            self.caught_up(node);
+            self.update_caught_up(node);
         }
     }
 
-    fn caught_up(&mut self, node: usize) {
+    fn update_caught_up(&mut self, node: usize) {
         let wait = self.start_wait(node);
         let applied = self.nodes[node].disk.applied;
         if let Some(sidecar) = &mut self.nodes[node].sidecar
-            && sidecar.raft.told
+            && sidecar.raft.has_commit_index
             && applied >= sidecar.raft.committed
         {
             sidecar.grantor.set_caught_up(wait);
@@ -50,34 +50,34 @@ impl World {
             None => return,
         };
         while self.nodes[node].disk.applied < committed {
-            if !self.knows_next_entry(node) {
+            if !self.check_next_entry_level(node) {
                 return;
             }
             self.apply_one(node);
-            if self.replay_pauses(node, committed) {
+            if self.maybe_pause_apply(node, committed) {
                 break;
             }
         }
-        self.caught_up(node);
+        self.update_caught_up(node);
         self.refresh_view(node);
         self.examine(node);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
 
     /// Whether a member that is far behind decides on an old state before it applies the rest. That
     /// matters where the state says which directory may be deleted.
-    fn replay_pauses(&mut self, node: usize, committed: usize) -> bool {
+    fn maybe_pause_apply(&mut self, node: usize, committed: usize) -> bool {
         let is_far = self.nodes[node].disk.applied + 2 < committed;
         let pauses = self.profile.upgrades && is_far && self.fault_chance(30);
         if let Some(nonce) = self.nonce(node).filter(|_| pauses) {
-            let delay = self.span(20, 200);
-            self.sidecar_in(node, delay, NodeEvent::Apply(nonce));
+            let delay = self.random_delay(20, 200);
+            self.schedule_sidecar(node, delay, NodeEvent::Apply(nonce));
         }
         pauses
     }
 
     /// A new process may find an older state on its disk, and replays the log from there.
-    pub(crate) fn forgets_applied(&mut self, node: usize) {
+    pub(crate) fn maybe_lose_applied(&mut self, node: usize) {
         if !self.profile.upgrades || !self.fault_chance(30) {
             return;
         }
@@ -96,18 +96,18 @@ impl World {
 
     fn apply_one(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
-        let forgets = self.is(Mutant::TimelineReused);
+        let forgets = self.is_mutant(Mutant::TimelineReused);
         let n = &mut self.nodes[node];
         let entry = &self.raft.log[n.disk.applied];
         n.disk.applied += 1;
         let Entry::Command(command) = entry else {
             n.disk.epoch_before_membership = n.disk.state.epoch;
-            return self.lease_learns_membership(node);
+            return self.update_lease_membership(node);
         };
         let index = n.disk.applied as u64;
         let result = n.disk.state.apply(index, command);
         if forgets {
-            forget_numbers(&mut n.disk.state);
+            forget_unopened_timelines(&mut n.disk.state);
         }
         let Some(sidecar) = &mut n.sidecar else {
             return;
@@ -119,14 +119,14 @@ impl World {
             sidecar.grantor.record_named_epoch(record.epoch, now);
         }
         if matches!(command, Command::Operation(_)) {
-            self.may_be_sent_away(node);
+            self.schedule_leave_if_removed(node);
         }
     }
 }
 
 /// Keeps only the timelines of primaries that opened: an unused number then looks free, both to
 /// a member that proposes and to one that applies.
-pub(super) fn forget_numbers(state: &mut ClusterState) {
+pub(super) fn forget_unopened_timelines(state: &mut ClusterState) {
     if !matches!(state.phase, Phase::Primary(_)) {
         state.lineage.highest = state.lineage.head;
     }
@@ -137,10 +137,10 @@ const LEADER_LEASE: std::time::Duration = std::time::Duration::from_millis(600);
 
 /// The inputs of a member's Raft view, which is recomputed only when they change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct ViewInputs {
     leader: Option<usize>,
     quorum_fresh: bool,
-    caught_up: bool,
+    update_caught_up: bool,
     transfer_tried: Option<Mono>,
     /// The membership that it has applied.
     applied: Option<u64>,
@@ -153,7 +153,7 @@ impl World {
     pub fn refresh_view(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         let n = &self.nodes[node];
-        let (Some(sidecar), Some(newest)) = (&n.sidecar, self.effective(node)) else {
+        let (Some(sidecar), Some(newest)) = (&n.sidecar, self.effective_membership(node)) else {
             return;
         };
         let raft = &sidecar.raft;
@@ -167,35 +167,37 @@ impl World {
             false => raft.leader.map(|(_, at)| at),
         };
         let applied = self.membership_at(n.disk.applied);
-        let facts = Facts {
+        let facts = ViewInputs {
             leader: raft.leader.map(|(leader, _)| leader),
             quorum_fresh: heard_at.is_some_and(|at| now.since(at) < LEADER_LEASE),
-            caught_up: raft.told && n.disk.applied >= raft.committed,
+            update_caught_up: raft.has_commit_index && n.disk.applied >= raft.committed,
             transfer_tried: raft.transfer_tried,
             applied: applied.map(|membership| membership.id),
             newest: newest.id,
         };
-        if raft.seen.as_ref() == Some(&facts) {
+        if raft.view_inputs.as_ref() == Some(&facts) {
             return;
         }
         let name = |node: usize| self.nodes[node].name.clone();
-        let told = RaftFacts {
+        let raft_facts = RaftFacts {
             leader: facts.leader.map(name),
             is_leader,
             quorum_fresh: facts.quorum_fresh,
-            caught_up: facts.caught_up,
+            caught_up: facts.update_caught_up,
             applied_voters: applied.map_or(&[], |membership| &membership.sets),
             effective_voters: &newest.sets,
             transfer_tried: facts.transfer_tried,
         };
-        let view = RaftView::new(told, |id| newest.nodes.get(&id).map(|node| name(*node)));
+        let view = RaftView::new(raft_facts, |id| {
+            newest.nodes.get(&id).map(|node| name(*node))
+        });
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };
-        sidecar.raft.seen = Some(facts);
+        sidecar.raft.view_inputs = Some(facts);
         if sidecar.raft.view != view {
             sidecar.raft.view = view;
-            self.dirty(node);
+            self.mark_dirty(node);
         }
     }
 }

@@ -10,17 +10,17 @@ use crate::model::World;
 use crate::model::observation::Observation;
 
 impl World {
-    pub(super) fn without_leader(&mut self) {
-        let Some(since) = self.raft.lame_since else {
-            self.raft.lame_since = Some(self.now);
-            self.raft.patience = self.span(300, 900);
+    pub(super) fn tick_election(&mut self) {
+        let Some(since) = self.raft.leaderless_since else {
+            self.raft.leaderless_since = Some(self.now);
+            self.raft.election_timeout = self.random_delay(300, 900);
             return;
         };
-        if self.now < since + self.raft.patience {
+        if self.now < since + self.raft.election_timeout {
             return;
         }
         let fit: Vec<usize> = (0..self.nodes.len())
-            .filter(|node| self.may_lead(*node))
+            .filter(|node| self.can_win_election(*node))
             .collect();
         if !fit.is_empty() {
             let pick = self.rng.random_range(0..fit.len());
@@ -30,9 +30,9 @@ impl World {
 
     /// Whether a majority that `node` reaches has nothing that `node` lacks, and would vote for it
     /// (Raft, 5.4.1).
-    pub(crate) fn may_lead(&self, node: usize) -> bool {
+    pub(crate) fn can_win_election(&self, node: usize) -> bool {
         let disk = &self.nodes[node].disk;
-        let (Some(id), Some(membership)) = (disk.raft_id, self.effective(node)) else {
+        let (Some(id), Some(membership)) = (disk.raft_id, self.effective_membership(node)) else {
             return false;
         };
         let stored = disk.stored;
@@ -52,15 +52,15 @@ impl World {
         let able = self.ids(able.filter(|node| !self.nodes[*node].disk_stalls));
         self.nodes[leader].sidecar_runs()
             && self
-                .effective(leader)
+                .effective_membership(leader)
                 .is_some_and(|m| m.quorums().reached(|id| able.contains(&id)))
     }
 
     /// A minimal quorum of nodes for `entry`, starting with the leader.
-    pub(super) fn needed_for(&mut self, leader: usize, entry: &Entry) -> Vec<usize> {
+    pub(super) fn quorum_nodes(&mut self, leader: usize, entry: &Entry) -> Vec<usize> {
         let membership = match entry {
             Entry::Voters(membership) => Some(membership),
-            Entry::Command(_) => self.effective(leader),
+            Entry::Command(_) => self.effective_membership(leader),
         };
         let quorums = membership.map(Membership::quorums).unwrap_or_default();
         let able = self.reached_by(leader);
@@ -84,7 +84,7 @@ impl World {
         self.observe(Observation::Elected(node));
         self.raft.term += 1;
         self.raft.leader = Some(node);
-        self.raft.lame_since = None;
+        self.raft.leaderless_since = None;
         let term = self.raft.term;
         self.nodes[node].disk.term = term;
         self.trace(Some(node), || format!("leads term {term}"));
@@ -95,7 +95,7 @@ impl World {
         }
         // The new leader may have received entries that an earlier leader sent to some members,
         // and commits them then.
-        for (_, command) in std::mem::take(&mut self.raft.limbo) {
+        for (_, command) in std::mem::take(&mut self.raft.uncommitted) {
             if self.nodes[node].disk.tail.is_none()
                 && self.has_stored_quorum(node)
                 && self.chance(50)
@@ -112,22 +112,22 @@ impl World {
             sidecar.raft.leader = Some((node, now));
             sidecar.raft.answers = answered;
             sidecar.raft.committed = committed;
-            sidecar.raft.told = true;
+            sidecar.raft.has_commit_index = true;
         }
-        self.send_beats(node);
+        self.send_heartbeats(node);
         self.apply_soon(node);
-        self.dirty(node);
+        self.mark_dirty(node);
     }
     /// Another member becomes Raft leader, if it may lead.
-    pub(crate) fn leadership_moves(&mut self, node: usize) {
-        if self.raft.leader != Some(node) && self.may_lead(node) {
+    pub(crate) fn move_leadership(&mut self, node: usize) {
+        if self.raft.leader != Some(node) && self.can_win_election(node) {
             self.elect(node);
         }
     }
 
     /// Kills the Raft leader's sidecar or node, unless it is the primary or the primary already
     /// lacks another grant.
-    pub(crate) fn leader_dies(&mut self) {
+    pub(crate) fn kill_leader(&mut self) {
         let (Some(leader), Some(record)) = (self.raft.leader, self.truth.primary()) else {
             return;
         };
@@ -135,7 +135,7 @@ impl World {
         let supported = sidecars.all(|s| s.is_some_and(|s| s.grantor.has_promised(record.epoch)));
         if self.nodes[leader].name != record.node && supported {
             let whole = self.chance(50);
-            self.die(leader, whole);
+            self.crash(leader, whole);
         }
     }
 }

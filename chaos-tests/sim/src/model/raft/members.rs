@@ -13,18 +13,19 @@ use crate::mutant::Mutant;
 
 impl World {
     /// Asks to join the Raft group, retrying until the member is admitted.
-    pub(crate) fn asks_for_place(&mut self, node: usize) {
-        let again = self.span(300, 700);
-        self.sidecar_in(node, again, NodeEvent::SidecarStarts);
+    pub(crate) fn request_join(&mut self, node: usize) {
+        let again = self.random_delay(300, 700);
+        self.schedule_sidecar(node, again, NodeEvent::SidecarStarts);
         let leader = self.raft.leader;
-        let Some(leader) = leader.filter(|l| self.has_quorum(*l) && self.linked(node, *l)) else {
+        let Some(leader) = leader.filter(|l| self.has_quorum(*l) && self.is_linked(node, *l))
+        else {
             return;
         };
         let name = self.nodes[node].name.clone();
         let store = StoreId::from(self.nodes[node].disk.store.clone());
         let state = &self.nodes[leader].disk.state;
         let Some(known) = state.members.get(&name).cloned() else {
-            return self.joins(node, leader);
+            return self.join_as_new_member(node, leader);
         };
         let ruled_out = state.is_ruled_out(&known);
         if known.store_id == store {
@@ -44,9 +45,9 @@ impl World {
             ..known.clone()
         };
         let level = self.nodes[leader].disk.state.level;
-        let knows = self.nodes[node].knows;
+        let knows = self.nodes[node].supported_level;
         if knows < level {
-            self.refuses_to_start(node);
+            self.refuse_outdated_start(node);
             return;
         }
         let command = Command::PutMember {
@@ -63,7 +64,7 @@ impl World {
         let state = &self.nodes[leader].disk.state;
         let ids = state.members.values().map(|member| member.raft_id);
         let removed = state.removed.iter().map(|removed| removed.raft_id);
-        let used = self.effective(leader).into_iter();
+        let used = self.effective_membership(leader).into_iter();
         let used = used.flat_map(|membership| membership.nodes.keys().copied());
         let highest = ids.chain(removed).chain(used).map(|id| id.0).max();
         RaftId(highest.unwrap_or(0) + 1)
@@ -72,26 +73,26 @@ impl World {
     /// Wipes a Raft store with all its votes and grants. Only one is lost at a time: more would
     /// need an operator, and some disk must keep what a quorum stored.
     pub(crate) fn wipe_store(&mut self, node: usize) {
-        if !self.everybody_votes() || self.nodes.len() < 3 || !self.nodes[node].up {
+        if !self.is_membership_complete() || self.nodes.len() < 3 || !self.nodes[node].up {
             return;
         }
-        self.die(node, true);
+        self.crash(node, true);
         self.count("store wiped");
-        self.forget_store(node);
-        if !self.is(Mutant::OldIdVotes) {
+        self.reset_store(node);
+        if !self.is_mutant(Mutant::OldIdVotes) {
             self.nodes[node].disk.raft_id = None;
         }
-        self.chronicle(node, || "its Raft store is gone".to_owned());
+        self.transcribe(node, || "its Raft store is gone".to_owned());
     }
 
     /// Whether every member is in the group with its current store and generation, and the set of
     /// voters is final.
-    pub(crate) fn everybody_votes(&self) -> bool {
+    pub(crate) fn is_membership_complete(&self) -> bool {
         (0..self.nodes.len()).all(|node| {
             let disk = &self.nodes[node].disk;
             let belongs = disk
                 .raft_id
-                .zip(self.effective(node))
+                .zip(self.effective_membership(node))
                 .is_some_and(|(id, m)| m.nodes.contains_key(&id) && self.votes_are_settled(m));
             belongs && disk.generation == self.raft.generation
         })
@@ -108,11 +109,11 @@ impl World {
     }
 
     /// Replaces the node's Raft store with an empty one.
-    pub(super) fn forget_store(&mut self, node: usize) {
+    pub(super) fn reset_store(&mut self, node: usize) {
         let store = format!("s{}", self.fresh_id());
         let disk = &mut self.nodes[node].disk;
         disk.adopted = pgha_core::Epoch::NONE;
-        disk.told = None;
+        disk.holder_position = None;
         disk.term = 0;
         disk.stored = 0;
         disk.applied = 0;
@@ -122,7 +123,7 @@ impl World {
     }
 
     /// The initial member record of each node.
-    pub(crate) fn listed(&self) -> BTreeMap<MemberName, Member> {
+    pub(crate) fn initial_members(&self) -> BTreeMap<MemberName, Member> {
         let members = self.nodes.iter().enumerate().map(|(index, node)| {
             let addresses = Addresses {
                 postgres: format!("{}:5433", node.name),

@@ -24,7 +24,7 @@ pub struct Membership {
 
 /// A membership that is stored after all that is committed, and may never be committed itself.
 #[derive(Clone, Debug)]
-pub struct Tail {
+pub struct UncommittedMembership {
     /// The term of the leader that sent it last.
     pub term: u64,
     /// The membership.
@@ -38,7 +38,7 @@ impl Membership {
     }
 
     /// Whether any Raft id of this node belongs to it.
-    pub fn has(&self, node: usize) -> bool {
+    pub fn contains(&self, node: usize) -> bool {
         self.nodes.values().any(|of| *of == node)
     }
 
@@ -51,7 +51,7 @@ impl Membership {
             .collect()
     }
 
-    fn votes(&self, id: RaftId) -> bool {
+    fn is_voter(&self, id: RaftId) -> bool {
         self.sets.iter().any(|set| set.contains(&id))
     }
 }
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// The newest membership that `node` has stored: it counts, committed or not (Raft, section 6).
-    pub fn effective(&self, node: usize) -> Option<&Membership> {
+    pub fn effective_membership(&self, node: usize) -> Option<&Membership> {
         let disk = &self.nodes[node].disk;
         let tail = disk.tail.as_ref().map(|tail| &tail.membership);
         tail.or_else(|| self.membership_at(disk.stored))
@@ -75,12 +75,12 @@ impl World {
     /// and of its newest one. If these differ, also those of the one before the newest, which is
     /// committed for certain.
     pub fn electorate(&self, node: usize) -> Quorums {
-        if self.is(Mutant::QuorumOfOne) {
+        if self.is_mutant(Mutant::QuorumOfOne) {
             let me = self.nodes[node].disk.raft_id;
             return Quorums::new([me.into_iter().collect()]);
         }
         let disk = &self.nodes[node].disk;
-        let newest = self.effective(node);
+        let newest = self.effective_membership(node);
         let stored = self.raft.memberships.iter().rev();
         let mut stored = stored.filter(|(end, _)| *end <= disk.stored);
         let before = if disk.tail.is_some() {
@@ -102,25 +102,27 @@ impl World {
     /// Whether `node` has applied the newest membership that it has stored.
     fn is_settled(&self, node: usize) -> bool {
         let applied = self.membership_at(self.nodes[node].disk.applied);
-        applied.is_some() && self.effective(node) == applied
+        applied.is_some() && self.effective_membership(node) == applied
     }
 
     /// The lease's threads learn of a change before any other member learns that it is stored.
-    pub(super) fn membership_may_have_changed(&mut self, node: usize, before: Option<&Membership>) {
-        if self.effective(node) == before {
+    pub(super) fn on_membership_stored(&mut self, node: usize, before: Option<&Membership>) {
+        if self.effective_membership(node) == before {
             return;
         }
         self.count("membership stored");
-        self.lease_learns_membership(node);
+        self.update_lease_membership(node);
     }
 
     /// The grantor and the holder of `node` use the membership that the node has stored.
-    pub fn lease_learns_membership(&mut self, node: usize) {
-        if !self.is(Mutant::AloneForEver) {
-            self.end_deadlines(node);
+    pub fn update_lease_membership(&mut self, node: usize) {
+        if !self.is_mutant(Mutant::AlonePermanently) {
+            self.bound_deadlines(node);
         }
         let now = self.nodes[node].now(self.now);
-        let newest = self.effective(node).map(|membership| membership.id);
+        let newest = self
+            .effective_membership(node)
+            .map(|membership| membership.id);
         let quorums = self.electorate(node);
         let settled = self.is_settled(node);
         let n = &mut self.nodes[node];
@@ -164,36 +166,36 @@ impl World {
     }
 
     /// Advances the membership by one step on the Raft leader.
-    pub(super) fn lead_membership(&mut self, leader: usize) {
+    pub(super) fn reconcile_membership(&mut self, leader: usize) {
         if let Some(tail) = self.nodes[leader].disk.tail.clone() {
-            return self.spread(leader, &tail.membership);
+            return self.replicate_membership(leader, &tail.membership);
         }
         // The first member serves alone for a while, with a lease that never expires.
         if self.profile.begins_alone && self.now < 4 * crate::time::SECOND {
             return;
         }
         if let Some(next) = self.next_membership(leader) {
-            let before = self.effective(leader).cloned();
+            let before = self.effective_membership(leader).cloned();
             let disk = &mut self.nodes[leader].disk;
             let term = disk.term;
-            disk.tail = Some(Tail {
+            disk.tail = Some(UncommittedMembership {
                 term,
                 membership: next,
             });
-            self.membership_may_have_changed(leader, before.as_ref());
+            self.on_membership_stored(leader, before.as_ref());
         }
     }
 
     /// Sends the leader's newest membership to all members that it reaches, and commits it with a
     /// quorum.
-    fn spread(&mut self, leader: usize, membership: &Membership) {
+    fn replicate_membership(&mut self, leader: usize, membership: &Membership) {
         if self.has_stored_quorum(leader) {
             self.nodes[leader].disk.tail = None;
             let joint = membership.sets.len() > 1;
             let what = if joint { "joint" } else { "settled" };
             self.count(&format!("membership {what}"));
             self.append(leader, Entry::Voters(membership.clone()));
-            self.send_beats(leader);
+            self.send_heartbeats(leader);
             self.apply_soon(leader);
             return;
         }
@@ -202,11 +204,12 @@ impl World {
         for node in self.reached_by(leader).collect::<Vec<_>>() {
             let disk = &self.nodes[node].disk;
             let next = node != leader && disk.stored == length && disk.term <= term;
-            if next && membership.has(node) && !self.nodes[node].disk_stalls && self.chance(50) {
-                let before = self.effective(node).cloned();
+            if next && membership.contains(node) && !self.nodes[node].disk_stalls && self.chance(50)
+            {
+                let before = self.effective_membership(node).cloned();
                 let membership = membership.clone();
-                self.nodes[node].disk.tail = Some(Tail { term, membership });
-                self.membership_may_have_changed(node, before.as_ref());
+                self.nodes[node].disk.tail = Some(UncommittedMembership { term, membership });
+                self.on_membership_stored(node, before.as_ref());
             }
         }
     }
@@ -222,7 +225,7 @@ impl World {
 
     /// The membership after the next step, which the rules of the core choose.
     fn next_membership(&mut self, leader: usize) -> Option<Membership> {
-        let mut next = self.effective(leader)?.clone();
+        let mut next = self.effective_membership(leader)?.clone();
         if next.sets.len() > 1 {
             // As in openraft, an omitted voter is removed unless the step makes it a learner.
             next.sets.remove(0);
@@ -230,39 +233,39 @@ impl World {
             let ids: BTreeSet<RaftId> = state.members.values().map(|m| m.raft_id).collect();
             let settled = next.clone();
             next.nodes
-                .retain(|id, _| settled.votes(*id) || ids.contains(id));
+                .retain(|id, _| settled.is_voter(*id) || ids.contains(id));
         } else {
             let step = self.next_step(leader, &next)?;
-            next = self.after(step, next)?;
+            next = self.membership_after(step, next)?;
         }
         next.id = self.fresh_id();
         Some(next)
     }
 
-    fn next_step(&mut self, leader: usize, now: &Membership) -> Option<MembershipStep> {
-        let names = now.nodes.iter();
+    fn next_step(&mut self, leader: usize, current: &Membership) -> Option<MembershipStep> {
+        let names = current.nodes.iter();
         let names: BTreeMap<RaftId, MemberName> = names
             .map(|(id, node)| (*id, self.nodes[*node].name.clone()))
             .collect();
         let mut seen = BTreeMap::new();
-        for (id, node) in &now.nodes {
+        for (id, node) in &current.nodes {
             let has_log = self.nodes[*node].disk.stored >= self.raft.log.len();
             let own = self.nodes[*node].disk.raft_id == Some(*id);
             // In a group of two voters the primary needs the vote of the second one at once.
             // Outside of scripts the Raft leader stops waiting at some time, as the daemon's does.
             let supported = self.supports_primary(leader, *node);
-            let patient = !supported && (self.chronicle.is_some() || !self.chance(1));
-            let answers = self.nodes[*node].sidecar_runs() && self.linked(leader, *node);
+            let awaits_grant = !supported && (self.transcript.is_some() || !self.chance(1));
+            let answers = self.nodes[*node].sidecar_runs() && self.is_linked(leader, *node);
             let presence = Presence {
-                ready: own && has_log && !patient,
-                gone: self.chronicle.is_none() && !answers && self.chance(1),
+                ready: own && has_log && !awaits_grant,
+                gone: self.transcript.is_none() && !answers && self.chance(1),
             };
             seen.insert(*id, presence);
         }
         let disk = &self.nodes[leader].disk;
         let group = Group {
             leader: disk.raft_id?,
-            voters: now.sets.first()?,
+            voters: current.sets.first()?,
             names: &names,
             caught_up: disk.applied >= self.raft.log.len(),
         };
@@ -272,7 +275,11 @@ impl World {
 
     /// The membership that a step leads to, joint where voters change; `None` while a newcomer
     /// lacks the log.
-    fn after(&mut self, step: MembershipStep, mut next: Membership) -> Option<Membership> {
+    fn membership_after(
+        &mut self,
+        step: MembershipStep,
+        mut next: Membership,
+    ) -> Option<Membership> {
         let mut voters = next.sets.first()?.clone();
         let lacks_log =
             |world: &Self, node: usize| world.nodes[node].disk.stored < world.raft.log.len();

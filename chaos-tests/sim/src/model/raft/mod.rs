@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 
 use pgha_core::{Command, Generation, RaftId};
 
-pub use apply::Facts;
-pub use membership::{Membership, Tail};
+pub use apply::ViewInputs;
+pub use membership::{Membership, UncommittedMembership};
 
 use crate::model::World;
 use crate::model::event::{Event, Message};
@@ -48,16 +48,16 @@ pub struct Raft {
     /// Its leader.
     pub leader: Option<usize>,
     /// Since when this leader has been unable to lead.
-    lame_since: Option<Nanos>,
-    patience: Nanos,
+    leaderless_since: Option<Nanos>,
+    election_timeout: Nanos,
     /// Entries that may have reached a member, but no quorum, and the term of their leader.
-    limbo: Vec<(u64, Command)>,
+    uncommitted: Vec<(u64, Command)>,
     /// The term of the newest entry stored by a quorum. Entries of earlier terms can no longer
     /// commit.
     settled_term: u64,
     /// The target of a leadership transfer.
     pub transfer: Option<usize>,
-    odd: bool,
+    heartbeat_due: bool,
 }
 
 impl Raft {
@@ -73,23 +73,23 @@ impl World {
         self.queue.push(self.now + TICK, Event::RaftTick);
         match self.raft.leader {
             Some(leader) if self.has_quorum(leader) => {
-                self.raft.lame_since = None;
-                self.lead_membership(leader);
-                self.stalled_leader_leaves(leader);
+                self.raft.leaderless_since = None;
+                self.reconcile_membership(leader);
+                self.replace_stalled_leader(leader);
             }
-            Some(_) | None => self.without_leader(),
+            Some(_) | None => self.tick_election(),
         }
         if let Some(target) = self.raft.transfer.take()
             && Some(target) != self.raft.leader
-            && self.may_lead(target)
+            && self.can_win_election(target)
         {
             self.elect(target);
         }
-        self.raft.odd = !self.raft.odd;
+        self.raft.heartbeat_due = !self.raft.heartbeat_due;
         for node in 0..self.nodes.len() {
             if self.nodes[node].sidecar_runs() {
-                if self.raft.odd {
-                    self.send_beats(node);
+                if self.raft.heartbeat_due {
+                    self.send_heartbeats(node);
                 }
                 self.refresh_view(node);
             }
@@ -101,13 +101,13 @@ impl World {
         let runs = self.nodes[node].sidecar_runs();
         let reached = self.ids(self.reached_by(node));
         runs && self
-            .effective(node)
+            .effective_membership(node)
             .is_some_and(|membership| membership.quorums().reached(|id| reached.contains(&id)))
     }
 
     fn reached_by(&self, node: usize) -> impl Iterator<Item = usize> {
         (0..self.nodes.len())
-            .filter(move |other| self.nodes[*other].sidecar_runs() && self.linked(node, *other))
+            .filter(move |other| self.nodes[*other].sidecar_runs() && self.is_linked(node, *other))
             .filter(move |other| self.same_generation(node, *other))
     }
 
@@ -120,7 +120,7 @@ impl World {
     /// Adds an entry that a quorum stores. Other members within reach may receive it later.
     fn append(&mut self, leader: usize, entry: Entry) {
         let length = self.raft.log.len() + 1;
-        let (needed, mut others) = (self.needed_for(leader, &entry), Vec::new());
+        let (needed, mut others) = (self.quorum_nodes(leader, &entry), Vec::new());
         if let Entry::Voters(membership) = &entry {
             self.raft.memberships.push((length, membership.clone()));
         }
@@ -128,7 +128,10 @@ impl World {
         for node in self.reached_by(leader).collect::<Vec<_>>() {
             if needed.contains(&node) {
                 self.store(node, length);
-            } else if self.effective(leader).is_some_and(|m| m.has(node)) {
+            } else if self
+                .effective_membership(leader)
+                .is_some_and(|m| m.contains(node))
+            {
                 others.push(node);
             }
         }
@@ -140,19 +143,19 @@ impl World {
         if let Some(sidecar) = &mut self.nodes[leader].sidecar {
             sidecar.raft.committed = length;
         }
-        self.committed(length);
+        self.on_committed(length);
     }
 
     /// The disk of `node` holds this many entries, and no uncommitted one.
     fn store(&mut self, node: usize, length: usize) {
-        let before = self.effective(node).cloned();
+        let before = self.effective_membership(node).cloned();
         let disk = &mut self.nodes[node].disk;
         disk.stored = disk.stored.max(length);
         disk.tail = None;
-        self.membership_may_have_changed(node, before.as_ref());
+        self.on_membership_stored(node, before.as_ref());
     }
 
-    fn send_beats(&mut self, node: usize) {
+    fn send_heartbeats(&mut self, node: usize) {
         let now = self.nodes[node].now(self.now);
         let term = self.nodes[node].disk.term;
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
@@ -165,13 +168,13 @@ impl World {
             return;
         }
         *at = now;
-        let beat = Message::Beat {
+        let beat = Message::Heartbeat {
             term,
             committed: sidecar.raft.committed,
             fresh: sidecar.raft.view.quorum,
         };
         let members = self
-            .effective(node)
+            .effective_membership(node)
             .map(|membership| membership.others(node));
         for to in members.unwrap_or_default() {
             self.send(node, to, &beat);
@@ -179,7 +182,14 @@ impl World {
     }
 
     /// A heartbeat of a leader arrives.
-    pub fn beat(&mut self, node: usize, from: usize, term: u64, committed: usize, fresh: bool) {
+    pub fn on_heartbeat(
+        &mut self,
+        node: usize,
+        from: usize,
+        term: u64,
+        committed: usize,
+        fresh: bool,
+    ) {
         let now = self.nodes[node].now(self.now);
         let stalls = self.nodes[node].disk_stalls;
         let disk = &mut self.nodes[node].disk;
@@ -197,14 +207,14 @@ impl World {
         };
         sidecar.raft.leader = Some((from, now));
         sidecar.raft.committed = sidecar.raft.committed.max(committed);
-        sidecar.raft.told |= fresh;
-        self.send(node, from, &Message::BeatAnswer { term, by: id });
+        sidecar.raft.has_commit_index |= fresh;
+        self.send(node, from, &Message::HeartbeatAck { term, by: id });
         self.apply_soon(node);
         self.refresh_view(node);
     }
 
     /// A follower answered.
-    pub fn beat_answered(&mut self, node: usize, by: RaftId, term: u64) {
+    pub fn on_heartbeat_ack(&mut self, node: usize, by: RaftId, term: u64) {
         let now = self.nodes[node].now(self.now);
         if term != self.nodes[node].disk.term {
             return;
@@ -216,13 +226,13 @@ impl World {
     }
 
     /// The node loses power, and with it everything that was not flushed.
-    pub(crate) fn power_is_lost(&mut self, node: usize) {
+    pub(crate) fn lose_power(&mut self, node: usize) {
         let data = self.nodes[node].disk.data.as_mut();
         if data.is_some_and(crate::model::wal::DataDirectory::lose_unflushed) {
             self.count("unflushed WAL lost with the power");
         }
-        if self.is(Mutant::AppendNotFlushed) {
-            let lost = usize::try_from(self.span(1, 3) / MS).unwrap_or(1);
+        if self.is_mutant(Mutant::AppendNotFlushed) {
+            let lost = usize::try_from(self.random_delay(1, 3) / MS).unwrap_or(1);
             let disk = &mut self.nodes[node].disk;
             disk.stored = disk.stored.saturating_sub(lost).max(1);
             disk.applied = disk.applied.min(disk.stored);

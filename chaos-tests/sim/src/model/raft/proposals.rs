@@ -5,7 +5,7 @@ use pgha_core::operation::Change;
 use pgha_core::{Command, StartKind};
 
 use super::Entry;
-use super::apply::forget_numbers;
+use super::apply::forget_unopened_timelines;
 use crate::faults::fault::Fault;
 use crate::kinds::Kind;
 use crate::model::World;
@@ -13,14 +13,14 @@ use crate::model::event::{Event, NodeEvent, Proposal};
 use crate::model::observation::Observation;
 use crate::mutant::Mutant;
 
-const PROPOSAL_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+const PROPOSAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl World {
     /// Proposes a command on a Raft leader.
     pub fn propose(&mut self, node: usize, command: Command) {
         let now = self.nodes[node].now(self.now);
         let number = self.fresh_id();
-        let forgets = self.is(Mutant::LossForgotten);
+        let forgets = self.is_mutant(Mutant::LossForgotten);
         let term = self.nodes[node].disk.term;
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
@@ -28,8 +28,8 @@ impl World {
         if forgets && matches!(command, Command::Lost { .. }) {
             return;
         }
-        let under_way = sidecar.raft.proposal;
-        if under_way.is_some_and(|(_, at)| now.since(at) < PROPOSAL_MAX) {
+        let pending = sidecar.raft.proposal;
+        if pending.is_some_and(|(_, at)| now.since(at) < PROPOSAL_TIMEOUT) {
             return;
         }
         sidecar.raft.proposal = Some((number, now));
@@ -38,7 +38,7 @@ impl World {
         if let Command::Primary(primary) = &command {
             self.observe(Observation::Proposed(node, primary));
         }
-        let delay = self.span(1, 15);
+        let delay = self.random_delay(1, 15);
         let proposal = Proposal {
             by: node,
             nonce,
@@ -62,38 +62,40 @@ impl World {
         if leads && next && self.has_stored_quorum(by) {
             // This leader's earlier entries would have committed first, and conflicting entries on
             // other members are truncated.
-            self.raft.limbo.clear();
+            self.raft.uncommitted.clear();
             self.raft.settled_term = proposal.term;
             self.append(by, Entry::Command(proposal.command));
-            self.send_beats(by);
+            self.send_heartbeats(by);
             self.apply_soon(by);
             if !self.fault_chance(5) {
-                let delay = self.span(0, 5);
+                let delay = self.random_delay(0, 5);
                 let known = NodeEvent::Proposed(proposal.nonce, proposal.number);
-                self.sidecar_in(by, delay, known);
+                self.schedule_sidecar(by, delay, known);
             }
         } else if leads && proposal.tries < 8 {
             proposal.tries += 1;
-            let delay = self.span(20, 200);
+            let delay = self.random_delay(20, 200);
             self.queue
                 .push(self.now + delay, Event::Commit(Box::new(proposal)));
         } else {
             self.count("proposal without quorum");
             if proposal.term >= self.raft.settled_term {
-                self.raft.limbo.push((proposal.term, proposal.command));
+                self.raft
+                    .uncommitted
+                    .push((proposal.term, proposal.command));
             }
         }
     }
 
     /// Handles a newly committed entry.
-    pub(super) fn committed(&mut self, index: usize) {
+    pub(super) fn on_committed(&mut self, index: usize) {
         let entry = self.raft.log[index - 1].clone();
-        if self.is(Mutant::TimelineReused) && matches!(entry, Entry::Command(_)) {
-            forget_numbers(&mut self.truth);
+        if self.is_mutant(Mutant::TimelineReused) && matches!(entry, Entry::Command(_)) {
+            forget_unopened_timelines(&mut self.truth);
         }
         let before = self.truth.clone();
         let applied = match &entry {
-            Entry::Command(command) => self.apply_truly(index, command),
+            Entry::Command(command) => self.apply_to_truth(index, command),
             Entry::Voters(membership) => {
                 let sets = &membership.sets;
                 self.trace(None, || format!("committed {index}: voters {sets:?}"));
@@ -102,18 +104,18 @@ impl World {
         };
         if applied {
             self.observe(Observation::Committed(index, &before));
-            self.follow_commit(&entry);
+            self.run_commit_effects(&entry);
         }
     }
 
     /// Applies a command to the true state. False if the state refuses it.
-    fn apply_truly(&mut self, index: usize, command: &Command) -> bool {
+    fn apply_to_truth(&mut self, index: usize, command: &Command) -> bool {
         let result = self.truth.apply(index as u64, command);
         self.trace(None, || match &result {
             Ok(()) => format!("committed {index}: {command:?}"),
             Err(refusal) => format!("committed {index}, refused ({refusal}): {command:?}"),
         });
-        self.chronicle_commit(command, result.as_ref().err());
+        self.transcribe_commit(command, result.as_ref().err());
         if let Err(refusal) = &result {
             self.count(&format!("refusal {}", refusal.kind()));
         }
@@ -121,24 +123,26 @@ impl World {
     }
 
     /// Runs the side effects of a committed entry on the model.
-    fn follow_commit(&mut self, entry: &Entry) {
+    fn run_commit_effects(&mut self, entry: &Entry) {
         let Entry::Command(command) = entry else {
             return;
         };
-        if let Some(fault) = Fault::ordered_by(command).filter(|_| self.healed.is_none()) {
-            self.struck(fault);
+        if let Some(fault) = Fault::from_command(command).filter(|_| self.healed.is_none()) {
+            self.count_fault(fault);
         }
         match command {
             Command::Primary(primary) if primary.kind == StartKind::Promotion => {
-                self.twin_of(&primary.node);
+                self.fork_timeline_of(&primary.node);
             }
-            Command::Primary(primary) if primary.late_opening.is_some() => self.line_moves(),
-            Command::Opened(_) => self.line_moves(),
-            Command::Operation(order) => match order.change {
-                Change::Upgrade(UpgradeStep::Cutover { .. }) => self.fault_meets_switch(),
+            Command::Primary(primary) if primary.late_opening.is_some() => {
+                self.on_opening_committed()
+            }
+            Command::Opened(_) => self.on_opening_committed(),
+            Command::Operation(operation) => match operation.change {
+                Change::Upgrade(UpgradeStep::Cutover { .. }) => self.inject_cutover_fault(),
                 Change::Upgrade(UpgradeStep::Exchange { .. }) => {
-                    self.line_changes_version();
-                    self.fault_meets_switch();
+                    self.cut_over_history();
+                    self.inject_cutover_fault();
                 }
                 _ => {}
             },
@@ -147,12 +151,12 @@ impl World {
     }
 
     /// The proposing member learns the outcome of its proposal.
-    pub fn proposed(&mut self, node: usize, number: u64) {
+    pub fn on_proposal_result(&mut self, node: usize, number: u64) {
         if let Some(sidecar) = &mut self.nodes[node].sidecar
             && sidecar.raft.proposal.is_some_and(|(own, _)| own == number)
         {
             sidecar.raft.proposal = None;
-            self.dirty(node);
+            self.mark_dirty(node);
         }
     }
 }

@@ -12,7 +12,7 @@ use pgha_core::{Command, Fitness, Generation, MemberKind, Phase};
 use rand::Rng;
 
 use super::{Entry, Membership};
-use crate::faults::fault::Mend;
+use crate::faults::fault::Heal;
 use crate::model::World;
 use crate::model::event::{Event, NodeEvent};
 use crate::mutant::Mutant;
@@ -27,7 +27,11 @@ impl World {
     pub(crate) fn lose_quorum(&mut self) {
         let count = self.nodes.len();
         let fit: Vec<usize> = (0..count).filter(|node| self.may_survive(*node)).collect();
-        if count < 3 || fit.is_empty() || !self.everybody_votes() || !self.line.has_begun() {
+        if count < 3
+            || fit.is_empty()
+            || !self.is_membership_complete()
+            || !self.history.has_begun()
+        {
             return;
         }
         let survivor = fit[self.rng.random_range(0..fit.len())];
@@ -37,12 +41,12 @@ impl World {
             others.swap_remove(spared);
         }
         for other in others {
-            self.die(other, true);
+            self.crash(other, true);
             self.nodes[other].lost = true;
         }
-        let after = self.span(300, 6000);
-        let order = Event::Recover(survivor, TRIES_MAX);
-        self.queue.push(self.now + after, order);
+        let after = self.random_delay(300, 6000);
+        let event = Event::Recover(survivor, TRIES_MAX);
+        self.queue.push(self.now + after, event);
     }
 
     fn may_survive(&self, node: usize) -> bool {
@@ -51,7 +55,7 @@ impl World {
     }
 
     /// Requests the recovery, and retries while a temporary obstacle remains.
-    pub(crate) fn recovery_ordered(&mut self, node: usize, tries: u32) {
+    pub(crate) fn request_recovery(&mut self, node: usize, tries: u32) {
         if !self.nodes.iter().any(|n| n.lost) {
             return;
         }
@@ -59,7 +63,7 @@ impl World {
             Ok(()) => {
                 for other in 0..self.nodes.len() {
                     if std::mem::take(&mut self.nodes[other].lost) {
-                        self.mend_in(500, 9000, Mend::Boot(other));
+                        self.heal_in(500, 9000, Heal::Boot(other));
                     }
                 }
             }
@@ -77,12 +81,12 @@ impl World {
         if let Some(obstacle) = self.recovery_obstacle(node) {
             return Err(obstacle);
         }
-        let reported_lsn = self.last_told(node);
+        let reported_lsn = self.last_reported_lsn(node);
         // The disk may hold an entry that an earlier leader sent to some members. It counts
         // then: no other member is left that could know better.
-        for (_, command) in std::mem::take(&mut self.raft.limbo) {
+        for (_, command) in std::mem::take(&mut self.raft.uncommitted) {
             if self.nodes[node].disk.tail.is_none() && self.chance(50) {
-                self.extend(node, Entry::Command(command));
+                self.append_locally(node, Entry::Command(command));
             }
         }
         let adopted = self.nodes[node].disk.adopted;
@@ -97,15 +101,15 @@ impl World {
         let command = Command::Recover(recover);
         let fits = self.truth.clone().apply(u64::MAX, &command);
         fits.map_err(|refusal| refusal.to_string())?;
-        self.die(node, false);
-        let alone = self.alone(node);
+        self.crash(node, false);
+        let alone = self.sole_membership(node);
         let disk = &mut self.nodes[node].disk;
         disk.tail = None;
         self.raft
             .memberships
             .push((self.raft.log.len() + 1, alone.clone()));
-        self.extend(node, Entry::Voters(alone));
-        self.extend(node, Entry::Command(command));
+        self.append_locally(node, Entry::Voters(alone));
+        self.append_locally(node, Entry::Command(command));
         self.raft.term += 1;
         self.raft.leader = None;
         self.raft.generation = generation;
@@ -114,20 +118,20 @@ impl World {
         disk.generation = generation;
         disk.adopted = disk.adopted.max(epoch);
         self.count("quorum recovered");
-        let after = self.span(300, 600);
-        self.sidecar_in(node, after, NodeEvent::SidecarStarts);
+        let after = self.random_delay(300, 600);
+        self.schedule_sidecar(node, after, NodeEvent::SidecarStarts);
         Ok(())
     }
 
     /// Appends an entry to this member's log only.
-    fn extend(&mut self, node: usize, entry: Entry) {
+    fn append_locally(&mut self, node: usize, entry: Entry) {
         self.raft.log.push(entry);
         let length = self.raft.log.len();
         self.nodes[node].disk.stored = length;
-        self.committed(length);
+        self.on_committed(length);
     }
 
-    fn alone(&mut self, node: usize) -> Membership {
+    fn sole_membership(&mut self, node: usize) -> Membership {
         let me = self.nodes[node].disk.raft_id.unwrap_or_default();
         Membership {
             id: self.fresh_id(),
@@ -137,7 +141,7 @@ impl World {
     }
 
     /// How far the WAL of the last primary went, by its last report to this member.
-    fn last_told(&self, node: usize) -> Option<pgha_core::Lsn> {
+    fn last_reported_lsn(&self, node: usize) -> Option<pgha_core::Lsn> {
         let n = &self.nodes[node];
         let record = match &n.disk.state.phase {
             Phase::Primary(record) => record,
@@ -176,23 +180,23 @@ impl World {
         let others = (0..self.nodes.len()).filter(|other| *other != node);
         let mut others = others.filter(|other| self.nodes[*other].up);
         let kept = is_old(node) && others.any(is_old);
-        self.nodes[node].lost || (kept && !self.is(Mutant::OldGenerationVotes))
+        self.nodes[node].lost || (kept && !self.is_mutant(Mutant::OldGenerationVotes))
     }
 
     /// Whether these two members accept each other's calls: every call carries the generation.
     pub(super) fn same_generation(&self, a: usize, b: usize) -> bool {
         self.nodes[a].disk.generation == self.nodes[b].disk.generation
-            || self.is(Mutant::OldGenerationVotes)
+            || self.is_mutant(Mutant::OldGenerationVotes)
     }
 
     /// A started member asks all members that it reaches for the generation before it uses its
     /// store. Returns whether the member is ruled out; it may get no answer.
     pub(crate) fn is_ruled_out_at_start(&mut self, node: usize) -> bool {
-        if self.is(Mutant::OldGenerationVotes) {
+        if self.is_mutant(Mutant::OldGenerationVotes) {
             return false;
         }
         let newest = (0..self.nodes.len())
-            .filter(|other| self.nodes[*other].sidecar_runs() && self.linked(node, *other))
+            .filter(|other| self.nodes[*other].sidecar_runs() && self.is_linked(node, *other))
             .map(|other| self.nodes[other].disk.generation)
             .max();
         let newer = newest.filter(|newest| *newest > self.nodes[node].disk.generation);
@@ -206,24 +210,24 @@ impl World {
 
     /// Handles a newer generation seen in a call or a refusal: closes the gate, moves the store
     /// aside and restarts the sidecar. The guard empties a primary's tree.
-    pub(crate) fn heard_generation(&mut self, node: usize, newer: Generation) {
+    pub(crate) fn on_newer_generation(&mut self, node: usize, newer: Generation) {
         if newer <= self.nodes[node].disk.generation || self.nodes[node].sidecar.is_none() {
             return;
         }
         self.count("store ruled out while it was used");
-        self.die(node, false);
+        self.crash(node, false);
         self.rule_store_out(node, newer);
-        let after = self.span(200, 600);
-        self.sidecar_in(node, after, NodeEvent::SidecarStarts);
+        let after = self.random_delay(200, 600);
+        self.schedule_sidecar(node, after, NodeEvent::SidecarStarts);
     }
 
     fn rule_store_out(&mut self, node: usize, newer: Generation) {
-        self.forget_store(node);
+        self.reset_store(node);
         let disk = &mut self.nodes[node].disk;
         disk.raft_id = None;
         disk.generation = newer;
         self.trace(Some(node), || format!("is ruled out by generation {newer}"));
-        self.chronicle(node, || {
+        self.transcribe(node, || {
             format!("its Raft store is moved aside: generation {newer} goes on without it")
         });
     }

@@ -11,16 +11,16 @@ use crate::model::event::NodeEvent;
 use crate::time::Nanos;
 
 /// How long a removed member's PostgreSQL may take to shut down.
-const LAST_STOP_MAX: Duration = Duration::from_secs(10);
+const FINAL_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     /// Whether an operator may remove this member: the membership is complete, and most remaining
     /// voters respond.
     pub(crate) fn may_be_removed(&self, node: usize) -> bool {
-        let Some(leader) = self.raft.leader.filter(|_| self.everybody_votes()) else {
+        let Some(leader) = self.raft.leader.filter(|_| self.is_membership_complete()) else {
             return false;
         };
-        let membership = self.effective(leader);
+        let membership = self.effective_membership(leader);
         let voters = membership.iter().flat_map(|membership| &membership.sets);
         let id = self.nodes[node].disk.raft_id;
         let left: Vec<&RaftId> = voters.flatten().filter(|v| id != Some(**v)).collect();
@@ -30,45 +30,45 @@ impl World {
     }
 
     /// A member that has applied its own removal leaves, once its PostgreSQL had the time to stop.
-    pub(crate) fn may_be_sent_away(&mut self, node: usize) {
+    pub(crate) fn schedule_leave_if_removed(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         let removal = disk.raft_id.and_then(|id| disk.state.removal(id));
         if let (Some(_), Some(nonce)) = (removal, self.nonce(node)) {
-            let after = Nanos::try_from(LAST_STOP_MAX.as_nanos()).unwrap_or(Nanos::MAX);
-            self.sidecar_in(node, after, NodeEvent::Removed(nonce));
+            let after = Nanos::try_from(FINAL_STOP_TIMEOUT.as_nanos()).unwrap_or(Nanos::MAX);
+            self.schedule_sidecar(node, after, NodeEvent::Removed(nonce));
         }
     }
 
     /// Leaves the cluster, if allowed, once PostgreSQL's stop timeout has passed.
-    pub(crate) fn may_leave_cluster(&mut self, node: usize) {
+    pub(crate) fn try_leave_cluster(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
-        let membership = self.effective(node);
+        let membership = self.effective_membership(node);
         let sets = membership.iter().flat_map(|membership| &membership.sets);
         if disk
             .raft_id
             .is_some_and(|id| may_leave(&disk.state, id, sets))
         {
-            self.leaves_cluster(node);
+            self.leave_cluster(node);
         } else {
             self.count("removed member keeps its vote for the others");
-            self.may_be_sent_away(node);
+            self.schedule_leave_if_removed(node);
         }
     }
 
     /// Discards the member's store; the next process asks to join.
-    fn leaves_cluster(&mut self, node: usize) {
-        self.die(node, false);
-        self.leave_store(node);
-        let after = self.span(200, 600);
-        self.sidecar_in(node, after, NodeEvent::SidecarStarts);
+    fn leave_cluster(&mut self, node: usize) {
+        self.crash(node, false);
+        self.discard_store(node);
+        let after = self.random_delay(200, 600);
+        self.schedule_sidecar(node, after, NodeEvent::SidecarStarts);
     }
 
-    fn leave_store(&mut self, node: usize) {
+    fn discard_store(&mut self, node: usize) {
         self.count("removed member leaves its store");
-        self.forget_store(node);
+        self.reset_store(node);
         self.nodes[node].disk.raft_id = None;
         self.trace(Some(node), || "leaves its store: it was removed".to_owned());
-        self.chronicle(node, || {
+        self.transcribe(node, || {
             "its Raft store is moved aside: it was taken out of the cluster".to_owned()
         });
     }
@@ -76,32 +76,32 @@ impl World {
     /// A started member asks all members that it reaches whether it was taken out; it may get no
     /// answer.
     pub(crate) fn is_removed_at_start(&mut self, node: usize) -> bool {
-        let removed = self.is_told_of_removal(node) && !self.fault_chance(40);
+        let removed = self.is_removal_reported(node) && !self.fault_chance(40);
         if removed {
-            self.leave_store(node);
+            self.discard_store(node);
         }
         removed
     }
 
     /// Asks the peers whether this member was removed while it was away, since the Raft group no
     /// longer contacts it.
-    pub(crate) fn hears_of_removal(&mut self, node: usize) -> bool {
+    pub(crate) fn poll_removal(&mut self, node: usize) -> bool {
         let sidecar = self.nodes[node].sidecar.as_ref();
         let led = sidecar.is_none_or(|sidecar| sidecar.raft.view.quorum);
-        let removed = !led && self.is_told_of_removal(node);
+        let removed = !led && self.is_removal_reported(node);
         if removed {
             self.count("removed member hears of its removal");
-            self.leaves_cluster(node);
+            self.leave_cluster(node);
         }
         removed
     }
 
-    fn is_told_of_removal(&self, node: usize) -> bool {
+    fn is_removal_reported(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         let mut others = self.reached_by(node).filter(|other| *other != node);
         others.any(|other| {
             let state = &self.nodes[other].disk.state;
-            let membership = self.effective(other);
+            let membership = self.effective_membership(other);
             let sets = membership.iter().flat_map(|membership| &membership.sets);
             let left = n.disk.raft_id.is_some_and(|id| may_leave(state, id, sets));
             left && !state.members.contains_key(&n.name)
@@ -110,27 +110,27 @@ impl World {
 
     /// Handles a join request from a non-member. One that was removed only for a long absence is
     /// admitted automatically.
-    pub(super) fn joins(&mut self, node: usize, leader: usize) {
+    pub(super) fn join_as_new_member(&mut self, node: usize, leader: usize) {
         let name = self.nodes[node].name.clone();
         let state = &self.nodes[leader].disk.state;
-        let (level, knows) = (state.level, self.nodes[node].knows);
+        let (level, knows) = (state.level, self.nodes[node].supported_level);
         if knows < level {
-            self.refuses_to_start(node);
+            self.refuse_outdated_start(node);
             return;
         }
         if !state.admitted.contains(&name) {
             let mut removed = state.removed.iter();
             if removed.any(|removed| removed.name == name && removed.may_return) {
-                let order = Operation {
+                let operation = Operation {
                     by: name.to_string(),
                     at: String::new(),
                     change: Change::Admit(name),
                 };
-                self.propose(leader, Command::Operation(order));
+                self.propose(leader, Command::Operation(operation));
             }
             return;
         }
-        let Some(mut member) = self.listed().remove(&name) else {
+        let Some(mut member) = self.initial_members().remove(&name) else {
             return;
         };
         member.raft_id = self.next_raft_id(leader);
