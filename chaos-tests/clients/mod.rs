@@ -14,9 +14,9 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use tokio_postgres::Seen;
+use tokio_postgres::ClientStats;
 
-const WITHIN: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
 /// Debian's Python. Another one earlier in the path would not see Debian's packages.
 pub(crate) const PYTHON: &str = "/usr/bin/python3";
@@ -41,8 +41,8 @@ pub(crate) struct Ports {
 }
 
 enum Running {
-    Program(Child),
-    Tasks(watch::Sender<bool>, JoinHandle<anyhow::Result<Seen>>),
+    Process(Child),
+    Tasks(watch::Sender<bool>, JoinHandle<anyhow::Result<ClientStats>>),
 }
 
 /// Some clients of one driver at the same ports.
@@ -62,15 +62,16 @@ impl Clients {
     ) -> anyhow::Result<Self> {
         let source = format!("{} {}", driver.0, ports.name);
         let running = if driver.1.is_empty() {
-            let (over, ends) = watch::channel(false);
-            let clients = tokio_postgres::run(ports.targets.clone(), count, source, idle_ms, ends);
-            Running::Tasks(over, tokio::spawn(clients))
+            let (stop, stopped) = watch::channel(false);
+            let clients =
+                tokio_postgres::run(ports.targets.clone(), count, source, idle_ms, stopped);
+            Running::Tasks(stop, tokio::spawn(clients))
         } else {
-            let mut command = program(driver, python);
+            let mut command = client_command(driver, python);
             command.args([driver.2, &count.to_string(), &source, &idle_ms.to_string()]);
             command.envs(environment(ports)).kill_on_drop(true);
             command.stdin(Stdio::piped()).stdout(Stdio::piped());
-            Running::Program(command.spawn().context(driver.0)?)
+            Running::Process(command.spawn().context(driver.0)?)
         };
         Ok(Self {
             driver,
@@ -85,15 +86,15 @@ impl Clients {
     }
 
     /// Stops the clients after their current transaction, and returns their statistics.
-    pub(crate) async fn end(self) -> anyhow::Result<Seen> {
+    pub(crate) async fn stop(self) -> anyhow::Result<ClientStats> {
         match self.running {
-            Running::Tasks(over, tasks) => {
-                over.send_replace(true);
+            Running::Tasks(stop, tasks) => {
+                stop.send_replace(true);
                 tasks.await?
             }
-            Running::Program(mut program) => {
+            Running::Process(mut program) => {
                 drop(program.stdin.take());
-                let output = tokio::time::timeout(WITHIN, program.wait_with_output()).await??;
+                let output = tokio::time::timeout(TIMEOUT, program.wait_with_output()).await??;
                 let text = String::from_utf8_lossy(&output.stdout);
                 serde_json::from_str(&text)
                     .with_context(|| format!("{} printed `{text}`", self.driver.0))
@@ -102,7 +103,7 @@ impl Clients {
     }
 }
 
-fn program((_, file, _): Driver, python: &Path) -> Command {
+fn client_command((_, file, _): Driver, python: &Path) -> Command {
     let file = format!("{CLIENTS}/{file}");
     if file.ends_with(".java") {
         let jars = JARS.map(|name| format!("/usr/share/java/{name}.jar"));
@@ -120,7 +121,7 @@ fn program((_, file, _): Driver, python: &Path) -> Command {
 }
 
 /// Why the driver cannot run here, with the packages that it needs.
-pub(crate) fn obstacle((_, file, _): Driver, python: &Path) -> Option<&'static str> {
+pub(crate) fn missing_packages((_, file, _): Driver, python: &Path) -> Option<&'static str> {
     let imports = |modules: &str| {
         let mut command = std::process::Command::new(python);
         let output = command.args(["-c", &format!("import {modules}")]).output();

@@ -10,13 +10,13 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-const GIVE_UP: Duration = Duration::from_secs(90);
-const CONNECT_WITHIN: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(50);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(90);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The statistics of one application's clients, in the format that each application prints.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Seen {
+pub(crate) struct ClientStats {
     pub(crate) statements: u64,
     pub(crate) rows: u64,
     pub(crate) connections: usize,
@@ -28,7 +28,7 @@ pub(crate) struct Seen {
     pub(crate) refused: BTreeMap<String, u64>,
 }
 
-impl Seen {
+impl ClientStats {
     fn add(&mut self, other: Self) {
         self.statements += other.statements;
         self.rows += other.rows;
@@ -51,53 +51,56 @@ pub(crate) async fn run(
     clients: usize,
     source: String,
     idle_ms: u64,
-    over: watch::Receiver<bool>,
-) -> anyhow::Result<Seen> {
+    stopped: watch::Receiver<bool>,
+) -> anyhow::Result<ClientStats> {
     let mut tasks = tokio::task::JoinSet::new();
     for client in 0..clients {
-        let (ports, source, over) = (ports.clone(), source.clone(), over.clone());
-        tasks.spawn(async move { work(&ports, client, &source, idle_ms, &over).await });
+        let (ports, source, stopped) = (ports.clone(), source.clone(), stopped.clone());
+        tasks.spawn(async move { run_client(&ports, client, &source, idle_ms, &stopped).await });
     }
-    let mut all = Seen::default();
-    while let Some(seen) = tasks.join_next().await {
-        all.add(seen??);
+    let mut all = ClientStats::default();
+    while let Some(stats) = tasks.join_next().await {
+        all.add(stats??);
     }
     Ok(all)
 }
 
-async fn work(
+async fn run_client(
     ports: &[Target],
     client: usize,
     source: &str,
     idle_ms: u64,
-    over: &watch::Receiver<bool>,
-) -> anyhow::Result<Seen> {
-    let (mut seen, mut session) = (Seen::default(), None);
-    while !should_stop(over) {
-        let row = seen.rows + 1;
+    stopped: &watch::Receiver<bool>,
+) -> anyhow::Result<ClientStats> {
+    let (mut stats, mut session) = (ClientStats::default(), None);
+    while !should_stop(stopped) {
+        let row = stats.rows + 1;
         // Idempotent, so that retrying a commit whose response was lost does not insert twice.
         let insert = format!(
             "INSERT INTO driver_rows VALUES ('{source}', {client}, {row}) ON CONFLICT DO NOTHING"
         );
         let began = Instant::now();
-        while !write(ports, &mut session, &insert, &mut seen).await {
-            anyhow::ensure!(began.elapsed() < GIVE_UP, "no row for {GIVE_UP:?}");
-            sleep(PAUSE).await;
+        while !write(ports, &mut session, &insert, &mut stats).await {
+            anyhow::ensure!(
+                began.elapsed() < WRITE_TIMEOUT,
+                "no row for {WRITE_TIMEOUT:?}"
+            );
+            sleep(RETRY_DELAY).await;
         }
-        seen.rows = row;
-        seen.statements += 2;
+        stats.rows = row;
+        stats.statements += 2;
         let gap = began.elapsed().as_millis().try_into()?;
-        seen.longest_gap = seen.longest_gap.max(gap);
+        stats.longest_gap = stats.longest_gap.max(gap);
         sleep(Duration::from_millis(rand::random_range(0..idle_ms))).await;
     }
-    Ok(seen)
+    Ok(stats)
 }
 
 async fn write(
     ports: &[Target],
     session: &mut Option<Session>,
     insert: &str,
-    seen: &mut Seen,
+    stats: &mut ClientStats,
 ) -> bool {
     session.take_if(|session| session.client().is_closed());
     if session.is_none() {
@@ -105,18 +108,18 @@ async fn write(
             Ok(opened) => *session = Some(opened),
             Err(error) => {
                 let code = error.code().unwrap_or("no connection").to_owned();
-                *seen.refused.entry(code).or_default() += 1;
+                *stats.refused.entry(code).or_default() += 1;
                 return false;
             }
         }
-        seen.connections += 1;
+        stats.connections += 1;
     }
     let Some(open) = session else { return false };
     for statement in ["BEGIN", insert, "SELECT 1", "COMMIT"] {
         if let Err(error) = open.client().batch_execute(statement).await {
             let class = if error.is_closed() { "closed" } else { "io" };
             let code = error.code().map_or(class, |state| state.code()).to_owned();
-            *seen.errors.entry(code).or_default() += 1;
+            *stats.errors.entry(code).or_default() += 1;
             *session = None;
             return false;
         }
@@ -127,9 +130,9 @@ async fn write(
 async fn connect(ports: &[Target]) -> Result<Session, ConnectError> {
     let (last, others) = ports.split_last().expect("a cluster has members");
     for port in others {
-        if let Ok(session) = port.connect(CONNECT_WITHIN).await {
+        if let Ok(session) = port.connect(CONNECT_TIMEOUT).await {
             return Ok(session);
         }
     }
-    last.connect(CONNECT_WITHIN).await
+    last.connect(CONNECT_TIMEOUT).await
 }

@@ -20,10 +20,11 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use tonic::Code;
 
 use crate::helpers::{
-    WITHIN, others, primary_first, refuses, set, shown, start_load, told, until_logged,
+    TIMEOUT, assert_prints, assert_settings_refused, others, path_string, primary_first, set,
+    start_load, until_logged,
 };
 
-pub(crate) const FLAG: &str = "--secret-file";
+pub(crate) const SECRET_FLAG: &str = "--secret-file";
 
 /// A file with a new secret, as an operator makes it.
 pub(crate) fn new_secret(
@@ -50,12 +51,15 @@ pub(crate) async fn start_with_variable(options: ClusterOptions) -> anyhow::Resu
         member.environment.push(variable);
         member.start()?;
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(cluster)
 }
 
 /// Checks each member's response to an unauthenticated caller.
-pub(crate) async fn strangers_get(cluster: &Cluster, expected: Option<Code>) -> anyhow::Result<()> {
+pub(crate) async fn assert_anonymous_status(
+    cluster: &Cluster,
+    expected: Option<Code>,
+) -> anyhow::Result<()> {
     for member in &cluster.members {
         let address = format!("http://{}", member.addresses.raft);
         let mut admin = AdminClient::connect(address).await?;
@@ -67,8 +71,8 @@ pub(crate) async fn strangers_get(cluster: &Cluster, expected: Option<Code>) -> 
 }
 
 /// Whether both replicas stream by TLS.
-async fn replication_is_encrypted(cluster: &Cluster, expected: bool) -> anyhow::Result<()> {
-    wait::until("encrypted replication", WITHIN, || async {
+async fn wait_for_replication_tls(cluster: &Cluster, expected: bool) -> anyhow::Result<()> {
+    wait::until("encrypted replication", TIMEOUT, || async {
         let primary = cluster.direct(&cluster.primary().await?)?;
         let by_tls =
             "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl";
@@ -81,7 +85,7 @@ async fn replication_is_encrypted(cluster: &Cluster, expected: bool) -> anyhow::
 
 /// With channel binding, an impostor at the primary's address cannot relay the password proof
 /// through its own connection.
-async fn replicas_ask_the_primary_for_a_proof(cluster: &Cluster) -> anyhow::Result<()> {
+async fn assert_channel_binding(cluster: &Cluster) -> anyhow::Result<()> {
     for name in others(cluster, &cluster.primary().await?) {
         let how = "SELECT conninfo FROM pg_stat_wal_receiver";
         let how: String = cluster.direct(&name)?.value(how).await?;
@@ -93,64 +97,64 @@ async fn replicas_ask_the_primary_for_a_proof(cluster: &Cluster) -> anyhow::Resu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_open_cluster_is_closed_under_load() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    replication_is_encrypted(&cluster, false).await?;
+    wait_for_replication_tls(&cluster, false).await?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     let close = ["require_secret=true"];
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
     // The primary goes last, as in the manual.
     for name in [&one, &other, &primary] {
-        refuses(&cluster, &close, &["secret"]).await?;
+        assert_settings_refused(&cluster, &close, &["secret"]).await?;
         let member = cluster.member_mut(name)?;
-        member.set_flag(FLAG, &shown(&secret));
-        member.stop(WITHIN).await?;
+        member.set_flag(SECRET_FLAG, &path_string(&secret));
+        member.stop(TIMEOUT).await?;
         member.start()?;
-        cluster.wait_grant_after_restart(name, WITHIN).await?;
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_grant_after_restart(name, TIMEOUT).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
     }
-    strangers_get(&cluster, None).await?;
+    assert_anonymous_status(&cluster, None).await?;
 
-    replication_is_encrypted(&cluster, true).await?;
+    wait_for_replication_tls(&cluster, true).await?;
     // Connections between members are closed and reopened, which must not cost a lease.
     let changes = cluster.history().await?.len();
     set(&cluster, &close).await?;
     // A row each 10 ms: longer than two leases.
-    load.wait_for_rows(400, WITHIN).await?;
-    strangers_get(&cluster, Some(Code::Unauthenticated)).await?;
-    replication_is_encrypted(&cluster, true).await?;
+    load.wait_for_rows(400, TIMEOUT).await?;
+    assert_anonymous_status(&cluster, Some(Code::Unauthenticated)).await?;
+    wait_for_replication_tls(&cluster, true).await?;
     assert_eq!(cluster.history().await?.len(), changes, "a lease was lost");
     load.stop().await?;
 
     // The requirement applies at the next start, even before the Raft store is read.
     let member = cluster.member_mut(&one)?;
-    member.stop(WITHIN).await?;
+    member.stop(TIMEOUT).await?;
     member.start()?;
-    cluster.wait_healthy(WITHIN).await?;
-    strangers_get(&cluster, Some(Code::Unauthenticated)).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_anonymous_status(&cluster, Some(Code::Unauthenticated)).await?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_secret_lets_in_and_is_shown_nowhere() -> anyhow::Result<()> {
+async fn the_secret_authenticates_and_never_leaks() -> anyhow::Result<()> {
     let account = Account::detect()?;
     let files = Scratch::new(&account)?;
     let secret = new_secret(files.path(), "secret", &account)?;
-    let options =
-        secret_leaks::with_verbose_logging(ClusterOptions::new(3)).flag(FLAG, &shown(&secret));
+    let options = secret_leaks::with_verbose_logging(ClusterOptions::new(3))
+        .flag(SECRET_FLAG, &path_string(&secret));
     let mut cluster = Cluster::prepare(options)?;
     let processes = secret_leaks::watch(cluster.scratch.path());
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await?;
-    strangers_get(&cluster, Some(Code::Unauthenticated)).await?;
-    replication_is_encrypted(&cluster, true).await?;
-    replicas_ask_the_primary_for_a_proof(&cluster).await?;
-    identities_get_what_their_role_has(&cluster, &secret, files.path()).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_anonymous_status(&cluster, Some(Code::Unauthenticated)).await?;
+    wait_for_replication_tls(&cluster, true).await?;
+    assert_channel_binding(&cluster).await?;
+    check_role_permissions(&cluster, &secret, files.path()).await?;
     secret_leaks::assert_only_postgres_dumps_core(&cluster)?;
-    a_copy_is_made_whatever_people_set(&cluster, files.path()).await?;
+    check_clone_with_unusual_settings(&cluster, files.path()).await?;
 
     let old = std::fs::read(&secret)?;
-    the_secret_is_rotated(&mut cluster, &secret, &old, files.path()).await?;
+    check_secret_rotation(&mut cluster, &secret, &old, files.path()).await?;
 
     for name in cluster.names() {
         let _logged: i32 = cluster.direct(&name)?.value("SELECT 1").await?;
@@ -158,16 +162,16 @@ async fn the_secret_lets_in_and_is_shown_nowhere() -> anyhow::Result<()> {
     let new = std::fs::read_to_string(&secret)?;
     let old = String::from_utf8(old)?;
     assert_ne!(new, old);
-    for place in secret_leaks::exposed_texts(&cluster, processes).await? {
-        place.assert_no_leak(new.trim())?;
-        place.assert_no_leak(old.trim())?;
+    for text in secret_leaks::exposed_texts(&cluster, processes).await? {
+        text.assert_no_leak(new.trim())?;
+        text.assert_no_leak(old.trim())?;
     }
     cluster.finish();
     Ok(())
 }
 
 /// PostgreSQL and its clients accept these settings, so cloning must work with them too.
-async fn a_copy_is_made_whatever_people_set(
+async fn check_clone_with_unusual_settings(
     cluster: &Cluster,
     directory: &Path,
 ) -> anyhow::Result<()> {
@@ -192,24 +196,24 @@ async fn a_copy_is_made_whatever_people_set(
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600))?;
         let parameters = [
             "ssl=on".to_owned(),
-            format!("ssl_cert_file={}", shown(&certificate)),
-            format!("ssl_key_file={}", shown(&key)),
+            format!("ssl_cert_file={}", path_string(&certificate)),
+            format!("ssl_key_file={}", path_string(&key)),
             "ssl_max_protocol_version=TLSv1.2".to_owned(),
             "temp_file_limit=0".to_owned(),
         ];
         anyhow::Ok(parameters.map(|one| format!("postgres.parameters.{one}")))
     };
-    refuses(cluster, &settings("ed")?, &["ed.crt", "ED25519"]).await?;
+    assert_settings_refused(cluster, &settings("ed")?, &["ed.crt", "ED25519"]).await?;
     set(cluster, &settings("v1")?).await?;
     let [_, replica] = primary_first(cluster).await?;
     cluster.ctl().run_ok(&["reinit", &replica, "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(())
 }
 
 /// A member that was down keeps the old secret. It is locked out, the others continue, and both
 /// sides report it.
-async fn the_secret_is_rotated(
+async fn check_secret_rotation(
     cluster: &mut Cluster,
     secret: &Path,
     old: &[u8],
@@ -221,24 +225,24 @@ async fn the_secret_is_rotated(
     let changes = cluster.history().await?.len();
     let ctl = cluster.ctl();
     let rotate = ["secret", "rotate", "--yes"];
-    told(&ctl, &["secret", "rotate", "--dry-run"], &["n1, n2, n3"]).await?;
-    cluster.member_mut(&name)?.stop(WITHIN).await?;
-    wait::until("a refusal", WITHIN, || async {
+    assert_prints(&ctl, &["secret", "rotate", "--dry-run"], &["n1, n2, n3"]).await?;
+    cluster.member_mut(&name)?.stop(TIMEOUT).await?;
+    wait::until("a refusal", TIMEOUT, || async {
         let refused = ctl.run(&rotate).await?;
         refused.assert_refused(1, &[&name, "--without"])
     })
     .await?;
     let without = [&rotate[..], &["--without", &name]].concat();
-    told(&ctl, &without, &["new secret"]).await?;
-    let viewer = shown(&directory.join("viewer"));
-    wait::until("the end of the old identities", WITHIN, || async {
+    assert_prints(&ctl, &without, &["new secret"]).await?;
+    let viewer = path_string(&directory.join("viewer"));
+    wait::until("the end of the old identities", TIMEOUT, || async {
         let refused = ctl.run(&["--identity", &viewer, "status"]).await?;
         refused.assert_refused(3, &["another secret"])
     })
     .await?;
 
     let member = cluster.member_mut(&name)?;
-    member.set_flag(FLAG, &shown(&left_behind));
+    member.set_flag(SECRET_FLAG, &path_string(&left_behind));
     member.start()?;
     until_logged(member, "another secret").await?;
     cluster.read_write(&primary)?.run("SELECT 1").await?;
@@ -246,20 +250,20 @@ async fn the_secret_is_rotated(
     cluster
         .account
         .write_file(&left_behind, &std::fs::read(secret)?, 0o600)?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!(cluster.history().await?.len(), changes, "a lease was lost");
     Ok(())
 }
 
-async fn identities_get_what_their_role_has(
+async fn check_role_permissions(
     cluster: &Cluster,
     secret: &Path,
     directory: &Path,
 ) -> anyhow::Result<()> {
     let ctl = cluster.ctl();
-    let new = |role: &str| shown(&directory.join(role));
+    let new = |role: &str| path_string(&directory.join(role));
     for role in ["viewer", "operator"] {
-        let secret = ["--secret-file", &shown(secret)];
+        let secret = ["--secret-file", &path_string(secret)];
         let identity = ["identity", "new", "--name", "ann", "--role", role];
         let file = ["--file", &new(role)];
         ctl.run_ok(&[&secret[..], &identity, &file].concat())
@@ -278,12 +282,12 @@ async fn identities_get_what_their_role_has(
     let switch = ["--identity", &operator, "switchover", "--yes"];
     ctl.run_ok(&switch).await?;
     let signature = "ann (operator) at 127.0.0.1";
-    told(&ctl, &["events"], &[signature]).await?;
-    told(&ctl, &["history"], &[signature]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    assert_prints(&ctl, &["events"], &[signature]).await?;
+    assert_prints(&ctl, &["history"], &[signature]).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
 
     ctl.run_ok(&["identity", "revoke", "ann"]).await?;
-    wait::until("a refusal", WITHIN, || async {
+    wait::until("a refusal", TIMEOUT, || async {
         let refused = ctl.run(&["--identity", &viewer, "status"]).await?;
         refused.assert_refused(1, &["ann", "revoked"])
     })
@@ -346,7 +350,7 @@ async fn certificates_take_the_place_of_the_secret() -> anyhow::Result<()> {
     let write = |name: &str, text: &str| {
         let path = directory.join(name);
         account.write_file(&path, text.as_bytes(), 0o600)?;
-        anyhow::Ok(shown(&path))
+        anyhow::Ok(path_string(&path))
     };
     let (root, token) = (write("ca.crt", &authority.pem)?, write("token", TOKEN)?);
     let now = SystemTime::now();
@@ -372,9 +376,9 @@ async fn certificates_take_the_place_of_the_secret() -> anyhow::Result<()> {
         }
         member.start()?;
     }
-    cluster.wait_healthy(WITHIN).await?;
-    strangers_get(&cluster, Some(Code::Unauthenticated)).await?;
-    told(&cluster.ctl(), &["status"], &["tls.cert_file ended"]).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_anonymous_status(&cluster, Some(Code::Unauthenticated)).await?;
+    assert_prints(&cluster.ctl(), &["status"], &["tls.cert_file ended"]).await?;
 
     let mut ann = CertificateParams::default();
     let uri = Ia5String::try_from("pgha:viewer/ann")?;

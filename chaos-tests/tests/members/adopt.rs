@@ -9,18 +9,18 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions};
 use serde_json::Value;
 
-use crate::helpers::{WITHIN, run_as, until_value};
+use crate::helpers::{TIMEOUT, run_as, until_value};
 
 /// Returns the target with the password from before the adoption.
-pub(crate) fn as_before(target: Target) -> Target {
+pub(crate) fn with_old_password(target: Target) -> Target {
     Target {
         password: plain::PASSWORD.to_owned(),
         ..target
     }
 }
 
-async fn arrives(cluster: &Cluster, name: &str, rows: i64) -> anyhow::Result<()> {
-    let server = as_before(cluster.direct(name)?);
+async fn wait_for_rows(cluster: &Cluster, name: &str, rows: i64) -> anyhow::Result<()> {
+    let server = with_old_password(cluster.direct(name)?);
     until_value(&server, "SELECT count(*) FROM kept", &rows).await
 }
 
@@ -44,13 +44,15 @@ async fn a_plain_server_becomes_the_first_primary() -> anyhow::Result<()> {
     let status = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     assert_eq!(status.primary.as_deref(), Some("n2"), "{status:?}");
     for name in cluster.names() {
-        arrives(&cluster, &name, 1000).await?;
+        wait_for_rows(&cluster, &name, 1000).await?;
     }
     let ctl = cluster.ctl();
     ctl.run_ok(&["switchover", "--to", "n1", "--yes"]).await?;
     let insert = "INSERT INTO kept VALUES (0)";
-    as_before(cluster.read_write("n3")?).run(insert).await?;
-    arrives(&cluster, "n2", 1001).await?;
+    with_old_password(cluster.read_write("n3")?)
+        .run(insert)
+        .await?;
+    wait_for_rows(&cluster, "n2", 1001).await?;
     cluster.finish();
     Ok(())
 }
@@ -64,25 +66,25 @@ fn touch(cluster: &Cluster, directory: &Path) -> anyhow::Result<()> {
 /// n2 was the primary and n3 its standby. n1 has a copy that diverged on the same timeline, which
 /// PostgreSQL itself would allow to stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_is_kept_and_a_twin_is_moved_aside() -> anyhow::Result<()> {
+async fn a_standby_is_kept_and_a_diverged_copy_is_moved_aside() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
     let mut primary = old_server(&mut cluster, "n2").await?;
     let standby = cluster.member("n3")?.postgres_directory();
     let mut standby_server = primary.base_backup(&standby, cluster.ports.take()?, true)?;
     standby_server.start(None).await?;
-    let twin = cluster.member("n1")?.postgres_directory();
-    let mut twin_server = primary.base_backup(&twin, cluster.ports.take()?, false)?;
-    twin_server.start(None).await?;
-    twin_server
+    let diverged = cluster.member("n1")?.postgres_directory();
+    let mut diverged_server = primary.base_backup(&diverged, cluster.ports.take()?, false)?;
+    diverged_server.start(None).await?;
+    diverged_server
         .target()
         .run("INSERT INTO kept VALUES (-1)")
         .await?;
-    twin_server.stop()?;
+    diverged_server.stop()?;
     let more = "INSERT INTO kept SELECT generate_series(1001, 50000)";
     primary.target().run(more).await?;
     primary.stop()?;
     standby_server.stop()?;
-    for directory in [&primary.directory, &twin, &standby] {
+    for directory in [&primary.directory, &diverged, &standby] {
         touch(&cluster, directory)?;
     }
 
@@ -90,10 +92,10 @@ async fn a_standby_is_kept_and_a_twin_is_moved_aside() -> anyhow::Result<()> {
     let status = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     assert_eq!(status.primary.as_deref(), Some("n2"), "{status:?}");
     for name in cluster.names() {
-        arrives(&cluster, &name, 50_000).await?;
+        wait_for_rows(&cluster, &name, 50_000).await?;
     }
     assert!(standby.join("canary").exists(), "the standby was copied");
-    let aside = twin.with_file_name("postgres.before-pgha-1");
+    let aside = diverged.with_file_name("postgres.before-pgha-1");
     assert!(aside.join("canary").exists(), "the twin's data is kept");
     let log = cluster.member("n1")?.log_text();
     assert!(log.contains(&format!("{}", aside.display())), "{log}");
@@ -103,7 +105,7 @@ async fn a_standby_is_kept_and_a_twin_is_moved_aside() -> anyhow::Result<()> {
 
 /// The others must not mistake it for a member without data and create a new database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_data_stops_formation() -> anyhow::Result<()> {
+async fn corrupt_data_stops_formation() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(2))?;
     let directory = cluster.member("n2")?.postgres_directory();
     let port = cluster.ports.take()?;
@@ -132,7 +134,7 @@ async fn damaged_data_stops_formation() -> anyhow::Result<()> {
 
 /// The server was killed, and another host has an old copy of its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crashed_server_moves_in_and_who_joins_later_copies_it() -> anyhow::Result<()> {
+async fn a_crashed_server_is_adopted_and_a_later_member_clones_it() -> anyhow::Result<()> {
     let options = ClusterOptions::new(1);
     let mut cluster = Cluster::prepare(options.clone())?;
     let later = cluster.add_member(&options)?;
@@ -147,11 +149,11 @@ async fn a_crashed_server_moves_in_and_who_joins_later_copies_it() -> anyhow::Re
     plain.kill();
 
     cluster.member_mut("n1")?.start()?;
-    arrives(&cluster, "n1", 1000).await?;
+    wait_for_rows(&cluster, "n1", 1000).await?;
     let ctl = cluster.ctl_of("n1")?;
     ctl.run_ok(&["member", "add", &later]).await?;
     cluster.member_mut(&later)?.start()?;
-    arrives(&cluster, &later, 1000).await?;
+    wait_for_rows(&cluster, &later, 1000).await?;
     let aside = old.with_file_name("postgres.before-pgha-1");
     assert!(aside.join("canary").exists(), "the old copy is kept");
     cluster.finish();
@@ -167,7 +169,7 @@ const SETTINGS: &str =
     "\nlog_min_duration_statement = 1234 # slow\nhot_standby_feedback = on\nmax_connections = 57\n";
 
 /// What `pgha adopt` would do with the data that a member finds.
-pub(crate) fn plan(cluster: &Cluster, name: &str) -> anyhow::Result<Value> {
+pub(crate) fn adopt_plan(cluster: &Cluster, name: &str) -> anyhow::Result<Value> {
     let mut command = cluster.account.command(&cluster.binaries.pgha, None);
     command.args(["adopt", "--dry-run", "--output", "json"]);
     let flags = &cluster.member(name)?.flags;
@@ -180,8 +182,8 @@ pub(crate) fn plan(cluster: &Cluster, name: &str) -> anyhow::Result<Value> {
 pub(crate) fn login(cluster: &Cluster, name: &str, user: &str) -> anyhow::Result<String> {
     let port = cluster.member(name)?.addresses.read_write.port();
     let url = format!("postgresql://{user}:{user}@127.0.0.1:{port}/postgres");
-    let asks = ["-XAtc", "SELECT current_user", &url];
-    let output = plain::run_binary(&cluster.account, "psql", &asks)?;
+    let arguments = ["-XAtc", "SELECT current_user", &url];
+    let output = plain::run_binary(&cluster.account, "psql", &arguments)?;
     Ok(output.trim().to_owned())
 }
 
@@ -206,7 +208,7 @@ async fn settings_rules_roles_and_slots_are_kept_on_every_member() -> anyhow::Re
     }
 
     // A dry run while the server is running.
-    let plan = plan(&cluster, "n2")?;
+    let plan = adopt_plan(&cluster, "n2")?;
     let stop = plan["first"][0]["command"].as_str().unwrap_or_default();
     assert!(stop.contains("pg_ctl") && stop.contains("stop"), "{plan:#}");
     assert_eq!(plan["port"], port, "{plan:#}");
@@ -220,11 +222,13 @@ async fn settings_rules_roles_and_slots_are_kept_on_every_member() -> anyhow::Re
     cluster.restart_stopped()?;
     cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'backup'";
-    let slots: i64 = as_before(cluster.direct("n2")?).value(slots).await?;
+    let slots: i64 = with_old_password(cluster.direct("n2")?)
+        .value(slots)
+        .await?;
     assert_eq!(slots, 1);
     let switch = ["switchover", "--to", "n1", "--yes"];
     cluster.ctl().run_ok(&switch).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     for name in cluster.names() {
         for (setting, wanted) in [
             ("log_min_duration_statement", "1234ms"),
@@ -234,7 +238,9 @@ async fn settings_rules_roles_and_slots_are_kept_on_every_member() -> anyhow::Re
             ("fsync", "on"),
         ] {
             let show = format!("SELECT current_setting('{setting}')");
-            let found: String = as_before(cluster.direct(&name)?).value(&show).await?;
+            let found: String = with_old_password(cluster.direct(&name)?)
+                .value(&show)
+                .await?;
             assert_eq!(found, wanted, "{setting} on {name}");
         }
         assert_eq!(login(&cluster, &name, "app")?, "app");
@@ -248,7 +254,7 @@ async fn settings_rules_roles_and_slots_are_kept_on_every_member() -> anyhow::Re
 
 /// Two managers would start and stop one PostgreSQL against each other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_that_another_program_manages_is_refused() -> anyhow::Result<()> {
+async fn data_with_another_manager_is_refused() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let directory = cluster.member("n1")?.postgres_directory();
     let port = cluster.ports.take()?;
@@ -278,13 +284,13 @@ async fn data_that_another_program_manages_is_refused() -> anyhow::Result<()> {
 
 /// A newer PostgreSQL is installed as well, and is no reason to refuse the data.
 #[test]
-fn the_programs_are_of_the_datas_version() -> anyhow::Result<()> {
+fn the_binaries_match_the_data_version() -> anyhow::Result<()> {
     let cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let directory = cluster.member("n1")?.postgres_directory();
     drop(PlainPostgres::init(&cluster.account, &directory, 1)?);
     let newer = cluster.scratch.path().join("newer");
     cluster.account.create_dir(&newer, 0o755)?;
-    let programs = [
+    let binaries = [
         "postgres",
         "initdb",
         "pg_basebackup",
@@ -293,7 +299,7 @@ fn the_programs_are_of_the_datas_version() -> anyhow::Result<()> {
         "pg_rewind",
         "pg_waldump",
     ];
-    for program in programs {
+    for program in binaries {
         let script = b"#!/bin/sh\necho 'postgres (PostgreSQL) 18.99'\n";
         cluster
             .account
@@ -303,10 +309,10 @@ fn the_programs_are_of_the_datas_version() -> anyhow::Result<()> {
     command.env("PATH", format!("{}:/usr/bin:/bin", newer.display()));
     command.args(["adopt", "--dry-run", "--pg-data-dir"]);
     let output = command.arg(&directory).current_dir("/").output()?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let version = format!("PostgreSQL {},", plain::major()?);
-    assert!(said.contains(&version), "{output:?}");
-    assert!(said.contains("LD_PRELOAD") && said.contains("--disk-reserve 0"));
+    assert!(stdout.contains(&version), "{output:?}");
+    assert!(stdout.contains("LD_PRELOAD") && stdout.contains("--disk-reserve 0"));
     cluster.finish();
     Ok(())
 }

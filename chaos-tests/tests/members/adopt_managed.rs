@@ -11,16 +11,16 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 use serde_json::Value;
 
-use crate::adopt::{as_before, login, plan};
-use crate::helpers::{WITHIN, lacks, run_as, until_state, until_value};
+use crate::adopt::{adopt_plan, login, with_old_password};
+use crate::helpers::{TIMEOUT, run_as, skip_if_missing, until_state, until_value};
 
 /// First in `pg_hba.conf`, so that it precedes the lines that each manager writes.
 const RULE: &str = "host all guest all reject\n";
 
 /// A process of another HA manager. Dropping it kills it and its descendants.
-struct Program(Child);
+struct ManagerProcess(Child);
 
-impl Program {
+impl ManagerProcess {
     fn start(mut command: Command, log: &Path) -> anyhow::Result<Self> {
         let log = std::fs::File::create(log)?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?);
@@ -29,7 +29,7 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for ManagerProcess {
     fn drop(&mut self) {
         if let Ok(pid) = i32::try_from(self.0.id()) {
             process::signal_all(&process::with_descendants(&[pid]), Signal::SIGKILL);
@@ -43,7 +43,7 @@ struct Pair {
     /// Where the old servers listen.
     ports: [u16; 2],
     /// The processes that manage them, the standby's first.
-    programs: Vec<Program>,
+    processes: Vec<ManagerProcess>,
     /// The manager's name, as `pgha adopt` prints it.
     manager: &'static str,
 }
@@ -54,7 +54,7 @@ fn prepared() -> anyhow::Result<(Cluster, [u16; 2])> {
     Ok((cluster, ports))
 }
 
-fn old(port: u16) -> Target {
+fn old_target(port: u16) -> Target {
     Target {
         address: ([127, 0, 0, 1], port).into(),
         namespace: None,
@@ -64,10 +64,10 @@ fn old(port: u16) -> Target {
 }
 
 /// Runs the plan's prerequisite commands, as an operator would.
-async fn clear(cluster: &Cluster, name: &str, what: &str) -> anyhow::Result<()> {
+async fn run_prerequisites(cluster: &Cluster, name: &str, what: &str) -> anyhow::Result<()> {
     let first = || {
         anyhow::Ok(
-            plan(cluster, name)?["first"]
+            adopt_plan(cluster, name)?["first"]
                 .as_array()
                 .cloned()
                 .unwrap_or_default(),
@@ -76,12 +76,12 @@ async fn clear(cluster: &Cluster, name: &str, what: &str) -> anyhow::Result<()> 
     let is_meant = |obstacle: &Value| obstacle["what"].to_string().contains(what);
     for obstacle in first()? {
         anyhow::ensure!(is_meant(&obstacle), "{obstacle}");
-        let order = obstacle["command"].as_str().context("no command")?;
+        let script = obstacle["command"].as_str().context("no command")?;
         let mut command = cluster.account.command("sh", None);
-        let output = command.args(["-c", order]).current_dir("/").output()?;
+        let output = command.args(["-c", script]).current_dir("/").output()?;
         anyhow::ensure!(output.status.success(), "{obstacle}: {output:?}");
     }
-    wait::until(&format!("{what} of {name} to end"), WITHIN, || async {
+    wait::until(&format!("{what} of {name} to end"), TIMEOUT, || async {
         let first = first()?;
         anyhow::ensure!(!first.iter().any(is_meant), "{first:?}");
         Ok(())
@@ -89,7 +89,7 @@ async fn clear(cluster: &Cluster, name: &str, what: &str) -> anyhow::Result<()> 
     .await
 }
 
-async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
+async fn check_adoption(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
     for statement in [
         "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS i",
         "CREATE ROLE app LOGIN PASSWORD 'app'",
@@ -98,30 +98,30 @@ async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
         "SELECT pg_create_physical_replication_slot('backup', true)
          WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = 'backup')",
     ] {
-        old(pair.ports[0]).run(statement).await?;
+        old_target(pair.ports[0]).run(statement).await?;
     }
     let there = "SELECT count(*) FROM pg_roles WHERE rolname = 'guest'";
-    until_value(&old(pair.ports[1]), there, &1_i64).await?;
+    until_value(&old_target(pair.ports[1]), there, &1_i64).await?;
 
     // This setting is stored in a file that is not replicated.
     for port in pair.ports {
         let set = "ALTER SYSTEM SET temp_buffers = '9MB'";
-        old(port).run(set).await?;
+        old_target(port).run(set).await?;
     }
     for name in ["n2", "n1"] {
         let refused = run_as(&cluster, cluster.member(name)?).await?;
-        let plan = plan(&cluster, name)?;
+        let plan = adopt_plan(&cluster, name)?;
         let command = plan["first"][0]["command"].as_str().context("no command")?;
         refused.assert_fatal_error(1, &["has another manager", pair.manager, command])?;
-        clear(&cluster, name, pair.manager).await?;
+        run_prerequisites(&cluster, name, pair.manager).await?;
     }
     for name in ["n1", "n2"] {
-        clear(&cluster, name, "PostgreSQL runs").await?;
+        run_prerequisites(&cluster, name, "PostgreSQL runs").await?;
         let canary = cluster.member(name)?.postgres_directory().join("canary");
         cluster.account.write_file(&canary, b"", 0o600)?;
     }
-    drop(pair.programs);
-    let (first, second) = (plan(&cluster, "n1")?, plan(&cluster, "n2")?);
+    drop(pair.processes);
+    let (first, second) = (adopt_plan(&cluster, "n1")?, adopt_plan(&cluster, "n2")?);
     assert_eq!(first["is_primary"], true, "{first}");
     assert_eq!(second["is_primary"], false, "{second}");
     let slots = first["slots"].as_array().context("no slots")?;
@@ -136,7 +136,9 @@ async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
         assert!(canary.exists(), "{name} was copied");
         let starts = member.log_text().matches("PostgreSQL was started").count();
         assert_eq!(starts, 1, "{name} started more than once");
-        let server = as_before(cluster.direct(name)?).connect(WITHIN).await?;
+        let server = with_old_password(cluster.direct(name)?)
+            .connect(TIMEOUT)
+            .await?;
         let rows: i64 = server.value("SELECT count(*) FROM kept").await?;
         let setting: String = server.value("SHOW temp_buffers").await?;
         assert_eq!((rows, setting.as_str()), (1000, "9MB"), "{name}");
@@ -146,7 +148,9 @@ async fn moves_in(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> {
         assert!(refused.contains("pg_hba.conf rejects"), "{refused}");
     }
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'backup'";
-    let slots: i64 = as_before(cluster.direct("n1")?).value(slots).await?;
+    let slots: i64 = with_old_password(cluster.direct("n1")?)
+        .value(slots)
+        .await?;
     assert_eq!(slots, 1);
     cluster.finish();
     Ok(())
@@ -181,9 +185,9 @@ fn repmgr_config(cluster: &Cluster, index: usize, port: u16) -> anyhow::Result<S
 
 /// repmgrd runs on both servers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
-    if lacks(
-        "a_pair_of_repmgr_moves_in",
+async fn a_repmgr_pair_is_adopted() -> anyhow::Result<()> {
+    if skip_if_missing(
+        "a_repmgr_pair_is_adopted",
         plain::binaries()?.join("repmgrd"),
     ) {
         return Ok(());
@@ -215,29 +219,29 @@ async fn a_pair_of_repmgr_moves_in() -> anyhow::Result<()> {
     standby.start(None).await?;
     // The standby's daemon exits if its entry has not yet reached its own database.
     repmgr(&["-f", &configs[1], "standby", "register", "--wait-sync=60"])?;
-    let mut programs = Vec::new();
+    let mut processes = Vec::new();
     for (index, config) in configs.iter().enumerate().rev() {
         let program = plain::binaries()?.join("repmgrd");
         let mut command = cluster.account.command(program, None);
         command.args(["-f", config, "--daemonize=false", "--no-pid-file"]);
         let log = cluster.scratch.path().join(format!("repmgrd{index}.log"));
-        programs.push(Program::start(command, &log)?);
+        processes.push(ManagerProcess::start(command, &log)?);
     }
     let known = "SELECT count(*) FROM repmgr.nodes WHERE active";
-    assert_eq!(old(ports[0]).value::<i64>(known).await?, 2);
+    assert_eq!(old_target(ports[0]).value::<i64>(known).await?, 2);
     let pair = Pair {
         ports,
-        programs,
+        processes,
         manager: "repmgrd",
     };
-    moves_in(cluster, pair).await
+    check_adoption(cluster, pair).await
 }
 
 /// The Python that every account may run.
 const PYTHON: &str = "/usr/bin/python3";
 
 /// Installs Patroni and its dependencies with pip.
-fn fetch(cluster: &Cluster) -> anyhow::Result<PathBuf> {
+fn install_patroni(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     let to = cluster.scratch.path().join("python");
     let mut command = Command::new("python3");
     command.args(["-m", "pip", "install", "--quiet"]);
@@ -245,8 +249,8 @@ fn fetch(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     // This driver needs no compiled part.
     command.arg(&to).args(["patroni[raft]", "psycopg"]);
     let output = command.output().context("python3 is missing")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "pip fetches no Patroni: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "pip fetches no Patroni: {stderr}");
     Ok(to)
 }
 
@@ -288,36 +292,39 @@ fn patroni_config(
 /// Patroni uses its built-in Raft as its configuration store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
-async fn a_pair_of_patroni_moves_in() -> anyhow::Result<()> {
+async fn a_patroni_pair_is_adopted() -> anyhow::Result<()> {
     let (mut cluster, ports) = prepared()?;
-    let packages = fetch(&cluster)?;
+    let packages = install_patroni(&cluster)?;
     let raft = [cluster.ports.take()?, cluster.ports.take()?];
-    let mut programs = Vec::new();
+    let mut processes = Vec::new();
     for index in [0, 1] {
         let http = cluster.ports.take()?;
         let config = patroni_config(&cluster, index, ports, raft, http)?;
         let mut command = cluster.account.command(PYTHON, None);
         command.env("PYTHONPATH", &packages);
         command.arg(packages.join("bin/patroni")).arg(&config);
-        programs.push(Program::start(command, &config.with_extension("log"))?);
+        processes.push(ManagerProcess::start(
+            command,
+            &config.with_extension("log"),
+        )?);
     }
-    until_value(&old(ports[1]), "SELECT pg_is_in_recovery()", &true).await?;
+    until_value(&old_target(ports[1]), "SELECT pg_is_in_recovery()", &true).await?;
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'backup'";
-    until_value(&old(ports[0]), slots, &1_i64).await?;
+    until_value(&old_target(ports[0]), slots, &1_i64).await?;
     let pair = Pair {
         ports,
-        programs,
+        processes,
         manager: "patroni",
     };
-    moves_in(cluster, pair).await
+    check_adoption(cluster, pair).await
 }
 
-const PROGRAM: &str = "/usr/bin/pg_autoctl";
+const PG_AUTOCTL: &str = "/usr/bin/pg_autoctl";
 
 /// Builds a `pg_autoctl` command with its own state directories.
 fn autoctl(cluster: &Cluster) -> anyhow::Result<Command> {
     let home = cluster.scratch.path().join("autoctl");
-    let mut command = cluster.account.command(PROGRAM, None);
+    let mut command = cluster.account.command(PG_AUTOCTL, None);
     let path = format!("{}:/usr/bin:/bin", plain::binaries()?.display());
     command.env("PATH", path).current_dir("/");
     for variable in ["XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_RUNTIME_DIR"] {
@@ -348,23 +355,23 @@ fn autoctl_create(
         .arg(at)
         .args(["--pgport", &port.to_string()]);
     let output = command.args(more).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{stderr}");
     Ok(())
 }
 
 /// Passes the data directory in a variable. The monitor must not block adoption either.
-fn autoctl_run(cluster: &Cluster, data: &Path) -> anyhow::Result<Program> {
+fn autoctl_run(cluster: &Cluster, data: &Path) -> anyhow::Result<ManagerProcess> {
     let mut command = autoctl(cluster)?;
     command.arg("run").env("PGDATA", data);
-    Program::start(command, &data.with_extension("autoctl.log"))
+    ManagerProcess::start(command, &data.with_extension("autoctl.log"))
 }
 
 /// The pg_auto_failover monitor runs too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
-async fn a_pair_of_pg_auto_failover_moves_in() -> anyhow::Result<()> {
-    if lacks("a_pair_of_pg_auto_failover_moves_in", PROGRAM) {
+async fn a_pg_auto_failover_pair_is_adopted() -> anyhow::Result<()> {
+    if skip_if_missing("a_pg_auto_failover_pair_is_adopted", PG_AUTOCTL) {
         return Ok(());
     }
     let (mut cluster, ports) = prepared()?;
@@ -375,7 +382,7 @@ async fn a_pair_of_pg_auto_failover_moves_in() -> anyhow::Result<()> {
     autoctl_create(&cluster, "monitor", &at, port, &[])?;
     let _monitor = autoctl_run(&cluster, &at)?;
     let monitor = format!("postgres://autoctl_node@127.0.0.1:{port}/pg_auto_failover");
-    let mut programs = Vec::new();
+    let mut processes = Vec::new();
     for (index, name) in ["n1", "n2"].into_iter().enumerate() {
         let data: PathBuf = cluster.member(name)?.postgres_directory();
         let more = ["--monitor", &monitor, "--name", name];
@@ -383,15 +390,15 @@ async fn a_pair_of_pg_auto_failover_moves_in() -> anyhow::Result<()> {
         if index == 0 {
             add_rule(&cluster, name)?;
         }
-        programs.insert(0, autoctl_run(&cluster, &data)?);
+        processes.insert(0, autoctl_run(&cluster, &data)?);
     }
-    until_value(&old(ports[1]), "SELECT pg_is_in_recovery()", &true).await?;
+    until_value(&old_target(ports[1]), "SELECT pg_is_in_recovery()", &true).await?;
     let password = format!("ALTER ROLE postgres PASSWORD '{}'", plain::PASSWORD);
-    old(ports[0]).run(&password).await?;
+    old_target(ports[0]).run(&password).await?;
     let pair = Pair {
         ports,
-        programs,
+        processes,
         manager: "pg_autoctl",
     };
-    moves_in(cluster, pair).await
+    check_adoption(cluster, pair).await
 }

@@ -9,10 +9,10 @@ use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::access::{FLAG, new_secret};
-use crate::helpers::{WITHIN, others, shown, until_value};
+use crate::access::{SECRET_FLAG, new_secret};
+use crate::helpers::{TIMEOUT, others, path_string, until_value};
 
-const PAGE: &str = include_str!("../../../docs/reference/apply.md");
+const MANUAL: &str = include_str!("../../../docs/reference/apply.md");
 
 /// What psql prints, as this role in the database `shop`.
 async fn psql(port: &Target, (role, password): (&str, &str), sql: &str) -> anyhow::Result<String> {
@@ -27,15 +27,15 @@ async fn psql(port: &Target, (role, password): (&str, &str), sql: &str) -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
+async fn a_cluster_is_reconciled_with_its_file() -> anyhow::Result<()> {
     let options = ClusterOptions::new(2).initial("postgres.parameters.log_statement", "all");
     let mut cluster = Cluster::prepare(options)?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     for member in &mut cluster.members {
-        member.set_flag(FLAG, &shown(&secret));
+        member.set_flag(SECRET_FLAG, &path_string(&secret));
         member.start()?;
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let primary = cluster.primary().await?;
     let ctl = cluster.ctl_of(&others(&cluster, &primary)[0])?;
     let (port, folder) = (cluster.read_write("n1")?, cluster.scratch.path());
@@ -46,13 +46,13 @@ async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
             format!("{password}\n"),
         )?;
     }
-    let example = PAGE
+    let example = MANUAL
         .split("```")
         .nth(1)
         .and_then(|it| it.strip_prefix("yaml"));
     let (example, file) = (
         example.context("no example")?,
-        shown(&folder.join("cluster.yml")),
+        path_string(&folder.join("cluster.yml")),
     );
     let changes = async |text: &str, flag| {
         fs::write(&file, text)?;
@@ -141,7 +141,7 @@ async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
         .spawn()?;
     until_value(&port, "SHOW work_mem", &"64MB".to_owned()).await?;
     fs::write(folder.join("app.password"), "three")?;
-    wait::until("the new password", WITHIN, || async {
+    wait::until("the new password", TIMEOUT, || async {
         ensure!(psql(&port, ("app", "three"), "SELECT 1").await? == "1\n");
         Ok(())
     })
@@ -158,13 +158,13 @@ async fn a_cluster_becomes_as_its_file_says() -> anyhow::Result<()> {
 
 /// Otherwise any host could create a superuser in a cluster without authentication.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_cluster_takes_no_roles() -> anyhow::Result<()> {
+async fn an_open_cluster_refuses_to_apply_roles() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(ClusterOptions::new(1)).await?;
     let file = cluster.scratch.path().join("cluster.yml");
     fs::write(&file, "roles: {intruder: {}}\n")?;
     let answer = cluster
         .ctl()
-        .run(&["apply", &shown(&file), "--yes"])
+        .run(&["apply", &path_string(&file), "--yes"])
         .await?;
     answer.assert_refused(1, &["Close an open cluster"])?;
     let made = "SELECT count(*) FROM pg_roles WHERE rolname = 'intruder'";

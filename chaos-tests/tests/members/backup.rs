@@ -8,17 +8,18 @@ use pgha_harness::member::Member;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, http, plain, wait};
 
-use crate::access::{FLAG, new_secret};
+use crate::access::{SECRET_FLAG, new_secret};
 use crate::helpers::{
-    WITHIN, lacks, lose, set, shown, third, told, until_logged, until_told, until_value,
+    TIMEOUT, assert_prints, kill_primary, path_string, set, skip_if_missing, third, until_logged,
+    until_prints, until_value,
 };
-use crate::synchronous::receive;
+use crate::synchronous::start_receiver;
 
-pub(crate) const PROGRAM: &str = "/usr/bin/pgbackrest";
+pub(crate) const PGBACKREST: &str = "/usr/bin/pgbackrest";
 
 /// Gives the member a repository and disables all backups but the first: one scheduled at 1:00
 /// would interfere with a test.
-pub(crate) fn backs_up(member: &mut Member, repository: &str) {
+pub(crate) fn enable_backups(member: &mut Member, repository: &str) {
     member.set_flag("--backup-repository", repository);
     member.set_flag("--backup-full", "none");
     member.set_flag("--backup-incremental", "none");
@@ -26,21 +27,21 @@ pub(crate) fn backs_up(member: &mut Member, repository: &str) {
 
 /// Starts a cluster with a secret, a shared repository and a first backup. The prefix is empty, or
 /// `NAME:` of the member that hosts the repository.
-pub(crate) async fn backed_up(keeper: &str) -> anyhow::Result<Cluster> {
+pub(crate) async fn cluster_with_backup(host_prefix: &str) -> anyhow::Result<Cluster> {
     // Backups and restores keep the processors busy, and must not cause a failover.
     let mut cluster = Cluster::prepare(ClusterOptions::new(3).initial("lease_ms", 4_000))?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     let repository = cluster.scratch.path().join("repository");
     cluster.account.create_dir(&repository, 0o700)?;
-    let repository = format!("{keeper}{}", shown(&repository));
+    let repository = format!("{host_prefix}{}", path_string(&repository));
     for member in &mut cluster.members {
-        member.set_flag(FLAG, &shown(&secret));
-        backs_up(member, &repository);
+        member.set_flag(SECRET_FLAG, &path_string(&secret));
+        enable_backups(member, &repository);
         member.set_flag("--backup-clone-min", "0");
         member.start()?;
     }
-    cluster.wait_healthy(WITHIN).await?;
-    wait::until("the first backup", WITHIN, || async {
+    cluster.wait_healthy(TIMEOUT).await?;
+    wait::until("the first backup", TIMEOUT, || async {
         let listed: serde_json::Value = cluster.ctl().json(&["backup", "list"]).await?;
         ensure!(listed["restorable_from"].is_string(), "{listed}");
         Ok(())
@@ -63,22 +64,22 @@ fn restore(new: &Cluster, to: &[&str]) -> anyhow::Result<std::process::Output> {
 }
 
 async fn write(port: &Target, text: &str) -> anyhow::Result<()> {
-    let session = port.connect(WITHIN).await?;
+    let session = port.connect(TIMEOUT).await?;
     session
         .run(&format!("INSERT INTO kept VALUES ('{text}')"))
         .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
-    if lacks("data_comes_back_when_no_member_is_left", PROGRAM) {
+async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
+    if skip_if_missing("data_is_restored_after_losing_all_members", PGBACKREST) {
         return Ok(());
     }
-    let mut cluster = backed_up("").await?;
+    let mut cluster = cluster_with_backup("").await?;
     let ctl = cluster.ctl();
     set(&cluster, &["slots.receive=physical"]).await?;
     let wal = cluster.scratch.path().join("wal");
-    let receiver = receive(&cluster, &wal)?;
+    let receiver = start_receiver(&cluster, &wal)?;
     let made = ctl.run_ok(&["backup", "now", "--yes"]).await?;
     let primary = cluster.primary().await?;
     ensure!(
@@ -94,7 +95,7 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     let port = cluster.read_write(&primary)?;
     port.run("CREATE TABLE kept (t text)").await?;
     write(&port, "before the failover").await?;
-    let next = lose(&mut cluster, &primary).await?;
+    let next = kill_primary(&mut cluster, &primary).await?;
     let port = cluster.read_write(&next)?;
     write(&port, "after the failover").await?;
     let target: String = port.value("SELECT now()::text").await?;
@@ -106,12 +107,12 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     let log = cluster.member(&last)?.log_text();
     ensure!(log.contains("the data came from the repository"), "{log}");
     let check = || async { ctl.run_ok(&["backup", "check"]).await };
-    wait::until("the archive", WITHIN, check).await?;
+    wait::until("the archive", TIMEOUT, check).await?;
     // This row never reaches the repository.
     write(&port, "the last one").await?;
-    let received = || async { receiver.has("the last one") };
-    wait::until("the stream", WITHIN, received).await?;
-    let repository = shown(&cluster.scratch.path().join("repository"));
+    let received = || async { receiver.assert_received("the last one") };
+    wait::until("the stream", TIMEOUT, received).await?;
+    let repository = path_string(&cluster.scratch.path().join("repository"));
     let options = ClusterOptions::new(1).flag("--backup-repository", &repository);
     for member in &mut cluster.members {
         member.destroy();
@@ -120,10 +121,10 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     // The streamed WAL has what was never archived. This restore comes first, because whatever a
     // restored cluster archives becomes the latest.
     let mut last = Cluster::prepare(options.clone())?;
-    let restored = restore(&last, &["latest", "--wal", &shown(&wal)])?;
+    let restored = restore(&last, &["latest", "--wal", &path_string(&wal)])?;
     ensure!(restored.status.success(), "{restored:?}");
     last.members[0].start()?;
-    last.wait_healthy(WITHIN).await?;
+    last.wait_healthy(TIMEOUT).await?;
     let rows = "SELECT count(*) FROM kept";
     assert_eq!(last.read_write("n1")?.value::<i64>(rows).await?, 4);
     last.finish();
@@ -132,14 +133,14 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
     let restored = restore(&new, &[&target])?;
     ensure!(restored.status.success(), "{restored:?}");
     let again = restore(&new, &[&target])?;
-    let said = String::from_utf8_lossy(&again.stderr).into_owned();
+    let output = String::from_utf8_lossy(&again.stderr).into_owned();
     ensure!(
-        !again.status.success() && said.contains("has data already"),
-        "{said}"
+        !again.status.success() && output.contains("has data already"),
+        "{output}"
     );
     new.members[0].start()?;
-    new.wait_healthy(WITHIN).await?;
-    let session = new.read_write("n1")?.connect(WITHIN).await?;
+    new.wait_healthy(TIMEOUT).await?;
+    let session = new.read_write("n1")?.connect(TIMEOUT).await?;
     let rows = session.rows("SELECT t FROM kept ORDER BY t").await?;
     let rows: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
     assert_eq!(rows, ["after the failover", "before the failover"]);
@@ -155,8 +156,8 @@ async fn data_comes_back_when_no_member_is_left() -> anyhow::Result<()> {
 }
 
 /// Counts a table's rows in the restored instance that a replica runs beside its own.
-fn rows_beside(cluster: &Cluster, said: &str, table: &str) -> anyhow::Result<String> {
-    let (_, place) = said.split_once("psql -h ").context("no place")?;
+fn restored_row_count(cluster: &Cluster, output: &str, table: &str) -> anyhow::Result<String> {
+    let (_, place) = output.split_once("psql -h ").context("no place")?;
     let (directory, _) = place.split_once(' ').context("no place")?;
     let mut psql = cluster
         .account
@@ -172,21 +173,21 @@ fn rows_beside(cluster: &Cluster, said: &str, table: &str) -> anyhow::Result<Str
 
 /// A replica restores to a recovery target, and an operator inspects the result and decides.
 /// Returns the new primary.
-async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
+async fn check_pitr(cluster: &Cluster) -> anyhow::Result<String> {
     let ctl = cluster.ctl();
     // The first member that starts with the restored data has no other to wait for.
     set(cluster, &["sync.mode=strict"]).await?;
     // A standby with the backup's lower limit would pause recovery at this change.
     set(cluster, &["postgres.parameters.max_connections=150"]).await?;
     ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let port = cluster.read_write("n1")?;
     let point = "SELECT pg_create_restore_point('before_release')";
     port.run(point).await?;
     port.run("CREATE TABLE kept AS SELECT generate_series(1, 100) AS i")
         .await?;
     port.run("CREATE TABLE dropped AS SELECT 1").await?;
-    let open = port.connect(WITHIN).await?;
+    let open = port.connect(TIMEOUT).await?;
     open.run("BEGIN; LOCK TABLE kept").await?;
     // A backup's end time is only known to the second.
     port.run("SELECT pg_sleep(1)").await?;
@@ -200,9 +201,13 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     port.run("DELETE FROM kept").await?;
     ctl.run_ok(&["backup", "now", "--yes"]).await?;
 
-    let said = ctl.run_ok(&["restore", "--to", &target]).await?.stdout;
+    let output = ctl.run_ok(&["restore", "--to", &target]).await?.stdout;
     for (table, rows) in [("kept", "100"), ("dropped", "1")] {
-        assert_eq!(rows_beside(cluster, &said, table)?, rows, "{table}");
+        assert_eq!(
+            restored_row_count(cluster, &output, table)?,
+            rows,
+            "{table}"
+        );
     }
     ctl.run_ok(&["restore", "back"]).await?;
     let accept = ["restore", "accept", "--yes"];
@@ -216,7 +221,7 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
     // The last restore point of that name is used, and it is older than the last backup.
     ctl.run_ok(&["restore", "--to", "before_release"]).await?;
     ctl.run_ok(&accept).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let primary = cluster.primary().await?;
     for name in cluster.names() {
         let rows: i64 = cluster.direct(&name)?.value(count).await?;
@@ -228,22 +233,19 @@ async fn goes_back_in_time(cluster: &Cluster) -> anyhow::Result<String> {
 
 /// A broken repository must not block a switchover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_goes_back_in_time_and_survives_a_lost_repository() -> anyhow::Result<()> {
-    if lacks(
-        "it_goes_back_in_time_and_survives_a_lost_repository",
-        PROGRAM,
-    ) {
+async fn pitr_works_and_a_lost_repository_is_survived() -> anyhow::Result<()> {
+    if skip_if_missing("pitr_works_and_a_lost_repository_is_survived", PGBACKREST) {
         return Ok(());
     }
-    let cluster = backed_up("").await?;
+    let cluster = cluster_with_backup("").await?;
     let ctl = cluster.ctl();
-    let primary = goes_back_in_time(&cluster).await?;
+    let primary = check_pitr(&cluster).await?;
     std::fs::remove_dir_all(cluster.scratch.path().join("repository"))?;
     let port = cluster.read_write(&primary)?;
     port.run("CREATE TABLE more AS SELECT 1; SELECT pg_switch_wal()")
         .await?;
-    let way_out = "mount it, or let `pgha-ctl backup now` begin anew";
-    until_told(&ctl, &["backup", "list"], &[way_out]).await?;
+    let hint = "mount it, or let `pgha-ctl backup now` begin anew";
+    until_prints(&ctl, &["backup", "list"], &[hint]).await?;
     let before = std::time::Instant::now();
     ctl.run_ok(&["switchover", "--yes"]).await?;
     let took = before.elapsed();
@@ -257,22 +259,22 @@ async fn it_goes_back_in_time_and_survives_a_lost_repository() -> anyhow::Result
 /// The other members reach the host's disk through the sidecars, and the host reads the primary's
 /// data the same way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_keeps_the_repository_of_all() -> anyhow::Result<()> {
-    if lacks("a_member_keeps_the_repository_of_all", PROGRAM) {
+async fn a_member_hosts_the_shared_repository() -> anyhow::Result<()> {
+    if skip_if_missing("a_member_hosts_the_shared_repository", PGBACKREST) {
         return Ok(());
     }
-    let cluster = backed_up("n3:").await?;
+    let cluster = cluster_with_backup("n3:").await?;
     let ctl = cluster.ctl();
     for to in ["n3", "n2"] {
         if cluster.primary().await? != to {
             // The end of a backup skips the rest of a WAL file, which the replica may still have to
             // get.
-            wait::until("a switchover", WITHIN, || async {
+            wait::until("a switchover", TIMEOUT, || async {
                 ctl.run_ok(&["switchover", "--to", to, "--yes"]).await
             })
             .await?;
         }
-        told(&ctl, &["backup", "now", "--yes"], &["n3 has made"]).await?;
+        assert_prints(&ctl, &["backup", "now", "--yes"], &["n3 has made"]).await?;
         ctl.run_ok(&["backup", "check"]).await?;
     }
     ctl.run_ok(&["backup", "prove"]).await?;
@@ -282,22 +284,22 @@ async fn a_member_keeps_the_repository_of_all() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_backup_waits_and_replicas_archive_after_a_switchover() -> anyhow::Result<()> {
-    if lacks(
+    if skip_if_missing(
         "a_second_backup_waits_and_replicas_archive_after_a_switchover",
-        PROGRAM,
+        PGBACKREST,
     ) {
         return Ok(());
     }
-    let cluster = backed_up("").await?;
+    let cluster = cluster_with_backup("").await?;
     let ctl = cluster.ctl();
     let now = ["backup", "now", "--yes"];
     tokio::try_join!(
         ctl.run_ok(&now),
         ctl.run_ok(&now),
-        until_told(&ctl, &["backup", "list"], &["in progress on"]),
+        until_prints(&ctl, &["backup", "list"], &["in progress on"]),
     )?;
 
-    wait::until("a switchover", WITHIN, || {
+    wait::until("a switchover", TIMEOUT, || {
         ctl.run_ok(&["switchover", "--yes"])
     })
     .await?;
@@ -314,13 +316,13 @@ async fn a_second_backup_waits_and_replicas_archive_after_a_switchover() -> anyh
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyhow::Result<()> {
-    if lacks(
+    if skip_if_missing(
         "a_replica_with_a_logical_slot_catches_up_from_the_repository",
-        PROGRAM,
+        PGBACKREST,
     ) {
         return Ok(());
     }
-    let cluster = backed_up("").await?;
+    let cluster = cluster_with_backup("").await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     set(
         &cluster,
@@ -332,7 +334,7 @@ async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyho
     )
     .await?;
     ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     set(&cluster, &["slots.feed=logical:postgres:test_decoding"]).await?;
     let replica = third(&cluster, &cluster.primary().await?, "n1")?;
     let consume = async || {
@@ -347,13 +349,13 @@ async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyho
         ensure!(cluster.direct(&replica)?.value::<i64>(copies).await? == 1);
         Ok(())
     };
-    wait::until("the copy of the slot", WITHIN, has_copy).await?;
+    wait::until("the copy of the slot", TIMEOUT, has_copy).await?;
     ctl.run_ok(&["stop", &replica, "--yes"]).await?;
     let needed: String = port
         .value("SELECT pg_walfile_name(pg_current_wal_lsn() + 1)")
         .await?;
     let left = format!("SELECT count(*) FROM pg_ls_waldir() WHERE name = '{needed}'");
-    wait::until("the removal of the replica's WAL", WITHIN, || async {
+    wait::until("the removal of the replica's WAL", TIMEOUT, || async {
         ctl.run_ok(&["backup", "check"]).await?;
         consume().await?;
         ensure!(port.value::<i64>(&left).await? == 0);
@@ -367,7 +369,7 @@ async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyho
         "came from the repository, in the place of a copy",
     )
     .await?;
-    wait::until("a new copy of the slot", WITHIN, has_copy).await?;
+    wait::until("a new copy of the slot", TIMEOUT, has_copy).await?;
     cluster.finish();
     Ok(())
 }

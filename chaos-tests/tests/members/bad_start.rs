@@ -9,12 +9,12 @@ use pgha_harness::plain;
 use pgha_harness::skip;
 use pgha_harness::startup_failure::StoppedReplica;
 
-use crate::helpers::{others, shown};
+use crate::helpers::{others, path_string};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_is_taken() -> anyhow::Result<()> {
-    let scene = StoppedReplica::new().await?;
-    let at = scene.cluster.member(&scene.name)?.addresses;
+    let fixture = StoppedReplica::new().await?;
+    let at = fixture.cluster.member(&fixture.name)?.addresses;
     for (key, address) in [
         ("listen", at.raft),
         ("http.listen", at.http),
@@ -25,31 +25,31 @@ async fn a_port_is_taken() -> anyhow::Result<()> {
         let taken = TcpListener::bind(address)?;
         let address = address.to_string();
         let words = [key, &address, "taken", "stop that one"];
-        scene.assert_refused(1, &[], &words).await?;
+        fixture.assert_refused(1, &[], &words).await?;
         drop(taken);
     }
     // An address that no interface of this host has.
     let away = [("--http-listen", "192.0.2.1:8008")];
     let words = ["http.listen", "192.0.2.1:8008", "address of this host"];
-    scene.assert_refused(1, &away, &words).await?;
-    scene.assert_rejoins().await
+    fixture.assert_refused(1, &away, &words).await?;
+    fixture.assert_rejoins().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_directory_is_not_ours_to_use() -> anyhow::Result<()> {
-    let scene = StoppedReplica::new().await?;
-    let account = &scene.cluster.account;
-    let postgres = scene.postgres_directory()?;
-    let place = shown(&postgres);
+async fn an_unusable_data_directory_is_refused() -> anyhow::Result<()> {
+    let fixture = StoppedReplica::new().await?;
+    let account = &fixture.cluster.account;
+    let postgres = fixture.postgres_directory()?;
+    let path = path_string(&postgres);
 
     // Data of another major version.
     let file = postgres.join("PG_VERSION");
     let version = std::fs::read_to_string(&file)?;
     std::fs::write(&file, "12\n")?;
     let installed = format!("found is {}", version.trim());
-    let found = ["postgres.data_dir", &place, "PostgreSQL 12"];
+    let found = ["postgres.data_dir", &path, "PostgreSQL 12"];
     let words = [&found[..], &[&installed, "postgres.bin_dir"]].concat();
-    scene.assert_refused(1, &[], &words).await?;
+    fixture.assert_refused(1, &[], &words).await?;
     std::fs::write(&file, version)?;
 
     // Files that are not PostgreSQL's.
@@ -57,36 +57,36 @@ async fn the_data_directory_is_not_ours_to_use() -> anyhow::Result<()> {
     std::fs::rename(&postgres, &aside)?;
     account.create_dir(&postgres, 0o700)?;
     account.write_file(&postgres.join("accounts.xls"), b"mine", 0o600)?;
-    let words = ["postgres.data_dir", &place, "accounts.xls", "set another"];
-    scene.assert_refused(1, &[], &words).await?;
+    let words = ["postgres.data_dir", &path, "accounts.xls", "set another"];
+    fixture.assert_refused(1, &[], &words).await?;
     std::fs::remove_dir_all(&postgres)?;
     std::fs::rename(&aside, &postgres)?;
 
     if !account.switches_user() {
         skip::report("data of another user", "this is not root");
-        return scene.assert_rejoins().await;
+        return fixture.assert_rejoins().await;
     }
-    let own = scene.directory()?;
+    let own = fixture.directory()?;
     for (key, directory) in [("postgres.data_dir", &postgres), ("data_dir", &own)] {
         chown(directory, Some(0), Some(0))?;
-        let place = format!("{key} = {} ", directory.display());
-        let words = [&place, "user id 0", "run pgha as its owner"];
-        scene.assert_refused(1, &[], &words).await?;
+        let path = format!("{key} = {} ", directory.display());
+        let words = [&path, "user id 0", "run pgha as its owner"];
+        fixture.assert_refused(1, &[], &words).await?;
         account.chown(directory)?;
     }
-    scene.assert_rejoins().await
+    fixture.assert_rejoins().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
-    let scene = StoppedReplica::new().await?;
-    let programs = scene.cluster.scratch.path().join("programs");
-    scene.cluster.account.create_dir(&programs, 0o755)?;
-    let shown = programs.display().to_string();
-    let way_out = "install the server package";
+    let fixture = StoppedReplica::new().await?;
+    let binaries = fixture.cluster.scratch.path().join("programs");
+    fixture.cluster.account.create_dir(&binaries, 0o755)?;
+    let shown = binaries.display().to_string();
+    let hint = "install the server package";
     let bin_dir = [("--pg-bin-dir", shown.as_str())];
-    let words = ["postgres.bin_dir", &shown, "postgres, initdb", way_out];
-    scene.assert_refused(1, &bin_dir, &words).await?;
+    let words = ["postgres.bin_dir", &shown, "postgres, initdb", hint];
+    fixture.assert_refused(1, &bin_dir, &words).await?;
 
     for program in [
         "postgres",
@@ -97,22 +97,22 @@ async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
         "pg_waldump",
     ] {
         // Copied, because symlinks would resolve to the complete directory.
-        std::fs::copy(plain::binaries()?.join(program), programs.join(program))?;
+        std::fs::copy(plain::binaries()?.join(program), binaries.join(program))?;
     }
-    let words = ["postgres.bin_dir", &shown, "lacks pg_rewind:", way_out];
-    scene.assert_refused(1, &bin_dir, &words).await?;
+    let words = ["postgres.bin_dir", &shown, "lacks pg_rewind:", hint];
+    fixture.assert_refused(1, &bin_dir, &words).await?;
 
-    let words = ["postgres.bin_dir", "/nowhere", way_out];
-    scene
+    let words = ["postgres.bin_dir", "/nowhere", hint];
+    fixture
         .assert_refused(1, &[("--pg-bin-dir", "/nowhere")], &words)
         .await?;
-    scene.assert_rejoins().await
+    fixture.assert_rejoins().await
 }
 
 /// A second sidecar must neither start nor mistake the first one's PostgreSQL for a leftover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
-    let mut scene = StoppedReplica::new().await?;
+    let mut fixture = StoppedReplica::new().await?;
     let flags = [
         "--listen",
         "--http-listen",
@@ -122,15 +122,15 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
     ];
     let mut addresses = Vec::new();
     for _ in flags {
-        addresses.push(format!("127.0.0.1:{}", scene.cluster.ports.take()?));
+        addresses.push(format!("127.0.0.1:{}", fixture.cluster.ports.take()?));
     }
     let addresses = addresses.iter().map(String::as_str);
     let elsewhere: Vec<(&str, &str)> = flags.into_iter().zip(addresses).collect();
-    let own = scene.cluster.scratch.path().join("second");
-    scene.cluster.account.create_dir(&own, 0o700)?;
+    let own = fixture.cluster.scratch.path().join("second");
+    fixture.cluster.account.create_dir(&own, 0o700)?;
     let own = own.display().to_string();
-    for victim in others(&scene.cluster, &scene.name) {
-        let member = scene.cluster.member(&victim)?;
+    for victim in others(&fixture.cluster, &fixture.name) {
+        let member = fixture.cluster.member(&victim)?;
         let processes = || {
             let sidecar = member.sidecar_pid()?;
             anyhow::Ok((sidecar, member.guard_pid()?, member.postmaster_pid()?))
@@ -139,7 +139,7 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
         let data_dir = member.directory.display().to_string();
         let postgres = member.postgres_directory().display().to_string();
 
-        let refusal = scene.run(&victim, &elsewhere).await?;
+        let refusal = fixture.run(&victim, &elsewhere).await?;
         let in_use = "in use by another sidecar";
         refusal.assert_fatal_error(1, &["data_dir", &data_dir, in_use, "stop that one"])?;
 
@@ -148,13 +148,13 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
             vec![("--data-dir", &own), ("--pg-data-dir", &postgres)],
         ]
         .concat();
-        let refusal = scene.run(&victim, &others).await?;
+        let refusal = fixture.run(&victim, &others).await?;
         let key = "postgres.data_dir";
         refusal.assert_fatal_error(1, &[key, &postgres, in_use, "stop that one"])?;
 
         assert_eq!(processes()?, before);
         assert!(!Path::new(&own).join("raft").exists());
-        scene.assert_cluster_unaffected().await?;
+        fixture.assert_cluster_unaffected().await?;
     }
-    scene.assert_rejoins().await
+    fixture.assert_rejoins().await
 }

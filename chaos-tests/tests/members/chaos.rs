@@ -14,85 +14,85 @@ use tokio::sync::Mutex;
 /// All schedules derive from this seed, so changing it changes the test.
 const SEED: u64 = 1;
 /// On a machine that is busy with other tests.
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Keeps the test run short enough to wait for.
-static PART: TimeBudget = TimeBudget::new("chaos", Duration::from_secs(4 * 60));
+static BUDGET: TimeBudget = TimeBudget::new("chaos", Duration::from_secs(4 * 60));
 /// One round keeps a processor busy. With two more running, the sampler stalls and the round is
 /// inconclusive.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// Runs one round of each kind, reusing the cluster while it is unmodified. The first round of a
 /// kind that can hit any member hits the primary.
-async fn endure(test: &str, kinds: &[Kind]) -> anyhow::Result<()> {
+async fn run_kinds(test: &str, kinds: &[Kind]) -> anyhow::Result<()> {
     let drawn = |(at, kind): (usize, &Kind)| {
         let before = kinds[..at].iter().filter(|other| *other == kind);
         Schedule::generate(*kind, SEED, before.count() as u64)
     };
     let schedules: Vec<Schedule> = kinds.iter().enumerate().map(drawn).collect();
-    play(test, &schedules).await.map(drop)
+    run_schedules(test, &schedules).await.map(drop)
 }
 
 /// Returns the schedules that can run here, and reports the others as skipped.
-fn playable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
+fn runnable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
     let mut skipped: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let obstacle = |kind: Kind| netns::unavailable_reason().or_else(|| kind.unavailable_reason());
-    let mut playable = Vec::new();
+    let mut supported = Vec::new();
     for schedule in schedules {
         match obstacle(schedule.kind) {
             Some(reason) => {
                 let kinds = skipped.entry(reason).or_default();
                 kinds.insert(schedule.kind.name());
             }
-            None => playable.push(schedule),
+            None => supported.push(schedule),
         }
     }
     for (reason, kinds) in skipped {
         let kinds: Vec<String> = kinds.into_iter().collect();
         skip::report(&format!("{} ({test})", kinds.join(", ")), reason);
     }
-    playable
+    supported
 }
 
 /// Runs the schedules sequentially. An inconclusive round fails the test too.
-async fn play(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec<Outcome>> {
-    let (mut outcomes, mut stage) = (Vec::new(), RoundRunner::default());
-    let playable = playable(test, schedules);
-    let turn = (!playable.is_empty()).then(|| PART.begin());
+async fn run_schedules(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec<Outcome>> {
+    let (mut outcomes, mut runner) = (Vec::new(), RoundRunner::default());
+    let supported = runnable(test, schedules);
+    let budget = (!supported.is_empty()).then(|| BUDGET.begin());
     let _alone = ONE_AT_A_TIME.lock().await;
-    for schedule in playable {
-        turn.iter().try_for_each(BudgetGuard::start_round)?;
+    for schedule in supported {
+        budget.iter().try_for_each(BudgetGuard::start_round)?;
         let kind = schedule.kind.name();
         eprintln!("{kind}, {schedule}");
-        let outcome = stage.run_round(schedule).await;
-        let told = campaign::describe(&outcome);
-        eprintln!("  {told}");
+        let outcome = runner.run_round(schedule).await;
+        let summary = campaign::describe(&outcome);
+        eprintln!("  {summary}");
         let passed = outcome.verdict() == Verdict::Pass;
-        anyhow::ensure!(passed, "{kind}: {schedule}: {told}");
+        anyhow::ensure!(passed, "{kind}: {schedule}: {summary}");
         outcomes.push(outcome);
     }
-    stage.finish();
+    runner.finish();
     Ok(outcomes)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make proof"]
-async fn links_that_fail_by_halves() -> anyhow::Result<()> {
+async fn partial_network_partitions() -> anyhow::Result<()> {
     let kinds = [Kind::PairCut, Kind::ReplicationCut, Kind::FlappingCut];
-    endure("links_that_fail_by_halves", &kinds).await
+    run_kinds("partial_network_partitions", &kinds).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn processes_that_stop_or_end() -> anyhow::Result<()> {
+async fn frozen_processes_and_clock_drift() -> anyhow::Result<()> {
     let kinds = [Kind::GuardFrozen, Kind::PostmasterFrozen, Kind::ClockRate];
-    endure("processes_that_stop_or_end", &kinds).await
+    run_kinds("frozen_processes_and_clock_drift", &kinds).await
 }
 
 /// Until it is fenced, a manually promoted replica accepts direct writes alongside the primary. No
 /// guarantee covers that, but the split brain checker must see it. Its sidecar is frozen so that
 /// this lasts longer than a poll interval.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_writers_are_seen_where_there_are_two() -> anyhow::Result<()> {
+async fn a_real_split_brain_is_detected() -> anyhow::Result<()> {
     let entry = |at_ms, kind, length_ms| Entry {
         at: Duration::from_millis(at_ms),
         kind,
@@ -108,8 +108,8 @@ async fn two_writers_are_seen_where_there_are_two() -> anyhow::Result<()> {
             entry(1_000, Kind::PromotedByHand, 0),
         ],
     };
-    let test = "two_writers_are_seen_where_there_are_two";
-    for outcome in play(test, &[schedule]).await? {
+    let test = "a_real_split_brain_is_detected";
+    for outcome in run_schedules(test, &[schedule]).await? {
         let seen = |what: &String| what.contains("two PostgreSQL completed writes");
         anyhow::ensure!(outcome.uncovered.iter().any(seen), "{outcome:?}");
     }
@@ -123,35 +123,35 @@ async fn disks_and_jobs_that_fail() -> anyhow::Result<()> {
         Kind::RewindInterrupted,
         Kind::WalDiskFull,
     ];
-    endure("disks_and_jobs_that_fail", &kinds).await
+    run_kinds("disks_and_jobs_that_fail", &kinds).await
 }
 
 /// A full disk without WAL on it fills no other member's disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_that_was_copied_anew_has_its_wal_on_the_small_disk_again() -> anyhow::Result<()> {
-    let test = "data_that_was_copied_anew_has_its_wal_on_the_small_disk_again";
+async fn wal_moves_back_to_the_small_disk_after_a_reclone() -> anyhow::Result<()> {
+    let test = "wal_moves_back_to_the_small_disk_after_a_reclone";
     if let Some(reason) = Kind::WalDiskFull.unavailable_reason() {
         skip::report(test, reason);
         return Ok(());
     }
-    let turn = PART.begin();
-    turn.start_round()?;
+    let budget = BUDGET.begin();
+    budget.start_round()?;
     let mut cluster = Cluster::start(3).await?;
     let mut schedule = Schedule::generate(Kind::WalDiskFull, SEED, 0);
     schedule.entries[0].place = FaultTarget::Replica(0);
-    let lay = nemesis::prepare(&mut cluster, &schedule).await?;
-    let victim = lay.resolve(FaultTarget::Replica(0)).remove(0);
+    let roles = nemesis::prepare(&mut cluster, &schedule).await?;
+    let victim = roles.resolve(FaultTarget::Replica(0)).remove(0);
     let wal = cluster.member(&victim)?.postgres_directory().join("pg_wal");
     let first = wal.read_link()?;
     // Remove the link first: a clone that starts during the removal would find it and keep the WAL
     // where it was.
     std::fs::remove_file(&wal)?;
     cluster.member(&victim)?.remove_postgres_directory()?;
-    wait::until_true("data with its WAL within it", WITHIN, || {
+    wait::until_true("data with its WAL within it", TIMEOUT, || {
         wal.is_dir() && !wal.is_symlink()
     })
     .await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     nemesis::prepare(&mut cluster, &schedule).await?;
     let second = wal.read_link()?;
     assert_eq!(first.parent(), second.parent());
@@ -162,7 +162,7 @@ async fn data_that_was_copied_anew_has_its_wal_on_the_small_disk_again() -> anyh
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make proof"]
-async fn several_at_a_time() -> anyhow::Result<()> {
+async fn overlapping_faults() -> anyhow::Result<()> {
     let kinds = [Kind::Mixed];
-    endure("several_at_a_time", &kinds).await
+    run_kinds("overlapping_faults", &kinds).await
 }

@@ -17,7 +17,7 @@ use tokio::net::TcpSocket;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
 
-use crate::helpers::{WITHIN, primary_first, set};
+use crate::helpers::{TIMEOUT, primary_first, set};
 
 const PASSWORD: &str = "the same";
 /// Each round has its own rules; `PGHA_ROUNDS` overrides the number.
@@ -25,13 +25,13 @@ const ROUNDS: usize = 4;
 const RULES: usize = 12;
 const CLIENTS: usize = 14;
 /// Two clients have fixed rules, because the random ones may admit all clients or none.
-const SURE: [(Ipv4Addr, &str); 2] = [
+const FIXED_RULES: [(Ipv4Addr, &str); 2] = [
     (Ipv4Addr::new(127, 4, 0, 1), "reject"),
     (Ipv4Addr::new(127, 4, 0, 2), "scram-sha-256"),
 ];
 /// The first and last rule keep the test itself from being locked out.
-const FIRST: &str = "host all postgres 127.0.0.1/32 scram-sha-256";
-const LAST: &str = "host all all all scram-sha-256";
+const FIRST_RULE: &str = "host all postgres 127.0.0.1/32 scram-sha-256";
+const LAST_RULE: &str = "host all all all scram-sha-256";
 
 const KINDS: [&str; 4] = ["host", "host", "hostnossl", "hostssl"];
 const DATABASES: [&str; 5] = ["all", "app", "postgres", "app,postgres", "sameuser"];
@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Returns true if the login is accepted.
-    async fn enters(&self, port: SocketAddr) -> anyhow::Result<bool> {
+    async fn can_log_in(&self, port: SocketAddr) -> anyhow::Result<bool> {
         match self.connect(port).await {
             Ok(_) => Ok(true),
             Err(error) => match error.downcast_ref::<tokio_postgres::Error>() {
@@ -108,7 +108,7 @@ fn draw_rule(random: &mut StdRng) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
+async fn hba_rules_match_a_plain_server() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).initial("proxy.client_addresses", "true");
     let mut cluster = Cluster::start_with(options).await?;
     let primary = cluster.primary().await?;
@@ -142,10 +142,10 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         let mark = format!("host all {marked} all reject");
         // A random rule must not reject the next round's marker too early.
         let next = format!("host all mark_{} all scram-sha-256", round + 1);
-        let mut rules = vec![FIRST.to_owned(), mark, next];
-        rules.extend(SURE.map(|(from, method)| format!("host all all {from}/32 {method}")));
+        let mut rules = vec![FIRST_RULE.to_owned(), mark, next];
+        rules.extend(FIXED_RULES.map(|(from, method)| format!("host all all {from}/32 {method}")));
         rules.extend((0..RULES).map(|_| draw_rule(&mut random)));
-        rules.push(LAST.to_owned());
+        rules.push(LAST_RULE.to_owned());
         fs::write(directory.join("pg_hba.conf"), rules.join("\n") + "\n")?;
         let reloaded: bool = plain.target().value("SELECT pg_reload_conf()").await?;
         ensure!(reloaded);
@@ -155,7 +155,7 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
         // A read-only port may show one replica's rules and route the next client to the other.
         cluster.ctl().run_ok(&["wait"]).await?;
         for port in ports.iter().chain([&plain.target().address]) {
-            wait::until("the new rules", WITHIN, || async {
+            wait::until("the new rules", TIMEOUT, || async {
                 let mut config = Config::new();
                 config.host(port.ip().to_string()).port(port.port());
                 config.user(&marked).dbname("postgres").password(PASSWORD);
@@ -168,14 +168,14 @@ async fn they_are_those_of_a_plain_server() -> anyhow::Result<()> {
             .await?;
         }
         let mut clients: Vec<_> = (0..CLIENTS).map(|_| Client::draw(&mut random)).collect();
-        for (client, (from, method)) in clients.iter_mut().zip(SURE) {
+        for (client, (from, method)) in clients.iter_mut().zip(FIXED_RULES) {
             client.from = from;
-            ensure!(client.enters(plain.target().address).await? == (method != "reject"));
+            ensure!(client.can_log_in(plain.target().address).await? == (method != "reject"));
         }
         for client in clients {
-            let expected = client.enters(plain.target().address).await?;
+            let expected = client.can_log_in(plain.target().address).await?;
             for port in &ports {
-                let found = client.enters(*port).await;
+                let found = client.can_log_in(*port).await;
                 let found = found.with_context(|| port.to_string())?;
                 ensure!(
                     found == expected,
@@ -206,7 +206,7 @@ fn balancers(port: SocketAddr, trusted: u16, other: u16) -> String {
 const BALANCER: &str = "127.9.0.1";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_hold_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> {
+async fn hba_rules_apply_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> {
     let mut ports = Ports::reserve()?;
     let options = ClusterOptions::new(2)
         .initial("proxy.client_addresses", "true")
@@ -221,7 +221,7 @@ async fn they_hold_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> {
         member.start()?;
         poolers.push(pooler);
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     let create = format!("CREATE ROLE ann LOGIN PASSWORD '{PASSWORD}'");
     cluster.read_write(&primary)?.run(&create).await?;
@@ -238,35 +238,35 @@ async fn they_hold_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> {
     let refused = client(Ipv4Addr::new(127, 1, 2, 3));
     let welcome = client(Ipv4Addr::new(127, 2, 0, 1));
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let entered = refused.enters(at(trusted)).await?;
+    let entered = refused.can_log_in(at(trusted)).await?;
     ensure!(!entered, "let in through the balancer");
-    ensure!(welcome.enters(at(trusted)).await?);
-    let entered = welcome.enters(at(other)).await;
+    ensure!(welcome.can_log_in(at(trusted)).await?);
+    let entered = welcome.can_log_in(at(other)).await;
     ensure!(entered.is_err(), "a balancer that is not trusted");
     for pooler in poolers {
-        wait::until("the pooler", WITHIN, || async {
-            ensure!(welcome.enters(pooler).await?);
+        wait::until("the pooler", TIMEOUT, || async {
+            ensure!(welcome.can_log_in(pooler).await?);
             Ok(())
         })
         .await?;
-        let entered = refused.enters(pooler).await;
+        let entered = refused.can_log_in(pooler).await;
         ensure!(entered.is_err(), "let in through the pooler");
     }
 
     let session = welcome.connect(at(trusted)).await?;
     let from = "SELECT host(client_addr) FROM pgha.clients() WHERE pid = pg_backend_pid()";
-    wait::until("the function", WITHIN, || async {
+    wait::until("the function", TIMEOUT, || async {
         let from: String = session.query_one(from, &[]).await?.get(0);
         ensure!(from == welcome.from.to_string(), "{from}");
         Ok(())
     })
     .await?;
     let server = cluster.member(&primary)?;
-    let told = format!("is that of the client host={} port=", welcome.from);
+    let expected = format!("is that of the client host={} port=", welcome.from);
     // The sidecar notices `log_connections` some seconds after the start.
-    wait::until("the client in the log", WITHIN, || async {
+    wait::until("the client in the log", TIMEOUT, || async {
         welcome.connect(at(trusted)).await?;
-        ensure!(server.postgres_log_text().contains(&told));
+        ensure!(server.postgres_log_text().contains(&expected));
         Ok(())
     })
     .await?;

@@ -8,8 +8,10 @@ use pgha_harness::member::Component;
 use pgha_harness::plain::PlainPostgres;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
-use crate::adopt::as_before;
-use crate::helpers::{WITHIN, metric_of, shown, told, until_member, until_told, until_value};
+use crate::adopt::with_old_password;
+use crate::helpers::{
+    TIMEOUT, assert_prints, metric_of, path_string, until_member, until_prints, until_value,
+};
 
 const KEYS: &str =
     "SELECT CASE n % 2 WHEN 0 THEN 'a' ELSE 'B' END || n FROM generate_series(1, 3000) AS n";
@@ -35,7 +37,7 @@ fn hosts(cluster: &Cluster) -> anyhow::Result<[Environment; 2]> {
     )?;
     process::run_ok(Command::new("cp").args(copy).arg(alpine.join("en_US.utf8")))?;
     std::os::unix::fs::symlink("en_US.utf8", alpine.join("en_NZ.utf8"))?;
-    Ok([debian, alpine].map(|directory| vec![("LOCPATH".to_owned(), shown(&directory))]))
+    Ok([debian, alpine].map(|directory| vec![("LOCPATH".to_owned(), path_string(&directory))]))
 }
 
 fn insert() -> String {
@@ -50,14 +52,14 @@ fn table() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Result<()> {
+async fn a_member_with_a_collation_mismatch_is_promoted_only_manually() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
     let [debian, alpine] = hosts(&cluster)?;
     for (member, host) in cluster.members.iter_mut().zip([&debian, &debian, &alpine]) {
         member.environment.clone_from(host);
     }
     cluster.restart_stopped()?;
-    let first = cluster.wait_healthy(WITHIN).await?.primary;
+    let first = cluster.wait_healthy(TIMEOUT).await?.primary;
     ensure!(first.as_deref() == Some("n1"), "{first:?}");
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n3")?);
     port.run(&table()).await?;
@@ -69,11 +71,11 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
         "n3: this host sorts text in another order than the indexes have (libc en_US.utf8 UTF8)",
         "in postgres `REINDEX INDEX public.keys_pkey`",
     ];
-    until_told(&ctl, &["status"], &words).await?;
+    until_prints(&ctl, &["status"], &words).await?;
     ensure!(metric_of(&cluster, "n3", "pgha_sorts_differently").await? == 1);
-    cluster.wait_healthy(WITHIN).await?;
-    for order in ["switchover", "failover"] {
-        let answer = ctl.run(&[order, "--to", "n3", "--yes"]).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    for command in ["switchover", "failover"] {
+        let answer = ctl.run(&[command, "--to", "n3", "--yes"]).await?;
         ensure!(
             answer.code == 1 && answer.stderr.contains("pgha-ctl accept-collation n3"),
             "{answer:?}"
@@ -91,19 +93,19 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     ctl.run_ok(&["stop", "n2", "--yes"]).await?;
     cluster.member_mut("n1")?.kill(Component::Node)?;
     let ctl = cluster.ctl_of("n3")?;
-    until_told(
+    until_prints(
         &ctl,
         &["status"],
         &["primary -", "n3: it sorts text in another order"],
     )
     .await?;
-    told(
+    assert_prints(
         &ctl,
         &["accept-collation", "n3", "--yes"],
         &["REINDEX INDEX public.keys_pkey"],
     )
     .await?;
-    until_told(
+    until_prints(
         &ctl,
         &["status"],
         &["primary n3", "indexes were built in another order"],
@@ -113,7 +115,7 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     port.run("REINDEX INDEX public.keys_pkey").await?;
     port.run(&insert()).await?;
     until_value(&port, COUNT, &3000_i64).await?;
-    wait::until("the end of the trouble", WITHIN, || async {
+    wait::until("the end of the trouble", TIMEOUT, || async {
         let status = ctl.run_ok(&["status"]).await?.stdout;
         ensure!(!status.contains("another order"), "{status}");
         Ok(())
@@ -128,13 +130,13 @@ async fn a_member_that_sorts_differently_leads_only_by_an_order() -> anyhow::Res
     .await?;
     port.run("CREATE DATABASE kiwi TEMPLATE template0 LOCALE 'en_NZ.utf8'")
         .await?;
-    until_told(&ctl, &["status"], &["(libc en_NZ.utf8 UTF8, libc en_US"]).await?;
+    until_prints(&ctl, &["status"], &["(libc en_NZ.utf8 UTF8, libc en_US"]).await?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_from_a_host_that_sorts_differently_takes_no_client_until_it_is_mended()
+async fn adopted_data_with_a_collation_mismatch_blocks_clients_until_reindexed()
 -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let [debian, alpine] = hosts(&cluster)?;
@@ -151,8 +153,8 @@ async fn data_from_a_host_that_sorts_differently_takes_no_client_until_it_is_men
         "clients are kept out",
         "in postgres `REINDEX INDEX public.keys_pkey`",
     ];
-    until_told(&cluster.ctl(), &["status"], &words).await?;
-    let port = as_before(cluster.read_write("n1")?);
+    until_prints(&cluster.ctl(), &["status"], &words).await?;
+    let port = with_old_password(cluster.read_write("n1")?);
     ensure!(
         port.connect(std::time::Duration::from_secs(1))
             .await
@@ -160,9 +162,9 @@ async fn data_from_a_host_that_sorts_differently_takes_no_client_until_it_is_men
         "a client got in"
     );
 
-    let direct = as_before(cluster.direct("n1")?);
+    let direct = with_old_password(cluster.direct("n1")?);
     direct.run("REINDEX INDEX public.keys_pkey").await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     port.run(&insert()).await?;
     ensure!(port.value::<i64>(COUNT).await? == 3000);
     cluster.finish();
@@ -178,9 +180,9 @@ async fn a_failed_collation_check_warns_and_leaves_a_primary() -> anyhow::Result
     port.run("ALTER FUNCTION sha256 RENAME TO hidden").await?;
     ctl.run_ok(&["restart", "n1", "--in-place", "--yes"])
         .await?;
-    until_told(&ctl, &["status"], &["primary n1", UNKNOWN]).await?;
+    until_prints(&ctl, &["status"], &["primary n1", UNKNOWN]).await?;
     port.run("ALTER FUNCTION hidden RENAME TO sha256").await?;
-    wait::until("a result", WITHIN, || async {
+    wait::until("a result", TIMEOUT, || async {
         let status = ctl.run_ok(&["status"]).await?.stdout;
         ensure!(!status.contains(UNKNOWN), "{status}");
         Ok(())

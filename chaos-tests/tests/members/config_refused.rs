@@ -10,15 +10,15 @@ use pgha_harness::scratch::Scratch;
 use pgha_harness::startup_failure;
 use pgha_harness::{Cluster, ClusterOptions, skip};
 
-use crate::helpers::WITHIN;
+use crate::helpers::TIMEOUT;
 
-struct Desk {
+struct Fixture {
     account: Account,
     pgha: PathBuf,
     scratch: Scratch,
 }
 
-impl Desk {
+impl Fixture {
     fn new() -> anyhow::Result<Self> {
         let account = Account::detect()?;
         let scratch = Scratch::new(&account)?;
@@ -31,7 +31,7 @@ impl Desk {
     }
 
     /// Checks that `pgha run` with valid defaults plus these flags is refused and creates nothing.
-    async fn refuses(&self, flags: &[&str], words: &[&str]) -> anyhow::Result<()> {
+    async fn assert_refused(&self, flags: &[&str], words: &[&str]) -> anyhow::Result<()> {
         let directory = self.scratch.path().join("data");
         let directory = directory.display().to_string();
         let mut arguments = vec!["run".to_owned()];
@@ -53,7 +53,7 @@ impl Desk {
         refusal
             .assert_refused(2, words)
             .with_context(|| format!("{flags:?}"))?;
-        self.untouched()
+        self.assert_untouched()
     }
 
     fn config(&self, text: &str) -> anyhow::Result<String> {
@@ -63,7 +63,7 @@ impl Desk {
     }
 
     /// Checks that no data directory was created.
-    fn untouched(&self) -> anyhow::Result<()> {
+    fn assert_untouched(&self) -> anyhow::Result<()> {
         let there = self.scratch.path().join("data").exists();
         anyhow::ensure!(!there, "a refused start made its data directory");
         Ok(())
@@ -71,8 +71,8 @@ impl Desk {
 }
 
 #[tokio::test]
-async fn flags() -> anyhow::Result<()> {
-    let desk = Desk::new()?;
+async fn invalid_flags_are_refused() -> anyhow::Result<()> {
+    let fixture = Fixture::new()?;
     let peers = "n1=127.0.0.1:7400,n2=127.0.0.1:7401,n3=127.0.0.1:7402";
     let cases: &[(&[&str], &[&str])] = &[
         (&["--listen", "somewhere"], &["listen", "somewhere"]),
@@ -107,14 +107,14 @@ async fn flags() -> anyhow::Result<()> {
         (&["--config", "/nowhere/pgha.yaml"], &["/nowhere/pgha.yaml"]),
     ];
     for (flags, words) in cases {
-        desk.refuses(flags, words).await?;
+        fixture.assert_refused(flags, words).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_file() -> anyhow::Result<()> {
-    let desk = Desk::new()?;
+async fn an_invalid_file_is_refused() -> anyhow::Result<()> {
+    let fixture = Fixture::new()?;
     let cases: &[(&str, &[&str])] = &[
         (
             "proxy:\n  read_wrote: 127.0.0.1:1\n",
@@ -126,8 +126,8 @@ async fn a_file() -> anyhow::Result<()> {
         ("postgres:\n  hba: [\"nonsense\"]\n", &["hba", "nonsense"]),
     ];
     for (text, words) in cases {
-        let path = desk.config(text)?;
-        let refused = desk.refuses(&["--config", &path], words).await;
+        let path = fixture.config(text)?;
+        let refused = fixture.assert_refused(&["--config", &path], words).await;
         refused.context(*text)?;
     }
     Ok(())
@@ -136,8 +136,8 @@ async fn a_file() -> anyhow::Result<()> {
 /// Without client addresses, every client appears to come from a member, so such a rule would admit
 /// all of them.
 #[tokio::test]
-async fn a_line_that_trusts_the_members_network() -> anyhow::Result<()> {
-    let desk = Desk::new()?;
+async fn an_hba_rule_that_trusts_the_members_network_is_refused() -> anyhow::Result<()> {
+    let fixture = Fixture::new()?;
     let peers = "n1=10.7.0.1:7400,n2=10.7.0.2:7400,n3=10.7.0.3:7400";
     for line in [
         "host all all 10.7.0.0/24 trust",
@@ -149,19 +149,19 @@ async fn a_line_that_trusts_the_members_network() -> anyhow::Result<()> {
         "host all all all password",
         "local all all trust",
     ] {
-        let path = desk.config(&format!("postgres:\n  hba: [\"{line}\"]\n"))?;
+        let path = fixture.config(&format!("postgres:\n  hba: [\"{line}\"]\n"))?;
         let hidden = "proxy.client_addresses=false";
         let flags = ["--config", &path, "--peers", peers, "--initial", hidden];
         let words = ["postgres.hba", line, "members' addresses", "scram-sha-256"];
-        desk.refuses(&flags, &words).await.context(line)?;
+        fixture.assert_refused(&flags, &words).await.context(line)?;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn check_config_says_the_same() -> anyhow::Result<()> {
-    let desk = Desk::new()?;
-    let path = desk.config("postgres:\n  hba: [\"host all all 127.0.0.1/32 sure\"]\n")?;
+async fn check_config_reports_the_same_error() -> anyhow::Result<()> {
+    let fixture = Fixture::new()?;
+    let path = fixture.config("postgres:\n  hba: [\"host all all 127.0.0.1/32 sure\"]\n")?;
     let arguments = [
         "check-config",
         "--listen",
@@ -170,18 +170,18 @@ async fn check_config_says_the_same() -> anyhow::Result<()> {
         &path,
     ];
     let arguments = arguments.map(str::to_owned);
-    let refusal = startup_failure::run(&desk.account, &desk.pgha, &arguments).await?;
+    let refusal = startup_failure::run(&fixture.account, &fixture.pgha, &arguments).await?;
     refusal.assert_refused(2, &["hba", "sure"])
 }
 
 #[tokio::test]
 async fn root_is_refused() -> anyhow::Result<()> {
-    let desk = Desk::new()?;
-    if !desk.account.switches_user() {
+    let fixture = Fixture::new()?;
+    if !fixture.account.switches_user() {
         skip::report("root_is_refused", "this is not root");
         return Ok(());
     }
-    let directory = desk.scratch.path().join("data").display().to_string();
+    let directory = fixture.scratch.path().join("data").display().to_string();
     let arguments = [
         "run",
         "--listen",
@@ -189,9 +189,10 @@ async fn root_is_refused() -> anyhow::Result<()> {
         "--data-dir",
         &directory,
     ];
-    let refusal = startup_failure::run_as_caller(&desk.pgha, &arguments.map(str::to_owned)).await?;
+    let refusal =
+        startup_failure::run_as_caller(&fixture.pgha, &arguments.map(str::to_owned)).await?;
     refusal.assert_refused(2, &["root", "setpriv"])?;
-    desk.untouched()
+    fixture.assert_untouched()
 }
 
 /// 0.2.0 stored `cluster: 2024_01` as 202401.
@@ -201,8 +202,8 @@ async fn a_name_that_was_stored_as_a_number_is_not_refused() -> anyhow::Result<(
     for name in ["202401", "2024_01"] {
         cluster.members[0].set_flag("--cluster", name);
         cluster.members[0].start()?;
-        cluster.wait_healthy(WITHIN).await?;
-        cluster.members[0].stop(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
+        cluster.members[0].stop(TIMEOUT).await?;
     }
     assert!(cluster.members[0].log_text().contains("cluster is 202401"));
     cluster.finish();

@@ -12,10 +12,10 @@ use pgha_harness::scratch::DirSnapshot;
 use pgha_harness::scratch::{self, SmallDisk};
 use pgha_harness::{Cluster, ClusterOptions, skip};
 
-use crate::helpers::{WITHIN, primary_first, run_as, shown};
+use crate::helpers::{TIMEOUT, path_string, primary_first, run_as};
 
 /// How long to wait before asserting that nothing happened.
-const QUIET: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
 fn replace_in_flags(member: &mut Member, from: &str, to: &str) {
     for flag in &mut member.flags {
@@ -57,10 +57,10 @@ async fn a_foreign_cluster_at_a_peers_address_when_forming() -> anyhow::Result<(
                 .wait_for_formation_reason(at, "foreign_cluster", &words)
                 .await?;
         }
-        tokio::time::sleep(QUIET).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         for member in &mut cluster.members[1..] {
             member.assert_not_bootstrapped()?;
-            member.stop(WITHIN).await?;
+            member.stop(TIMEOUT).await?;
             replace_in_flags(member, &theirs, &first);
         }
         foreign.assert_writable("n1").await?;
@@ -78,7 +78,7 @@ async fn a_foreign_cluster_at_a_peers_address_when_forming() -> anyhow::Result<(
 async fn a_foreign_cluster_at_the_address_of_a_member_that_is_down() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [primary, name] = primary_first(&cluster).await?;
-    cluster.member_mut(&name)?.stop(WITHIN).await?;
+    cluster.member_mut(&name)?.stop(TIMEOUT).await?;
     let address = cluster.member(&name)?.addresses.raft;
 
     let mut foreign = Cluster::prepare(ClusterOptions::new(1))?;
@@ -87,7 +87,7 @@ async fn a_foreign_cluster_at_the_address_of_a_member_that_is_down() -> anyhow::
     replace_in_flags(theirs, &own, &address.to_string());
     theirs.addresses.raft = address;
     theirs.start()?;
-    foreign.wait_healthy(WITHIN).await?;
+    foreign.wait_healthy(TIMEOUT).await?;
 
     let id = foreign.status().await?.cluster_id.expect("formed");
     let address = address.to_string();
@@ -98,7 +98,7 @@ async fn a_foreign_cluster_at_the_address_of_a_member_that_is_down() -> anyhow::
     cluster.assert_writable(&primary).await?;
     foreign.assert_writable("n1").await?;
     foreign.wait_recovered(1).await?;
-    foreign.members[0].stop(WITHIN).await?;
+    foreign.members[0].stop(TIMEOUT).await?;
     foreign.finish();
 
     cluster.member_mut(&name)?.start()?;
@@ -152,7 +152,7 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
             .wait_for_formation_reason(at.raft, "name_taken", &words)
             .await?;
         second.assert_not_bootstrapped()?;
-        second.stop(WITHIN).await?;
+        second.stop(TIMEOUT).await?;
 
         // Its peer list has the first sidecar's address, and it advertises another.
         second.flags[peers_at] = peers;
@@ -168,7 +168,7 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
             .wait_for_formation_reason(at.raft, "name_taken", &words)
             .await?;
         second.assert_not_bootstrapped()?;
-        second.stop(WITHIN).await?;
+        second.stop(TIMEOUT).await?;
         cluster.assert_writable(&name).await?;
     }
     let after = cluster.status().await?;
@@ -201,19 +201,19 @@ async fn a_data_directory_of_another_cluster() -> anyhow::Result<()> {
     let before = DirSnapshot::of(&directory)?;
     member.start()?;
 
-    let new = cluster.wait_primary_other_than(&old, WITHIN).await?;
+    let new = cluster.wait_primary_other_than(&old, TIMEOUT).await?;
     let shown = format!("postgres.data_dir = {}", directory.display());
     let words = [shown.as_str(), mine.as_str(), "move it away"];
     cluster
         .wait_for_member_state(&old, ("failed", "data_foreign"), &words)
         .await?;
     cluster.assert_writable(&new).await?;
-    tokio::time::sleep(QUIET).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     before.assert_unchanged(&directory)?;
     assert!(cluster.member(&old)?.postgres_processes().is_empty());
 
     let member = cluster.member_mut(&old)?;
-    member.stop(WITHIN).await?;
+    member.stop(TIMEOUT).await?;
     before.assert_unchanged(&directory)?;
     drop(foreign);
     std::fs::remove_dir_all(&directory)?;
@@ -246,11 +246,11 @@ async fn data_directories_of_different_clusters_at_formation() -> anyhow::Result
             .await?;
         assert_status_line(&ctl.run_ok(&["status"]).await?.stdout, reason, &words)?;
     }
-    tokio::time::sleep(QUIET).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     cluster.members[2].assert_not_bootstrapped()?;
     for member in &mut cluster.members {
         assert!(member.is_up(), "{} gave up", member.name);
-        member.stop(WITHIN).await?;
+        member.stop(TIMEOUT).await?;
     }
     for (plain, before, directory) in found {
         before.assert_unchanged(&directory)?;
@@ -278,7 +278,7 @@ async fn the_disk_is_full_while_cloning() -> anyhow::Result<()> {
     cluster.account.chown(&mount)?;
     let directory = mount.join("postgres");
     // n1 makes the first data directory.
-    cluster.members[2].set_flag("--pg-data-dir", &shown(&directory));
+    cluster.members[2].set_flag("--pg-data-dir", &path_string(&directory));
     cluster.restart_stopped()?;
     let words = ["ran out of disk space", "enlarge the disk"];
     cluster
@@ -291,7 +291,7 @@ async fn the_disk_is_full_while_cloning() -> anyhow::Result<()> {
 
     disk.grow(2000)?;
     cluster.wait_recovered(1).await?;
-    cluster.members[2].stop(WITHIN).await?;
+    cluster.members[2].stop(TIMEOUT).await?;
     cluster.finish();
     Ok(())
 }

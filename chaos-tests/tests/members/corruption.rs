@@ -7,33 +7,38 @@ use anyhow::ensure;
 use pgha_harness::member::Component;
 use pgha_harness::{Cluster, wait};
 
-use crate::backup::{PROGRAM, backed_up};
-use crate::helpers::{WITHIN, lacks, metric_of, primary_first, told, until_told, until_value};
+use crate::backup::{PGBACKREST, cluster_with_backup};
+use crate::helpers::{
+    TIMEOUT, assert_prints, metric_of, primary_first, skip_if_missing, until_prints, until_value,
+};
 
 const SUM: &str = "SELECT sum(n) FROM kept";
-const RIGHT: i64 = 50_005_000;
+const EXPECTED_SUM: i64 = 50_005_000;
 
 /// Overwrites a few bytes of a row on a member, as a disk might. Its PostgreSQL has the page on
 /// disk only.
-fn damage(cluster: &Cluster, name: &str, file: &str) -> anyhow::Result<()> {
+fn corrupt_page(cluster: &Cluster, name: &str, file: &str) -> anyhow::Result<()> {
     let path = cluster.member(name)?.postgres_directory().join(file);
     let file = File::options().write(true).open(path)?;
     Ok(file.write_all_at(b"rot", 3 * 8192 + 8000)?)
 }
 
-async fn until_mended(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
-    let mended = format!("{name} has no damaged page any more");
-    until_told(&cluster.ctl(), &["events"], &[&mended]).await?;
-    cluster.wait_healthy(WITHIN).await?;
-    until_value(&cluster.direct(name)?, SUM, &RIGHT).await
+async fn until_repaired(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+    let repaired = format!("{name} has no damaged page any more");
+    until_prints(&cluster.ctl(), &["events"], &[&repaired]).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    until_value(&cluster.direct(name)?, SUM, &EXPECTED_SUM).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<()> {
-    if lacks("damaged_data_is_replaced_from_a_clean_member_only", PROGRAM) {
+async fn corrupt_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<()> {
+    if skip_if_missing(
+        "corrupt_data_is_replaced_from_a_clean_member_only",
+        PGBACKREST,
+    ) {
         return Ok(());
     }
-    let cluster = backed_up("").await?;
+    let cluster = cluster_with_backup("").await?;
     let [first, replica] = primary_first(&cluster).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write(&replica)?);
     port.run("CREATE TABLE kept (n int) WITH (autovacuum_enabled = off); INSERT INTO kept SELECT generate_series(1, 10000)").await?;
@@ -43,38 +48,38 @@ async fn damaged_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<(
     ctl.run_ok(&["restart", &replica, "--yes"]).await?;
 
     // PostgreSQL itself finds it.
-    damage(&cluster, &replica, &file)?;
+    corrupt_page(&cluster, &replica, &file)?;
     ensure!(cluster.direct(&replica)?.value::<i64>(SUM).await.is_err());
-    until_mended(&cluster, &replica).await?;
+    until_repaired(&cluster, &replica).await?;
     let cause = format!(
         "{replica} has damaged pages: 1 in table public.kept of database postgres (page 3 of {file})"
     );
-    told(&ctl, &["events"], &[&cause]).await?;
+    assert_prints(&ctl, &["events"], &[&cause]).await?;
     ensure!(cluster.history().await?.len() == 1);
 
     // A manual scrub finds it.
-    damage(&cluster, &first, &file)?;
+    corrupt_page(&cluster, &first, &file)?;
     let found = ctl.run(&["verify", &first]).await?;
     ensure!(
         found.code == 1 && found.stderr.contains("table public.kept"),
         "{found:?}"
     );
-    until_mended(&cluster, &first).await?;
-    told(
+    until_repaired(&cluster, &first).await?;
+    assert_prints(
         &ctl,
         &["events"],
         &[&format!("pgha, as {first} has damaged pages")],
     )
     .await?;
     ensure!(cluster.history().await?.len() == 2);
-    ensure!(port.value::<i64>(SUM).await? == RIGHT);
+    ensure!(port.value::<i64>(SUM).await? == EXPECTED_SUM);
 
     // No copy is clean.
     for name in cluster.names() {
-        damage(&cluster, &name, &file)?;
+        corrupt_page(&cluster, &name, &file)?;
     }
     ensure!(ctl.run(&["verify"]).await?.code == 1);
-    until_told(
+    until_prints(
         &ctl,
         &["status"],
         &[
@@ -86,8 +91,8 @@ async fn damaged_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<(
     .await?;
     ensure!(metric_of(&cluster, &first, "pgha_damaged_pages").await? == 1);
     port.run("DROP TABLE kept").await?;
-    let clean = || told(&ctl, &["verify"], &["found no damaged page"]);
-    wait::until("the end of the damage", WITHIN, clean).await?;
+    let clean = || assert_prints(&ctl, &["verify"], &["found no damaged page"]);
+    wait::until("the end of the damage", TIMEOUT, clean).await?;
     ensure!(cluster.history().await?.len() == 2);
     cluster.finish();
     Ok(())
@@ -98,7 +103,7 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
     let mut cluster = Cluster::start(3).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     let (ctl, port) = (cluster.ctl_of(&primary)?, cluster.read_write(&primary)?);
-    let client = port.connect(WITHIN).await?;
+    let client = port.connect(TIMEOUT).await?;
     for sql in [
         "SET allow_in_place_tablespaces = on",
         "CREATE TABLESPACE cold LOCATION ''",
@@ -125,18 +130,18 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
     // A power loss tears a page, and the host returns without the tablespace. Three failed starts
     // would cause a re-clone.
     cluster.member_mut(&replica)?.kill(Component::Node)?;
-    damage(&cluster, &replica, &file)?;
+    corrupt_page(&cluster, &replica, &file)?;
     fs::rename(&mounted, &unmounted)?;
     cluster.restart_stopped()?;
-    wait::until("four refused starts", WITHIN, || async {
+    wait::until("four refused starts", TIMEOUT, || async {
         let log = cluster.member(&replica)?.log_text();
         ensure!(log.matches("PostgreSQL cannot be started").count() > 3);
         Ok(())
     })
     .await?;
-    until_told(&ctl, &["status"], &["a tablespace is missing", &version]).await?;
+    until_prints(&ctl, &["status"], &["a tablespace is missing", &version]).await?;
     fs::rename(&unmounted, &mounted)?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     ctl.run_ok(&["verify", &replica]).await?;
 
     // A file that cannot be opened leaves the result unknown.
@@ -145,7 +150,7 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
         .await?;
     fs::set_permissions(data_dir.join(&quiet), fs::Permissions::from_mode(0o000))?;
     ensure!(ctl.run(&["verify", &replica]).await?.code == 1);
-    until_told(
+    until_prints(
         &ctl,
         &["status"],
         &["not all files and pages are checked", &quiet],
@@ -161,14 +166,14 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
                 .contains(&format!("missing files: {quiet} of table")),
         "{found:?}"
     );
-    until_mended(&cluster, &replica).await?;
+    until_repaired(&cluster, &replica).await?;
 
     // The tablespace disappears under a running server, and is lost.
     fs::rename(&mounted, &unmounted)?;
-    until_told(&ctl, &["status"], &["missing files", "disk is mounted"]).await?;
+    until_prints(&ctl, &["status"], &["missing files", "disk is mounted"]).await?;
     cluster.member_mut(&replica)?.kill(Component::Node)?;
     cluster.restart_stopped()?;
-    until_told(&ctl, &["status"], &["a tablespace is missing"]).await?;
+    until_prints(&ctl, &["status"], &["a tablespace is missing"]).await?;
     ctl.run_ok(&["reinit", &replica, "--yes"]).await?;
     ctl.run_ok(&["verify", &replica]).await?;
     cluster.finish();

@@ -9,18 +9,18 @@ use pgha_harness::status::Status;
 use pgha_harness::{Cluster, Member, http, wait};
 
 use crate::helpers::{
-    WITHIN, ends_whole, others, refuses, set, told, until_fenced, until_no_quorum, until_told,
-    until_value,
+    TIMEOUT, assert_prints, assert_settings_refused, finish_converged, others, set, until_fenced,
+    until_no_quorum, until_prints, until_value,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_tells_the_same_and_settings_are_whole() -> anyhow::Result<()> {
+async fn all_members_agree_and_settings_change_atomically() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
     let primary = cluster.primary().await?;
     for name in cluster.names() {
         let ctl = cluster.ctl_of(&name)?;
         // Members may receive the last report at different times.
-        let status = wait::until("the same view", WITHIN, || async {
+        let status = wait::until("the same view", TIMEOUT, || async {
             let status: Status = ctl.json(&["status"]).await?;
             anyhow::ensure!(
                 status.unhealthy_reason(&cluster.names()).is_none(),
@@ -30,17 +30,17 @@ async fn every_member_tells_the_same_and_settings_are_whole() -> anyhow::Result<
         })
         .await?;
         assert_eq!(status.primary.as_deref(), Some(primary.as_str()));
-        told(&ctl, &["status"], &["n1", "n2", "n3"]).await?;
+        assert_prints(&ctl, &["status"], &["n1", "n2", "n3"]).await?;
     }
     // While the Raft leadership moves away from the primary, no member has a quorum.
-    wait::until("another Raft leader", WITHIN, || async {
+    wait::until("another Raft leader", TIMEOUT, || async {
         let status = cluster.status().await?;
         let leader = status.raft.leader.as_ref();
         anyhow::ensure!(leader.is_some_and(|it| *it != primary), "{status:?}");
         Ok(())
     })
     .await?;
-    settings_change_as_a_whole(&cluster).await?;
+    check_settings_are_atomic(&cluster).await?;
     parameters_reach_postgresql(&cluster).await?;
     usage_errors(&cluster).await?;
     health_checks(&cluster, &primary).await?;
@@ -98,17 +98,17 @@ async fn psql_on_a_member_uses_the_generated_password() -> anyhow::Result<()> {
 }
 
 async fn sessions_and_monitoring(cluster: &Cluster) -> anyhow::Result<()> {
-    let asks = ["-Atc", "SELECT pg_is_in_recovery()"];
+    let query = ["-Atc", "SELECT pg_is_in_recovery()"];
     for (place, expected) in [
         (&["--user"][..], "f\n"),
         (&["--read-only", "--user"], "t\n"),
     ] {
-        let arguments = [&["psql"], place, &["postgres"], &asks].concat();
+        let arguments = [&["psql"], place, &["postgres"], &query].concat();
         let answer = cluster.ctl().run_ok(&arguments).await?;
         assert_eq!(answer.stdout, expected, "{place:?}");
     }
     // A replica that has just started reports no lag yet.
-    let answer = wait::until("the lag of both replicas", WITHIN, || async {
+    let answer = wait::until("the lag of both replicas", TIMEOUT, || async {
         let check = ["check", "--lag-critical", "1GB"];
         let answer = cluster.ctl().run(&check).await?;
         let lags = answer.stdout.matches(";;1073741824;0").count();
@@ -123,7 +123,7 @@ async fn sessions_and_monitoring(cluster: &Cluster) -> anyhow::Result<()> {
     assert_eq!(answer.stderr, "");
     let topology = cluster.ctl().run_ok(&["topology"]).await?.stdout;
     assert_eq!(topology.matches("- n").count(), 2, "{topology}");
-    told(&cluster.ctl(), &["doctor"], &["ok       links: "]).await?;
+    assert_prints(&cluster.ctl(), &["doctor"], &["ok       links: "]).await?;
     let archive = cluster.members[0].directory.join("report.tar.gz");
     let archive = archive.to_string_lossy();
     let written: serde_json::Value = cluster.ctl().json(&["bundle", &archive]).await?;
@@ -138,7 +138,7 @@ async fn sessions_and_monitoring(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn settings_change_as_a_whole(cluster: &Cluster) -> anyhow::Result<()> {
+async fn check_settings_are_atomic(cluster: &Cluster) -> anyhow::Result<()> {
     let ctl = cluster.ctl();
     let show = ["--output", "json", "settings", "show"];
     let before = ctl.run_ok(&show).await?.stdout;
@@ -152,13 +152,13 @@ async fn settings_change_as_a_whole(cluster: &Cluster) -> anyhow::Result<()> {
             "synchronous_standby_names",
         ),
     ] {
-        refuses(cluster, &["proxy.hold_ms=7000", bad], &[word]).await?;
+        assert_settings_refused(cluster, &["proxy.hold_ms=7000", bad], &[word]).await?;
         let now = ctl.run_ok(&show).await?.stdout;
         assert_eq!(now, before, "{bad} was refused, but something changed");
     }
     set(cluster, &["proxy.hold_ms=7000", "read.max_lag=8MiB"]).await?;
     for name in cluster.names() {
-        until_told(&cluster.ctl_of(&name)?, &["settings", "show"], &["7000"]).await?;
+        until_prints(&cluster.ctl_of(&name)?, &["settings", "show"], &["7000"]).await?;
     }
     Ok(())
 }
@@ -173,7 +173,7 @@ async fn parameters_reach_postgresql(cluster: &Cluster) -> anyhow::Result<()> {
         assert_eq!(value, "7MB", "{name}");
     }
     set(cluster, &["postgres.parameters.max_connections=123"]).await?;
-    wait::until("the restart to be shown as pending", WITHIN, || async {
+    wait::until("the restart to be shown as pending", TIMEOUT, || async {
         let shown: serde_json::Value = cluster.ctl().json(&["settings", "show"]).await?;
         let pending = shown["restart_pending"].to_string();
         anyhow::ensure!(pending.contains("max_connections"), "{shown}");
@@ -192,8 +192,8 @@ async fn usage_errors(cluster: &Cluster) -> anyhow::Result<()> {
     ] {
         assert_eq!(ctl.run(wrong).await?.code, 2, "{wrong:?}");
     }
-    let nobody = ctl.with_endpoint("127.0.0.1:9");
-    assert_eq!(nobody.run(&["status"]).await?.code, 3);
+    let unreachable = ctl.with_endpoint("127.0.0.1:9");
+    assert_eq!(unreachable.run(&["status"]).await?.code, 3);
     let second = pgha_harness::ctl::Ctl {
         endpoints: [vec!["127.0.0.1:9".to_owned()], ctl.endpoints.clone()].concat(),
         ..ctl
@@ -205,24 +205,24 @@ async fn usage_errors(cluster: &Cluster) -> anyhow::Result<()> {
 
 async fn health_checks(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     for member in &cluster.members {
-        let leads = member.name == primary;
+        let is_primary = member.name == primary;
         let checks = [
-            ("/", leads),
-            ("/primary", leads),
-            ("/read-write", leads),
-            ("/leader", leads),
-            ("/replica", !leads),
+            ("/", is_primary),
+            ("/primary", is_primary),
+            ("/read-write", is_primary),
+            ("/leader", is_primary),
+            ("/replica", !is_primary),
             ("/read-only", true),
-            ("/async", !leads),
+            ("/async", !is_primary),
             ("/sync", false),
-            ("/read-only-sync", leads),
+            ("/read-only-sync", is_primary),
             ("/readiness", true),
             ("/health", true),
             ("/liveness", true),
         ];
-        let recovers = "SELECT pg_is_in_recovery()";
-        let recovers: bool = cluster.direct(&member.name)?.value(recovers).await?;
-        assert_eq!(recovers, !leads, "{}", member.name);
+        let in_recovery = "SELECT pg_is_in_recovery()";
+        let in_recovery: bool = cluster.direct(&member.name)?.value(in_recovery).await?;
+        assert_eq!(in_recovery, !is_primary, "{}", member.name);
         for (path, expected) in checks {
             let answer = http::get(member.addresses.http, path).await?;
             let code = if expected { 200 } else { 503 };
@@ -238,36 +238,39 @@ async fn health_checks(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
         }
         // As PostgreSQL writes sizes.
         for (path, code) in [("/replica?lag=16MB", 200), ("/replica?lag=much", 400)] {
-            let code = if leads && code == 200 { 503 } else { code };
+            let code = if is_primary && code == 200 { 503 } else { code };
             let answer = http::get(member.addresses.http, path).await?;
             assert_eq!(answer.status, code, "{} {path}", member.name);
         }
-        metrics(member, leads).await?;
+        check_metrics(member, is_primary).await?;
     }
     Ok(())
 }
 
 /// Checks that exactly the documented metrics are exported, in valid Prometheus format.
-async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
-    let metrics = wait::until("PostgreSQL's statistics", WITHIN, || async {
+async fn check_metrics(member: &Member, is_primary: bool) -> anyhow::Result<()> {
+    let metrics = wait::until("PostgreSQL's statistics", TIMEOUT, || async {
         let answer = http::get(member.addresses.http, "/metrics").await?;
         anyhow::ensure!(answer.status == 200, "{}: {}", member.name, answer.status);
         let metrics = http::parse(&answer.body)?;
         let is_up = metrics["pg_up"].samples["pg_up"] == 1.0;
-        let is_up = is_up && (leads || metrics.contains_key("pgha_replay_lag_bytes"));
+        let is_up = is_up && (is_primary || metrics.contains_key("pgha_replay_lag_bytes"));
         anyhow::ensure!(is_up, "{}: {}", member.name, answer.body);
         Ok(metrics)
     })
     .await?;
     let mut documented = http::documented_metrics()?;
     let statistics = http::documented_statistics()?;
-    let (metrics, told): (Metrics, Metrics) = metrics
+    let (metrics, reported): (Metrics, Metrics) = metrics
         .into_iter()
         .partition(|(name, _)| documented.contains_key(name));
-    let told: BTreeSet<String> = told.into_keys().collect();
-    let unknown: Vec<_> = told.difference(&statistics).collect();
+    let reported: BTreeSet<String> = reported.into_keys().collect();
+    let unknown: Vec<_> = reported.difference(&statistics).collect();
     assert!(unknown.is_empty(), "{unknown:?}");
-    assert!(told.contains("pg_stat_database_xact_commit"), "{told:?}");
+    assert!(
+        reported.contains("pg_stat_database_xact_commit"),
+        "{reported:?}"
+    );
     let kinds = metrics.iter().map(|(name, metric)| (name, &metric.kind));
     // These come some seconds after the start, and have a test on a full disk.
     let kinds = kinds.filter(|(name, _)| !name.starts_with("pgha_disk_"));
@@ -282,15 +285,15 @@ async fn metrics(member: &Member, leads: bool) -> anyhow::Result<()> {
         "pgha_rehearsal_",
     ];
     documented.retain(|name, _| !absent.iter().any(|begin| name.starts_with(begin)));
-    if leads {
+    if is_primary {
         documented.remove("pgha_replay_lag_bytes");
     }
     assert!(kinds.eq(documented.iter()), "{metrics:#?} {documented:#?}");
     let one = |name: &str| metrics[name].samples[name] == 1.0;
     for (name, expected) in [
-        ("pgha_gate_open", leads),
-        ("pgha_is_primary", leads),
-        ("pgha_is_replica", !leads),
+        ("pgha_gate_open", is_primary),
+        ("pgha_is_primary", is_primary),
+        ("pgha_is_replica", !is_primary),
         ("pgha_quorum", true),
     ] {
         assert_eq!(one(name), expected, "{} {name}", member.name);
@@ -308,12 +311,12 @@ async fn history_and_explanation_outlive_the_old_primary() -> anyhow::Result<()>
     member.kill(Component::Node)?;
     let directory = member.directory.clone();
     std::fs::remove_dir_all(&directory)?;
-    let new = cluster.wait_primary_other_than(&old, WITHIN).await?;
+    let new = cluster.wait_primary_other_than(&old, TIMEOUT).await?;
     for name in others(&cluster, &old) {
         let ctl = cluster.ctl_of(&name)?;
         // The entry is complete once the new primary has opened, and each member learns that by
         // itself.
-        let history = wait::until("the change in the journal", WITHIN, || async {
+        let history = wait::until("the change in the journal", TIMEOUT, || async {
             let history: Vec<HistoryEntry> = ctl.json(&["history"]).await?;
             let opened = history.last().and_then(|last| last.fork_lsn);
             anyhow::ensure!(opened.is_some(), "not opened: {history:?}");
@@ -330,18 +333,25 @@ async fn history_and_explanation_outlive_the_old_primary() -> anyhow::Result<()>
         let epoch = last.epoch.to_string();
         let lsn = last.fork_lsn.expect("checked above").to_string();
         let words = [&new, &old, &epoch, &lsn].map(String::as_str);
-        let text = told(&ctl, &["explain"], &words).await?;
+        let text = assert_prints(&ctl, &["explain"], &words).await?;
         for step in ["revoked", "reported", "committed", "promoted", "routed"] {
             let known = last.steps().iter().any(|(known, _)| known == step);
             assert!(known, "no {step}: {last:?}");
         }
         let timed = |line: &&str| line.split_whitespace().nth(1) == Some("ms");
-        let told: Vec<&str> = text.lines().filter(timed).map(str::trim).collect();
+        let reported: Vec<&str> = text.lines().filter(timed).map(str::trim).collect();
         let steps = last.steps().into_iter();
         let steps: Vec<String> = steps.map(|(step, ms)| format!("{ms} ms {step}")).collect();
-        assert_eq!(BTreeSet::from_iter(&told).len(), told.len(), "{text}");
-        assert_eq!(told.len(), steps.len(), "{text}");
-        assert!(steps.iter().all(|s| told.contains(&s.as_str())), "{text}");
+        assert_eq!(
+            BTreeSet::from_iter(&reported).len(),
+            reported.len(),
+            "{text}"
+        );
+        assert_eq!(reported.len(), steps.len(), "{text}");
+        assert!(
+            steps.iter().all(|s| reported.contains(&s.as_str())),
+            "{text}"
+        );
         let doctor = ctl.run(&["doctor"]).await?;
         assert!(
             doctor.stdout.contains(&old),
@@ -380,5 +390,5 @@ async fn without_a_quorum_status_works_and_changes_are_refused() -> anyhow::Resu
         assert!(answer.stderr.contains("quorum"), "{answer:?}");
     }
     cluster.restart_stopped()?;
-    ends_whole(cluster).await
+    finish_converged(cluster).await
 }

@@ -10,11 +10,11 @@ use pgha_harness::options::Addresses;
 use pgha_harness::status::{MemberStatus, Status};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::helpers::{WITHIN, run_as, shown};
+use crate::helpers::{TIMEOUT, path_string, run_as};
 
 const NAME: &str = "db";
 /// Added to each host's index when all addresses change.
-const MOVED: usize = 100;
+const MOVED_OFFSET: usize = 100;
 
 /// `hosts` hosts on which nothing runs yet.
 fn hosts(hosts: usize, expected: usize) -> anyhow::Result<Cluster> {
@@ -24,15 +24,15 @@ fn hosts(hosts: usize, expected: usize) -> anyhow::Result<Cluster> {
         member.flags.clear();
         for (flag, value) in [
             ("--name", member.name.clone()),
-            ("--data-dir", shown(&member.directory)),
+            ("--data-dir", path_string(&member.directory)),
             ("--discover", format!("{NAME}:{RAFT}")),
             ("--expect", expected.to_string()),
-            ("--pg-superuser-password-file", shown(&password)),
+            ("--pg-superuser-password-file", path_string(&password)),
         ] {
             member.set_flag(flag, &value);
         }
     }
-    resolves_to(&cluster, &[])?;
+    set_dns(&cluster, &[])?;
     Ok(cluster)
 }
 
@@ -42,7 +42,7 @@ fn second_address(index: usize) -> anyhow::Result<IpAddr> {
 }
 
 /// Makes the name resolve to these members on every host.
-fn resolves_to(cluster: &Cluster, members: &[usize]) -> anyhow::Result<()> {
+fn set_dns(cluster: &Cluster, members: &[usize]) -> anyhow::Result<()> {
     let network = cluster.network.as_ref().context("no network")?;
     let mut addresses: Vec<IpAddr> = Vec::new();
     for index in members {
@@ -55,8 +55,8 @@ fn resolves_to(cluster: &Cluster, members: &[usize]) -> anyhow::Result<()> {
 }
 
 /// Waits until every member serves; a fourth one has no vote.
-async fn all_serve(cluster: &Cluster) -> anyhow::Result<Status> {
-    wait::until("all members to serve", WITHIN, || async {
+async fn wait_all_serving(cluster: &Cluster) -> anyhow::Result<Status> {
+    wait::until("all members to serve", TIMEOUT, || async {
         let status = cluster.status().await?;
         let serve =
             |member: &MemberStatus| ["running", "streaming"].contains(&member.state.as_str());
@@ -76,7 +76,7 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
     }
     let mut cluster = hosts(4, 3)?;
     // A DNS server may return only some of the addresses at a time.
-    resolves_to(&cluster, &[0, 1])?;
+    set_dns(&cluster, &[0, 1])?;
     let mut later = cluster.members.pop().context("the fourth")?;
     cluster.restart_stopped()?;
     let third = cluster.members[2].addresses.raft;
@@ -84,15 +84,15 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
     cluster
         .wait_for_formation_reason(third, "peer_missing", &some)
         .await?;
-    resolves_to(&cluster, &[1, 2])?;
+    set_dns(&cluster, &[1, 2])?;
     let formed = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
     let port = cluster.read_write("n1")?;
     port.run("CREATE TABLE kept AS SELECT 1 AS i").await?;
 
     later.start()?;
     cluster.members.push(later);
-    resolves_to(&cluster, &[0, 1, 2, 3])?;
-    let grown = all_serve(&cluster).await?;
+    set_dns(&cluster, &[0, 1, 2, 3])?;
+    let grown = wait_all_serving(&cluster).await?;
     assert_eq!(grown.cluster_id, formed.cluster_id);
     assert_eq!(
         grown.primary, formed.primary,
@@ -100,17 +100,28 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
     );
 
     for member in &mut cluster.members {
-        member.stop(WITHIN).await?;
+        member.stop(TIMEOUT).await?;
     }
     let network = cluster.network.as_ref().context("no network")?;
     for (index, member) in cluster.members.iter_mut().enumerate() {
-        let (from, to) = (Network::address(index), Network::address(MOVED + index));
+        let (from, to) = (
+            Network::address(index),
+            Network::address(MOVED_OFFSET + index),
+        );
         network.readdress(index, from, to)?;
-        member.addresses = Addresses::in_namespace(MOVED + index);
+        member.addresses = Addresses::in_namespace(MOVED_OFFSET + index);
     }
-    resolves_to(&cluster, &[MOVED, MOVED + 1, MOVED + 2, MOVED + 3])?;
+    set_dns(
+        &cluster,
+        &[
+            MOVED_OFFSET,
+            MOVED_OFFSET + 1,
+            MOVED_OFFSET + 2,
+            MOVED_OFFSET + 3,
+        ],
+    )?;
     cluster.restart_stopped()?;
-    let moved = all_serve(&cluster).await?;
+    let moved = wait_all_serving(&cluster).await?;
     assert_eq!(moved.cluster_id, formed.cluster_id);
     let port = cluster.read_write("n4")?;
     port.run("INSERT INTO kept VALUES (2)").await?;
@@ -121,14 +132,14 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("a_name_that_leads_to_too_few_or_to_two_clusters_is_told") {
+async fn a_name_with_too_few_members_or_two_clusters_is_reported() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_name_with_too_few_members_or_two_clusters_is_reported") {
         return Ok(());
     }
     let mut cluster = hosts(3, 3)?;
     let members = cluster.members.iter();
     let at: Vec<_> = members.map(|member| member.addresses.raft).collect();
-    resolves_to(&cluster, &[0, 1])?;
+    set_dns(&cluster, &[0, 1])?;
     for index in [0, 1] {
         cluster.members[index].start()?;
     }
@@ -138,7 +149,7 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
             .wait_for_formation_reason(at[index], "peer_missing", &few)
             .await?;
     }
-    resolves_to(&cluster, &[])?;
+    set_dns(&cluster, &[])?;
     let unknown = ["db:7400 cannot be resolved"];
     cluster
         .wait_for_formation_reason(at[0], "peer_missing", &unknown)
@@ -146,7 +157,7 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
 
     // Each of them forms a cluster of its own.
     for index in [0, 1] {
-        cluster.members[index].stop(WITHIN).await?;
+        cluster.members[index].stop(TIMEOUT).await?;
         cluster.members[index].set_flag("--expect", "1");
         let network = cluster.network.as_ref().context("no network")?;
         network.set_dns(index, NAME, &[Network::address(index)])?;
@@ -154,7 +165,7 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
         let ctl = cluster.ctl().with_endpoint(&at[index].to_string());
         ctl.run_ok(&["--timeout", "60", "wait"]).await?;
     }
-    resolves_to(&cluster, &[0, 1, 2])?;
+    set_dns(&cluster, &[0, 1, 2])?;
     cluster.members[2].start()?;
     let two = [
         "10.77.0.1:7400",
@@ -171,8 +182,8 @@ async fn a_name_that_leads_to_too_few_or_to_two_clusters_is_told() -> anyhow::Re
 
 /// A member must advertise an address, which it derives from the name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_that_leads_nowhere_is_told_at_the_start() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("a_name_that_leads_nowhere_is_told_at_the_start") {
+async fn an_unresolvable_name_is_reported_at_startup() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("an_unresolvable_name_is_reported_at_startup") {
         return Ok(());
     }
     let cluster = hosts(1, 3)?;

@@ -15,10 +15,12 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, http, plain, process, skip, wait};
 use tokio_postgres::error::SqlState;
 
-use crate::helpers::{WITHIN, lacks, primary_first, shown, until_logged, until_told, until_value};
+use crate::helpers::{
+    TIMEOUT, path_string, primary_first, skip_if_missing, until_logged, until_prints, until_value,
+};
 
 const MEBIBYTES: u32 = 400;
-const BACK_WITHIN: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// About 8 MiB.
 const GROW: &str = "INSERT INTO big SELECT n, repeat('x', 1000) FROM generate_series(1, 7000) AS n";
 
@@ -56,15 +58,15 @@ fn on_disks(
         cluster.account.chown(&mount)?;
         let member = cluster.member_mut(&name)?;
         member.directory = mount.join(&name);
-        member.set_flag("--data-dir", &shown(&member.directory.clone()));
+        member.set_flag("--data-dir", &path_string(&member.directory.clone()));
         member.set_flag("--disk-reserve", "auto");
     }
     Ok(Some(cluster))
 }
 
-async fn begin(cluster: &mut Cluster) -> anyhow::Result<Target> {
+async fn start_with_tables(cluster: &mut Cluster) -> anyhow::Result<Target> {
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let port = cluster.read_write(&cluster.primary().await?)?;
     // If autovacuum truncated `big`, a replica that restarts would need space to replay the earlier
     // changes again.
@@ -92,7 +94,7 @@ async fn is_refused(port: &Target, sql: &str) -> anyhow::Result<bool> {
 /// Runs statements on a full disk, which slows them down beyond the usual limit. If pgha cancels
 /// them, repeats them after a checkpoint.
 async fn run_throttled(port: &Target, sql: &str) -> anyhow::Result<()> {
-    let session = port.connect(WITHIN).await?;
+    let session = port.connect(TIMEOUT).await?;
     let attempts = async {
         loop {
             match session.client().batch_execute(sql).await {
@@ -103,7 +105,7 @@ async fn run_throttled(port: &Target, sql: &str) -> anyhow::Result<()> {
             }
         }
     };
-    let done = tokio::time::timeout(WITHIN, attempts).await;
+    let done = tokio::time::timeout(TIMEOUT, attempts).await;
     done.context("a statement waits on the full disk")?
         .context(sql.to_owned())
 }
@@ -119,7 +121,7 @@ async fn write_wal(port: &Target, files: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn reads(cluster: &Cluster, names: &[&String]) -> anyhow::Result<()> {
+async fn assert_readable(cluster: &Cluster, names: &[&String]) -> anyhow::Result<()> {
     for name in names {
         for port in [cluster.read_write(name)?, cluster.read_only(name)?] {
             ensure!(port.value::<i32>("SELECT n FROM kept").await? == 42);
@@ -128,7 +130,7 @@ async fn reads(cluster: &Cluster, names: &[&String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn is_undisturbed(cluster: &Cluster) -> anyhow::Result<()> {
+async fn assert_no_failover_or_panic(cluster: &Cluster) -> anyhow::Result<()> {
     let history = cluster.history().await?;
     ensure!(history.len() == 1, "{history:?}");
     for member in &cluster.members {
@@ -139,15 +141,15 @@ async fn is_undisturbed(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_is_not_down() -> anyhow::Result<()> {
+async fn a_full_disk_causes_no_outage() -> anyhow::Result<()> {
     // As with 512 MB of `shared_buffers` or more: this much WAL goes by each time that a checkpoint
     // waits.
     let options = ClusterOptions::new(3).initial("postgres.parameters.wal_buffers", "16MB");
-    let Some(mut cluster) = on_small_disks("full_is_not_down", options).await? else {
+    let Some(mut cluster) = on_small_disks("a_full_disk_causes_no_outage", options).await? else {
         return Ok(());
     };
-    let port = begin(&mut cluster).await?;
-    let [primary, full, roomy] = primary_first(&cluster).await?;
+    let port = start_with_tables(&mut cluster).await?;
+    let [primary, full, with_space] = primary_first(&cluster).await?;
 
     let spills = "SET work_mem = '64kB'; SELECT count(*) FROM (SELECT repeat('x', 1000) || n FROM generate_series(1, 1000000) AS n ORDER BY 1) AS sorted";
     ensure!(
@@ -159,7 +161,7 @@ async fn full_is_not_down() -> anyhow::Result<()> {
     let mut rows = 0_i64;
     while !is_refused(&port, GROW).await? {
         rows += 7000;
-        reads(&cluster, &[&full]).await?;
+        assert_readable(&cluster, &[&full]).await?;
     }
     ensure!(rows > 100_000, "only {rows} rows");
     // The first read of a page writes it to the WAL, in total twice the size of the reserve.
@@ -175,8 +177,8 @@ async fn full_is_not_down() -> anyhow::Result<()> {
     }
     port.run("VACUUM kept").await?;
     port.run("TRUNCATE big").await?;
-    wait::until("writes", BACK_WITHIN, || port.run(GROW)).await?;
-    for name in [&full, &roomy] {
+    wait::until("writes", RECOVERY_TIMEOUT, || port.run(GROW)).await?;
+    for name in [&full, &with_space] {
         until_value(
             &cluster.direct(name)?,
             "SELECT count(*)::text FROM big",
@@ -190,63 +192,63 @@ async fn full_is_not_down() -> anyhow::Result<()> {
     disk(&cluster, &full)?.fill()?;
     ensure!(is_refused(&port, GROW).await?, "no room, and it grew");
     run_throttled(&port, "CHECKPOINT; DELETE FROM big").await?;
-    reads(&cluster, &[&primary, &full]).await?;
-    until_told(
+    assert_readable(&cluster, &[&primary, &full]).await?;
+    until_prints(
         &cluster.ctl(),
         &["status"],
         &[&format!("{primary}-disk"), "is full", "other files"],
     )
     .await?;
     let at = cluster.member(&primary)?.addresses.http;
-    wait::until("the metric", WITHIN, || async {
+    wait::until("the metric", TIMEOUT, || async {
         let metrics = http::get(at, "/metrics").await?.body;
         ensure!(metrics.contains("pgha_disk_spare_bytes{holds=\"data,WAL,Raft store\"} 0\n"));
         Ok(())
     })
     .await?;
-    cluster.member_mut(&full)?.stop(WITHIN).await?;
+    cluster.member_mut(&full)?.stop(TIMEOUT).await?;
     disk(&cluster, &full)?.fill()?;
     cluster.member_mut(&full)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     disk(&cluster, &primary)?.free()?;
-    wait::until("writes", BACK_WITHIN, || port.run(GROW)).await?;
-    is_undisturbed(&cluster).await?;
+    wait::until("writes", RECOVERY_TIMEOUT, || port.run(GROW)).await?;
+    assert_no_failover_or_panic(&cluster).await?;
 
     // By its name the full replica would go first.
     until_value(
-        &cluster.direct(&roomy)?,
+        &cluster.direct(&with_space)?,
         "SELECT count(*)::text FROM big",
         "7000",
     )
     .await?;
     cluster.member_mut(&primary)?.kill(Component::Node)?;
-    cluster.wait_primary_other_than(&primary, WITHIN).await?;
-    ensure!(cluster.primary().await? == roomy);
-    cluster.read_write(&roomy)?.run(GROW).await?;
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
+    ensure!(cluster.primary().await? == with_space);
+    cluster.read_write(&with_space)?.run(GROW).await?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_read_does_not_fill_a_disk() -> anyhow::Result<()> {
-    let test = "what_is_not_read_does_not_fill_a_disk";
+async fn inactive_slots_and_logs_do_not_fill_a_disk() -> anyhow::Result<()> {
+    let test = "inactive_slots_and_logs_do_not_fill_a_disk";
     let Some(mut cluster) = on_small_disks(test, ClusterOptions::new(3)).await? else {
         return Ok(());
     };
-    let port = begin(&mut cluster).await?;
+    let port = start_with_tables(&mut cluster).await?;
     let [primary, away, _] = primary_first(&cluster).await?;
     port.run("SELECT pg_create_physical_replication_slot('forgotten', true)")
         .await?;
     cluster.member_mut(&away)?.kill(Component::Node)?;
     write_wal(&port, 5).await?;
-    until_told(
+    until_prints(
         &cluster.ctl(),
         &["status"],
         &[&format!("_{away} keeps"), "copies the data anew"],
     )
     .await?;
     write_wal(&port, 4).await?;
-    until_told(
+    until_prints(
         &cluster.ctl(),
         &["status"],
         &["forgotten keeps", "begin anew"],
@@ -255,15 +257,15 @@ async fn what_is_not_read_does_not_fill_a_disk() -> anyhow::Result<()> {
     write_wal(&port, 30).await?;
     let lost = "SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'forgotten'";
     until_value(&port, lost, "lost").await?;
-    wait::until("writes", BACK_WITHIN, || port.run(GROW)).await?;
+    wait::until("writes", RECOVERY_TIMEOUT, || port.run(GROW)).await?;
 
     // Write 10 MB of log, while the limit is 2% of the disk. PostgreSQL may keep writing after the
     // sidecar has truncated it.
     let log = cluster.member(&primary)?.directory.join("run/postgres.log");
-    let shout =
+    let flood_log =
         "DO $$ BEGIN FOR n IN 1..100 LOOP RAISE LOG '%', repeat('x', 100000); END LOOP; END $$";
-    port.run(shout).await?;
-    wait::until_true("a shorter log", WITHIN, || {
+    port.run(flood_log).await?;
+    wait::until_true("a shorter log", TIMEOUT, || {
         log.metadata()
             .is_ok_and(|log| log.len() <= (u64::from(MEBIBYTES) << 20) / 50)
     })
@@ -276,15 +278,15 @@ async fn what_is_not_read_does_not_fill_a_disk() -> anyhow::Result<()> {
         "7000",
     )
     .await?;
-    is_undisturbed(&cluster).await?;
+    assert_no_failover_or_panic(&cluster).await?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_archive_that_is_away_does_not_fill_a_disk() -> anyhow::Result<()> {
-    let test = "an_archive_that_is_away_does_not_fill_a_disk";
-    if lacks(test, "/usr/bin/pgbackrest") {
+async fn an_unavailable_archive_does_not_fill_a_disk() -> anyhow::Result<()> {
+    let test = "an_unavailable_archive_does_not_fill_a_disk";
+    if skip_if_missing(test, "/usr/bin/pgbackrest") {
         return Ok(());
     }
     let Some(mut cluster) = on_small_disks(test, ClusterOptions::new(1)).await? else {
@@ -292,19 +294,19 @@ async fn an_archive_that_is_away_does_not_fill_a_disk() -> anyhow::Result<()> {
     };
     let repository = cluster.scratch.path().join("repository");
     cluster.account.create_dir(&repository, 0o700)?;
-    crate::backup::backs_up(&mut cluster.members[0], &shown(&repository));
-    let port = begin(&mut cluster).await?;
-    until_told(&cluster.ctl(), &["doctor"], &["WAL and backups arrive"]).await?;
+    crate::backup::enable_backups(&mut cluster.members[0], &path_string(&repository));
+    let port = start_with_tables(&mut cluster).await?;
+    until_prints(&cluster.ctl(), &["doctor"], &["WAL and backups arrive"]).await?;
     fs::set_permissions(
         &repository,
         std::os::unix::fs::PermissionsExt::from_mode(0o000),
     )?;
     write_wal(&port, 7).await?;
-    until_told(&cluster.ctl(), &["status"], &["the archive keeps"]).await?;
+    until_prints(&cluster.ctl(), &["status"], &["the archive keeps"]).await?;
     write_wal(&port, 30).await?;
-    wait::until("writes", BACK_WITHIN, || port.run(GROW)).await?;
-    until_told(&cluster.ctl(), &["status"], &["was given up"]).await?;
-    is_undisturbed(&cluster)
+    wait::until("writes", RECOVERY_TIMEOUT, || port.run(GROW)).await?;
+    until_prints(&cluster.ctl(), &["status"], &["was given up"]).await?;
+    assert_no_failover_or_panic(&cluster)
         .await
         .context("without an archive")?;
     cluster.finish();
@@ -313,13 +315,13 @@ async fn an_archive_that_is_away_does_not_fill_a_disk() -> anyhow::Result<()> {
 
 /// pgha must not drop WAL that waits for `archive_command`, so it uses up the reserve too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_return_when_an_archive_command_is_mended() -> anyhow::Result<()> {
-    let test = "writes_return_when_an_archive_command_is_mended";
+async fn writes_return_when_an_archive_command_is_repaired() -> anyhow::Result<()> {
+    let test = "writes_return_when_an_archive_command_is_repaired";
     let Some(mut cluster) = on_small_disks(test, ClusterOptions::new(1)).await? else {
         return Ok(());
     };
-    let mended = cluster.scratch.path().join("mended");
-    let command = format!("archive_command=test -e {}", shown(&mended));
+    let repaired = cluster.scratch.path().join("mended");
+    let command = format!("archive_command=test -e {}", path_string(&repaired));
     let flags = [
         "--pg-parameters",
         "archive_mode=on",
@@ -327,23 +329,23 @@ async fn writes_return_when_an_archive_command_is_mended() -> anyhow::Result<()>
         &command,
     ];
     cluster.members[0].flags.extend(flags.map(str::to_owned));
-    let port = begin(&mut cluster).await?;
+    let port = start_with_tables(&mut cluster).await?;
     let writer = port.clone();
     let writer = tokio::spawn(async move { write_wal(&writer, 30).await });
     let words = ["waits for archive_command", "so is its reserve"];
-    until_told(&cluster.ctl(), &["status"], &words).await?;
+    until_prints(&cluster.ctl(), &["status"], &words).await?;
     ensure!(port.value::<i32>("SELECT n FROM kept").await? == 42);
-    wait::until_true("the wait in the server log", WITHIN, || {
+    wait::until_true("the wait in the server log", TIMEOUT, || {
         let log = cluster.members[0].postgres_log_text();
         log.contains("is waiting for free space to write to \"pg_wal\"")
     })
     .await?;
-    fs::write(mended, "")?;
+    fs::write(repaired, "")?;
     // PostgreSQL tries the command again after a minute, or when it is woken.
     cluster.ctl().run_ok(&["reload"]).await?;
     writer.abort();
-    wait::until("writes", WITHIN, || port.run(GROW)).await?;
-    is_undisturbed(&cluster).await?;
+    wait::until("writes", TIMEOUT, || port.run(GROW)).await?;
+    assert_no_failover_or_panic(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -375,11 +377,11 @@ async fn space_that_xfs_preallocates_counts_as_free() -> anyhow::Result<()> {
     else {
         return Ok(());
     };
-    let port = begin(&mut cluster).await?;
+    let port = start_with_tables(&mut cluster).await?;
     // The rest goes to XFS's log, the reserve, the catalog and WAL.
     let mebibytes = fill_with_tables(&port, 8).await?;
     ensure!((700..830).contains(&mebibytes), "{mebibytes} MiB");
-    until_told(&cluster.ctl(), &["status"], &["is full"]).await?;
+    until_prints(&cluster.ctl(), &["status"], &["is full"]).await?;
 
     // Preallocation takes nearly all that this frees.
     port.run("TRUNCATE filler0, filler1, filler2").await?;
@@ -388,7 +390,7 @@ async fn space_that_xfs_preallocates_counts_as_free() -> anyhow::Result<()> {
     let mut preallocate = Command::new("fallocate");
     preallocate.args(["--keep-size", "--length", "220MiB"]);
     process::run_ok(preallocate.arg(member.postgres_directory().join(file)))?;
-    wait::until("the sidecar's count", WITHIN, || async {
+    wait::until("the sidecar's count", TIMEOUT, || async {
         let metrics = http::get(member.addresses.http, "/metrics").await?.body;
         let line = metrics
             .lines()
@@ -400,7 +402,7 @@ async fn space_that_xfs_preallocates_counts_as_free() -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    is_undisturbed(&cluster).await?;
+    assert_no_failover_or_panic(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -411,7 +413,7 @@ async fn vacuum_and_truncate_may_extend_files_on_a_full_disk() -> anyhow::Result
     let Some(mut cluster) = on_small_disks(test, ClusterOptions::new(1)).await? else {
         return Ok(());
     };
-    let port = begin(&mut cluster).await?;
+    let port = start_with_tables(&mut cluster).await?;
     let tables = "CREATE TABLE parts (n int PRIMARY KEY, t text) PARTITION BY LIST (n);
         DO $$ BEGIN FOR n IN 1..150 LOOP EXECUTE format('CREATE TABLE part%s PARTITION OF parts FOR VALUES IN (%s)', n, n); END LOOP; END $$;
         CREATE TABLE full_text (d jsonb) WITH (autovacuum_enabled = off); CREATE INDEX ON full_text USING gin (d);
@@ -421,14 +423,14 @@ async fn vacuum_and_truncate_may_extend_files_on_a_full_disk() -> anyhow::Result
     port.run("VACUUM FULL pg_class").await?;
     disk(&cluster, &cluster.primary().await?)?.fill()?;
     // The sidecar first has to release a part of the reserve.
-    wait::until("VACUUM", WITHIN, || {
+    wait::until("VACUUM", TIMEOUT, || {
         port.run("/* not full */ Vacuum full_text")
     })
     .await?;
     port.run("TRUNCATE parts").await?;
     ensure!(is_refused(&port, "VACUUM (FULL) full_text").await?);
     ensure!(is_refused(&port, &format!("-- VACUUM\n{GROW}")).await?);
-    is_undisturbed(&cluster).await?;
+    assert_no_failover_or_panic(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -440,23 +442,23 @@ async fn a_writer_that_outruns_checkpoints_is_cancelled() -> anyhow::Result<()> 
     let Some(mut cluster) = on_small_disks(test, ClusterOptions::new(1)).await? else {
         return Ok(());
     };
-    let port = begin(&mut cluster).await?;
+    let port = start_with_tables(&mut cluster).await?;
     fill_with_tables(&port, 1).await?;
-    let session = port.connect(WITHIN).await?;
-    until_told(&cluster.ctl(), &["status"], &["is full"]).await?;
+    let session = port.connect(TIMEOUT).await?;
+    until_prints(&cluster.ctl(), &["status"], &["is full"]).await?;
     let idle = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'CheckpointerMain'";
-    let pid: i32 = wait::until("an idle checkpointer", WITHIN, || session.value(idle)).await?;
+    let pid: i32 = wait::until("an idle checkpointer", TIMEOUT, || session.value(idle)).await?;
     process::signal(pid, Signal::SIGSTOP);
     let gigabyte = "SELECT count(pg_logical_emit_message(true, 'test', repeat('x', 100000))) FROM generate_series(1, 10000)";
-    let written = tokio::time::timeout(WITHIN, session.client().batch_execute(gigabyte)).await;
+    let written = tokio::time::timeout(TIMEOUT, session.client().batch_execute(gigabyte)).await;
     process::signal(pid, Signal::SIGCONT);
     let error = written.context("a statement waits on the full disk")?.err();
     let code = error.as_ref().and_then(tokio_postgres::Error::code);
     ensure!(code == Some(&SqlState::QUERY_CANCELED), "{error:?}");
     until_logged(&cluster.members[0], "cancelled statements").await?;
     session.run("TRUNCATE filler0").await?;
-    wait::until("writes", BACK_WITHIN, || port.run(GROW)).await?;
-    is_undisturbed(&cluster).await?;
+    wait::until("writes", RECOVERY_TIMEOUT, || port.run(GROW)).await?;
+    assert_no_failover_or_panic(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -470,10 +472,10 @@ async fn with_free_space_the_reserve_is_visible_and_harmless() -> anyhow::Result
     else {
         return Ok(());
     };
-    let port = begin(&mut cluster).await?;
+    let port = start_with_tables(&mut cluster).await?;
     let member = &cluster.members[0];
     let verified = format!("LD_PRELOAD (verified on {})", member.name);
-    until_told(&cluster.ctl(), &["doctor"], &[&verified, "disk.reserve: 0"]).await?;
+    until_prints(&cluster.ctl(), &["doctor"], &[&verified, "disk.reserve: 0"]).await?;
     ensure!(
         !member.directory.join("run/reserve").exists(),
         "the reserve takes memory"
@@ -493,11 +495,11 @@ async fn with_free_space_the_reserve_is_visible_and_harmless() -> anyhow::Result
         backup.args([
             "-Xnone",
             "-cfast",
-            &format!("--target=server:{}", shown(&target)),
+            &format!("--target=server:{}", path_string(&target)),
         ]);
         backup.arg(format!("--dbname=host={host} port={number} user=postgres"));
         backup.env("PGPASSWORD", &port.password).kill_on_drop(true);
-        let output = tokio::time::timeout(WITHIN, backup.output()).await;
+        let output = tokio::time::timeout(TIMEOUT, backup.output()).await;
         let errors = String::from_utf8(output.context("the backup hangs")??.stderr)?;
         ensure!(errors.contains("could not write file"), "{errors}");
     }
@@ -519,11 +521,11 @@ async fn a_primary_whose_disk_hangs_is_replaced_and_rejoins() -> anyhow::Result<
     let port = cluster.read_write(&primary)?;
 
     let hung = cluster.loop_disks[cluster.index(&primary)?].hang()?;
-    cluster.wait_primary_other_than(&primary, WITHIN).await?;
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
     port.run("CREATE TABLE kept AS SELECT 42 AS n").await?;
 
     drop(hung);
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     until_value(&cluster.direct(&primary)?, "SELECT n FROM kept", &42).await?;
     cluster.finish();
     Ok(())

@@ -10,14 +10,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use clients::{Clients, Driver, PYTHON, Ports, obstacle, python_with_wheels};
+use clients::{Clients, Driver, PYTHON, Ports, missing_packages, python_with_wheels};
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, skip, wait};
 
-use crate::helpers::lose;
+use crate::helpers::kill_primary;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/connect.md");
-const WITHIN: Duration = Duration::from_secs(240);
+const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/connect.md");
+const TIMEOUT: Duration = Duration::from_secs(240);
 const SWITCHOVERS: usize = 10;
 const FAILOVERS: usize = 5;
 
@@ -37,7 +37,7 @@ const DRIVERS: [Driver; 7] = [
 /// Returns a driver's cell in the documented table. Each error that an application may see is in
 /// backticks.
 fn cell(driver: &str, column: usize) -> anyhow::Result<String> {
-    let page = std::fs::read_to_string(PAGE)?;
+    let page = std::fs::read_to_string(MANUAL)?;
     let above = |line: &&str| !line.starts_with("| driver | switchover |");
     let mut table = page.lines().skip_while(above);
     let start = format!("| {driver} |");
@@ -48,8 +48,8 @@ fn cell(driver: &str, column: usize) -> anyhow::Result<String> {
 }
 
 /// The newest row of each client.
-async fn newest(port: &Target) -> anyhow::Result<BTreeMap<(String, i32), i32>> {
-    let session = port.connect(WITHIN).await?;
+async fn latest_rows(port: &Target) -> anyhow::Result<BTreeMap<(String, i32), i32>> {
+    let session = port.connect(TIMEOUT).await?;
     let rows = "SELECT source, client, max(number) FROM driver_rows GROUP BY 1, 2";
     let rows = session.rows(rows).await?;
     Ok(rows
@@ -59,10 +59,10 @@ async fn newest(port: &Target) -> anyhow::Result<BTreeMap<(String, i32), i32>> {
 }
 
 /// Waits until each client has written a new row.
-async fn all_go_on(port: &Target, clients: usize) -> anyhow::Result<()> {
-    let before = wait::until("the rows", WITHIN, || newest(port)).await?;
-    wait::until("a new row of each client", WITHIN, || async {
-        let now = newest(port).await?;
+async fn wait_for_all_clients(port: &Target, clients: usize) -> anyhow::Result<()> {
+    let before = wait::until("the rows", TIMEOUT, || latest_rows(port)).await?;
+    wait::until("a new row of each client", TIMEOUT, || async {
+        let now = latest_rows(port).await?;
         let mut sources = BTreeMap::<&str, usize>::new();
         for (source, _) in now.keys() {
             *sources.entry(source).or_default() += 1;
@@ -84,7 +84,7 @@ enum Event {
 }
 
 /// Runs clients through the events, and returns the deviations from the documentation.
-async fn endure(
+async fn run_events(
     cluster: &mut Cluster,
     clients: Vec<(Clients, usize)>,
     event: Event,
@@ -93,7 +93,7 @@ async fn endure(
     let count = clients.iter().map(|(_, count)| count).sum();
     let port = |cluster: &Cluster| cluster.read_write(&cluster.members[0].name);
     for _ in 0..times {
-        all_go_on(&port(cluster)?, count).await?;
+        wait_for_all_clients(&port(cluster)?, count).await?;
         match event {
             Event::Switchover => cluster
                 .ctl()
@@ -102,28 +102,28 @@ async fn endure(
                 .map(drop)?,
             Event::Failover => {
                 let primary = cluster.primary().await?;
-                lose(cluster, &primary).await?;
+                kill_primary(cluster, &primary).await?;
             }
         }
         cluster.restart_stopped()?;
-        all_go_on(&port(cluster)?, count).await?;
-        cluster.wait_healthy(WITHIN).await?;
+        wait_for_all_clients(&port(cluster)?, count).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
     }
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (clients, _) in clients {
         let (driver, ports, source) = (clients.driver.0, clients.ports, clients.source());
-        let seen = clients.end().await?;
-        println!("{event:?} {source}: {seen:?}");
+        let stats = clients.stop().await?;
+        println!("{event:?} {source}: {stats:?}");
         let rows = format!("SELECT count(*) FROM driver_rows WHERE source = '{source}'");
         let rows: i64 = port(cluster)?.value(&rows).await?;
         ensure!(
-            u64::try_from(rows)? == seen.rows,
-            "{source}: {rows} rows, {seen:?}"
+            u64::try_from(rows)? == stats.rows,
+            "{source}: {rows} rows, {stats:?}"
         );
         let column = 2 * usize::from(ports == "pooler") + usize::from(event == Event::Failover);
         let described = cell(driver, column)?;
         let listed: BTreeSet<&str> = described.split('`').skip(1).step_by(2).collect();
-        let codes = seen.errors.keys().chain(seen.refused.keys());
+        let codes = stats.errors.keys().chain(stats.refused.keys());
         let unlisted: Vec<&String> = codes
             .filter(|code| !listed.contains(code.as_str()))
             .collect();
@@ -131,14 +131,14 @@ async fn endure(
             .trim()
             .trim_end_matches(" s")
             .parse()?;
-        if !unlisted.is_empty() || seen.longest_gap as f64 > longest * 1000.0 {
-            wrong.push(format!(
-                "{event:?} {source}: {unlisted:?} not in {listed:?}, {seen:?}"
+        if !unlisted.is_empty() || stats.longest_gap as f64 > longest * 1000.0 {
+            mismatches.push(format!(
+                "{event:?} {source}: {unlisted:?} not in {listed:?}, {stats:?}"
             ));
         }
     }
     port(cluster)?.run("TRUNCATE driver_rows").await?;
-    Ok(wrong)
+    Ok(mismatches)
 }
 
 const ROWS: &str = "CREATE TABLE driver_rows (source text, client int, number int, PRIMARY KEY (source, client, number))";
@@ -165,7 +165,7 @@ fn read_write(cluster: &Cluster) -> anyhow::Result<[Ports; 2]> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn drivers_see_of_a_switchover_what_the_page_says() -> anyhow::Result<()> {
+async fn drivers_handle_a_switchover_as_documented() -> anyhow::Result<()> {
     const EACH: usize = 5;
     let mut cluster = Cluster::start_with(ClusterOptions::new(2).with_tls()).await?;
     let [plain, encrypted] = read_write(&cluster)?;
@@ -176,7 +176,7 @@ async fn drivers_see_of_a_switchover_what_the_page_says() -> anyhow::Result<()> 
         (ASYNCPG_POOL, &plain),
         (TOKIO_POSTGRES, &encrypted),
     ] {
-        match obstacle(driver, Path::new(PYTHON)) {
+        match missing_packages(driver, Path::new(PYTHON)) {
             Some(packages) => skip::report(driver.0, packages),
             None => {
                 let started = Clients::start(driver, ports, EACH, 1000, Path::new(PYTHON))?;
@@ -184,15 +184,18 @@ async fn drivers_see_of_a_switchover_what_the_page_says() -> anyhow::Result<()> 
             }
         }
     }
-    let wrong = endure(&mut cluster, clients, Event::Switchover, 1).await?;
-    ensure!(wrong.is_empty(), "unlike docs/connect.md: {wrong:#?}");
+    let mismatches = run_events(&mut cluster, clients, Event::Switchover, 1).await?;
+    ensure!(
+        mismatches.is_empty(),
+        "unlike docs/connect.md: {mismatches:#?}"
+    );
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
-async fn every_driver_sees_what_the_page_says() -> anyhow::Result<()> {
+async fn every_driver_behaves_as_documented() -> anyhow::Result<()> {
     /// How a driver's 50 clients are split over the kinds of port.
     const SHARES: [usize; 3] = [17, 17, 16];
     /// Long enough that two cores can serve all clients.
@@ -216,7 +219,7 @@ async fn every_driver_sees_what_the_page_says() -> anyhow::Result<()> {
         member.start()?;
         poolers.push(address);
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let [plain, encrypted] = read_write(&cluster)?;
     let mut pooled = Ports {
         name: "pooler",
@@ -226,14 +229,14 @@ async fn every_driver_sees_what_the_page_says() -> anyhow::Result<()> {
         target.address = address;
     }
     plain.targets[0].run(ROWS).await?;
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (event, times) in [
         (Event::Switchover, SWITCHOVERS),
         (Event::Failover, FAILOVERS),
     ] {
         let mut clients = Vec::new();
         for driver in DRIVERS {
-            if let Some(packages) = obstacle(driver, &python) {
+            if let Some(packages) = missing_packages(driver, &python) {
                 skip::report(driver.0, packages);
                 continue;
             }
@@ -244,9 +247,12 @@ async fn every_driver_sees_what_the_page_says() -> anyhow::Result<()> {
                 ));
             }
         }
-        wrong.extend(endure(&mut cluster, clients, event, times).await?);
+        mismatches.extend(run_events(&mut cluster, clients, event, times).await?);
     }
-    ensure!(wrong.is_empty(), "unlike docs/connect.md: {wrong:#?}");
+    ensure!(
+        mismatches.is_empty(),
+        "unlike docs/connect.md: {mismatches:#?}"
+    );
     cluster.finish();
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
-use crate::helpers::WITHIN;
+use crate::helpers::TIMEOUT;
 
 const SETTINGS: usize = 500;
 const SWITCHOVERS: usize = 200;
@@ -19,26 +19,26 @@ const MEMORY_SLACK: u64 = 12 << 20;
 
 /// What one member uses.
 #[derive(Debug, Clone, Copy)]
-struct Use {
+struct ResourceUsage {
     store: u64,
     files: u64,
     memory: u64,
 }
 
-impl Use {
+impl ResourceUsage {
     fn of(cluster: &Cluster, name: &str) -> anyhow::Result<Self> {
         let member = cluster.member(name)?;
         let sidecar = member.sidecar_pid()?;
         let files = std::fs::read_dir(format!("/proc/{sidecar}/fd"))?.count();
         let memory = process::memory(sidecar).context("no memory figures")?;
         Ok(Self {
-            store: bytes(&member.raft_directory())?,
+            store: directory_size(&member.raft_directory())?,
             files: u64::try_from(files)?,
             memory: memory.private,
         })
     }
 
-    fn has_not_grown(self, since: Self, name: &str) -> anyhow::Result<()> {
+    fn assert_not_grown(self, since: Self, name: &str) -> anyhow::Result<()> {
         for (what, now, before, slack) in [
             (
                 "bytes in the Raft store",
@@ -57,7 +57,7 @@ impl Use {
 }
 
 /// Returns the size of a directory. Files may disappear during the scan.
-fn bytes(directory: &Path) -> anyhow::Result<u64> {
+fn directory_size(directory: &Path) -> anyhow::Result<u64> {
     let mut sum = 0;
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
@@ -65,17 +65,17 @@ fn bytes(directory: &Path) -> anyhow::Result<u64> {
             continue;
         };
         sum += match metadata.is_dir() {
-            true => bytes(&entry.path())?,
+            true => directory_size(&entry.path())?,
             false => metadata.len(),
         };
     }
     Ok(sum)
 }
 
-async fn look(cluster: &Cluster, when: &str) -> anyhow::Result<Vec<(String, Use)>> {
-    cluster.wait_healthy(WITHIN).await?;
+async fn measure(cluster: &Cluster, when: &str) -> anyhow::Result<Vec<(String, ResourceUsage)>> {
+    cluster.wait_healthy(TIMEOUT).await?;
     let names = cluster.names().into_iter();
-    let found = names.map(|name| Use::of(cluster, &name).map(|used| (name, used)));
+    let found = names.map(|name| ResourceUsage::of(cluster, &name).map(|used| (name, used)));
     let found: Vec<_> = found.collect::<anyhow::Result<_>>()?;
     let changes = cluster.history().await?.len();
     for (name, used) in &found {
@@ -94,9 +94,9 @@ const OUTCOME_UNKNOWN: i32 = 4;
 
 /// Runs an operation, retrying when asked to: on a busy machine a Raft election may be in progress.
 /// An unknown outcome is acceptable here.
-async fn order(cluster: &Cluster, arguments: &[&str]) -> anyhow::Result<()> {
+async fn run_operation(cluster: &Cluster, arguments: &[&str]) -> anyhow::Result<()> {
     let ctl = cluster.ctl();
-    let answer = wait::until("an order to be taken", WITHIN, || async {
+    let answer = wait::until("an order to be taken", TIMEOUT, || async {
         let answer = ctl.run(arguments).await?;
         let is_early = answer.stderr.contains("try again");
         anyhow::ensure!(!is_early, "{answer:?}");
@@ -115,29 +115,29 @@ async fn change(cluster: &Cluster, settings: usize, switchovers: usize) -> anyho
             0 => format!("postgres.parameters.work_mem={}kB", 1024 + number),
             _ => format!("slot_ttl={}s", 100_000 + number),
         };
-        order(cluster, &["settings", "set", &setting, "--yes"]).await?;
+        run_operation(cluster, &["settings", "set", &setting, "--yes"]).await?;
     }
     for _ in 0..switchovers {
-        order(cluster, &["switchover", "--yes"]).await?;
-        order(cluster, &["--timeout", "90", "wait"]).await?;
+        run_operation(cluster, &["switchover", "--yes"]).await?;
+        run_operation(cluster, &["--timeout", "90", "wait"]).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
-async fn many_changes_leave_nothing_behind() -> anyhow::Result<()> {
+async fn many_changes_leak_no_resources() -> anyhow::Result<()> {
     // Long enough that a machine busy with other tests causes no failover of its own.
     let options = ClusterOptions::new(3).initial("lease_ms", 6_000);
     let cluster = Cluster::start_with(options).await?;
-    let beginning = look(&cluster, "beginning").await?;
+    let beginning = measure(&cluster, "beginning").await?;
     change(&cluster, SETTINGS / 2, SWITCHOVERS / 2).await?;
-    let middle = look(&cluster, "middle").await?;
+    let middle = measure(&cluster, "middle").await?;
     change(&cluster, SETTINGS / 2, SWITCHOVERS / 2).await?;
-    let end = look(&cluster, "end").await?;
+    let end = measure(&cluster, "end").await?;
     assert_eq!(beginning.len(), end.len());
     for ((name, before), (_, now)) in middle.iter().zip(&end) {
-        now.has_not_grown(*before, name)?;
+        now.assert_not_grown(*before, name)?;
     }
     let history = cluster.history().await?;
     assert_eq!(history.len(), HISTORY_MAX, "only the last ones are kept");

@@ -12,14 +12,14 @@ use pgha_harness::trial::{self, NoExtraClients, assert_survives};
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, wait};
 
 use crate::helpers::{
-    WITHIN, cut_streams, ends_whole, is_whole, judge_load, others, primary_first, start_load,
-    until_value,
+    TIMEOUT, cut_replication, finish_converged, others, primary_first, start_load,
+    stop_and_check_load, until_converged, until_value,
 };
 
 /// As long as the targets in docs/performance.md and PostgreSQL's own timeouts require.
-const FROZEN: Duration = Duration::from_secs(20);
+const FAULT_DURATION: Duration = Duration::from_secs(20);
 
-async fn endure(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<()> {
+async fn survive_all(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<()> {
     for (writer, fault) in (1..).zip(faults) {
         assert_survives(cluster, *fault, writer, &mut NoExtraClients).await?;
     }
@@ -29,8 +29,11 @@ async fn endure(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_processes() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let faults = [Fault::SidecarFrozen(FROZEN), Fault::NodeFrozen(FROZEN)];
-    endure(&mut cluster, &faults).await?;
+    let faults = [
+        Fault::SidecarFrozen(FAULT_DURATION),
+        Fault::NodeFrozen(FAULT_DURATION),
+    ];
+    survive_all(&mut cluster, &faults).await?;
     cluster.finish();
     Ok(())
 }
@@ -41,7 +44,7 @@ async fn a_cut_network() -> anyhow::Result<()> {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
-    endure(&mut cluster, &[Fault::NetworkCut(FROZEN)]).await?;
+    survive_all(&mut cluster, &[Fault::NetworkCut(FAULT_DURATION)]).await?;
     cluster.finish();
     Ok(())
 }
@@ -58,39 +61,39 @@ async fn a_directory_that_was_removed_in_part_is_replaced() -> anyhow::Result<()
     let directory = cluster.member(&replica)?.postgres_directory();
     std::fs::remove_dir_all(directory.join("global"))?;
     std::fs::remove_file(directory.join("PG_VERSION"))?;
-    wait::until_true("PostgreSQL to be ended", WITHIN, || {
+    wait::until_true("PostgreSQL to be ended", TIMEOUT, || {
         !postmaster.is_running()
     })
     .await?;
-    ends_whole(cluster).await
+    finish_converged(cluster).await
 }
 
 /// Unreplicated WAL disappears with the directory. Only the sidecar, which had it open, can still
 /// report it (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_removed_directory_alone_had_is_told() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("what_a_removed_directory_alone_had_is_told") {
+async fn wal_lost_with_a_removed_directory_is_reported() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("wal_lost_with_a_removed_directory_is_reported") {
         return Ok(());
     }
     let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
-    cut_streams(&cluster, &[(&primary, &one), (&primary, &other)])?;
-    load.wait_for_rows(30, WITHIN).await?;
+    cut_replication(&cluster, &[(&primary, &one), (&primary, &other)])?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     cluster.member(&primary)?.remove_postgres_directory()?;
-    load.wait_for_rows(30, WITHIN).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     cluster.network.as_ref().context("no namespaces")?.heal()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let record = load.stop().await?;
-    is_whole(&cluster).await?;
+    until_converged(&cluster).await?;
     let survivor = cluster.direct(&cluster.primary().await?)?;
     let present = checker::read_rows(&survivor).await?;
     let verdict = checker::check(&record.attempts, &present)?;
     assert!(verdict.lost.len() >= 30, "{} rows", verdict.lost.len());
     trial::check_rows(&cluster, record, false).await?;
     let journal = cluster.history().await?;
-    let told = journal.iter().any(|entry| entry.lost_final == Some(true));
-    assert!(told, "{journal:#?}");
+    let is_reported = journal.iter().any(|entry| entry.lost_final == Some(true));
+    assert!(is_reported, "{journal:#?}");
     cluster.finish();
     Ok(())
 }
@@ -98,7 +101,7 @@ async fn what_a_removed_directory_alone_had_is_told() -> anyhow::Result<()> {
 /// No running process knows the primary's last position, but the returning members have it on disk.
 /// No operator is needed if their lag is within the limit (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_are_back_after_all_were_gone() -> anyhow::Result<()> {
+async fn two_members_recover_after_a_total_outage() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let primary = cluster.primary().await?;
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
@@ -108,10 +111,10 @@ async fn two_are_back_after_all_were_gone() -> anyhow::Result<()> {
     for name in others(&cluster, &primary) {
         cluster.member_mut(&name)?.start()?;
     }
-    load.wait_for_rows(30, WITHIN).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     assert_ne!(cluster.primary().await?, primary);
     cluster.member_mut(&primary)?.start()?;
-    judge_load(&cluster, load, false).await?;
+    stop_and_check_load(&cluster, load, false).await?;
     cluster.finish();
     Ok(())
 }
@@ -129,7 +132,7 @@ async fn a_primary_that_cannot_be_started_again() -> anyhow::Result<()> {
     std::fs::remove_file(&settings)?;
     std::fs::create_dir_all(settings.join("in the way"))?;
     cluster.member_mut(&primary)?.kill(Component::Postmaster)?;
-    load.wait_for_rows(30, WITHIN).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     assert_ne!(cluster.primary().await?, primary);
     match std::fs::remove_dir_all(&settings) {
         // The member was re-cloned meanwhile, and the obstruction was moved aside with the old
@@ -137,14 +140,14 @@ async fn a_primary_that_cannot_be_started_again() -> anyhow::Result<()> {
         Err(error) if matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::NotFound) => {}
         outcome => outcome?,
     }
-    judge_load(&cluster, load, false).await?;
+    stop_and_check_load(&cluster, load, false).await?;
     cluster.finish();
     Ok(())
 }
 
 /// Existing sessions continue, including the prober's, while new clients wait indefinitely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
+async fn a_frozen_postmaster_is_replaced() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).flag("--primary-hang-ms", "3000");
     let cluster = Cluster::start_with(options).await?;
     let primary = cluster.primary().await?;
@@ -155,14 +158,14 @@ async fn a_postmaster_that_stands_still() -> anyhow::Result<()> {
         .remove(0);
     cluster.member(&primary)?.freeze(Component::Postmaster)?;
     // Any member may become primary; on the same host it is a new PostgreSQL process.
-    wait::until_true("the frozen one to be ended", WITHIN, || {
+    wait::until_true("the frozen one to be ended", TIMEOUT, || {
         !frozen.is_running()
     })
     .await?;
     let port = cluster.read_write(&primary)?;
-    wait::until("new clients are let in", WITHIN, || port.run("SELECT 1")).await?;
-    load.wait_for_rows(30, WITHIN).await?;
-    judge_load(&cluster, load, false).await?;
+    wait::until("new clients are let in", TIMEOUT, || port.run("SELECT 1")).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    stop_and_check_load(&cluster, load, false).await?;
     let log = cluster.member(&primary)?.log_text();
     assert!(log.contains("no new client is let in"), "{log}");
     cluster.finish();
@@ -176,12 +179,12 @@ async fn a_primary_that_lets_no_client_log_in() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).flag("--primary-hang-ms", "3000");
     let cluster = Cluster::start_with(options).await?;
     let primary = cluster.primary().await?;
-    let session = cluster.read_write(&primary)?.connect(WITHIN).await?;
+    let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     let directory = cluster.member(&primary)?.postgres_directory();
     std::fs::remove_file(directory.join("global/pg_filenode.map"))?;
     session.run("CREATE TABLE kept AS SELECT 42 AS n").await?;
 
-    cluster.wait_primary_other_than(&primary, WITHIN).await?;
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
     until_value(&cluster.read_write(&primary)?, "SELECT n FROM kept", &42).await?;
     cluster.finish();
     Ok(())
@@ -194,26 +197,26 @@ const ROWS: &str =
 /// The most advanced replica may not become primary, so the other one fetches the missing WAL
 /// before its promotion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_gets_what_only_a_spared_one_has() -> anyhow::Result<()> {
+async fn the_candidate_fetches_wal_from_an_ineligible_replica() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let [primary, next, spared] = primary_first(&cluster).await?;
-    let spare = ["member", "set", &spared, "priority=0"];
+    let [primary, next, ineligible] = primary_first(&cluster).await?;
+    let spare = ["member", "set", &ineligible, "priority=0"];
     cluster.ctl().run_ok(&spare).await?;
 
-    let session = cluster.direct(&primary)?.connect(WITHIN).await?;
+    let session = cluster.direct(&primary)?.connect(TIMEOUT).await?;
     session.run("CREATE TABLE rows (i int, text text)").await?;
     cluster.member(&next)?.freeze(Component::Postgres)?;
     session.run(ROWS).await?;
     let end = "SELECT pg_current_wal_flush_lsn()::text";
     let end: String = session.value(end).await?;
     let has_all = format!("SELECT pg_last_wal_receive_lsn() >= '{end}'");
-    until_value(&cluster.direct(&spared)?, &has_all, &true).await?;
+    until_value(&cluster.direct(&ineligible)?, &has_all, &true).await?;
     cluster.member_mut(&primary)?.kill(Component::Node)?;
     cluster.member(&next)?.thaw(Component::Postgres)?;
 
-    let elected = cluster.wait_primary_other_than(&primary, WITHIN).await?;
+    let elected = cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
     ensure!(elected == next, "{elected} may not lead");
-    let session = cluster.read_write(&next)?.connect(WITHIN).await?;
+    let session = cluster.read_write(&next)?.connect(TIMEOUT).await?;
     let rows: i64 = session.value("SELECT count(*) FROM rows").await?;
     ensure!(rows == 40_000, "{rows} rows are left");
     let history = cluster.history().await?;

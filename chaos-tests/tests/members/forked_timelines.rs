@@ -14,9 +14,11 @@ use pgha_harness::sql::Target;
 use pgha_harness::status::HistoryEntry;
 use pgha_harness::{Cluster, ClusterOptions, trial, wait};
 
-use crate::helpers::{WITHIN, cut_streams, is_whole, lose, primary_first, until_rows, until_value};
+use crate::helpers::{
+    TIMEOUT, cut_replication, kill_primary, primary_first, until_converged, until_rows, until_value,
+};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Counts the rows that exist only on the abandoned timeline.
 const PRIVATE: &str = "SELECT count(*) FROM twin WHERE note = 'private'";
 
@@ -32,8 +34,8 @@ async fn cluster() -> anyhow::Result<Cluster> {
 
 /// Writes a row that only `on` has, and returns a position between the row and its commit. The
 /// flush position could be later: at a page end, inside a record that no other member ever sees.
-async fn write_private(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
-    let session = cluster.direct(on)?.connect(CONNECT_WITHIN).await?;
+async fn write_unreplicated(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
+    let session = cluster.direct(on)?.connect(CONNECT_TIMEOUT).await?;
     let at: String = session
         .value("INSERT INTO twin VALUES ('private') RETURNING pg_current_wal_insert_lsn()::text")
         .await?;
@@ -49,14 +51,14 @@ struct Watch {
 }
 
 impl Watch {
-    fn begin(cluster: &Cluster, twin: &str) -> anyhow::Result<Self> {
+    fn begin(cluster: &Cluster, forked: &str) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let answers = Arc::new(AtomicU32::new(0));
-        let twin = cluster.direct(twin)?;
+        let forked = cluster.direct(forked)?;
         let names = cluster.names();
         let ports: Result<Vec<Target>, _> = names.iter().map(|n| cluster.read_only(n)).collect();
         let (stopped, seen) = (Arc::clone(&stop), Arc::clone(&answers));
-        let task = tokio::spawn(watch(twin, ports?, stopped, seen));
+        let task = tokio::spawn(watch(forked, ports?, stopped, seen));
         Ok(Self {
             stop,
             answers,
@@ -66,7 +68,7 @@ impl Watch {
 
     /// Stops the watch after at least one response, without which it would prove nothing.
     async fn end(self) -> anyhow::Result<()> {
-        wait::until_true("an answer of the twin", WITHIN, || {
+        wait::until_true("an answer of the twin", TIMEOUT, || {
             self.answers.load(Ordering::Relaxed) > 0 || self.task.is_finished()
         })
         .await?;
@@ -76,7 +78,7 @@ impl Watch {
 }
 
 async fn watch(
-    twin: Target,
+    forked: Target,
     ports: Vec<Target>,
     stop: Arc<AtomicBool>,
     answers: Arc<AtomicU32>,
@@ -85,12 +87,15 @@ async fn watch(
     let streams = "EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
     let mixed = format!("SELECT ({PRIVATE}), {streams}");
     while !stop.load(Ordering::Relaxed) {
-        if let Ok(session) = twin.connect(CONNECT_WITHIN).await
+        if let Ok(session) = forked.connect(CONNECT_TIMEOUT).await
             && let Ok(rows) = session.rows(&mixed).await
         {
             let (private, streams): (i64, bool) = (rows[0].get(0), rows[0].get(1));
-            let is_twin = private > 0 && streams;
-            anyhow::ensure!(!is_twin, "the twin streams with {private} rows of its own");
+            let is_forked = private > 0 && streams;
+            anyhow::ensure!(
+                !is_forked,
+                "the twin streams with {private} rows of its own"
+            );
             answers.fetch_add(1, Ordering::Relaxed);
         }
         for port in &ports {
@@ -104,19 +109,22 @@ async fn watch(
 }
 
 /// Checks that a lost range in the journal contains the unreplicated row.
-fn reported(journal: &[HistoryEntry], row: Lsn) -> anyhow::Result<()> {
+fn assert_reported_lost(journal: &[HistoryEntry], row: Lsn) -> anyhow::Result<()> {
     let lost = journal
         .iter()
         .filter(|entry| entry.lost_final == Some(true));
     let mut lost = lost.filter_map(|entry| Some((entry.lost_from_lsn?, entry.lost_to_lsn?)));
-    let is_told = lost.any(|(from, to)| from < row && row < to);
-    anyhow::ensure!(is_told, "{row} is in no final lost range of {journal:#?}");
+    let is_reported = lost.any(|(from, to)| from < row && row < to);
+    anyhow::ensure!(
+        is_reported,
+        "{row} is in no final lost range of {journal:#?}"
+    );
     Ok(())
 }
 
 /// Checks that all members have the same rows, and none from the fork.
-async fn ends_as_one(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
-    is_whole(cluster).await?;
+async fn assert_converged(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
+    until_converged(cluster).await?;
     until_rows(cluster, "twin", rows).await?;
     for name in cluster.names() {
         let private: i64 = cluster.direct(&name)?.value(PRIVATE).await?;
@@ -127,34 +135,34 @@ async fn ends_as_one(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
 
 /// Heals the network and restarts the forked member. The cluster must detect the fork, and the
 /// journal must report its lost WAL.
-async fn twin_returns(mut cluster: Cluster, twin: &str, row: Lsn) -> anyhow::Result<()> {
-    let watch = Watch::begin(&cluster, twin)?;
+async fn rejoin_forked_member(mut cluster: Cluster, forked: &str, row: Lsn) -> anyhow::Result<()> {
+    let watch = Watch::begin(&cluster, forked)?;
     cluster.network.as_ref().context("no namespaces")?.heal()?;
-    cluster.member_mut(twin)?.start()?;
-    ends_as_one(&cluster, 1).await?;
+    cluster.member_mut(forked)?.start()?;
+    assert_converged(&cluster, 1).await?;
     watch.end().await?;
-    reported(&cluster.history().await?, row)?;
+    assert_reported_lost(&cluster.history().await?, row)?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_double_failover_makes_no_twins() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("a_double_failover_makes_no_twins") {
+async fn a_double_failover_leaves_no_forked_timeline() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_double_failover_leaves_no_forked_timeline") {
         return Ok(());
     }
     let mut cluster = cluster().await?;
     let [first, one, other] = primary_first(&cluster).await?;
     // Both can take over from the first, neither gets anything from the other.
-    cut_streams(&cluster, &[(&one, &other)])?;
-    let twin = lose(&mut cluster, &first).await?;
-    let row = write_private(&cluster, &twin).await?;
-    cluster.member_mut(&twin)?.kill(Component::Node)?;
+    cut_replication(&cluster, &[(&one, &other)])?;
+    let forked = kill_primary(&mut cluster, &first).await?;
+    let row = write_unreplicated(&cluster, &forked).await?;
+    cluster.member_mut(&forked)?.kill(Component::Node)?;
     cluster.member_mut(&first)?.start()?;
-    let next = cluster.wait_primary_other_than(&twin, WITHIN).await?;
+    let next = cluster.wait_primary_other_than(&forked, TIMEOUT).await?;
     let direct = cluster.direct(&next)?;
     direct.run("INSERT INTO twin VALUES ('kept')").await?;
-    twin_returns(cluster, &twin, row).await
+    rejoin_forked_member(cluster, &forked, row).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -163,17 +171,17 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
         return Ok(());
     }
     let mut cluster = cluster().await?;
-    let [first, twin, behind] = primary_first(&cluster).await?;
+    let [first, forked, behind] = primary_first(&cluster).await?;
     // Only one replica receives the rows, so it is promoted at a position that the other never
     // reached.
-    cut_streams(&cluster, &[(&first, &behind), (&twin, &behind)])?;
+    cut_replication(&cluster, &[(&first, &behind), (&forked, &behind)])?;
     let rows = "INSERT INTO twin SELECT 'private' FROM generate_series(1, 1999)";
     cluster.direct(&first)?.run(rows).await?;
     let count = "SELECT count(*) FROM twin";
-    until_value(&cluster.direct(&twin)?, count, &1999_i64).await?;
-    let promoted = lose(&mut cluster, &first).await?;
-    assert_eq!(promoted, twin);
-    let row = write_private(&cluster, &twin).await?;
+    until_value(&cluster.direct(&forked)?, count, &1999_i64).await?;
+    let promoted = kill_primary(&mut cluster, &first).await?;
+    assert_eq!(promoted, forked);
+    let row = write_unreplicated(&cluster, &forked).await?;
     // Simulates a WAL receiver that fetches its upstream's history file and dies before reaching
     // the fork.
     let history = |name: &str| {
@@ -181,16 +189,16 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
         anyhow::Ok(data.join("pg_wal/00000002.history"))
     };
     if !history(&behind)?.exists() {
-        let text = std::fs::read(history(&twin)?)?;
+        let text = std::fs::read(history(&forked)?)?;
         cluster
             .account
             .write_file(&history(&behind)?, &text, 0o600)?;
     }
-    cluster.member_mut(&twin)?.kill(Component::Node)?;
+    cluster.member_mut(&forked)?.kill(Component::Node)?;
     // The first primary keeps its vote, but has no data to be promoted with.
     cluster.member(&first)?.remove_postgres_directory()?;
     cluster.member_mut(&first)?.start()?;
-    let next = cluster.wait_primary_other_than(&twin, WITHIN).await?;
+    let next = cluster.wait_primary_other_than(&forked, TIMEOUT).await?;
     assert_eq!(next, behind);
     let direct = cluster.direct(&next)?;
     direct.run("INSERT INTO twin VALUES ('kept')").await?;
@@ -201,23 +209,23 @@ async fn a_frozen_history_is_not_followed() -> anyhow::Result<()> {
         .lines()
         .filter_map(|line| line.split_whitespace().next());
     assert_eq!(parents.collect::<Vec<_>>(), ["1"], "{text}");
-    twin_returns(cluster, &twin, row).await
+    rejoin_forked_member(cluster, &forked, row).await
 }
 
 /// The manually promoted server gets the same timeline number as the next primary, so the number
 /// proves nothing. Its lost WAL follows from where its own history diverged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("a_promotion_by_hand_hides_no_tail") {
+async fn a_manual_promotion_hides_no_lost_wal() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_manual_promotion_hides_no_lost_wal") {
         return Ok(());
     }
     let cluster = cluster().await?;
     let [first, one, other] = primary_first(&cluster).await?;
-    cut_streams(&cluster, &[(&first, &one), (&first, &other)])?;
-    let row = write_private(&cluster, &first).await?;
+    cut_replication(&cluster, &[(&first, &one), (&first, &other)])?;
+    let row = write_unreplicated(&cluster, &first).await?;
     let network = cluster.network.as_ref().context("no namespaces")?;
     network.cut(Cut::Host(cluster.index(&first)?))?;
-    let next = cluster.wait_primary_other_than(&first, WITHIN).await?;
+    let next = cluster.wait_primary_other_than(&first, TIMEOUT).await?;
     let direct = cluster.direct(&next)?;
     direct.run("INSERT INTO twin VALUES ('kept')").await?;
 
@@ -230,15 +238,15 @@ async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
         let file = path.join("pg_wal/00000002.history");
         std::fs::read(&file).with_context(|| file.display().to_string())
     };
-    wait::until("the same number twice", WITHIN, || async {
+    wait::until("the same number twice", TIMEOUT, || async {
         anyhow::ensure!(history(&first)? != history(&next)?, "one history");
         Ok(())
     })
     .await?;
 
     network.heal()?;
-    ends_as_one(&cluster, 1).await?;
-    reported(&cluster.history().await?, row)?;
+    assert_converged(&cluster, 1).await?;
+    assert_reported_lost(&cluster.history().await?, row)?;
     cluster.finish();
     Ok(())
 }
@@ -246,23 +254,23 @@ async fn a_promotion_by_hand_hides_no_tail() -> anyhow::Result<()> {
 /// The server accepts its first write as soon as it leaves recovery, before its sidecar has stopped
 /// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_of_a_promotion_by_hand_are_not_read() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("rows_of_a_promotion_by_hand_are_not_read") {
+async fn rows_of_a_manual_promotion_are_not_read() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("rows_of_a_manual_promotion_are_not_read") {
         return Ok(());
     }
     let cluster = cluster().await?;
-    let [_, twin] = primary_first(&cluster).await?;
-    let own_port = cluster.read_only(&twin)?;
-    let data = cluster.member(&twin)?.postgres_directory();
-    let reader = wait::until("a session with the twin itself", WITHIN, || async {
-        let session = own_port.connect(CONNECT_WITHIN).await?;
+    let [_, forked] = primary_first(&cluster).await?;
+    let own_port = cluster.read_only(&forked)?;
+    let data = cluster.member(&forked)?.postgres_directory();
+    let reader = wait::until("a session with the twin itself", TIMEOUT, || async {
+        let session = own_port.connect(CONNECT_TIMEOUT).await?;
         let read: String = session.value("SHOW data_directory").await?;
         anyhow::ensure!(Path::new(&read) == data, "it reads {read}");
         Ok(session)
     })
     .await?;
-    let watch = Watch::begin(&cluster, &twin)?;
-    let writer = cluster.direct(&twin)?.connect(CONNECT_WITHIN).await?;
+    let watch = Watch::begin(&cluster, &forked)?;
+    let writer = cluster.direct(&forked)?.connect(CONNECT_TIMEOUT).await?;
     let writes = tokio::spawn(async move {
         let at_once = "DO $$ BEGIN \
             WHILE pg_is_in_recovery() LOOP PERFORM pg_sleep(0.001); COMMIT; END LOOP; \
@@ -277,11 +285,11 @@ async fn rows_of_a_promotion_by_hand_are_not_read() -> anyhow::Result<()> {
         }
         Ok(())
     });
-    trial::pg_ctl(&cluster, &twin, &["promote"])?;
+    trial::pg_ctl(&cluster, &forked, &["promote"])?;
     writes.await?;
-    let reads = tokio::time::timeout(WITHIN, reads).await;
+    let reads = tokio::time::timeout(TIMEOUT, reads).await;
     reads.context("a session outlives its PostgreSQL")???;
-    ends_as_one(&cluster, 0).await?;
+    assert_converged(&cluster, 0).await?;
     watch.end().await?;
     cluster.finish();
     Ok(())

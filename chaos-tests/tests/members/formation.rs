@@ -8,23 +8,25 @@ use pgha_harness::member::{Component, Member};
 use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
-use crate::helpers::{is_whole, set, shown, status_of, until_logged, until_rows, until_told};
+use crate::helpers::{
+    path_string, set, status_of, until_converged, until_logged, until_prints, until_rows,
+};
 
 /// How long to wait before asserting that nothing happened.
-const QUIET: Duration = Duration::from_secs(3);
-const ENDED_WITHIN: Duration = Duration::from_secs(60);
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn writes_arrive_everywhere(cluster: &Cluster) -> anyhow::Result<()> {
+async fn assert_writes_replicate(cluster: &Cluster) -> anyhow::Result<()> {
     let port = cluster.read_write("n1")?;
     port.run("CREATE TABLE formed AS SELECT generate_series(1, 100) AS n")
         .await?;
     until_rows(cluster, "formed", 100).await?;
-    is_whole(cluster).await.map(drop)
+    until_converged(cluster).await.map(drop)
 }
 
 /// Before formation: no identity, no primary, and a reason that names who is missing or what
 /// differs.
-async fn waits_for(
+async fn wait_unformed(
     cluster: &Cluster,
     name: &str,
     reason: &str,
@@ -41,19 +43,19 @@ async fn waits_for(
 async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     let options = secret_leaks::with_verbose_logging(ClusterOptions::new(3));
     // A client that came early waits for `initdb`, too, which takes seconds on a busy disk.
-    let options = options.initial("proxy.hold_ms", ENDED_WITHIN.as_millis());
+    let options = options.initial("proxy.hold_ms", WAIT_TIMEOUT.as_millis());
     let mut cluster = Cluster::prepare(options)?;
     cluster.members[2].start()?;
-    waits_for(&cluster, "n3", "peer_missing", &["n1"]).await?;
+    wait_unformed(&cluster, "n3", "peer_missing", &["n1"]).await?;
     // A client is held, but not indefinitely.
     let (writes, reads) = (cluster.read_write("n3")?, cluster.read_only("n3")?);
-    let (writer, reader) = tokio::join!(writes.connect(ENDED_WITHIN), reads.connect(ENDED_WITHIN));
+    let (writer, reader) = tokio::join!(writes.connect(WAIT_TIMEOUT), reads.connect(WAIT_TIMEOUT));
     for refusal in [writer.err(), reader.err()] {
         let refusal = refusal.context("served by nobody")?;
         assert_eq!(refusal.code(), Some("57P03"), "{refusal}");
     }
     cluster.members[1].start()?;
-    waits_for(&cluster, "n2", "peer_missing", &["n1"]).await?;
+    wait_unformed(&cluster, "n2", "peer_missing", &["n1"]).await?;
     let early = cluster.read_write("n2")?;
     let early = tokio::spawn(async move { early.connect(FORMATION_TIMEOUT).await.map(drop) });
     for member in &mut cluster.members[1..] {
@@ -73,11 +75,14 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
         .filter(|line| line.contains("copying the data"));
     let has_failed = copying.any(|line| line.contains("failed"));
     assert_eq!((copies, has_failed), (2, false), "{logs}");
-    writes_arrive_everywhere(&cluster).await?;
+    assert_writes_replicate(&cluster).await?;
 
     // The account of the members is superuser on the socket.
     let member = &cluster.members[0];
-    let (socket, port) = (shown(&member.directory), member.addresses.postgres.port());
+    let (socket, port) = (
+        path_string(&member.directory),
+        member.addresses.postgres.port(),
+    );
     let url = format!("postgresql:///postgres?user=postgres&host={socket}/run&port={port}");
     let is_superuser = "SELECT rolsuper FROM pg_roles WHERE rolname = current_user";
     let output = plain::run_binary(&cluster.account, "psql", &["-XAtwc", is_superuser, &url])?;
@@ -94,8 +99,8 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
         }
     }
     let secret = secret_leaks::replication_secret(&cluster)?;
-    for place in secret_leaks::exposed_texts(&cluster, processes).await? {
-        place.assert_no_leak(&secret)?;
+    for text in secret_leaks::exposed_texts(&cluster, processes).await? {
+        text.assert_no_leak(&secret)?;
     }
     cluster.finish();
     Ok(())
@@ -107,16 +112,16 @@ async fn a_member_restarted_in_the_middle() -> anyhow::Result<()> {
     cluster.restart_stopped()?;
     // Once the store is there the member takes part; PostgreSQL comes later.
     let store = cluster.members[1].raft_directory();
-    wait::until_true("the store of n2", ENDED_WITHIN, || store.exists()).await?;
+    wait::until_true("the store of n2", WAIT_TIMEOUT, || store.exists()).await?;
     cluster.members[1].kill(Component::Sidecar)?;
     cluster.members[1].start()?;
     // Also kill the member that runs initdb, while it runs.
     let directory = cluster.members[0].postgres_directory();
-    wait::until_true("initdb on n1", ENDED_WITHIN, || directory.exists()).await?;
+    wait::until_true("initdb on n1", WAIT_TIMEOUT, || directory.exists()).await?;
     cluster.members[0].kill(Component::Node)?;
     cluster.members[0].start()?;
     cluster.wait_healthy(FORMATION_TIMEOUT).await?;
-    writes_arrive_everywhere(&cluster).await?;
+    assert_writes_replicate(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -124,7 +129,7 @@ async fn a_member_restarted_in_the_middle() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_members() -> anyhow::Result<()> {
     let cluster = Cluster::start(5).await?;
-    writes_arrive_everywhere(&cluster).await?;
+    assert_writes_replicate(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -132,7 +137,7 @@ async fn five_members() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_member() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(1).await?;
-    writes_arrive_everywhere(&cluster).await?;
+    assert_writes_replicate(&cluster).await?;
     let status = cluster.members[0].stop(Duration::from_secs(40)).await?;
     let code = status.code();
     assert_eq!(
@@ -162,8 +167,8 @@ async fn differing_peer_lists_form_nothing_until_they_agree() -> anyhow::Result<
     cluster.restart_stopped()?;
     let lists = [format!("n2={n2}"), format!("n2=127.0.0.1:{elsewhere}")];
     let lists = lists.each_ref().map(String::as_str);
-    waits_for(&cluster, "n1", "peer_lists_differ", &lists).await?;
-    tokio::time::sleep(QUIET).await;
+    wait_unformed(&cluster, "n1", "peer_lists_differ", &lists).await?;
+    tokio::time::sleep(QUIET_PERIOD).await;
     for member in &mut cluster.members {
         member.assert_not_bootstrapped()?;
     }
@@ -171,7 +176,7 @@ async fn differing_peer_lists_form_nothing_until_they_agree() -> anyhow::Result<
     cluster.members[2].flags = right;
     cluster.members[2].start()?;
     cluster.wait_healthy(FORMATION_TIMEOUT).await?;
-    writes_arrive_everywhere(&cluster).await?;
+    assert_writes_replicate(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -182,7 +187,7 @@ async fn samehost_rules_of_release_0_2_cause_a_warning() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(ClusterOptions::new(1).flag("--pg-hba", own)).await?;
     until_logged(cluster.member("n1")?, own).await?;
     set(&cluster, &[format!("postgres.hba.app={shared}")]).await?;
-    until_told(&cluster.ctl(), &["doctor"], &[own, shared]).await?;
+    until_prints(&cluster.ctl(), &["doctor"], &[own, shared]).await?;
     cluster.finish();
     Ok(())
 }

@@ -68,7 +68,7 @@ fn on(host: &str, block: &str) -> String {
 }
 
 /// Waits until a host has the rows in a PostgreSQL that pgha runs.
-fn until_moved(host: &str) -> String {
+fn wait_until_adopted(host: &str) -> String {
     format!("until_rows {host} 1000 '-h /var/lib/postgresql/pgha/run -p 5433'\n")
 }
 
@@ -77,21 +77,21 @@ const SERVER: &str = "#root\npg_createcluster 15 main\npg_ctlcluster 15 main sta
 const TABLE: &str = "psql -c 'CREATE TABLE kept AS SELECT generate_series(1, 1000) AS n'";
 
 #[test]
-fn one_server_moves_in_grows_and_goes_back() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("one_server_moves_in_grows_and_goes_back") {
+fn one_server_is_adopted_extended_and_reverted() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("one_server_is_adopted_extended_and_reverted") {
         return Ok(());
     }
     let mut script = [HOSTS, &on("db1", SERVER), &on("db1", TABLE)].concat();
-    let [look, stop, run, add, join] = blocks("One server")[..] else {
+    let [inspect, stop, run, add, join] = blocks("One server")[..] else {
         panic!("the guide has other steps");
     };
-    for block in [look, stop, run, add] {
+    for block in [inspect, stop, run, add] {
         script += &on("db1", block);
     }
     script += &on("db2", join);
     script += &on("db3", join);
-    script += &until_moved("db2");
-    script += &until_moved("db3");
+    script += &wait_until_adopted("db2");
+    script += &wait_until_adopted("db3");
     script += &on("db1", "pgha-ctl wait");
     let [stop, end, back, _of_made_data, roles, ..] = blocks("Back to a plain server")[..] else {
         panic!("the guide has other steps");
@@ -105,12 +105,12 @@ fn one_server_moves_in_grows_and_goes_back() -> anyhow::Result<()> {
     script += &on("db1", back);
     script += "until_rows db1 1000 '-p 5432'\n";
     script += &on("db1", roles);
-    alone(&script)
+    run_isolated(&script)
 }
 
 #[test]
-fn a_pair_moves_in() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("a_pair_moves_in") {
+fn a_primary_and_standby_are_adopted() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_primary_and_standby_are_adopted") {
         return Ok(());
     }
     let mut script = [HOSTS, &on("db1", SERVER)].concat();
@@ -135,20 +135,20 @@ fn a_pair_moves_in() -> anyhow::Result<()> {
     for host in ["db1", "db2", "db3"] {
         script += &on(host, run);
     }
-    script += &until_moved("db3");
-    script += &until_moved("db2");
+    script += &wait_until_adopted("db3");
+    script += &wait_until_adopted("db2");
     script += &on("db1", "pgha-ctl wait");
     script += "test -e /tmp/hosts/db2/lib/15/main/canary\n";
-    alone(&script)
+    run_isolated(&script)
 }
 
 const INSTALL: &str = include_str!("../../../docs/install.md");
 
 /// Runs a script as root in a sandbox that adds only this build's binaries. All its processes are
 /// killed when it exits.
-pub(crate) fn alone(script: &str) -> anyhow::Result<()> {
-    let programs = Binaries::find()?.pgha;
-    let programs = programs.parent().expect("a directory");
+pub(crate) fn run_isolated(script: &str) -> anyhow::Result<()> {
+    let binaries = Binaries::find()?.pgha;
+    let binaries = binaries.parent().expect("a directory");
     let machine = "ip link set lo up && mount --bind \"$PROGRAMS\" /mnt && mount -t tmpfs tmpfs /tmp && chmod 1777 /tmp \
                    && PATH=/mnt:$PATH && exec bash -euo pipefail -c \"$SCRIPT\"";
     let output = Command::new("unshare")
@@ -161,12 +161,12 @@ pub(crate) fn alone(script: &str) -> anyhow::Result<()> {
             "--kill-child",
         ])
         .args(["sh", "-c", machine])
-        .env("PROGRAMS", programs)
+        .env("PROGRAMS", binaries)
         .env("SCRIPT", script)
         .output()?;
-    let said = [&output.stdout[..], &output.stderr[..]].concat();
-    let said = String::from_utf8_lossy(&said);
-    anyhow::ensure!(output.status.success(), "{}:\n{said}", output.status);
+    let printed = [&output.stdout[..], &output.stderr[..]].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    anyhow::ensure!(output.status.success(), "{}:\n{printed}", output.status);
     Ok(())
 }
 
@@ -180,7 +180,7 @@ fn the_tour_works_when_it_is_pasted_as_a_whole() -> anyhow::Result<()> {
     let tour = blocks.find(|block| block.contains("pgha run"));
     let as_postgres =
         "exec setpriv --reuid=postgres --regid=postgres --init-groups bash -e <<'TOUR'";
-    alone(&format!("{as_postgres}\n{}\nTOUR", tour.expect("a tour")))
+    run_isolated(&format!("{as_postgres}\n{}\nTOUR", tour.expect("a tour")))
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_demo_shows_a_cluster_and_leaves_nothing() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("a_demo_shows_a_cluster_and_leaves_nothing") {
         return Ok(());
     }
-    alone(
+    run_isolated(
         "umask 077 # as on hardened hosts
          export PGSERVICE=production PGSSLMODE=verify-full # of a server that the user works with
          code=0

@@ -19,23 +19,23 @@ use pgha_harness::sql::{Target, Tls};
 use pgha_harness::trial::ExtraClients;
 use pgha_harness::{checker, skip, wait};
 
-use crate::helpers::{WITHIN, start_load};
+use crate::helpers::{TIMEOUT, start_load};
 
-struct Bench {
+struct Fixture {
     server: PlainPostgres,
     certificate: Certificate,
     _ports: Ports,
     _scratch: Scratch,
 }
 
-async fn plain_server() -> anyhow::Result<Bench> {
+async fn plain_server() -> anyhow::Result<Fixture> {
     let account = Account::detect()?;
     let scratch = Scratch::new(&account)?;
     let mut ports = Ports::reserve()?;
     let certificate = Certificate::generate(scratch.path(), &account)?;
     let mut server = PlainPostgres::init(&account, &scratch.path().join("plain"), ports.take()?)?;
     server.start(Some(&certificate)).await?;
-    Ok(Bench {
+    Ok(Fixture {
         server,
         certificate,
         _ports: ports,
@@ -45,19 +45,19 @@ async fn plain_server() -> anyhow::Result<Bench> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_makes_a_gap_and_loses_nothing() -> anyhow::Result<()> {
-    let mut bench = plain_server().await?;
-    let load = start_load(vec![bench.server.target()], 60).await?;
+    let mut fixture = plain_server().await?;
+    let load = start_load(vec![fixture.server.target()], 60).await?;
     let fault = load.now();
-    bench.server.kill();
+    fixture.server.kill();
     // Killing takes as long as finding what to kill, on a machine with many processes.
     let killed = load.now();
     // On a fast machine the server is back before the client tries again.
-    wait::until_true("a refusal", WITHIN, || {
+    wait::until_true("a refusal", TIMEOUT, || {
         load.has_connection_failure("connection refused")
     })
     .await?;
-    bench.server.start(Some(&bench.certificate)).await?;
-    load.wait_for_rows(30, WITHIN).await?;
+    fixture.server.start(Some(&fixture.certificate)).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     let record = load.stop().await?;
 
     let gap = record
@@ -72,16 +72,16 @@ async fn a_crash_makes_a_gap_and_loses_nothing() -> anyhow::Result<()> {
     assert!(last.before_commit < last.after_commit, "{last:?}");
     assert_eq!(last.timeline, Some(1));
 
-    let present = checker::read_rows(&bench.server.target()).await?;
+    let present = checker::read_rows(&fixture.server.target()).await?;
     checker::check(&record.attempts, &present)?.assert_nothing_lost()?;
     assert!(checker::peak_wal_bytes(&record.attempts, Duration::from_secs(1)) > 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_taken_away_is_missed() -> anyhow::Result<()> {
-    let bench = plain_server().await?;
-    let target = bench.server.target();
+async fn a_deleted_row_is_detected() -> anyhow::Result<()> {
+    let fixture = plain_server().await?;
+    let target = fixture.server.target();
     let load = start_load(vec![target.clone()], 60).await?;
     let record = load.stop().await?;
 
@@ -108,39 +108,39 @@ async fn a_row_taken_away_is_missed() -> anyhow::Result<()> {
 
 /// Simulates a fork as readers would see it: rows disappear, and a register loses its latest value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_taken_back_is_seen_by_readers_and_registers() -> anyhow::Result<()> {
+async fn readers_and_registers_detect_undone_writes() -> anyhow::Result<()> {
     const FIRST: i32 = 50;
-    let bench = plain_server().await?;
-    let target = bench.server.target();
+    let fixture = plain_server().await?;
+    let target = fixture.server.target();
     let load = start_load(vec![target.clone()], 0).await?;
-    let session = target.connect(WITHIN).await?;
+    let session = target.connect(TIMEOUT).await?;
     registers::prepare(&session, FIRST).await?;
-    for taken_back in [false, true] {
+    for undone in [false, true] {
         let origin = std::time::Instant::now();
         let reader = Reader::start(vec![target.clone()], 1, origin);
         let ports = [target.clone(), target.clone(), target.clone()];
         let clients = Registers::start(&ports, FIRST, origin);
-        load.wait_for_rows(100, WITHIN).await?;
-        if taken_back {
+        load.wait_for_rows(100, TIMEOUT).await?;
+        if undone {
             session.run("UPDATE pgha_register SET value = -7").await?;
             session
                 .run("DELETE FROM pgha_load WHERE writer = 1 AND number = 30")
                 .await?;
         }
-        load.wait_for_rows(100, WITHIN).await?;
+        load.wait_for_rows(100, TIMEOUT).await?;
         let operations = clients.stop().await?;
         let reads = reader.stop().await?;
         let present = checker::read_rows(&target).await?;
-        let wrong = checker::registers::check(&operations, &reads, &present);
-        assert!(wrong.checked > 100 && !reads.is_empty(), "{wrong:?}");
+        let report = checker::registers::check(&operations, &reads, &present);
+        assert!(report.checked > 100 && !reads.is_empty(), "{report:?}");
         assert_eq!(
-            !wrong.violations.is_empty(),
-            taken_back,
+            !report.violations.is_empty(),
+            undone,
             "{:?}",
-            wrong.violations
+            report.violations
         );
         let gone = checker::reads::check(&[], &reads, &present, &[]);
-        assert_eq!(!gone.is_empty(), taken_back, "{gone:?}");
+        assert_eq!(!gone.is_empty(), undone, "{gone:?}");
         session.run("TRUNCATE pgha_register").await?;
         session
             .run("DELETE FROM pgha_load WHERE writer >= 50")
@@ -153,8 +153,8 @@ async fn what_is_taken_back_is_seen_by_readers_and_registers() -> anyhow::Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_only_server_refuses_definitely() -> anyhow::Result<()> {
-    let bench = plain_server().await?;
-    let target = bench.server.target();
+    let fixture = plain_server().await?;
+    let target = fixture.server.target();
     let load = start_load(vec![target.clone()], 10).await?;
     let session = target.connect(Duration::from_secs(2)).await?;
     let read_only = "ALTER SYSTEM SET default_transaction_read_only = on";
@@ -174,11 +174,11 @@ async fn a_read_only_server_refuses_definitely() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_sessions_are_encrypted_and_verified() -> anyhow::Result<()> {
-    let bench = plain_server().await?;
-    let plain = bench.server.target();
+    let fixture = plain_server().await?;
+    let plain = fixture.server.target();
     let encrypted = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     assert!(!plain.value::<bool>(encrypted).await?);
-    let tls = Tls::trusting(&bench.certificate.certificate)?;
+    let tls = Tls::trusting(&fixture.certificate.certificate)?;
     assert!(
         Target {
             tls: Some(tls),
@@ -203,24 +203,29 @@ async fn tls_sessions_are_encrypted_and_verified() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_clients_tell_a_crash_from_none() -> anyhow::Result<()> {
-    let mut bench = plain_server().await?;
-    let target = bench.server.target();
-    let tls = Tls::trusting(&bench.certificate.certificate)?;
+async fn the_client_mix_detects_a_crash() -> anyhow::Result<()> {
+    let mut fixture = plain_server().await?;
+    let target = fixture.server.target();
+    let tls = Tls::trusting(&fixture.certificate.certificate)?;
     for (round, is_crash) in [(1, false), (2, true)] {
         let mut mix = ClientMix::start(&tls, std::slice::from_ref(&target), round).await?;
         if is_crash {
-            bench.server.kill();
-            bench.server.start(Some(&bench.certificate)).await?;
+            fixture.server.kill();
+            fixture.server.start(Some(&fixture.certificate)).await?;
         }
         mix.on_service_restored().await?;
-        let fates = mix.outcomes().iter();
-        for (class, fate) in fates.flat_map(|(c, fates)| fates.iter().map(move |f| (c, f))) {
+        let outcomes = mix.outcomes().iter();
+        for (class, outcome) in
+            outcomes.flat_map(|(c, outcomes)| outcomes.iter().map(move |f| (c, f)))
+        {
             let was_between_two = is_crash && class.activity == Activity::Cancelling;
-            let is_right = fate.session_kept != is_crash || was_between_two;
-            assert!(is_right && fate.anomalies.is_empty(), "{class:?}: {fate:?}");
+            let is_right = outcome.session_kept != is_crash || was_between_two;
+            assert!(
+                is_right && outcome.anomalies.is_empty(),
+                "{class:?}: {outcome:?}"
+            );
             let committed = (class.activity == Activity::InTransaction).then_some(!is_crash);
-            assert_eq!(fate.committed, committed);
+            assert_eq!(outcome.committed, committed);
         }
     }
     Ok(())
@@ -239,17 +244,20 @@ fn patches() -> Vec<PathBuf> {
 /// Mutants take too long to run daily, so a patch that no longer applies would otherwise go
 /// unnoticed.
 #[test]
-fn every_mutant_applies_and_says_what_it_breaks() {
+fn every_mutant_applies_and_names_its_rule() {
     let patches = patches();
     assert!(patches.len() >= 12, "{patches:?}");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     for patch in patches {
         let name = patch.display();
         let text = std::fs::read_to_string(&patch).unwrap();
-        let says = |key: &str| text.lines().any(|line| line.starts_with(key));
-        assert!(says("Breaks: "), "{name} does not say which rule it breaks");
+        let has_line = |key: &str| text.lines().any(|line| line.starts_with(key));
         assert!(
-            says("Test: cargo test -p "),
+            has_line("Breaks: "),
+            "{name} does not say which rule it breaks"
+        );
+        assert!(
+            has_line("Test: cargo test -p "),
             "{name} does not say which test sees it"
         );
         let output = Command::new("git")

@@ -19,14 +19,14 @@ use pgha_harness::{ctl::CommandOutput, startup_failure};
 use tokio_postgres::types::FromSqlOwned;
 
 /// Long enough for whatever has to happen, on a machine that is busy with other tests.
-pub(crate) const WITHIN: Duration = Duration::from_secs(90);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(crate) fn shown(path: &Path) -> String {
+pub(crate) fn path_string(path: &Path) -> String {
     path.display().to_string()
 }
 
 /// Returns true, and reports the test as skipped, if a binary is missing.
-pub(crate) fn lacks(test: &str, program: impl AsRef<Path>) -> bool {
+pub(crate) fn skip_if_missing(test: &str, program: impl AsRef<Path>) -> bool {
     let program = program.as_ref();
     let is_missing = !program.exists();
     if is_missing {
@@ -74,7 +74,7 @@ pub(crate) async fn run_as(cluster: &Cluster, member: &Member) -> anyhow::Result
     startup_failure::run_in(&cluster.account, namespace, pgha, &arguments).await
 }
 
-fn order(settings: &[impl AsRef<str>]) -> Vec<&str> {
+fn set_command(settings: &[impl AsRef<str>]) -> Vec<&str> {
     let settings = settings.iter().map(AsRef::as_ref);
     ["settings", "set", "--yes"]
         .into_iter()
@@ -84,21 +84,25 @@ fn order(settings: &[impl AsRef<str>]) -> Vec<&str> {
 
 /// Changes settings of the cluster.
 pub(crate) async fn set(cluster: &Cluster, settings: &[impl AsRef<str>]) -> anyhow::Result<()> {
-    cluster.ctl().run_ok(&order(settings)).await.map(drop)
+    cluster.ctl().run_ok(&set_command(settings)).await.map(drop)
 }
 
 /// The cluster refuses these settings, in one line that holds all of `words`.
-pub(crate) async fn refuses(
+pub(crate) async fn assert_settings_refused(
     cluster: &Cluster,
     settings: &[impl AsRef<str>],
     words: &[&str],
 ) -> anyhow::Result<()> {
-    let answer = cluster.ctl().run(&order(settings)).await?;
+    let answer = cluster.ctl().run(&set_command(settings)).await?;
     answer.assert_refused(1, words)
 }
 
 /// Runs a command and returns its stdout, which must contain all of `words`.
-pub(crate) async fn told(ctl: &Ctl, command: &[&str], words: &[&str]) -> anyhow::Result<String> {
+pub(crate) async fn assert_prints(
+    ctl: &Ctl,
+    command: &[&str],
+    words: &[&str],
+) -> anyhow::Result<String> {
     let text = ctl.run_ok(command).await?.stdout;
     for word in words {
         ensure!(
@@ -110,9 +114,13 @@ pub(crate) async fn told(ctl: &Ctl, command: &[&str], words: &[&str]) -> anyhow:
 }
 
 /// Waits until a command prints all of `words`.
-pub(crate) async fn until_told(ctl: &Ctl, command: &[&str], words: &[&str]) -> anyhow::Result<()> {
+pub(crate) async fn until_prints(
+    ctl: &Ctl,
+    command: &[&str],
+    words: &[&str],
+) -> anyhow::Result<()> {
     let what = format!("{words:?} in the output of {command:?}");
-    wait::until(&what, WITHIN, || told(ctl, command, words))
+    wait::until(&what, TIMEOUT, || assert_prints(ctl, command, words))
         .await
         .map(drop)
 }
@@ -120,7 +128,7 @@ pub(crate) async fn until_told(ctl: &Ctl, command: &[&str], words: &[&str]) -> a
 pub(crate) async fn until_logged(member: &Member, text: &str) -> anyhow::Result<()> {
     wait::until(
         &format!("`{text}` in the log of {}", member.name),
-        WITHIN,
+        TIMEOUT,
         || async {
             let log = member.log_text();
             ensure!(log.contains(text), "{log}");
@@ -138,7 +146,7 @@ pub(crate) async fn status_of(cluster: &Cluster, name: &str) -> anyhow::Result<S
 /// Raft ids by name, from the metrics of each member.
 pub(crate) async fn raft_ids(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, u64>> {
     let client = cluster.network.as_ref().map(Network::client);
-    wait::until("every member's raft id", WITHIN, || async {
+    wait::until("every member's raft id", TIMEOUT, || async {
         let mut ids = BTreeMap::new();
         for member in &cluster.members {
             let text = http::get_from(client, member.addresses.http, "/metrics")
@@ -155,7 +163,7 @@ pub(crate) async fn raft_ids(cluster: &Cluster) -> anyhow::Result<BTreeMap<Strin
 
 /// Waits until a member knows that it has lost the quorum, and the primary with it.
 pub(crate) async fn until_no_quorum(cluster: &Cluster, name: &str) -> anyhow::Result<Status> {
-    wait::until("the loss of the quorum", WITHIN, || async {
+    wait::until("the loss of the quorum", TIMEOUT, || async {
         let status = status_of(cluster, name).await?;
         ensure!(!status.quorum && status.primary.is_none(), "{status:?}");
         Ok(status)
@@ -165,7 +173,7 @@ pub(crate) async fn until_no_quorum(cluster: &Cluster, name: &str) -> anyhow::Re
 
 /// Waits until a member without a quorum serves reads as a fenced standby, and reports why.
 pub(crate) async fn until_fenced(cluster: &Cluster, name: &str) -> anyhow::Result<Status> {
-    wait::until(&format!("{name} fenced"), WITHIN, || async {
+    wait::until(&format!("{name} fenced"), TIMEOUT, || async {
         let status = status_of(cluster, name).await?;
         let member = status.member(name).context("it is a member")?;
         let seen = [
@@ -186,19 +194,21 @@ pub(crate) async fn until_member(
     cluster: &Cluster,
     name: &str,
     what: &str,
-    is: impl Fn(&MemberStatus) -> bool,
+    predicate: impl Fn(&MemberStatus) -> bool,
 ) -> anyhow::Result<MemberStatus> {
-    wait::until(&format!("{name}: {what}"), WITHIN, || async {
+    wait::until(&format!("{name}: {what}"), TIMEOUT, || async {
         let status = cluster.status().await?;
-        let member = status.member(name).filter(|member| is(member));
+        let member = status.member(name).filter(|member| predicate(member));
         member.cloned().with_context(|| format!("{status:?}"))
     })
     .await
 }
 
 pub(crate) async fn until_state(cluster: &Cluster, name: &str, state: &str) -> anyhow::Result<()> {
-    let is = |member: &MemberStatus| member.state == state;
-    until_member(cluster, name, state, is).await.map(drop)
+    let predicate = |member: &MemberStatus| member.state == state;
+    until_member(cluster, name, state, predicate)
+        .await
+        .map(drop)
 }
 
 /// Waits until a member's status detail contains all of `words`.
@@ -220,7 +230,7 @@ where
     V: ToOwned<Owned: FromSqlOwned> + PartialEq + Debug + ?Sized,
 {
     let what = format!("{wanted:?} at {}: {sql}", server.address);
-    wait::until(&what, WITHIN, || async {
+    wait::until(&what, TIMEOUT, || async {
         let found: V::Owned = server.value(sql).await?;
         let found: &V = found.borrow();
         ensure!(found == wanted, "{found:?}");
@@ -241,12 +251,12 @@ pub(crate) async fn until_rows(cluster: &Cluster, table: &str, rows: i64) -> any
 /// Starts a continuous writer, and waits until it has written `rows` rows.
 pub(crate) async fn start_load(ports: Vec<Target>, rows: usize) -> anyhow::Result<Load> {
     let load = Load::start(LoadOptions::new(1, ports)).await?;
-    load.wait_for_rows(rows, WITHIN).await?;
+    load.wait_for_rows(rows, TIMEOUT).await?;
     Ok(load)
 }
 
 /// Cuts replication between these members. Their other traffic still passes.
-pub(crate) fn cut_streams(cluster: &Cluster, pairs: &[(&str, &str)]) -> anyhow::Result<()> {
+pub(crate) fn cut_replication(cluster: &Cluster, pairs: &[(&str, &str)]) -> anyhow::Result<()> {
     let network = cluster.network.as_ref().context("no namespaces")?;
     pairs.iter().try_for_each(|(one, other)| {
         let (one, other) = (cluster.index(one)?, cluster.index(other)?);
@@ -255,33 +265,33 @@ pub(crate) fn cut_streams(cluster: &Cluster, pairs: &[(&str, &str)]) -> anyhow::
 }
 
 /// Kills the primary's node, and returns the next primary.
-pub(crate) async fn lose(cluster: &mut Cluster, primary: &str) -> anyhow::Result<String> {
+pub(crate) async fn kill_primary(cluster: &mut Cluster, primary: &str) -> anyhow::Result<String> {
     cluster.member_mut(primary)?.kill(Component::Node)?;
-    cluster.wait_primary_other_than(primary, WITHIN).await
+    cluster.wait_primary_other_than(primary, TIMEOUT).await
 }
 
 /// Waits until pgha and PostgreSQL both show a healthy cluster, and returns the primary.
-pub(crate) async fn is_whole(cluster: &Cluster) -> anyhow::Result<String> {
-    cluster.wait_healthy(WITHIN).await?;
-    cluster.wait_converged(WITHIN).await
+pub(crate) async fn until_converged(cluster: &Cluster) -> anyhow::Result<String> {
+    cluster.wait_healthy(TIMEOUT).await?;
+    cluster.wait_converged(TIMEOUT).await
 }
 
 /// Stops the load once the cluster is healthy. Checks that no row is missing or, if a failover may
 /// have lost some, that the journal reports them.
-pub(crate) async fn judge_load(
+pub(crate) async fn stop_and_check_load(
     cluster: &Cluster,
     load: Load,
     in_place: bool,
 ) -> anyhow::Result<()> {
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let record = load.stop().await?;
-    is_whole(cluster).await?;
+    until_converged(cluster).await?;
     trial::check_rows(cluster, record, in_place).await
 }
 
 /// Waits for the cluster to converge, and marks the test as passed.
-pub(crate) async fn ends_whole(cluster: Cluster) -> anyhow::Result<()> {
-    is_whole(&cluster).await?;
+pub(crate) async fn finish_converged(cluster: Cluster) -> anyhow::Result<()> {
+    until_converged(&cluster).await?;
     cluster.finish();
     Ok(())
 }

@@ -12,7 +12,7 @@ use pgha_harness::process::Process;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, checker, netns, skip, wait};
 
-use crate::helpers::{WITHIN, is_whole, others, set};
+use crate::helpers::{TIMEOUT, others, set, until_converged};
 
 /// More than twice the default lease.
 const OUTAGE: Duration = Duration::from_secs(4);
@@ -65,19 +65,19 @@ async fn outages_end_no_session_in_strict_mode() -> anyhow::Result<()> {
 /// Starts a writer that never gives up its session.
 async fn writer(number: i32, target: Target) -> anyhow::Result<Load> {
     let options = LoadOptions {
-        connect_timeout: WITHIN,
-        statement_timeout: WITHIN,
+        connect_timeout: TIMEOUT,
+        statement_timeout: TIMEOUT,
         positions: false,
         ..LoadOptions::new(number, vec![target])
     };
     let load = Load::start(options).await?;
-    load.wait_for_rows(30, WITHIN).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     Ok(load)
 }
 
 /// Waits until a member other than `former` accepts writes, without asking `former`.
 async fn successor(cluster: &Cluster, former: &str) -> anyhow::Result<Target> {
-    wait::until("a successor", WITHIN, || async {
+    wait::until("a successor", TIMEOUT, || async {
         for name in others(cluster, former) {
             let direct = cluster.direct(&name)?;
             if !direct.value::<bool>("SELECT pg_is_in_recovery()").await? {
@@ -110,15 +110,15 @@ async fn a_primary_that_is_cut_off_soon_stops_acknowledging() -> anyhow::Result<
     let cut_at = load.now();
     let successor = successor(&cluster, &primary).await?;
     cut.end(Hosts::of(&cluster)?)?;
-    wait::until_true("the old session to end", WITHIN, || load.failed() > 0).await?;
-    load.wait_for_rows(30, WITHIN).await?;
+    wait::until_true("the old session to end", TIMEOUT, || load.failed() > 0).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     let record = load.stop().await?;
     let verdict = checker::check(&record.attempts, &checker::read_rows(&successor).await?)?;
     // By the time of sending, which a busy machine can only move away from the limit.
     let limit = cut_at + ACKNOWLEDGES_FOR;
     let late = verdict.lost.iter().find(|row| row.sent > limit);
     ensure!(late.is_none(), "cut off at {cut_at:?}, and lost {late:?}");
-    is_whole(&cluster).await?;
+    until_converged(&cluster).await?;
     cluster.finish();
     Ok(())
 }
@@ -145,8 +145,8 @@ async fn a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies() -> anyh
         let suspended_by = direct.now();
         cluster.member_mut(&primary)?.kill(part)?;
         let is_gone = || !tree.iter().any(Process::is_running);
-        wait::until_true("the suspended PostgreSQL to exit", WITHIN, is_gone).await?;
-        wait::until_true("the direct session to end", WITHIN, || direct.failed() > 0).await?;
+        wait::until_true("the suspended PostgreSQL to exit", TIMEOUT, is_gone).await?;
+        wait::until_true("the direct session to end", TIMEOUT, || direct.failed() > 0).await?;
         let late = direct.rows().pop().filter(|row| row.ended > suspended_by);
         ensure!(
             late.is_none(),
@@ -155,7 +155,7 @@ async fn a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies() -> anyh
         drop(direct);
         cut.end(Hosts::of(&cluster)?)?;
         cluster.restart_stopped()?;
-        is_whole(&cluster).await?;
+        until_converged(&cluster).await?;
     }
     cluster.finish();
     Ok(())
@@ -176,12 +176,12 @@ async fn a_primary_whose_disk_hangs_is_replaced() -> anyhow::Result<()> {
     let hung = Hiccup::HungDisk(Some(cluster.index(&primary)?));
     let hung = hung.begin(Hosts::of(&cluster)?).await?;
     let successor = successor(&cluster, &primary).await?;
-    load.wait_for_rows(30, WITHIN).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     hung.end(Hosts::of(&cluster)?)?;
     let record = load.stop().await?;
     checker::check(&record.attempts, &checker::read_rows(&successor).await?)?
         .assert_nothing_lost()?;
-    is_whole(&cluster).await?;
+    until_converged(&cluster).await?;
     cluster.finish();
     Ok(())
 }

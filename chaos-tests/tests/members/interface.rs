@@ -14,7 +14,7 @@ use pgha_harness::{http, skip};
 use serde_json::{Value, json};
 
 #[test]
-fn the_programs_take_what_they_took_when_they_were_released() -> anyhow::Result<()> {
+fn the_binaries_accept_all_released_inputs() -> anyhow::Result<()> {
     BinaryRunner::find()?.assert_inputs_accepted()
 }
 
@@ -22,10 +22,10 @@ fn the_programs_take_what_they_took_when_they_were_released() -> anyhow::Result<
 fn the_exit_codes_are_those_of_the_release() -> anyhow::Result<()> {
     let mut ports = Ports::reserve()?;
     let closed = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()?));
-    let mut seen = ObservedOutput::default();
-    BinaryRunner::find()?.record_exit_codes(&mut seen, &closed.to_string())?;
+    let mut observed = ObservedOutput::default();
+    BinaryRunner::find()?.record_exit_codes(&mut observed, &closed.to_string())?;
     let printed = |line: &str| line.starts_with("exit ") || line.starts_with("json check-config ");
-    seen.assert_compatible(|line| printed(line) && !interface::needs_cluster(line))
+    observed.assert_compatible(|line| printed(line) && !interface::needs_cluster(line))
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn the_list_is_sorted_and_names_everything_once() -> anyhow::Result<()> {
 
 const RULES: &str = include_str!("../../../deploy/prometheus/pgha.rules.yml");
 const DASHBOARD: &str = include_str!("../../../deploy/grafana/pgha.json");
-const PAGE: &str = include_str!("../../../docs/monitoring.md");
+const MONITORING_DOC: &str = include_str!("../../../docs/monitoring.md");
 
 #[test]
 fn every_alert_asks_for_metrics_that_exist_and_is_documented() -> anyhow::Result<()> {
@@ -56,7 +56,7 @@ fn every_alert_asks_for_metrics_that_exist_and_is_documented() -> anyhow::Result
     alerts.peek().context("there are no alerts")?;
     for alert in alerts {
         ensure!(
-            PAGE.contains(&format!("| `{alert}` |")),
+            MONITORING_DOC.contains(&format!("| `{alert}` |")),
             "{alert} is not documented"
         );
     }
@@ -80,21 +80,24 @@ fn texts<'a>(value: &'a Value, name: &str, found: &mut Vec<&'a str>) {
 #[test]
 fn every_panel_asks_for_metrics_that_exist() -> anyhow::Result<()> {
     let dashboard: Value = serde_json::from_str(DASHBOARD)?;
-    let mut asked = Vec::new();
-    texts(&dashboard["panels"], "expr", &mut asked);
+    let mut expressions = Vec::new();
+    texts(&dashboard["panels"], "expr", &mut expressions);
     let panels = dashboard["panels"].as_array().context("no panels")?;
     let graphs = panels.iter().filter(|panel| panel["type"] != "row");
-    ensure!(asked.len() >= graphs.count(), "a panel asks for nothing");
-    texts(&dashboard["annotations"], "expr", &mut asked);
-    texts(&dashboard["templating"], "definition", &mut asked);
-    for expression in &asked {
+    ensure!(
+        expressions.len() >= graphs.count(),
+        "a panel asks for nothing"
+    );
+    texts(&dashboard["annotations"], "expr", &mut expressions);
+    texts(&dashboard["templating"], "definition", &mut expressions);
+    for expression in &expressions {
         let unknown = http::unknown_metrics(expression)?;
         ensure!(unknown.is_empty(), "there are no metrics {unknown:?}");
         ensure!(expression.contains("pg"), "no metric in `{expression}`");
     }
     // Rules are the one place where promtool reads expressions without a server.
-    asked.retain(|expression| !expression.starts_with("label_values("));
-    let rules = asked.iter().enumerate().map(|(number, expression)| {
+    expressions.retain(|expression| !expression.starts_with("label_values("));
+    let rules = expressions.iter().enumerate().map(|(number, expression)| {
         let expression = expression.replace("$__rate_interval", "1m");
         let expression = expression.replace("$__interval", "1m");
         json!({"record": format!("panel:{number}"), "expr": expression})
@@ -119,8 +122,8 @@ fn promtool(test: &str, arguments: &[&str]) -> anyhow::Result<()> {
         }
         Err(error) => return Err(error.into()),
         Ok(done) => {
-            let said = String::from_utf8_lossy(&done.stderr);
-            ensure!(done.status.success(), "{said}");
+            let stderr = String::from_utf8_lossy(&done.stderr);
+            ensure!(done.status.success(), "{stderr}");
         }
     }
     Ok(())
@@ -148,17 +151,17 @@ fn sources(directory: &Path, text: &mut String) -> anyhow::Result<()> {
 
 /// The manual must not cite a test that has been renamed.
 #[test]
-fn each_promise_of_the_manual_has_its_test() -> anyhow::Result<()> {
+fn each_documented_guarantee_has_a_test() -> anyhow::Result<()> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut code = String::new();
     for directory in [here.to_owned(), here.with_file_name("crates")] {
         sources(&directory, &mut code)?;
     }
     let rows = MANUAL.lines().filter(|line| line.starts_with("| "));
-    let promises: Vec<&str> = rows.skip(1).collect();
-    assert!(!promises.is_empty());
-    for promise in promises {
-        let (_, tests) = promise
+    let guarantees: Vec<&str> = rows.skip(1).collect();
+    assert!(!guarantees.is_empty());
+    for guarantee in guarantees {
+        let (_, tests) = guarantee
             .trim_end_matches(" |")
             .rsplit_once(" | ")
             .expect("two columns");

@@ -7,12 +7,12 @@ use pgha_harness::options::{Addresses, Ports};
 use pgha_harness::{Cluster, ClusterOptions, process, wait};
 
 use crate::helpers::{
-    WITHIN, judge_load, lose, others, primary_first, start_load, status_of, told, until_logged,
-    until_rows, until_told,
+    TIMEOUT, assert_prints, kill_primary, others, primary_first, start_load, status_of,
+    stop_and_check_load, until_logged, until_prints, until_rows,
 };
 
 /// When PostgreSQL of a member was started.
-async fn started(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
+async fn start_time(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
     let since = "SELECT pg_catalog.pg_postmaster_start_time()::text";
     cluster.direct(name)?.value(since).await
 }
@@ -26,8 +26,8 @@ async fn two_join_while_the_primary_dies_and_one_leaves() -> anyhow::Result<()> 
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     let stranger = cluster.add_member(&options)?;
     cluster.member_mut(&stranger)?.start()?;
-    let way_out = "pgha-ctl member add n4";
-    until_logged(cluster.member(&stranger)?, way_out).await?;
+    let hint = "pgha-ctl member add n4";
+    until_logged(cluster.member(&stranger)?, hint).await?;
     let ctl = cluster.ctl();
     ctl.run_ok(&["member", "add", "n4"]).await?;
     ctl.run_ok(&["member", "add", "n5"]).await?;
@@ -35,12 +35,12 @@ async fn two_join_while_the_primary_dies_and_one_leaves() -> anyhow::Result<()> 
     cluster.member_mut(&fifth)?.start()?;
     let primary = cluster.primary().await?;
     cluster.member_mut(&primary)?.kill(Component::Node)?;
-    load.wait_for_rows(20, WITHIN).await?;
+    load.wait_for_rows(20, TIMEOUT).await?;
     cluster.member_mut(&primary)?.start()?;
-    let status = cluster.wait_healthy(WITHIN).await?;
+    let status = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!(status.raft.voters.len(), 5, "{status:?}");
-    load.wait_for_rows(20, WITHIN).await?;
-    judge_load(&cluster, load, true).await?;
+    load.wait_for_rows(20, TIMEOUT).await?;
+    stop_and_check_load(&cluster, load, true).await?;
 
     let now = status.primary.context("a primary")?;
     let leaves = others(&cluster, &now).remove(0);
@@ -52,14 +52,14 @@ async fn two_join_while_the_primary_dies_and_one_leaves() -> anyhow::Result<()> 
     let member = cluster.member(&leaves)?;
     wait::until_true(
         "PostgreSQL to stop where the member was removed",
-        WITHIN,
+        TIMEOUT,
         || member.postgres_processes().is_empty(),
     )
     .await?;
     let directory = member.postgres_directory();
     assert!(directory.join("PG_VERSION").exists(), "its data stays");
     // Four are left, and one of them follows without a vote.
-    wait::until("three voters", WITHIN, || async {
+    wait::until("three voters", TIMEOUT, || async {
         let raft = status_of(&cluster, &now).await?.raft;
         let counts = (raft.voters.len(), raft.learners.len());
         anyhow::ensure!(counts == (3, 1), "{raft:?}");
@@ -78,7 +78,7 @@ async fn dry_runs_change_nothing(cluster: &Cluster) -> anyhow::Result<()> {
         anyhow::Ok((cluster.history().await?.len(), events))
     };
     let before = changes().await?;
-    for order in [
+    for command in [
         &["switchover"][..],
         &["switchover", "--to", &replica],
         &["failover", "--to", &replica],
@@ -93,13 +93,13 @@ async fn dry_runs_change_nothing(cluster: &Cluster) -> anyhow::Result<()> {
         &["member", "set", &replica, "priority=0"],
         &["pause"],
     ] {
-        let order = [order, &["--dry-run"]].concat();
-        told(&ctl, &order, &["nothing was changed"]).await?;
+        let command = [command, &["--dry-run"]].concat();
+        assert_prints(&ctl, &command, &["nothing was changed"]).await?;
     }
-    let nobody = ["switchover", "--to", "n9", "--dry-run"];
-    ctl.run(&nobody).await?.assert_refused(1, &["n9"])?;
+    let unknown_member = ["switchover", "--to", "n9", "--dry-run"];
+    ctl.run(&unknown_member).await?.assert_refused(1, &["n9"])?;
     assert_eq!(changes().await?, before);
-    let status = cluster.wait_healthy(WITHIN).await?;
+    let status = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!(status.primary, Some(primary));
     Ok(())
 }
@@ -116,7 +116,7 @@ async fn a_stopped_member_is_not_restarted(cluster: &Cluster) -> anyhow::Result<
     let rolling = ctl.run_ok(&["restart", "--rolling", "--dry-run"]).await?;
     assert!(rolling.stderr.contains("skipped"), "{rolling:?}");
     ctl.run_ok(&["start", &replica]).await?;
-    cluster.wait_healthy(WITHIN).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 /// Every PostgreSQL is restarted once, with one change of primary, and no connection is refused.
@@ -127,18 +127,18 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
     let load = start_load(cluster.read_write_except(&[])?, 20).await?;
     let mut before = Vec::new();
     for name in cluster.names() {
-        before.push((started(&cluster, &name).await?, name));
+        before.push((start_time(&cluster, &name).await?, name));
     }
     let ctl = cluster.ctl();
     ctl.run_ok(&["restart", "--rolling", "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     for (since, name) in before {
-        let now = started(&cluster, &name).await?;
+        let now = start_time(&cluster, &name).await?;
         assert_ne!(now, since, "{name} was restarted");
     }
     assert_eq!(cluster.history().await?.len(), 2, "one switchover");
-    load.wait_for_rows(20, WITHIN).await?;
-    judge_load(&cluster, load, true).await?;
+    load.wait_for_rows(20, TIMEOUT).await?;
+    stop_and_check_load(&cluster, load, true).await?;
 
     dry_runs_change_nothing(&cluster).await?;
     a_stopped_member_is_not_restarted(&cluster).await?;
@@ -150,7 +150,7 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
     assert_eq!(cluster.primary().await?, primary);
     ctl.run_ok(&["pause"]).await?;
     process::signal(cluster.member(&primary)?.postmaster_pid()?, Signal::SIGINT);
-    until_told(&ctl, &["status"], &["PAUSED", "pgha-ctl resume"]).await?;
+    until_prints(&ctl, &["status"], &["PAUSED", "pgha-ctl resume"]).await?;
     ctl.run_ok(&["failover", "--to", &primary, "--yes"]).await?;
     assert_eq!(cluster.primary().await?, primary);
     ctl.run_ok(&["resume"]).await?;
@@ -160,9 +160,9 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
         anyhow::ensure!(!runs, "PostgreSQL of {} still runs", member.name);
     }
     ctl.run_ok(&["start", "--all"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let off = "automatic changes of primary are off";
-    told(&ctl, &["events"], &[off]).await?;
+    assert_prints(&ctl, &["events"], &[off]).await?;
     cluster.finish();
     Ok(())
 }
@@ -198,7 +198,7 @@ async fn all_members_move_at_once_with_corrected_peers() -> anyhow::Result<()> {
         member.set_flag("--peers", &peers.join(","));
         member.start()?;
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster
         .read_write("n1")?
         .run("INSERT INTO kept VALUES (2)")
@@ -212,7 +212,7 @@ async fn all_members_move_at_once_with_corrected_peers() -> anyhow::Result<()> {
 async fn logs_name_a_failover_and_a_new_raft_id() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let old = cluster.primary().await?;
-    let new = lose(&mut cluster, &old).await?;
+    let new = kill_primary(&mut cluster, &old).await?;
     for name in others(&cluster, &old) {
         until_logged(
             cluster.member(&name)?,

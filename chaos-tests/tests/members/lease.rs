@@ -11,15 +11,15 @@ use pgha_harness::member::Component;
 use pgha_harness::nemesis::{Entry, FaultTarget, Intensity, Kind, Schedule};
 use pgha_harness::{Cluster, ClusterOptions, netns, round, skip, trial, wait};
 
-use crate::helpers::{WITHIN, is_whole, judge_load, start_load, status_of};
+use crate::helpers::{TIMEOUT, start_load, status_of, stop_and_check_load, until_converged};
 
 const STALL: Duration = Duration::from_secs(5);
 const BUSY: Duration = Duration::from_secs(10);
 
 /// A helper process that is killed when its test ends.
-struct Helper(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Helper {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ended = self.0.kill();
         let _reaped = self.0.wait();
@@ -35,35 +35,39 @@ async fn placement(cluster: &Cluster) -> anyhow::Result<Placement> {
 }
 
 /// Fails if the primary, epoch or timeline has changed.
-async fn nothing_moved(cluster: &Cluster, before: &Placement, by: &str) -> anyhow::Result<()> {
+async fn assert_primary_unchanged(
+    cluster: &Cluster,
+    before: &Placement,
+    by: &str,
+) -> anyhow::Result<()> {
     let now = placement(cluster).await?;
     anyhow::ensure!(now == *before, "{by} moved {before:?} to {now:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_moves() -> anyhow::Result<()> {
+async fn the_lease_survives_slow_stores_busy_cores_and_leader_loss() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let primary = cluster.primary().await?;
     let before = placement(&cluster).await?;
     let load = start_load(vec![cluster.read_write(&primary)?], 60).await?;
 
-    stalled_stores(&cluster).await?;
-    nothing_moved(&cluster, &before, "a stalled disk of the store").await?;
+    stall_stores(&cluster).await?;
+    assert_primary_unchanged(&cluster, &before, "a stalled disk of the store").await?;
     // Twice as many spinning processes as cores.
     let mut spinners = Vec::new();
     for _ in 0..std::thread::available_parallelism()?.get() * 2 {
         let mut spin = Command::new("sh");
         spin.args(["-c", "while :; do :; done"]);
-        spinners.push(Helper(spin.spawn()?));
+        spinners.push(KillOnDrop(spin.spawn()?));
     }
     tokio::time::sleep(BUSY).await;
     drop(spinners);
-    cluster.wait_healthy(WITHIN).await?;
-    nothing_moved(&cluster, &before, "busy cores").await?;
-    raft_leader_killed(&mut cluster, &primary).await?;
-    load.wait_for_rows(60, WITHIN).await?;
-    nothing_moved(&cluster, &before, "the raft leader's death").await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_primary_unchanged(&cluster, &before, "busy cores").await?;
+    kill_raft_leader(&mut cluster, &primary).await?;
+    load.wait_for_rows(60, TIMEOUT).await?;
+    assert_primary_unchanged(&cluster, &before, "the raft leader's death").await?;
 
     let record = load.stop().await?;
     let failed = &record.failed_connections;
@@ -71,7 +75,7 @@ async fn nothing_moves() -> anyhow::Result<()> {
     let mut rows = record.attempts.iter();
     let first = rows.find(|row| row.before_commit.is_none());
     assert!(first.is_none(), "a write failed: {first:?}");
-    is_whole(&cluster).await?;
+    until_converged(&cluster).await?;
     trial::check_rows(&cluster, record, true).await?;
     cluster.finish();
     Ok(())
@@ -96,10 +100,10 @@ async fn a_pause_of_the_whole_node_is_survived() -> anyhow::Result<()> {
         cluster.member(&primary)?.freeze(Component::Node)?;
         tokio::time::sleep(PAUSE).await;
         cluster.member(&primary)?.thaw(Component::Node)?;
-        load.wait_for_rows(60, WITHIN).await?;
+        load.wait_for_rows(60, TIMEOUT).await?;
     }
-    judge_load(&cluster, load, true).await?;
-    nothing_moved(&cluster, &before, "a pause").await?;
+    stop_and_check_load(&cluster, load, true).await?;
+    assert_primary_unchanged(&cluster, &before, "a pause").await?;
     let still: String = cluster.direct(&primary)?.value(started).await?;
     assert_eq!(still, since, "PostgreSQL was started anew");
     cluster.finish();
@@ -114,7 +118,7 @@ async fn a_long_pause_of_the_only_member_ends_no_session() -> anyhow::Result<()>
     let cluster = Cluster::start(1).await?;
     let primary = cluster.primary().await?;
     let before = placement(&cluster).await?;
-    let session = cluster.read_write(&primary)?.connect(WITHIN).await?;
+    let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     session.run("CREATE TABLE pause (at timestamptz)").await?;
     for _ in 0..2 {
         cluster.member(&primary)?.freeze(Component::Node)?;
@@ -124,8 +128,8 @@ async fn a_long_pause_of_the_only_member_ends_no_session() -> anyhow::Result<()>
         tokio::time::sleep(Duration::from_secs(1)).await;
         session.run("INSERT INTO pause VALUES (now())").await?;
     }
-    cluster.wait_healthy(WITHIN).await?;
-    nothing_moved(&cluster, &before, "a pause").await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_primary_unchanged(&cluster, &before, "a pause").await?;
     cluster.finish();
     Ok(())
 }
@@ -134,13 +138,12 @@ async fn a_long_pause_of_the_only_member_ends_no_session() -> anyhow::Result<()>
 /// primary's clock is so slow that it keeps serving, cut off from the others, for four of their
 /// leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the_next()
--> anyhow::Result<()> {
+async fn split_brain_from_excessive_clock_drift_is_detected() -> anyhow::Result<()> {
     /// Long enough that its renewals, which are slowed by the same factor, arrive in time on a busy
     /// machine.
     const LEASE_MS: u32 = 6000;
     const CUT: Duration = Duration::from_secs(16);
-    let test = "a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the_next";
+    let test = "split_brain_from_excessive_clock_drift_is_detected";
     if let Some(reason) =
         netns::unavailable_reason().or_else(|| Kind::ClockRate.unavailable_reason())
     {
@@ -172,7 +175,7 @@ async fn a_primary_with_a_clock_that_is_far_too_slow_is_seen_to_write_beside_the
 }
 
 /// Each flush of each sidecar takes five seconds while entries are to be written.
-async fn stalled_stores(cluster: &Cluster) -> anyhow::Result<()> {
+async fn stall_stores(cluster: &Cluster) -> anyhow::Result<()> {
     let mut tracers = Vec::new();
     for member in &cluster.members {
         let log = format!("{}.strace", member.name);
@@ -187,7 +190,7 @@ async fn stalled_stores(cluster: &Cluster) -> anyhow::Result<()> {
             .stderr(Stdio::null())
             .spawn()
             .context("strace does not start: run scripts/install.sh")?;
-        tracers.push((Helper(tracer), log));
+        tracers.push((KillOnDrop(tracer), log));
     }
     let ctl = cluster.ctl();
     let entry = tokio::spawn(async move {
@@ -196,7 +199,7 @@ async fn stalled_stores(cluster: &Cluster) -> anyhow::Result<()> {
     });
     for (_, log) in &tracers {
         let what = format!("a stalled flush in {}", log.display());
-        wait::until_true(&what, WITHIN, || {
+        wait::until_true(&what, TIMEOUT, || {
             std::fs::read_to_string(log).is_ok_and(|text| text.contains("DELAYED"))
         })
         .await?;
@@ -204,11 +207,11 @@ async fn stalled_stores(cluster: &Cluster) -> anyhow::Result<()> {
     drop(tracers);
     let answer = entry.await??;
     anyhow::ensure!([0, 1, 4].contains(&answer.code), "{answer:?}");
-    cluster.wait_healthy(WITHIN).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
-async fn raft_leader_killed(cluster: &mut Cluster, primary: &str) -> anyhow::Result<()> {
-    let leader = wait::until("a raft leader beside the primary", WITHIN, || async {
+async fn kill_raft_leader(cluster: &mut Cluster, primary: &str) -> anyhow::Result<()> {
+    let leader = wait::until("a raft leader beside the primary", TIMEOUT, || async {
         let leader = cluster.status().await?.raft.leader;
         let leader = leader.context("no raft leader")?;
         anyhow::ensure!(leader != primary, "the primary's own sidecar leads");
@@ -216,7 +219,7 @@ async fn raft_leader_killed(cluster: &mut Cluster, primary: &str) -> anyhow::Res
     })
     .await?;
     cluster.member_mut(&leader)?.kill(Component::Node)?;
-    wait::until("another raft leader", WITHIN, || async {
+    wait::until("another raft leader", TIMEOUT, || async {
         let now = status_of(cluster, primary).await?.raft.leader;
         let is_another = now.as_ref().is_some_and(|name| *name != leader);
         anyhow::ensure!(is_another, "{now:?}");
@@ -224,7 +227,7 @@ async fn raft_leader_killed(cluster: &mut Cluster, primary: &str) -> anyhow::Res
     })
     .await?;
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 /// Long, to leave a margin between the guard's deadline (0.8 of it) and the expiry of the grants,
@@ -243,18 +246,18 @@ async fn cluster(lease: Option<Duration>) -> anyhow::Result<Cluster> {
     Cluster::start_with(options).await
 }
 
-async fn heals(mut cluster: Cluster) -> anyhow::Result<Cluster> {
+async fn heal(mut cluster: Cluster) -> anyhow::Result<Cluster> {
     cluster.restart_stopped()?;
-    is_whole(&cluster).await?;
+    until_converged(&cluster).await?;
     Ok(cluster)
 }
 
 /// Two such loads at once would starve the processes under test.
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
-    let _turn = TURN.lock().await;
+    let _turn = ONE_AT_A_TIME.lock().await;
     let mut cluster = cluster(None).await?;
     for parts in [
         &[Component::Postmaster][..],
@@ -267,7 +270,7 @@ async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
             loaded.cluster.member_mut(&loaded.primary)?.kill(*part)?;
         }
         let served_until = SystemTime::UNIX_EPOCH;
-        cluster = heals(
+        cluster = heal(
             loaded
                 .assert_fenced_before_next_primary(served_until)
                 .await?,
@@ -282,24 +285,24 @@ async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
 /// doing anything else, while the grants still keep other members from serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guard_is_frozen_over_its_deadline() -> anyhow::Result<()> {
-    let _turn = TURN.lock().await;
+    let _turn = ONE_AT_A_TIME.lock().await;
     let loaded = LoadedPrimary::begin(cluster(Some(LONG_LEASE)).await?).await?;
     let name = loaded.primary.clone();
     let member = loaded.cluster.member(&name)?;
     let began = Instant::now();
     member.freeze(Component::Sidecar)?;
     // The latest renewal was sent at most 10% of the lease earlier.
-    until(began, LONG_LEASE.mul_f64(0.4)).await;
+    sleep_until(began, LONG_LEASE.mul_f64(0.4)).await;
     member.freeze(Component::Guard)?;
     let frozen_at = SystemTime::now();
-    until(began, LONG_LEASE.mul_f64(0.83)).await;
+    sleep_until(began, LONG_LEASE.mul_f64(0.83)).await;
     member.thaw(Component::Guard)?;
     let cluster = loaded.assert_fenced_before_next_primary(frozen_at).await?;
     cluster.member(&name)?.thaw(Component::Sidecar)?;
-    heals(cluster).await?.finish();
+    heal(cluster).await?.finish();
     Ok(())
 }
 
-async fn until(began: Instant, after: Duration) {
+async fn sleep_until(began: Instant, after: Duration) {
     tokio::time::sleep(after.saturating_sub(began.elapsed())).await;
 }

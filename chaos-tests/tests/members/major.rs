@@ -18,21 +18,22 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, skip, startup_failure, wait};
 use serde_json::Value;
 
-use crate::access::{FLAG, new_secret};
+use crate::access::{SECRET_FLAG, new_secret};
 use crate::helpers::{
-    WITHIN, lacks, lose, others, shown, told, until_logged, until_told, until_value,
+    TIMEOUT, assert_prints, kill_primary, others, path_string, skip_if_missing, until_logged,
+    until_prints, until_value,
 };
 
 const POOLER: &str = "/usr/sbin/pgbouncer";
 const VERSION: &str = "SELECT current_setting('server_version_num')::int / 10000";
 /// Counts the objects and slots that a major upgrade creates.
-const LEFT: &str = "SELECT (SELECT count(*) FROM pg_namespace WHERE nspname = 'pgha_upgrade') \
+const LEFTOVERS: &str = "SELECT (SELECT count(*) FROM pg_namespace WHERE nspname = 'pgha_upgrade') \
      + (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_subscription) \
      + (SELECT count(*) FROM pg_class WHERE relreplident = 'f') \
      + (SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'pgha\\_upgrade%')";
 
 /// Returns the directory with a version's binaries. The members find the other versions beside it.
-fn programs(test: &str, major: u32) -> Option<String> {
+fn bin_dir(test: &str, major: u32) -> Option<String> {
     static FETCHING: Mutex<()> = Mutex::new(());
     let _one_at_a_time = FETCHING.lock();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/postgres.sh");
@@ -44,7 +45,7 @@ fn programs(test: &str, major: u32) -> Option<String> {
     Some(String::from_utf8_lossy(&fetched?.stdout).trim().to_owned())
 }
 
-fn prepared(programs: &str, members: usize) -> anyhow::Result<Cluster> {
+fn prepare_cluster(binaries: &str, members: usize) -> anyhow::Result<Cluster> {
     // Copies and conversions keep the processors busy, and must not cause a failover.
     let options = ClusterOptions::new(members)
         .initial("lease_ms", 6_000)
@@ -52,10 +53,10 @@ fn prepared(programs: &str, members: usize) -> anyhow::Result<Cluster> {
     let options = options
         .initial("postgres.parameters.wal_level", "logical")
         .initial("postgres.parameters.max_prepared_transactions", 1);
-    let mut cluster = Cluster::prepare(options.flag("--pg-bin-dir", programs))?;
+    let mut cluster = Cluster::prepare(options.flag("--pg-bin-dir", binaries))?;
     let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
     for member in &mut cluster.members {
-        member.set_flag(FLAG, &shown(&secret));
+        member.set_flag(SECRET_FLAG, &path_string(&secret));
     }
     Ok(cluster)
 }
@@ -65,28 +66,28 @@ async fn start(cluster: &mut Cluster) -> anyhow::Result<()> {
         .members
         .iter_mut()
         .try_for_each(|member| member.start())?;
-    cluster.wait_healthy(WITHIN).await.map(drop)
+    cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
 
 /// One member that runs the version `from`, and finds `to`.
-async fn single(test: &str, from: u32, to: u32) -> anyhow::Result<Option<Cluster>> {
-    let (Some(from), Some(_)) = (programs(test, from), programs(test, to)) else {
+async fn start_single(test: &str, from: u32, to: u32) -> anyhow::Result<Option<Cluster>> {
+    let (Some(from), Some(_)) = (bin_dir(test, from), bin_dir(test, to)) else {
         return Ok(None);
     };
-    let mut cluster = prepared(&from, 1)?;
+    let mut cluster = prepare_cluster(&from, 1)?;
     start(&mut cluster).await?;
     Ok(Some(cluster))
 }
 
 /// Begins an upgrade whose cutover waits for `resume`.
 async fn follow_paused(ctl: &Ctl, to: u32) -> anyhow::Result<()> {
-    order(ctl, &["--to", &to.to_string()], "preparing").await?;
+    request_stage(ctl, &["--to", &to.to_string()], "preparing").await?;
     ctl.run_ok(&["pause"]).await?;
     until_following(ctl).await
 }
 
 async fn until_following(ctl: &Ctl) -> anyhow::Result<()> {
-    wait::until("a twin that follows", WITHIN * 2, || async {
+    wait::until("a twin that follows", TIMEOUT * 2, || async {
         let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
         ensure!(state["twins"][0]["state"] == "following", "{state}");
         Ok(())
@@ -96,7 +97,7 @@ async fn until_following(ctl: &Ctl) -> anyhow::Result<()> {
 
 /// Waits until `doctor` fails with this text, or does not print it any more.
 async fn until_problem(cluster: &Cluster, text: &str, is_there: bool) -> anyhow::Result<()> {
-    wait::until(text, WITHIN, || async {
+    wait::until(text, TIMEOUT, || async {
         let answer = cluster.ctl().run(&["doctor"]).await?;
         ensure!(
             (answer.code != 0 && answer.stdout.contains(text)) == is_there,
@@ -127,14 +128,14 @@ async fn expect(ctl: &Ctl, words: &[&str], code: i32, texts: &[&str]) -> anyhow:
 }
 
 /// Requests an operation, and waits for the resulting stage.
-async fn order(ctl: &Ctl, words: &[&str], stage: &str) -> anyhow::Result<Value> {
+async fn request_stage(ctl: &Ctl, words: &[&str], stage: &str) -> anyhow::Result<Value> {
     ctl.run_ok(&[&["upgrade", "postgres"], words, &["--yes", "--no-wait"]].concat())
         .await?;
     until_stage(ctl, stage).await
 }
 
 async fn until_stage(ctl: &Ctl, stage: &str) -> anyhow::Result<Value> {
-    wait::until(&format!("the stage {stage}"), WITHIN * 2, || async {
+    wait::until(&format!("the stage {stage}"), TIMEOUT * 2, || async {
         let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
         ensure!(state["stage"] == stage, "{state}");
         Ok(state)
@@ -142,25 +143,25 @@ async fn until_stage(ctl: &Ctl, stage: &str) -> anyhow::Result<Value> {
     .await
 }
 
-async fn until_nothing_is_left(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.wait_healthy(WITHIN).await?;
+async fn until_cleaned_up(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.wait_healthy(TIMEOUT).await?;
     for name in cluster.names() {
-        until_value(&cluster.direct(&name)?, LEFT, &0_i64).await?;
-        let twin = cluster
+        until_value(&cluster.direct(&name)?, LEFTOVERS, &0_i64).await?;
+        let shadow = cluster
             .member(&name)?
             .postgres_directory()
             .with_extension("twin");
-        wait::until_true("the end of the twin", WITHIN, || !twin.exists()).await?;
+        wait::until_true("the end of the twin", TIMEOUT, || !shadow.exists()).await?;
     }
     Ok(())
 }
 
 /// Writes through one pooler session, and fails on the first failed statement. Returns the numbers
 /// of its rows.
-async fn keep_books(pooler: &Target, ends: &AtomicBool) -> anyhow::Result<Vec<i64>> {
-    let (session, mut numbers) = (pooler.connect(WITHIN).await?, Vec::new());
+async fn write_continuously(pooler: &Target, stop: &AtomicBool) -> anyhow::Result<Vec<i64>> {
+    let (session, mut numbers) = (pooler.connect(TIMEOUT).await?, Vec::new());
     let sql = "WITH line AS (INSERT INTO books DEFAULT VALUES RETURNING n) INSERT INTO keyless TABLE line RETURNING n";
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let answer = session.client().simple_query(sql).await?;
         numbers.extend(answer.iter().find_map(|message| match message {
             tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0)?.parse::<i64>().ok(),
@@ -173,12 +174,12 @@ async fn keep_books(pooler: &Target, ends: &AtomicBool) -> anyhow::Result<Vec<i6
 
 /// Reads a logical slot, and confirms what it has read. Returns the numbers of the rows that it
 /// got.
-async fn consume(port: &Target, ends: &AtomicBool) -> anyhow::Result<BTreeSet<i64>> {
+async fn consume(port: &Target, stop: &AtomicBool) -> anyhow::Result<BTreeSet<i64>> {
     let (mut numbers, mut ended) = (BTreeSet::new(), None);
     loop {
-        let is_last = ends.load(Ordering::Relaxed);
+        let is_last = stop.load(Ordering::Relaxed);
         let read = async {
-            let session = port.connect(WITHIN).await?;
+            let session = port.connect(TIMEOUT).await?;
             let end: String = session
                 .value("SELECT pg_current_wal_flush_lsn()::text")
                 .await?;
@@ -202,7 +203,7 @@ async fn consume(port: &Target, ends: &AtomicBool) -> anyhow::Result<BTreeSet<i6
         let read = read.await;
         if is_last {
             let waited = ended.get_or_insert_with(std::time::Instant::now).elapsed();
-            if read.is_ok() || waited > WITHIN {
+            if read.is_ok() || waited > TIMEOUT {
                 return read.map(|_| numbers).context("the slot cannot be read");
             }
         }
@@ -211,14 +212,16 @@ async fn consume(port: &Target, ends: &AtomicBool) -> anyhow::Result<BTreeSet<i6
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
-    const TEST: &str = "nothing_is_lost_on_the_way_there_and_back";
-    let (Some(from), Some(_), false) =
-        (programs(TEST, 14), programs(TEST, 17), lacks(TEST, POOLER))
-    else {
+async fn cutover_and_rollback_lose_nothing() -> anyhow::Result<()> {
+    const TEST: &str = "cutover_and_rollback_lose_nothing";
+    let (Some(from), Some(_), false) = (
+        bin_dir(TEST, 14),
+        bin_dir(TEST, 17),
+        skip_if_missing(TEST, POOLER),
+    ) else {
         return Ok(());
     };
-    let mut cluster = prepared(&from, 3)?;
+    let mut cluster = prepare_cluster(&from, 3)?;
     let address = format!("127.0.0.1:{}", cluster.ports.take()?);
     cluster.members[0].set_flag("--pooler-listen", &address);
     start(&mut cluster).await?;
@@ -247,11 +250,11 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
         )
         .await?;
     }
-    wait::until("the pooler", WITHIN, || pooler.run("SELECT 1")).await?;
+    wait::until("the pooler", TIMEOUT, || pooler.run("SELECT 1")).await?;
 
     let (writes_end, reads_end) = (AtomicBool::new(false), AtomicBool::new(false));
-    let there_and_back = async {
-        order(&ctl, &["--to", "17"], "switched").await?;
+    let upgrade_and_roll_back = async {
+        request_stage(&ctl, &["--to", "17"], "switched").await?;
         until_value(&port, VERSION, &17).await?;
         let refused = port
             .run("CREATE TABLE later (i int)")
@@ -269,16 +272,16 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
         port.run("CREATE ROLE clerk LOGIN PASSWORD 'x' IN ROLE pg_monitor; ALTER ROLE clerk SET search_path = a, b").await?;
         let switchover = ctl.run(&["switchover", "--yes"]).await?;
         switchover.assert_fatal_error(1, &["could follow no other primary"])?;
-        order(&ctl, &["back"], "none").await
+        request_stage(&ctl, &["back"], "none").await
     };
     let (back, written, read) = tokio::join!(
         async {
-            let back = there_and_back.await;
+            let back = upgrade_and_roll_back.await;
             writes_end.store(true, Ordering::Relaxed);
             back
         },
         async {
-            let written = keep_books(&pooler, &writes_end).await;
+            let written = write_continuously(&pooler, &writes_end).await;
             reads_end.store(true, Ordering::Relaxed);
             written
         },
@@ -317,37 +320,37 @@ async fn nothing_is_lost_on_the_way_there_and_back() -> anyhow::Result<()> {
             == 2,
         "{history:?}"
     );
-    until_nothing_is_left(&cluster).await?;
+    until_cleaned_up(&cluster).await?;
     port.run("CREATE TABLE later (i int)").await?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failover_ends_the_change_and_leaves_nothing() -> anyhow::Result<()> {
-    let Some(from) = programs("a_failover_ends_the_change_and_leaves_nothing", 14) else {
+async fn a_failover_aborts_the_upgrade_and_cleans_up() -> anyhow::Result<()> {
+    let Some(from) = bin_dir("a_failover_aborts_the_upgrade_and_cleans_up", 14) else {
         return Ok(());
     };
-    let mut cluster = prepared(&from, 3)?;
+    let mut cluster = prepare_cluster(&from, 3)?;
     start(&mut cluster).await?;
     let (ctl, primary) = (cluster.ctl(), cluster.primary().await?);
-    let [lead, third]: [String; 2] = others(&cluster, &primary)
+    let [subscriber, third]: [String; 2] = others(&cluster, &primary)
         .try_into()
         .ok()
         .context("two others")?;
     let port = cluster.read_write(&third)?;
     port.run("CREATE TABLE keyless (n bigint)").await?;
-    order(&ctl, &["--to", "15", "--on", &lead], "preparing").await?;
+    request_stage(&ctl, &["--to", "15", "--on", &subscriber], "preparing").await?;
     // There is no cutover while the cluster is paused.
     ctl.run_ok(&["pause"]).await?;
-    until_told(&ctl, &["upgrade", "postgres"], &["pg_upgrade converts"]).await?;
-    cluster.member_mut(&lead)?.kill(Component::Sidecar)?;
-    cluster.member_mut(&lead)?.start()?;
-    until_told(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
+    until_prints(&ctl, &["upgrade", "postgres"], &["pg_upgrade converts"]).await?;
+    cluster.member_mut(&subscriber)?.kill(Component::Sidecar)?;
+    cluster.member_mut(&subscriber)?.start()?;
+    until_prints(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
 
     cluster.member_mut(&primary)?.kill(Component::Node)?;
     ctl.run_ok(&["resume"]).await?;
-    cluster.wait_primary_other_than(&primary, WITHIN).await?;
+    cluster.wait_primary_other_than(&primary, TIMEOUT).await?;
     let ended = until_stage(&ctl, "none").await?;
     ensure!(
         ended["text"]
@@ -356,7 +359,7 @@ async fn a_failover_ends_the_change_and_leaves_nothing() -> anyhow::Result<()> {
         "{ended}"
     );
     cluster.member_mut(&primary)?.start()?;
-    until_nothing_is_left(&cluster).await?;
+    until_cleaned_up(&cluster).await?;
     ensure!(port.value::<i32>(VERSION).await? == 14);
     port.run("DROP TABLE keyless").await?;
     cluster.finish();
@@ -364,16 +367,19 @@ async fn a_failover_ends_the_change_and_leaves_nothing() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
-    const TEST: &str = "what_replication_cannot_carry_goes_in_place";
-    let (Some(from), false) = (programs(TEST, 14), lacks(TEST, crate::backup::PROGRAM)) else {
+async fn unreplicable_data_is_upgraded_in_place() -> anyhow::Result<()> {
+    const TEST: &str = "unreplicable_data_is_upgraded_in_place";
+    let (Some(from), false) = (
+        bin_dir(TEST, 14),
+        skip_if_missing(TEST, crate::backup::PGBACKREST),
+    ) else {
         return Ok(());
     };
-    let mut cluster = prepared(&from, 3)?;
+    let mut cluster = prepare_cluster(&from, 3)?;
     let repository = cluster.scratch.path().join("repository");
     cluster.account.create_dir(&repository, 0o700)?;
     for member in &mut cluster.members {
-        crate::backup::backs_up(member, &shown(&repository));
+        crate::backup::enable_backups(member, &path_string(&repository));
         member.set_flag(
             "--pg-parameters",
             "shared_preload_libraries=pg_stat_statements",
@@ -390,7 +396,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
             .with_context(|| listed.to_string())?;
         anyhow::Ok(label.to_owned())
     };
-    let before = wait::until("the first backup", WITHIN, newest_backup).await?;
+    let before = wait::until("the first backup", TIMEOUT, newest_backup).await?;
 
     let refused = ctl
         .run(&["upgrade", "postgres", "--to", "15", "--yes"])
@@ -407,7 +413,7 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
         "indexes: 0 of 1 are damaged",
         "This needs --in-place",
     ];
-    told(
+    assert_prints(
         &ctl,
         &["upgrade", "postgres", "--to", "15", "--rehearse"],
         &report,
@@ -416,9 +422,9 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     let late = others(&cluster, &cluster.primary().await?).remove(1);
     ctl.run_ok(&["member", "set", &late, "apply_delay=1h"])
         .await?;
-    order(&ctl, &["--to", "15", "--in-place"], "preparing").await?;
+    request_stage(&ctl, &["--to", "15", "--in-place"], "preparing").await?;
     ctl.run_ok(&["pause"]).await?;
-    wait::until("three twins", WITHIN, || async {
+    wait::until("three twins", TIMEOUT, || async {
         let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
         ensure!(
             state.to_string().matches("\"following\"").count() == 3,
@@ -435,21 +441,21 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     until_stage(&ctl, "none").await?;
     ctl.run_ok(&["member", "set", &late, "apply_delay="])
         .await?;
-    until_nothing_is_left(&cluster).await?;
+    until_cleaned_up(&cluster).await?;
     let large =
         format!("SELECT concat(({VERSION}), convert_from(lo_get(7), 'UTF8'), t) FROM notes");
     for name in cluster.names() {
         until_value(&cluster.direct(&name)?, &large, "15largelate").await?;
     }
 
-    wait::until("a backup of the new version", WITHIN, || async {
+    wait::until("a backup of the new version", TIMEOUT, || async {
         ensure!(newest_backup().await? != before);
         Ok(())
     })
     .await?;
     let restored = cluster.scratch.path().join("restored");
     cluster.account.create_dir(&restored, 0o700)?;
-    let (into, repository) = (shown(&restored), shown(&repository));
+    let (into, repository) = (path_string(&restored), path_string(&repository));
     let flags = [
         "restore",
         "--to",
@@ -476,23 +482,23 @@ async fn what_replication_cannot_carry_goes_in_place() -> anyhow::Result<()> {
     ensure!(std::fs::read_to_string(restored.join("postgres/PG_VERSION"))? == "14\n");
     // The new version fails over as any other.
     let primary = cluster.primary().await?;
-    lose(&mut cluster, &primary).await?;
+    kill_primary(&mut cluster, &primary).await?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prepared_transaction_keeps_its_version() -> anyhow::Result<()> {
-    let Some(from) = programs("a_prepared_transaction_keeps_its_version", 14) else {
+async fn a_prepared_transaction_prevents_the_cutover() -> anyhow::Result<()> {
+    let Some(from) = bin_dir("a_prepared_transaction_prevents_the_cutover", 14) else {
         return Ok(());
     };
-    let mut cluster = prepared(&from, 1)?;
+    let mut cluster = prepare_cluster(&from, 1)?;
     start(&mut cluster).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     port.run("CREATE TABLE books (n int PRIMARY KEY)").await?;
-    order(&ctl, &["--to", "15"], "preparing").await?;
+    request_stage(&ctl, &["--to", "15"], "preparing").await?;
     ctl.run_ok(&["pause"]).await?;
-    until_told(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
+    until_prints(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
     port.run("BEGIN; INSERT INTO books VALUES (1); PREPARE TRANSACTION 'late'")
         .await?;
     ctl.run_ok(&["resume"]).await?;

@@ -15,8 +15,9 @@ use pgha_proto::v1::admin_client::AdminClient;
 use tonic::Code;
 
 use crate::helpers::{
-    WITHIN, cut_streams, ends_whole, is_whole, judge_load, primary_first, start_load, status_of,
-    told, until_member, until_no_quorum, until_rows, until_state,
+    TIMEOUT, assert_prints, cut_replication, finish_converged, primary_first, start_load,
+    status_of, stop_and_check_load, until_converged, until_member, until_no_quorum, until_rows,
+    until_state,
 };
 
 /// Long enough that the request arrives before an unresponsive host's epoch ends.
@@ -51,14 +52,14 @@ async fn fail_over(
     accepted: &[&str],
     rows: i64,
 ) -> anyhow::Result<(HistoryEntry, String)> {
-    let order = ["failover", "--to", to, "--yes", "--output", "json"];
-    let order = [&order, accepted].concat();
+    let request = ["failover", "--to", to, "--yes", "--output", "json"];
+    let request = [&request, accepted].concat();
     let ctl = cluster.ctl_of(to)?;
-    let said = format!("{to} is primary of epoch ");
-    let answer = told(&ctl, &order, &[&said]).await?;
+    let expected = format!("{to} is primary of epoch ");
+    let answer = assert_prints(&ctl, &request, &[&expected]).await?;
     let direct = cluster.direct(to)?;
-    let recovers: bool = direct.value("SELECT pg_is_in_recovery()").await?;
-    anyhow::ensure!(!recovers, "{to} is a replica");
+    let in_recovery: bool = direct.value("SELECT pg_is_in_recovery()").await?;
+    anyhow::ensure!(!in_recovery, "{to} is a replica");
     let found: i64 = direct.value("SELECT count(*) FROM ordered").await?;
     anyhow::ensure!(found == rows, "{to} has {found} rows");
     let port = cluster.read_write(to)?;
@@ -70,28 +71,28 @@ async fn fail_over(
     anyhow::ensure!(last.primary == to, "{last:?}");
     anyhow::ensure!(last.previous_primary.as_deref() == Some(from), "{last:?}");
     let why = format!("an operator ordered a failover to {to}");
-    let text = told(&ctl, &["explain"], &[&why]).await?;
+    let text = assert_prints(&ctl, &["explain"], &[&why]).await?;
     let accepts = text.contains("accepting data loss");
     anyhow::ensure!(accepts != accepted.is_empty(), "{text}");
     Ok((last, answer))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_takes_over_from_who_is_well_and_from_who_is_cut_off() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("it_takes_over_from_who_is_well_and_from_who_is_cut_off") {
+async fn a_healthy_or_isolated_primary_is_replaced() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_healthy_or_isolated_primary_is_replaced") {
         return Ok(());
     }
     let (cluster, first, [one, other]) = cluster("lease_ms", LEASE_MS).await?;
     write(&cluster, &first, 1000).await?;
     let load = start_load(cluster.read_write_except(&[])?, 60).await?;
     fail_over(&cluster, &first, &one, &[], 1000).await?;
-    load.wait_for_rows(30, WITHIN).await?;
-    judge_load(&cluster, load, false).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    stop_and_check_load(&cluster, load, false).await?;
     assert_eq!(cluster.primary().await?, one);
 
     write(&cluster, &one, 2000).await?;
     // During a Raft election, the automatic failover would have time to end the epoch first.
-    wait::until("the Raft lead elsewhere", WITHIN, || async {
+    wait::until("the Raft lead elsewhere", TIMEOUT, || async {
         let leader = cluster.status().await?.raft.leader;
         anyhow::ensure!(leader.as_ref().is_some_and(|l| *l != one), "{leader:?}");
         Ok(())
@@ -101,7 +102,7 @@ async fn it_takes_over_from_who_is_well_and_from_who_is_cut_off() -> anyhow::Res
     network.cut(Cut::Host(cluster.index(&one)?))?;
     fail_over(&cluster, &one, &other, &[], 2000).await?;
     network.heal()?;
-    assert_eq!(is_whole(&cluster).await?, other);
+    assert_eq!(until_converged(&cluster).await?, other);
     until_rows(&cluster, "ordered", 2000).await?;
     let history = cluster.history().await?;
     let primaries: Vec<&String> = history.iter().map(|entry| &entry.primary).collect();
@@ -111,46 +112,45 @@ async fn it_takes_over_from_who_is_well_and_from_who_is_cut_off() -> anyhow::Res
 }
 
 /// Inserts a row that only this member has. Returns a position between the row and its commit.
-async fn write_private(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
+async fn write_unreplicated(cluster: &Cluster, on: &str) -> anyhow::Result<Lsn> {
     let sql = "INSERT INTO ordered VALUES (1) RETURNING pg_current_wal_insert_lsn()::text";
     let at: String = cluster.direct(on)?.value(sql).await?;
     Ok(at.parse()?)
 }
 
-fn is_told(entry: &HistoryEntry, row: Lsn) -> bool {
+fn is_reported_lost(entry: &HistoryEntry, row: Lsn) -> bool {
     let range = entry.lost_from_lsn.zip(entry.lost_to_lsn);
     range.is_some_and(|(from, to)| from < row && row < to)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -> anyhow::Result<()>
-{
-    let name = "beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told";
+async fn loss_beyond_the_lag_limit_needs_consent_and_is_reported() -> anyhow::Result<()> {
+    let name = "loss_beyond_the_lag_limit_needs_consent_and_is_reported";
     if netns::skip_if_unavailable(name) {
         return Ok(());
     }
     let (mut cluster, first, [one, other]) = cluster("max_lag_on_failover", LAG_MAX).await?;
     write(&cluster, &first, 1000).await?;
-    cut_streams(&cluster, &[(&first, &one), (&first, &other)])?;
-    let begin = write_private(&cluster, &first).await?;
+    cut_replication(&cluster, &[(&first, &one), (&first, &other)])?;
+    let begin = write_unreplicated(&cluster, &first).await?;
     let much = "INSERT INTO ordered SELECT n, repeat('x', 1000) FROM generate_series(1, 3000) n";
     cluster.direct(&first)?.run(much).await?;
-    let end = write_private(&cluster, &first).await?;
+    let end = write_unreplicated(&cluster, &first).await?;
     // No voter knows of WAL written after the last renewal, so the limit does not apply to it.
     for name in [&one, &other] {
         let ctl = cluster.ctl_of(name)?;
-        wait::until("what the primary told", WITHIN, || async {
+        wait::until("what the primary told", TIMEOUT, || async {
             let shown: serde_json::Value = ctl.json(&["quorum", "show"]).await?;
-            let told = shown["primary_flush_lsn"].as_str();
-            let told: Lsn = told.with_context(|| shown.to_string())?.parse()?;
-            anyhow::ensure!(told > end, "{name} heard of {told}, not of {end}");
+            let reported = shown["primary_flush_lsn"].as_str();
+            let reported: Lsn = reported.with_context(|| shown.to_string())?.parse()?;
+            anyhow::ensure!(reported > end, "{name} heard of {reported}, not of {end}");
             Ok(())
         })
         .await?;
     }
     cluster.member_mut(&first)?.kill(Component::Node)?;
 
-    let unknown = no_member_takes_over(&cluster, &one, &other).await?;
+    let unknown = assert_no_promotion(&cluster, &one, &other).await?;
     // This state, and the later one with a lost range, produce all the output that users rely on.
     let mut seen = ObservedOutput::default();
     seen.record("exit pgha-ctl outcome unknown", &unknown.code.to_string());
@@ -158,20 +158,23 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
     let accepted = ["--allow-data-loss"];
     let (entry, done) = fail_over(&cluster, &first, &one, &accepted, 1000).await?;
     seen.record_json("failover", &done)?;
-    let tells = is_told(&entry, begin) && is_told(&entry, end);
-    assert!(tells, "{begin} {end} {entry:?}");
+    let is_reported = is_reported_lost(&entry, begin) && is_reported_lost(&entry, end);
+    assert!(is_reported, "{begin} {end} {entry:?}");
     assert_eq!(entry.lost_final, Some(false), "{entry:?}");
 
     cluster.member_mut(&first)?.start()?;
     cluster.network.as_ref().context("no namespaces")?.heal()?;
-    assert_eq!(is_whole(&cluster).await?, one);
+    assert_eq!(until_converged(&cluster).await?, one);
     until_rows(&cluster, "ordered", 1000).await?;
     let history = cluster.history().await?;
     let entry = history.last().context("no history")?;
-    assert!(is_told(entry, begin) && is_told(entry, end), "{entry:?}");
+    assert!(
+        is_reported_lost(entry, begin) && is_reported_lost(entry, end),
+        "{entry:?}"
+    );
     assert_eq!(entry.lost_final, Some(true), "{entry:?}");
     // Autovacuum may have added some.
-    wait::until("the number of lost commits", WITHIN, || async {
+    wait::until("the number of lost commits", TIMEOUT, || async {
         let history = cluster.history().await?;
         let commits = history.last().and_then(|entry| entry.lost_commits);
         anyhow::ensure!(commits >= Some(3), "{commits:?} of at least 3");
@@ -187,7 +190,7 @@ async fn beyond_the_limit_it_takes_who_accepts_the_loss_and_the_loss_is_told() -
 
 /// Checks that neither an automatic failover nor a manual one without accepted loss happens, and
 /// that both report why.
-async fn no_member_takes_over(
+async fn assert_no_promotion(
     cluster: &Cluster,
     one: &str,
     other: &str,
@@ -195,7 +198,7 @@ async fn no_member_takes_over(
     let ctl = cluster.ctl_of(one)?;
     // The Raft leader decides, but every member reports the reason.
     for name in [one, other] {
-        wait::until("the reason", WITHIN, || async {
+        wait::until("the reason", TIMEOUT, || async {
             let status = status_of(cluster, name).await?;
             let seen = (status.primary.as_deref(), status.reason.as_deref());
             anyhow::ensure!(seen == (None, Some("lag_too_high")), "{name}: {status:?}");
@@ -203,8 +206,8 @@ async fn no_member_takes_over(
         })
         .await?;
     }
-    let order = ["failover", "--to", one, "--yes", "--timeout", "4"];
-    let answer = ctl.run(&order).await?;
+    let request = ["failover", "--to", one, "--yes", "--timeout", "4"];
+    let answer = ctl.run(&request).await?;
     anyhow::ensure!(answer.code == 4, "{answer:?}");
     for word in [
         "bytes behind",
@@ -215,8 +218,8 @@ async fn no_member_takes_over(
     }
     for name in [one, other] {
         let direct = cluster.direct(name)?;
-        let recovers: bool = direct.value("SELECT pg_is_in_recovery()").await?;
-        anyhow::ensure!(recovers, "{name} was promoted");
+        let in_recovery: bool = direct.value("SELECT pg_is_in_recovery()").await?;
+        anyhow::ensure!(in_recovery, "{name} was promoted");
     }
     let history: Vec<HistoryEntry> = ctl.json(&["history"]).await?;
     anyhow::ensure!(history.len() == 1, "{history:?}");
@@ -224,23 +227,23 @@ async fn no_member_takes_over(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
+async fn impossible_operations_are_refused() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).initial("max_lag_on_failover", "1MiB");
     let mut cluster = Cluster::start_with(options).await?;
     let [primary, slow, gone] = primary_first(&cluster).await?;
-    for order in ["switchover", "failover"] {
+    for request in ["switchover", "failover"] {
         for (target, words) in [
             (primary.as_str(), ["is the primary already", &slow, &gone]),
             ("n9", ["is no member of cluster chaos", &slow, &gone]),
         ] {
             for name in cluster.names() {
                 let ctl = cluster.ctl_of(&name)?;
-                let answer = ctl.run(&[order, "--to", target, "--yes"]).await?;
+                let answer = ctl.run(&[request, "--to", target, "--yes"]).await?;
                 answer.assert_refused(1, &[&[target], &words[..]].concat())?;
             }
         }
     }
-    passed_on_from_elsewhere(&cluster, &slow).await?;
+    assert_foreign_forward_refused(&cluster, &slow).await?;
 
     // The target lags.
     let before = cluster.status().await?.epoch;
@@ -255,47 +258,47 @@ async fn orders_that_cannot_be_carried_out() -> anyhow::Result<()> {
     let limit = "max_lag_on_failover is 1048576";
     answer.assert_refused(1, &[&slow, "bytes behind", limit, "wait"])?;
     replica.run("SELECT pg_wal_replay_resume()").await?;
-    assert_eq!(is_whole(&cluster).await?, primary);
+    assert_eq!(until_converged(&cluster).await?, primary);
     assert_eq!(cluster.status().await?.epoch, before);
     assert_eq!(cluster.history().await?.len(), 1);
 
     // The target is down.
-    cluster.member_mut(&gone)?.stop(WITHIN).await?;
+    cluster.member_mut(&gone)?.stop(TIMEOUT).await?;
     let address = cluster.member(&gone)?.addresses.raft.to_string();
     until_state(&cluster, &gone, "unreachable").await?;
-    for order in ["switchover", "failover"] {
+    for request in ["switchover", "failover"] {
         let ctl = cluster.ctl_of(&primary)?;
-        let answer = ctl.run(&[order, "--to", &gone, "--yes"]).await?;
+        let answer = ctl.run(&[request, "--to", &gone, "--yes"]).await?;
         answer.assert_refused(1, &[&gone, "does not answer at", &address, "start it"])?;
     }
 
     // Without a quorum every operation is refused, with the names of the missing members.
     cluster.member_mut(&slow)?.kill(Component::Node)?;
     until_no_quorum(&cluster, &primary).await?;
-    for order in [
+    for request in [
         &["switchover", "--yes"][..],
         &["switchover", "--to", &slow, "--yes"],
         &["failover", "--to", &slow, "--yes"],
         &["failover", "--to", &primary, "--allow-data-loss", "--yes"],
         &["settings", "set", "proxy.hold_ms=9000", "--yes"],
     ] {
-        let answer = cluster.ctl_of(&primary)?.run(order).await?;
+        let answer = cluster.ctl_of(&primary)?.run(request).await?;
         let missing = ["3 voting members", &slow, &gone];
         answer.assert_refused(1, &["no quorum", "start enough"])?;
         answer.assert_refused(1, &missing)?;
     }
     cluster.restart_stopped()?;
-    ends_whole(cluster).await
+    finish_converged(cluster).await
 }
 
 /// A member of another cluster may forward a request here, if its Raft leader's address has been
 /// reused.
-async fn passed_on_from_elsewhere(cluster: &Cluster, to: &str) -> anyhow::Result<()> {
+async fn assert_foreign_forward_refused(cluster: &Cluster, to: &str) -> anyhow::Result<()> {
     let before = cluster.history().await?.len();
     for name in cluster.names() {
         let address = cluster.member(&name)?.addresses.raft;
         let mut admin = AdminClient::connect(format!("http://{address}")).await?;
-        let order = v1::FailoverRequest {
+        let request = v1::FailoverRequest {
             to: to.to_owned(),
             by: String::new(),
             allow_data_loss: true,
@@ -312,7 +315,7 @@ async fn passed_on_from_elsewhere(cluster: &Cluster, to: &str) -> anyhow::Result
             }),
             dry_run: false,
         };
-        let refused = admin.failover(order).await.map(drop).err();
+        let refused = admin.failover(request).await.map(drop).err();
         let code = refused.as_ref().map(tonic::Status::code);
         anyhow::ensure!(
             matches!(code, Some(Code::InvalidArgument | Code::FailedPrecondition)),

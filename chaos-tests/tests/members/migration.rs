@@ -15,7 +15,7 @@ const SCHEMA: &str = "SET password_encryption = md5; CREATE ROLE clerk LOGIN PAS
 const WRITE: &str =
     "WITH line AS (INSERT INTO books DEFAULT VALUES RETURNING n) INSERT INTO keyless TABLE line";
 /// Summarises both tables, the view, the owner, and any leftovers of a migration.
-const ALL: &str = "SELECT concat_ws(' ', (SELECT count(*) FROM books), (SELECT sum(n) FROM keyless), (TABLE counted), \
+const SUMMARY: &str = "SELECT concat_ws(' ', (SELECT count(*) FROM books), (SELECT sum(n) FROM keyless), (TABLE counted), \
      (SELECT tableowner FROM pg_tables WHERE tablename = 'books'), \
      (SELECT count(*) FROM pg_event_trigger) + (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_subscription) \
      + (SELECT count(*) FROM pg_class WHERE relreplident = 'f') + (SELECT count(*) FROM pg_replication_slots))";
@@ -54,7 +54,11 @@ async fn plain_servers(cluster: &mut Cluster) -> anyhow::Result<Vec<PlainPostgre
 }
 
 /// Migrates the database, writing one row before the migration and one during it.
-async fn moves(cluster: &Cluster, command: &[String], source: &Target) -> anyhow::Result<()> {
+async fn check_migration(
+    cluster: &Cluster,
+    command: &[String],
+    source: &Target,
+) -> anyhow::Result<()> {
     source.run(WRITE).await?;
     let begun = pgha(cluster, command, &[]).await?;
     ensure!(begun.stdout.contains("follows the source"), "{begun:?}");
@@ -75,12 +79,12 @@ async fn moves(cluster: &Cluster, command: &[String], source: &Target) -> anyhow
     let finished = pgha(cluster, command, &["--finish"]).await?;
     ensure!(finished.stdout.contains("has moved"), "{finished:?}");
     ensure!(source.run(WRITE).await.is_err(), "the source takes writes");
-    ensure!(source.value::<String>(ALL).await?.ends_with("clerk 0"));
+    ensure!(source.value::<String>(SUMMARY).await?.ends_with("clerk 0"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_moves_in_and_out() -> anyhow::Result<()> {
+async fn a_database_migrates_in_and_out() -> anyhow::Result<()> {
     let options = ClusterOptions::new(1).initial("postgres.parameters.wal_level", "logical");
     let mut cluster = Cluster::start_with(options).await?;
     let mut servers = plain_servers(&mut cluster).await?;
@@ -107,16 +111,16 @@ async fn a_database_moves_in_and_out() -> anyhow::Result<()> {
         .await?
         .assert_refused(1, &["nothing was changed", "large objects 7"])?;
     before.run("SELECT lo_unlink(7)").await?;
-    moves(&cluster, &adopt, &before).await?;
-    ensure!(own.value::<String>(ALL).await? == "2 3 2 clerk 0");
+    check_migration(&cluster, &adopt, &before).await?;
+    ensure!(own.value::<String>(SUMMARY).await? == "2 3 2 clerk 0");
 
-    moves(
+    check_migration(
         &cluster,
         &words(&["move", "--from", &dsn(&own), "--to", &dsn(&after)]),
         &own,
     )
     .await?;
-    ensure!(after.value::<String>(ALL).await? == "4 10 4 clerk 0");
+    ensure!(after.value::<String>(SUMMARY).await? == "4 10 4 clerk 0");
     after.run(WRITE).await?;
     servers.iter_mut().for_each(PlainPostgres::kill);
     cluster.finish();
@@ -124,7 +128,7 @@ async fn a_database_moves_in_and_out() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_finishes_only_with_an_equal_database() -> anyhow::Result<()> {
+async fn a_migration_finishes_only_if_the_databases_match() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let mut servers = plain_servers(&mut cluster).await?;
     let (source, target) = (servers[0].target(), servers[1].target());

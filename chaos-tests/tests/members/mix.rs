@@ -11,79 +11,85 @@ use pgha_harness::{Cluster, ClusterOptions, netns};
 use tokio::sync::Mutex;
 
 /// Longer than a failover, so that clients learn their outcome before the fault is healed.
-const LASTING: Duration = Duration::from_secs(6);
+const FAULT_DURATION: Duration = Duration::from_secs(6);
 
 /// What becomes of the sessions of a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Session {
+enum ExpectedOutcome {
     /// Closed or reset without an error message: the sidecar is gone, or its gate is closed.
     Cut,
     /// As if nothing had happened.
     Kept,
     /// Closed with 57P01, by the port or by PostgreSQL.
-    Told,
+    Terminated,
     /// A backend whose postmaster is gone sends 57P01 if it is waiting for its client, and nothing
     /// if it is sleeping. It may also be killed before it notices.
-    ToldUnlessKilled,
+    TerminatedUnlessKilled,
     /// A client that sends a statement just as the error is sent may find the socket closed before
     /// reading it.
-    ToldUnlessSpeaking,
+    TerminatedUnlessSending,
 }
 
-use Session::{Cut, Kept, Told, ToldUnlessKilled, ToldUnlessSpeaking};
+use ExpectedOutcome::{Cut, Kept, Terminated, TerminatedUnlessKilled, TerminatedUnlessSending};
 
 /// Idle, in a transaction, cancelling.
-const TABLE: [(Fault, [Session; 3]); 13] = [
-    (Fault::Switchover, [Told, Told, ToldUnlessSpeaking]),
-    (Fault::StoppedManually, [Told, Told, ToldUnlessSpeaking]),
-    (Fault::PostmasterKilled, [ToldUnlessKilled; 3]),
-    (Fault::GuardKilled, [ToldUnlessKilled; 3]),
-    (Fault::PrimaryRemoved, [ToldUnlessKilled; 3]),
+const TABLE: [(Fault, [ExpectedOutcome; 3]); 13] = [
+    (
+        Fault::Switchover,
+        [Terminated, Terminated, TerminatedUnlessSending],
+    ),
+    (
+        Fault::StoppedManually,
+        [Terminated, Terminated, TerminatedUnlessSending],
+    ),
+    (Fault::PostmasterKilled, [TerminatedUnlessKilled; 3]),
+    (Fault::GuardKilled, [TerminatedUnlessKilled; 3]),
+    (Fault::PrimaryRemoved, [TerminatedUnlessKilled; 3]),
     (Fault::SidecarKilled, [Cut; 3]),
     (Fault::NodeKilled, [Cut; 3]),
     (Fault::AllKilled, [Cut; 3]),
-    (Fault::SidecarFrozen(LASTING), [Cut; 3]),
-    (Fault::NodeFrozen(LASTING), [Cut; 3]),
-    (Fault::NetworkCut(LASTING), [Cut; 3]),
+    (Fault::SidecarFrozen(FAULT_DURATION), [Cut; 3]),
+    (Fault::NodeFrozen(FAULT_DURATION), [Cut; 3]),
+    (Fault::NetworkCut(FAULT_DURATION), [Cut; 3]),
     (Fault::PromotedManually, [Kept; 3]),
     (Fault::ReplicaRemoved, [Kept; 3]),
 ];
 
-fn expected(fault: Fault, doing: Activity) -> Session {
+fn expected(fault: Fault, activity: Activity) -> ExpectedOutcome {
     let row = TABLE.iter().find(|(known, _)| *known == fault);
     let (_, [idle, in_transaction, cancelling]) = row.expect("every fault has its row");
-    match doing {
+    match activity {
         Activity::Idle => *idle,
         Activity::InTransaction => *in_transaction,
         Activity::Cancelling => *cancelling,
     }
 }
 
-fn permits(expected: Session, class: ClientClass, met: &str) -> bool {
+fn permits(expected: ExpectedOutcome, class: ClientClass, actual: &str) -> bool {
     // psql exits after each cancelled statement, so it may have had no session during the fault,
     // and its next one was held.
-    if class.activity == Activity::Cancelling && class.driver == Driver::Libpq && met == "kept" {
+    if class.activity == Activity::Cancelling && class.driver == Driver::Libpq && actual == "kept" {
         return true;
     }
     match expected {
-        Cut => met == "cut",
-        Kept => met == "kept",
-        Told => met == "57P01",
-        ToldUnlessKilled | ToldUnlessSpeaking => met == "57P01" || met == "cut",
+        Cut => actual == "cut",
+        Kept => actual == "kept",
+        Terminated => actual == "57P01",
+        TerminatedUnlessKilled | TerminatedUnlessSending => actual == "57P01" || actual == "cut",
     }
 }
 
 /// Checks the table's outcome, and also that nothing hangs, uncommitted rows are absent, and a new
 /// connection reaches a primary at the first try.
-fn check(fault: Fault, class: ClientClass, fate: &ClientOutcome) -> anyhow::Result<()> {
+fn check(fault: Fault, class: ClientClass, outcome: &ClientOutcome) -> anyhow::Result<()> {
     let expected = expected(fault, class.activity);
-    let as_expected = permits(expected, class, fate.session_result());
-    let committed = (class.activity == Activity::InTransaction).then_some(fate.session_kept);
-    let rest = fate.anomalies.is_empty() && fate.refusals.is_empty();
+    let as_expected = permits(expected, class, outcome.session_result());
+    let committed = (class.activity == Activity::InTransaction).then_some(outcome.session_kept);
+    let rest = outcome.anomalies.is_empty() && outcome.refusals.is_empty();
     anyhow::ensure!(
-        as_expected && rest && fate.committed == committed,
-        "{fault:?}, {class:?}: expected {expected:?}, met `{}`: {fate:?}",
-        fate.session_result()
+        as_expected && rest && outcome.committed == committed,
+        "{fault:?}, {class:?}: expected {expected:?}, met `{}`: {outcome:?}",
+        outcome.session_result()
     );
     Ok(())
 }
@@ -117,9 +123,9 @@ async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::
         let targets = ports(&cluster, *fault).await?;
         let mut mix = ClientMix::start(&cluster.tls()?, &targets, round).await?;
         assert_survives(&mut cluster, *fault, round, &mut mix).await?;
-        for (class, fates) in mix.outcomes() {
-            for fate in fates {
-                check(*fault, *class, fate)?;
+        for (class, outcomes) in mix.outcomes() {
+            for outcome in outcomes {
+                check(*fault, *class, outcome)?;
             }
         }
     }
@@ -128,7 +134,7 @@ async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn planned_and_by_hand() -> anyhow::Result<()> {
+async fn switchover_and_manual_actions() -> anyhow::Result<()> {
     let faults = [
         Fault::Switchover,
         Fault::StoppedManually,
@@ -155,8 +161,8 @@ async fn killed() -> anyhow::Result<()> {
 #[ignore = "minutes: make proof"]
 async fn frozen_removed_and_all_at_once() -> anyhow::Result<()> {
     let faults = [
-        Fault::SidecarFrozen(LASTING),
-        Fault::NodeFrozen(LASTING),
+        Fault::SidecarFrozen(FAULT_DURATION),
+        Fault::NodeFrozen(FAULT_DURATION),
         Fault::PrimaryRemoved,
         Fault::AllKilled,
     ];
@@ -169,12 +175,12 @@ async fn cut_off() -> anyhow::Result<()> {
         return Ok(());
     }
     let options = ClusterOptions::new(3).in_namespaces();
-    on_a_new_cluster(options, &[Fault::NetworkCut(LASTING)]).await
+    on_a_new_cluster(options, &[Fault::NetworkCut(FAULT_DURATION)]).await
 }
 
 /// Where nothing that clients talk to is touched, no session may end.
 #[test]
-fn the_table_agrees_with_what_the_faults_are() {
+fn the_table_matches_each_fault_impact() {
     for (fault, sessions) in TABLE {
         let untouched = fault.impact() == Impact::Untouched;
         assert_eq!(sessions == [Kept; 3], untouched, "{fault:?}");

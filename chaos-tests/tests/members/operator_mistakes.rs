@@ -12,8 +12,8 @@ use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions};
 
 use crate::helpers::{
-    WITHIN, lose, others, primary_first, refuses, shown, third, until_detail, until_member,
-    until_rows, until_told, until_value,
+    TIMEOUT, assert_settings_refused, kill_primary, others, path_string, primary_first, third,
+    until_detail, until_member, until_prints, until_rows, until_value,
 };
 
 /// A hot standby refuses every query of a serializable session; the replication role's password
@@ -36,18 +36,18 @@ async fn rules_for_all_roles_keep_no_replica_out() -> anyhow::Result<()> {
     cluster.read_write(&primary)?.run(RULES).await?;
     cluster.member_mut(&replica)?.kill(Component::Node)?;
     cluster.member_mut(&replica)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
 
-    lose(&mut cluster, &primary).await?;
+    kill_primary(&mut cluster, &primary).await?;
     cluster.member_mut(&primary)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster.finish();
     Ok(())
 }
 
 /// PostgreSQL does not start without the key, and a re-clone would not help.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
+async fn a_lost_key_causes_no_reclone() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).with_tls()).await?;
     let [_, replica] = primary_first(&cluster).await?;
     let key = cluster.certificate.clone().context("TLS")?.key;
@@ -65,7 +65,7 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     assert_eq!(data.metadata()?.ino(), before, "the data was copied anew");
 
     let work_mem = ["postgres.parameters.work_mem=5MB"];
-    refuses(&cluster, &work_mem, &["would not start", "server.key"]).await?;
+    assert_settings_refused(&cluster, &work_mem, &["would not start", "server.key"]).await?;
 
     fs::rename(key.with_extension("lost"), &key)?;
     cluster.ctl().run_ok(&["reload", &replica]).await?;
@@ -77,8 +77,8 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
     ended.args(["x509", "-days", "0", "-in"]).arg(&certificate);
     ended.arg("-signkey").arg(&key);
     fs::write(&certificate, ended.output()?.stdout)?;
-    let words = [&shown(&certificate), "ended on", "pgha-ctl reload"];
-    until_told(&cluster.ctl(), &["status"], &words).await?;
+    let words = [&path_string(&certificate), "ended on", "pgha-ctl reload"];
+    until_prints(&cluster.ctl(), &["status"], &words).await?;
     let doctor = cluster.ctl().run(&["doctor"]).await?.stdout;
     assert!(doctor.contains("warning  ssl_cert_file on n"), "{doctor}");
     cluster.finish();
@@ -86,10 +86,10 @@ async fn a_lost_key_costs_no_copy_of_the_data() -> anyhow::Result<()> {
 }
 
 /// Enough for a failover on a busy machine. A broken failover would never complete.
-const SOON: Duration = Duration::from_secs(20);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Lines that PostgreSQL refuses, each in another way.
-const LINES: &str = "\
+const INVALID_LINES: &str = "\
 work_men = 64MB
 shared_buffers 128 MB
 maintenance_work_mem = much
@@ -104,24 +104,26 @@ DROP OWNED BY pgha_replication;
 DROP ROLE pgha_replication;
 DROP ROLE pgha_sidecar";
 
-async fn loses_its_primary(cluster: &mut Cluster) -> anyhow::Result<()> {
+async fn fail_over_and_rejoin(cluster: &mut Cluster) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     cluster.member_mut(&primary)?.kill(Component::Node)?;
-    cluster.wait_primary_other_than(&primary, SOON).await?;
+    cluster
+        .wait_primary_other_than(&primary, FAILOVER_TIMEOUT)
+        .await?;
     cluster.member_mut(&primary)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_member_takes_over_all_the_same() -> anyhow::Result<()> {
+async fn failover_works_despite_broken_files_and_dropped_roles() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let primary = cluster.primary().await?;
     for name in others(&cluster, &primary) {
         let member = cluster.member(&name)?;
         let data = member.postgres_directory();
         for (file, text) in [
-            ("postgresql.conf", LINES),
+            ("postgresql.conf", INVALID_LINES),
             ("postgresql.auto.conf", "work_mem = 'lots'\n"),
         ] {
             let mut file = fs::File::options().append(true).open(data.join(file))?;
@@ -131,8 +133,8 @@ async fn another_member_takes_over_all_the_same() -> anyhow::Result<()> {
             fs::remove_file(member.directory.join("conf").join(file))?;
         }
     }
-    loses_its_primary(&mut cluster).await?;
-    until_told(&cluster.ctl(), &["status"], &["work_men"]).await?;
+    fail_over_and_rejoin(&mut cluster).await?;
+    until_prints(&cluster.ctl(), &["status"], &["work_men"]).await?;
 
     let primary = cluster.primary().await?;
     let port = cluster.read_write(&primary)?;
@@ -142,13 +144,13 @@ async fn another_member_takes_over_all_the_same() -> anyhow::Result<()> {
         let replica = cluster.direct(&name)?;
         replica.run("SELECT pg_wal_replay_pause()").await?;
     }
-    loses_its_primary(&mut cluster).await?;
+    fail_over_and_rejoin(&mut cluster).await?;
     cluster.finish();
     Ok(())
 }
 
 /// How often a member has cloned its data.
-fn copies(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
+fn clone_count(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
     let log = cluster.member(name)?.log_text();
     Ok(log.matches("copying the data from").count())
 }
@@ -156,11 +158,11 @@ fn copies(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
 /// A tablespace has the same path on all members. These share a host, so their tablespaces are
 /// in-place, or dropped before the replicas replay them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_folder_costs_no_copy_and_rows_are_copied_and_rewound() -> anyhow::Result<()> {
+async fn tablespaces_survive_missing_directories_clone_and_rewind() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let ctl = cluster.ctl();
     let [first, one, other] = primary_first(&cluster).await?;
-    let copied = || anyhow::Ok([copies(&cluster, &one)?, copies(&cluster, &other)?]);
+    let copied = || anyhow::Ok([clone_count(&cluster, &one)?, clone_count(&cluster, &other)?]);
     let before = copied()?;
 
     // Only root may write into the second one.
@@ -182,28 +184,28 @@ async fn a_missing_folder_costs_no_copy_and_rows_are_copied_and_rewound() -> any
         ctl.run_ok(&["start", &one, &other]).await?;
         if parent == &shut {
             for name in [&one, &other] {
-                until_detail(&cluster, name, &[&shown(&place), "make it"]).await?;
+                until_detail(&cluster, name, &[&path_string(&place), "make it"]).await?;
             }
             fs::create_dir(&place)?;
             cluster.account.chown(&place)?;
         }
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
     }
     assert_eq!(copied()?, before);
 
-    let session = cluster.direct(&first)?.connect(WITHIN).await?;
+    let session = cluster.direct(&first)?.connect(TIMEOUT).await?;
     session.run("SET allow_in_place_tablespaces = on").await?;
     session.run("CREATE TABLESPACE fast LOCATION ''").await?;
     let create = "CREATE TABLE kept TABLESPACE fast AS SELECT 1 AS i";
     session.run(create).await?;
-    let second = lose(&mut cluster, &first).await?;
+    let second = kill_primary(&mut cluster, &first).await?;
     let port = cluster.read_write(&second)?;
     port.run("INSERT INTO kept VALUES (2)").await?;
     cluster.member_mut(&first)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let third = third(&cluster, &first, &second)?;
     cluster.ctl().run_ok(&["reinit", &third, "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     until_rows(&cluster, "kept", 2).await?;
     cluster.finish();
     Ok(())

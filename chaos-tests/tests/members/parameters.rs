@@ -6,12 +6,18 @@ use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::helpers::{
-    WITHIN, others, primary_first, refuses, set, told, until_detail, until_value,
+    TIMEOUT, assert_prints, assert_settings_refused, others, primary_first, set, until_detail,
+    until_value,
 };
 
 const FLAG: &str = "--pg-parameters";
 
-async fn shows(cluster: &Cluster, member: &str, name: &str, value: &str) -> anyhow::Result<()> {
+async fn assert_setting(
+    cluster: &Cluster,
+    member: &str,
+    name: &str,
+    value: &str,
+) -> anyhow::Result<()> {
     let server = cluster.direct(member)?;
     let sql = format!("SELECT current_setting('{name}')");
     let found: String = server.value(&sql).await?;
@@ -20,7 +26,7 @@ async fn shows(cluster: &Cluster, member: &str, name: &str, value: &str) -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_load_libraries_archive_and_go_before_the_clusters() -> anyhow::Result<()> {
+async fn local_parameters_load_libraries_archive_and_take_precedence() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3)
         .initial("postgres.parameters.work_mem", "5MB")
         .flag(FLAG, "shared_preload_libraries=auto_explain")
@@ -29,14 +35,14 @@ async fn they_load_libraries_archive_and_go_before_the_clusters() -> anyhow::Res
     let mut cluster = Cluster::start_with(options).await?;
     let primary = cluster.primary().await?;
     for name in cluster.names() {
-        shows(&cluster, &name, "shared_preload_libraries", "auto_explain").await?;
-        shows(&cluster, &name, "work_mem", "5MB").await?;
+        assert_setting(&cluster, &name, "shared_preload_libraries", "auto_explain").await?;
+        assert_setting(&cluster, &name, "work_mem", "5MB").await?;
     }
     let port = cluster.read_write(&primary)?;
     port.run("CREATE TABLE archived (n int)").await?;
     port.run("SELECT pg_switch_wal()").await?;
     let directory = cluster.member(&primary)?.directory.clone();
-    wait::until("archived WAL", WITHIN, || async {
+    wait::until("archived WAL", TIMEOUT, || async {
         let mut found = std::fs::read_dir(&directory)?.flatten();
         let is_archived =
             found.any(|file| file.path().extension().is_some_and(|e| e == "archived"));
@@ -47,16 +53,16 @@ async fn they_load_libraries_archive_and_go_before_the_clusters() -> anyhow::Res
 
     let own = &others(&cluster, &primary)[0];
     let member = cluster.member_mut(own)?;
-    member.stop(WITHIN).await?;
+    member.stop(TIMEOUT).await?;
     member
         .flags
         .extend([FLAG, "work_mem=7MB"].map(str::to_owned));
     member.start()?;
-    cluster.wait_healthy(WITHIN).await?;
-    shows(&cluster, own, "work_mem", "7MB").await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_setting(&cluster, own, "work_mem", "7MB").await?;
     set(&cluster, &["postgres.parameters.work_mem=6MB"]).await?;
     until_value(&cluster.direct(&primary)?, "SHOW work_mem", "6MB").await?;
-    shows(&cluster, own, "work_mem", "7MB").await?;
+    assert_setting(&cluster, own, "work_mem", "7MB").await?;
     let shown = cluster.ctl().run_ok(&["settings", "show"]).await?.stdout;
     let line = shown.lines().find(|line| line.starts_with(own.as_str()));
     let line = line.expect("a line about the member");
@@ -67,8 +73,8 @@ async fn they_load_libraries_archive_and_go_before_the_clusters() -> anyhow::Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
-    let mut scene = StoppedReplica::new().await?;
+async fn a_bad_parameter_is_reported_and_the_cluster_continues() -> anyhow::Result<()> {
+    let mut fixture = StoppedReplica::new().await?;
     for (given, words) in [
         (
             "no_such_thing=1",
@@ -87,38 +93,38 @@ async fn a_bad_one_is_told_and_the_cluster_goes_on() -> anyhow::Result<()> {
             ],
         ),
     ] {
-        scene.assert_refused(2, &[(FLAG, given)], &words).await?;
+        fixture.assert_refused(2, &[(FLAG, given)], &words).await?;
     }
 
     // PostgreSQL must not serve without a configured library, so the member stays down and keeps
     // its data.
-    let name = scene.name.clone();
-    let member = scene.cluster.member_mut(&name)?;
+    let name = fixture.name.clone();
+    let member = fixture.cluster.member_mut(&name)?;
     member.set_flag(FLAG, "shared_preload_libraries=no_such_library");
     member.start()?;
     let words = [
         "shared_preload_libraries = no_such_library",
         "configuration",
     ];
-    let told = until_detail(&scene.cluster, &name, &words).await?;
-    assert_eq!(told.reason.as_deref(), Some("start_failed"));
-    scene.assert_cluster_unaffected().await?;
+    let status = until_detail(&fixture.cluster, &name, &words).await?;
+    assert_eq!(status.reason.as_deref(), Some("start_failed"));
+    fixture.assert_cluster_unaffected().await?;
 
     // An impossible size falls back to the cluster's value or PostgreSQL's default.
-    let member = scene.cluster.member_mut(&name)?;
-    member.stop(WITHIN).await?;
+    let member = fixture.cluster.member_mut(&name)?;
+    member.stop(TIMEOUT).await?;
     member.set_flag(FLAG, "shared_buffers=7000GB");
     member.start()?;
-    scene.cluster.wait_healthy(WITHIN).await?;
+    fixture.cluster.wait_healthy(TIMEOUT).await?;
     let words = ["shared_buffers = 7000GB", "runs without"];
-    until_detail(&scene.cluster, &name, &words).await?;
-    shows(&scene.cluster, &name, "shared_buffers", "128MB").await?;
-    scene.assert_cluster_unaffected().await?;
+    until_detail(&fixture.cluster, &name, &words).await?;
+    assert_setting(&fixture.cluster, &name, "shared_buffers", "128MB").await?;
+    fixture.assert_cluster_unaffected().await?;
 
-    let member = scene.cluster.member_mut(&name)?;
-    member.stop(WITHIN).await?;
+    let member = fixture.cluster.member_mut(&name)?;
+    member.stop(TIMEOUT).await?;
     member.set_flag(FLAG, "work_mem=7MB");
-    scene.assert_rejoins().await
+    fixture.assert_rejoins().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,7 +151,7 @@ async fn a_member_and_a_role_have_parameters_of_their_own() -> anyhow::Result<()
         (of_own("work_mem", "much"), &["work_mem", "much"]),
         (of_own("shared_buffers", "7000GB"), &[only_there.as_str()]),
     ] {
-        refuses(&cluster, &[given], words).await?;
+        assert_settings_refused(&cluster, &[given], words).await?;
     }
 
     let shows = async |name: &str, work_mem: &str| {
@@ -169,7 +175,7 @@ async fn a_member_and_a_role_have_parameters_of_their_own() -> anyhow::Result<()
     shows(&own, "6MB").await?;
 
     set(&cluster, &[of_own("shared_buffers", "64MB")]).await?;
-    wait::until("one member to wait for a restart", WITHIN, || async {
+    wait::until("one member to wait for a restart", TIMEOUT, || async {
         let status = ctl.run_ok(&["status"]).await?.stdout;
         let lines = status.lines();
         let waiting = lines.filter(|line| line.contains("restart --pending"));
@@ -212,7 +218,7 @@ const KEY: &str = "postgres.parameters.ssl";
 /// Every member's certificate is gone. The first member to restart runs without TLS while the
 /// setting stays for the others. Once no member runs with it, it is reverted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_stays_while_a_member_runs_with_it_and_is_taken_back_then() -> anyhow::Result<()> {
+async fn a_broken_setting_is_reverted_once_no_member_uses_it() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(ClusterOptions::new(3).with_tls()).await?;
     let ctl = cluster.ctl();
     let shown: Value = ctl.json(&["settings", "show"]).await?;
@@ -228,7 +234,7 @@ async fn it_stays_while_a_member_runs_with_it_and_is_taken_back_then() -> anyhow
     assert_eq!(shown["values"][KEY], "on", "the others run with it");
 
     ctl.run_ok(&["restart", "--rolling", "--yes"]).await?;
-    wait::until("the setting to be taken back", WITHIN, || async {
+    wait::until("the setting to be taken back", TIMEOUT, || async {
         let shown: Value = ctl.json(&["settings", "show"]).await?;
         let value = &shown["values"][KEY];
         anyhow::ensure!(value.is_null(), "{KEY} is {value}");
@@ -238,7 +244,7 @@ async fn it_stays_while_a_member_runs_with_it_and_is_taken_back_then() -> anyhow
     let shown: Value = ctl.json(&["settings", "show"]).await?;
     let file = &shown["values"]["postgres.parameters.ssl_cert_file"];
     assert_eq!(file, certificate, "PostgreSQL starts with the others");
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
 
     let history: Value = ctl.json(&["settings", "history"]).await?;
     assert_eq!(history.as_array().map(Vec::len), Some(1), "{history}");
@@ -252,7 +258,7 @@ async fn it_stays_while_a_member_runs_with_it_and_is_taken_back_then() -> anyhow
     let why = change["why"].as_str().expect("what PostgreSQL said");
     assert!(why.contains(certificate), "{why}");
     for command in [&["events"][..], &["status"], &["settings", "history"]] {
-        told(&ctl, command, &[KEY, certificate]).await?;
+        assert_prints(&ctl, command, &[KEY, certificate]).await?;
     }
     cluster.finish();
     Ok(())

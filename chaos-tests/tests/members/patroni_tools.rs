@@ -11,10 +11,10 @@ use pgha_harness::plain::HaProxy;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, http, skip, wait};
 
-use crate::helpers::{WITHIN, set, until_value};
+use crate::helpers::{TIMEOUT, set, until_value};
 
 /// Less than the ten seconds during which a standby may be suspected of a manual promotion.
-const SOON: Duration = Duration::from_secs(5);
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_PATRONI: &str = "check_patroni==2.2.0";
 
 /// As in Patroni's own example of earlier years, with the read-only ports for the replicas.
@@ -58,26 +58,30 @@ async fn haproxy_and_check_patroni_work_unchanged() -> anyhow::Result<()> {
         ..any.clone()
     };
     let (writes, reads) = (through(writes), through(reads));
-    written(&writes, "CREATE TABLE IF NOT EXISTS rows (n int)").await?;
+    run_with_retry(&writes, "CREATE TABLE IF NOT EXISTS rows (n int)").await?;
     for _ in 0..2 {
         cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
         // HAProxy still sends clients to the former primary, whose port forwards them.
-        written(&writes, "INSERT INTO rows VALUES (1)").await?;
+        run_with_retry(&writes, "INSERT INTO rows VALUES (1)").await?;
         until_value(&reads, "SELECT pg_is_in_recovery()", &true).await?;
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         let primary = cluster.primary().await?;
         // The former primary too: it streams, so it may be read.
-        wait::until("both replicas for load balancers", SOON, || async {
-            for member in cluster.members.iter().filter(|m| m.name != primary) {
-                let answer = http::get(member.addresses.http, "/replica?lag=10mb").await?;
-                anyhow::ensure!(answer.status == 200, "{}: {}", member.name, answer.body);
-            }
-            Ok(())
-        })
+        wait::until(
+            "both replicas for load balancers",
+            REPLICA_TIMEOUT,
+            || async {
+                for member in cluster.members.iter().filter(|m| m.name != primary) {
+                    let answer = http::get(member.addresses.http, "/replica?lag=10mb").await?;
+                    anyhow::ensure!(answer.status == 200, "{}: {}", member.name, answer.body);
+                }
+                Ok(())
+            },
+        )
         .await?;
     }
     match check_patroni() {
-        Ok(program) => all_checks_pass(&cluster, &program).await?,
+        Ok(program) => assert_checks_pass(&cluster, &program).await?,
         Err(why) => skip::report("check_patroni", format!("{why:#}")),
     }
     cluster.finish();
@@ -86,8 +90,8 @@ async fn haproxy_and_check_patroni_work_unchanged() -> anyhow::Result<()> {
 
 /// HAProxy ends the sessions of a server whose checks begin to fail, so a client has to be ready to
 /// try again.
-async fn written(port: &Target, statement: &str) -> anyhow::Result<()> {
-    wait::until(statement, WITHIN, || port.run(statement)).await
+async fn run_with_retry(port: &Target, statement: &str) -> anyhow::Result<()> {
+    wait::until(statement, TIMEOUT, || port.run(statement)).await
 }
 
 /// Installs `check_patroni` in a virtual environment that later runs reuse, and returns its path.
@@ -103,8 +107,8 @@ fn check_patroni() -> anyhow::Result<PathBuf> {
             .stdin(Stdio::null())
             .output()
             .with_context(|| program.display().to_string())?;
-        let told = String::from_utf8_lossy(&output.stderr);
-        anyhow::ensure!(output.status.success(), "{arguments:?}: {told}");
+        let result = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "{arguments:?}: {result}");
         Ok(())
     };
     let there = directory.display().to_string();
@@ -114,7 +118,7 @@ fn check_patroni() -> anyhow::Result<PathBuf> {
     Ok(program)
 }
 
-async fn all_checks_pass(cluster: &Cluster, program: &Path) -> anyhow::Result<()> {
+async fn assert_checks_pass(cluster: &Cluster, program: &Path) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     let url = |member: &Member| format!("http://{}", member.addresses.http);
     let check = |member: &Member, arguments: &[&str]| -> anyhow::Result<(Option<i32>, String)> {
@@ -123,13 +127,13 @@ async fn all_checks_pass(cluster: &Cluster, program: &Path) -> anyhow::Result<()
             .args(arguments)
             .stdin(Stdio::null())
             .output()?;
-        let told = [output.stdout, output.stderr].concat();
-        let told = String::from_utf8_lossy(&told).into_owned();
-        Ok((output.status.code(), told))
+        let result = [output.stdout, output.stderr].concat();
+        let result = String::from_utf8_lossy(&result).into_owned();
+        Ok((output.status.code(), result))
     };
     let timeline = cluster.status().await?.timeline.context("a timeline")?;
     let timeline = timeline.to_string();
-    for (place, member) in cluster.members.iter().enumerate() {
+    for (index, member) in cluster.members.iter().enumerate() {
         // The leader is the member that holds the lock, which the primary does here.
         let (primary_is, replica_is) = (["node_is_primary", "node_is_leader"], ["node_is_replica"]);
         let (is, is_not) = if member.name == primary {
@@ -152,32 +156,32 @@ async fn all_checks_pass(cluster: &Cluster, program: &Path) -> anyhow::Result<()
             &["node_tl_has_changed", "--timeline", &timeline],
         ];
         // All members report the same about the cluster, so only one is asked.
-        let of_cluster = of_cluster.iter().filter(|_| place == 0);
+        let of_cluster = of_cluster.iter().filter(|_| index == 0);
         for arguments in of_cluster.chain(of_node).chain(&is) {
             // A replica stays on the previous timeline until it has received all of it.
-            wait::until(&format!("{arguments:?}"), WITHIN, || async {
-                let told = check(member, arguments)?;
-                anyhow::ensure!(told.0 == Some(0), "{} {told:?}", member.name);
+            wait::until(&format!("{arguments:?}"), TIMEOUT, || async {
+                let result = check(member, arguments)?;
+                anyhow::ensure!(result.0 == Some(0), "{} {result:?}", member.name);
                 Ok(())
             })
             .await?;
         }
         for other in is_not {
-            let told = check(member, &[other])?;
-            assert_eq!(told.0, Some(2), "{} {other}: {}", member.name, told.1);
+            let result = check(member, &[other])?;
+            assert_eq!(result.0, Some(2), "{} {other}: {}", member.name, result.1);
         }
     }
     let at = &cluster.members[0];
     let state = cluster.scratch.path().join("hash").display().to_string();
-    let look = ["cluster_config_has_changed", "--state-file", &state];
-    let save = [&look[..], &["--save"]].concat();
+    let compare = ["cluster_config_has_changed", "--state-file", &state];
+    let save = [&compare[..], &["--save"]].concat();
     assert_eq!(check(at, &save)?.0, Some(2), "nothing is remembered yet");
-    let same = check(at, &look)?;
+    let same = check(at, &compare)?;
     assert_eq!(same.0, Some(0), "{}", same.1);
     set(cluster, &["max_lag_on_failover=32MiB"]).await?;
-    wait::until("a changed configuration", WITHIN, || async {
-        let told = check(at, &look)?;
-        anyhow::ensure!(told.0 == Some(2), "{told:?}");
+    wait::until("a changed configuration", TIMEOUT, || async {
+        let result = check(at, &compare)?;
+        anyhow::ensure!(result.0 == Some(2), "{result:?}");
         Ok(())
     })
     .await

@@ -11,17 +11,19 @@ use pgha_harness::options::Ports;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::helpers::{WITHIN, lacks, lose, set, until_logged};
+use crate::helpers::{TIMEOUT, kill_primary, set, skip_if_missing, until_logged};
 
 /// PgBouncer's path on Debian.
-const PROGRAM: &str = "/usr/sbin/pgbouncer";
+const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 const CLIENTS: usize = 20;
 const SWITCHOVERS: usize = 2;
 /// A short transaction, as the pooler may give each one another session.
 const TRANSACTION: &str = "BEGIN; INSERT INTO notes VALUES (1); SELECT pg_sleep(0.002); COMMIT";
 
 /// Returns a cluster, its read-write poolers and its read-only poolers.
-async fn pooled(ports: &mut Ports) -> anyhow::Result<(Cluster, Vec<Target>, Vec<Target>)> {
+async fn start_with_poolers(
+    ports: &mut Ports,
+) -> anyhow::Result<(Cluster, Vec<Target>, Vec<Target>)> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3).with_tls())?;
     let (mut targets, mut readers) = (Vec::new(), Vec::new());
     for index in 0..3 {
@@ -41,32 +43,32 @@ async fn pooled(ports: &mut Ports) -> anyhow::Result<(Cluster, Vec<Target>, Vec<
         });
         targets.push(Target { address, ..port });
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     for target in &targets {
-        wait::until("the pooler", WITHIN, || target.run("SELECT 1")).await?;
+        wait::until("the pooler", TIMEOUT, || target.run("SELECT 1")).await?;
     }
     Ok((cluster, targets, readers))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
-    if lacks("no_statement_fails_in_a_switchover", PROGRAM) {
+    if skip_if_missing("no_statement_fails_in_a_switchover", PGBOUNCER) {
         return Ok(());
     }
     let mut ports = Ports::reserve()?;
-    let (mut cluster, targets, readers) = pooled(&mut ports).await?;
+    let (mut cluster, targets, readers) = start_with_poolers(&mut ports).await?;
     targets[0].run("CREATE TABLE notes (i int)").await?;
     // PgBouncer rejects a configuration that uses its own name, and would then know none of the
     // users below.
     targets[0].run("CREATE DATABASE pgbouncer").await?;
-    let ends = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let done = Arc::new(AtomicU64::new(0));
     let mut clients = Vec::new();
     for client in 0..CLIENTS {
-        let session = targets[client % targets.len()].connect(WITHIN).await?;
-        let (ends, done) = (Arc::clone(&ends), Arc::clone(&done));
+        let session = targets[client % targets.len()].connect(TIMEOUT).await?;
+        let (stop, done) = (Arc::clone(&stop), Arc::clone(&done));
         clients.push(tokio::spawn(async move {
-            while !ends.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 session.client().batch_execute(TRANSACTION).await?;
                 done.fetch_add(1, Ordering::Relaxed);
             }
@@ -79,16 +81,16 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
         targets[0].run(&role).await?;
         cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
         let before = done.load(Ordering::Relaxed);
-        wait::until("clients that go on", WITHIN, || async {
+        wait::until("clients that go on", TIMEOUT, || async {
             ensure!(done.load(Ordering::Relaxed) > before + 100);
             Ok(())
         })
         .await?;
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
     }
     let restart = ["restart", "--rolling", "--yes"];
     cluster.ctl().run_ok(&restart).await?;
-    ends.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     for client in clients {
         client.await?.context("a statement failed")?;
     }
@@ -105,7 +107,7 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
     plain.run("SELECT 1").await?;
     let rule = "postgres.hba.tls=hostnossl all postgres samehost reject";
     set(&cluster, &[rule]).await?;
-    wait::until("a refusal without TLS", WITHIN, || async {
+    wait::until("a refusal without TLS", TIMEOUT, || async {
         ensure!(plain.run("SELECT 1").await.is_err(), "let in");
         Ok(())
     })
@@ -115,26 +117,30 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
 
     let is_replica: bool = readers[0].value("SELECT pg_is_in_recovery()").await?;
     ensure!(is_replica, "the other pooler leads to replicas");
-    let leads = |pool: &&serde_json::Value| pool["read_only"] == false && pool["sessions"] != 0;
-    wait::until("three poolers that are told of", WITHIN, || async {
+    let is_active_writer =
+        |pool: &&serde_json::Value| pool["read_only"] == false && pool["sessions"] != 0;
+    wait::until("three poolers that are told of", TIMEOUT, || async {
         // Whenever a pooler reads its files again it may close idle sessions.
         for target in &targets {
             target.run("SELECT 1").await?;
         }
         let pools: Vec<serde_json::Value> = cluster.ctl().json(&["pool"]).await?;
-        ensure!(pools.iter().filter(leads).count() == 3, "{pools:?}");
+        ensure!(
+            pools.iter().filter(is_active_writer).count() == 3,
+            "{pools:?}"
+        );
         Ok(())
     })
     .await?;
 
     // A transaction that does not finish is disconnected, so that it stops blocking the others.
-    let lasts = targets[2].connect(WITHIN).await?;
-    lasts.run("BEGIN").await?;
+    let long_transaction = targets[2].connect(TIMEOUT).await?;
+    long_transaction.run("BEGIN").await?;
     cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
-    let ended = lasts.run("COMMIT").await;
+    let ended = long_transaction.run("COMMIT").await;
     ensure!(ended.is_err(), "it outlived its primary");
     targets[2].run("SELECT 1").await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
 
     let primary = cluster.primary().await?;
     let survivor = cluster.names().into_iter().position(|name| name != primary);
@@ -142,16 +148,16 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
     let survivor = &targets[index];
     let mut idle = Vec::new();
     for pooler in [survivor, &readers[index]] {
-        let session = pooler.connect(WITHIN).await?;
+        let session = pooler.connect(TIMEOUT).await?;
         session.run("SELECT 1").await?;
         idle.push(session);
     }
-    lose(&mut cluster, &primary).await?;
-    wait::until("clients after a failover", WITHIN, || {
+    kill_primary(&mut cluster, &primary).await?;
+    wait::until("clients after a failover", TIMEOUT, || {
         survivor.run("INSERT INTO notes VALUES (2)")
     })
     .await?;
-    wait::until("readers after a failover", WITHIN, || {
+    wait::until("readers after a failover", TIMEOUT, || {
         readers[index].run("SELECT 1")
     })
     .await?;
@@ -167,9 +173,9 @@ async fn no_statement_fails_in_a_switchover() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_runs_under_a_long_path_and_is_stopped_by_the_next_sidecar() -> anyhow::Result<()> {
-    if lacks(
+    if skip_if_missing(
         "it_runs_under_a_long_path_and_is_stopped_by_the_next_sidecar",
-        PROGRAM,
+        PGBOUNCER,
     ) {
         return Ok(());
     }
@@ -188,15 +194,15 @@ async fn it_runs_under_a_long_path_and_is_stopped_by_the_next_sidecar() -> anyho
         address,
         ..cluster.read_write("n1")?
     };
-    wait::until("the pooler", WITHIN, || pooler.run("SELECT 1")).await?;
+    wait::until("the pooler", TIMEOUT, || pooler.run("SELECT 1")).await?;
 
     let member = &mut cluster.members[0];
     member.kill(Component::Sidecar)?;
     member.flags = without_pooler;
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     ensure!(
-        pooler.stream(WITHIN).await.is_err(),
+        pooler.stream(TIMEOUT).await.is_err(),
         "PgBouncer still listens"
     );
     cluster.finish();

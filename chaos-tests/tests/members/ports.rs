@@ -15,17 +15,18 @@ use pgha_harness::{Cluster, ClusterOptions, plain, process, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::helpers::{
-    WITHIN, ends_whole, others, primary_first, set, until_no_quorum, until_told, until_value,
+    TIMEOUT, finish_converged, others, primary_first, set, until_no_quorum, until_prints,
+    until_value,
 };
 
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough clients that fair balancing uses both replicas.
 const SESSIONS: u8 = 8;
 /// The port of the very PostgreSQL that serves a session, and whether it is a replica.
 const WHERE: &str = "SELECT inet_server_port(), pg_is_in_recovery()";
 const CANCELED: &str = "57014";
 
-async fn whereabouts(session: &Session) -> anyhow::Result<(u16, bool)> {
+async fn server_of(session: &Session) -> anyhow::Result<(u16, bool)> {
     let rows = session.rows(WHERE).await?;
     let row = rows.first().context("no row")?;
     Ok((u16::try_from(row.try_get::<_, i32>(0)?)?, row.try_get(1)?))
@@ -40,11 +41,11 @@ fn servers(cluster: &Cluster) -> BTreeMap<u16, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_sessions_and_cancel_requests_arrive() -> anyhow::Result<()> {
+async fn sessions_and_cancel_requests_are_routed_correctly() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(ClusterOptions::new(3).with_tls()).await?;
     let primary = cluster.primary().await?;
-    reads_are_spread(&cluster, &primary).await?;
-    writes_arrive(&cluster, &primary).await?;
+    check_read_balancing(&cluster, &primary).await?;
+    check_write_routing(&cluster, &primary).await?;
     for name in cluster.names() {
         let by = others(&cluster, &name).remove(0);
         let (session, canceler) = (cluster.read_write(&name)?, cluster.read_write(&by)?);
@@ -56,8 +57,8 @@ async fn where_sessions_and_cancel_requests_arrive() -> anyhow::Result<()> {
         let at = at.with_context(|| format!("read-only port of {name}, cancelled by {by}"))?;
         assert_ne!(at, primary, "read-only port of {name}");
     }
-    encrypted(&cluster, &primary).await?;
-    ends_whole(cluster).await
+    check_tls(&cluster, &primary).await?;
+    finish_converged(cluster).await
 }
 
 /// The other members still reach the primary, so no new epoch closes the session, and
@@ -71,17 +72,20 @@ async fn a_statement_through_a_member_that_lost_the_primary_ends() -> anyhow::Re
     let primary = cluster.primary().await?;
     let before = cluster.status().await?.epoch;
     let through = others(&cluster, &primary).remove(0);
-    let session = cluster.read_write(&through)?.connect(CONNECT).await?;
-    assert!(!whereabouts(&session).await?.1);
+    let session = cluster
+        .read_write(&through)?
+        .connect(CONNECT_TIMEOUT)
+        .await?;
+    assert!(!server_of(&session).await?.1);
     let network = cluster.network.as_ref().context("no namespaces")?;
     let ends = (cluster.index(&through)?, cluster.index(&primary)?);
     network.cut(Cut::Between(ends.0, ends.1))?;
     let answer = session.client().query(WHERE, &[]);
-    let answer = tokio::time::timeout(WITHIN, answer).await;
+    let answer = tokio::time::timeout(TIMEOUT, answer).await;
     let answer = answer.context("it hangs")?;
     assert!(answer.is_err(), "{answer:?}");
     network.heal()?;
-    let after = cluster.wait_healthy(WITHIN).await?;
+    let after = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!(after.epoch, before, "a new epoch ended it");
     cluster.finish();
     Ok(())
@@ -89,7 +93,7 @@ async fn a_statement_through_a_member_that_lost_the_primary_ends() -> anyhow::Re
 
 /// Checks that different clients reach both replicas. One client's sessions stay on the same
 /// replica.
-async fn reads_are_spread(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
+async fn check_read_balancing(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let servers = servers(cluster);
     let replicas: BTreeSet<String> = others(cluster, primary).into_iter().collect();
     for name in cluster.names() {
@@ -97,19 +101,19 @@ async fn reads_are_spread(cluster: &Cluster, primary: &str) -> anyhow::Result<()
         // Each member learns separately that a replica streams, and a client sticks to its first
         // replica.
         let clients = AtomicU8::new(0);
-        wait::until(&format!("both replicas from {name}"), WITHIN, || async {
+        wait::until(&format!("both replicas from {name}"), TIMEOUT, || async {
             let mut open = Vec::new();
-            let mut met = BTreeSet::new();
+            let mut reached = BTreeSet::new();
             let attempt = clients.fetch_add(1, Ordering::Relaxed);
             for client in 1..=SESSIONS {
                 let session = port.connect_from([127, 2, attempt, client].into()).await?;
-                let (server, in_recovery) = whereabouts(&session).await?;
+                let (server, in_recovery) = server_of(&session).await?;
                 let server = servers.get(&server).context("nobody's port")?.clone();
                 anyhow::ensure!(in_recovery, "{server} is no replica");
-                met.insert(server);
+                reached.insert(server);
                 open.push(session);
             }
-            anyhow::ensure!(met == replicas, "{met:?}");
+            anyhow::ensure!(reached == replicas, "{reached:?}");
             Ok(())
         })
         .await?;
@@ -117,20 +121,20 @@ async fn reads_are_spread(cluster: &Cluster, primary: &str) -> anyhow::Result<()
     Ok(())
 }
 
-async fn writes_arrive(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
+async fn check_write_routing(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let servers = servers(cluster);
     let direct = cluster.direct(primary)?;
     direct.run("CREATE TABLE arrived (by text)").await?;
     for name in cluster.names() {
-        let session = cluster.read_write(&name)?.connect(CONNECT).await?;
-        let (server, in_recovery) = whereabouts(&session).await?;
+        let session = cluster.read_write(&name)?.connect(CONNECT_TIMEOUT).await?;
+        let (server, in_recovery) = server_of(&session).await?;
         assert!(!in_recovery);
         assert_eq!(servers.get(&server).map(String::as_str), Some(primary));
         session
             .run(&format!("INSERT INTO arrived VALUES ('{name}')"))
             .await?;
     }
-    let session = direct.connect(CONNECT).await?;
+    let session = direct.connect(CONNECT_TIMEOUT).await?;
     let by = session.rows("SELECT by FROM arrived").await?;
     let by: BTreeSet<String> = by.iter().map(|row| row.get(0)).collect();
     assert_eq!(by, cluster.names());
@@ -139,8 +143,8 @@ async fn writes_arrive(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
 
 /// Cancels a long statement through `canceler`, and returns the member that ran it.
 async fn cancel(cluster: &Cluster, port: Target, canceler: Target) -> anyhow::Result<String> {
-    let session = port.connect(CONNECT).await?;
-    let (server, _) = whereabouts(&session).await?;
+    let session = port.connect(CONNECT_TIMEOUT).await?;
+    let (server, _) = server_of(&session).await?;
     let member = servers(cluster).get(&server).context("whose?")?.clone();
     let pid: i32 = session.value("SELECT pg_backend_pid()").await?;
     let token = session.client().cancel_token();
@@ -148,21 +152,21 @@ async fn cancel(cluster: &Cluster, port: Target, canceler: Target) -> anyhow::Re
         let ended = session.client().batch_execute("SELECT pg_sleep(600)").await;
         (session, ended)
     });
-    sleeps(cluster, &member, &format!("pid = {pid}")).await?;
+    wait_until_sleeping(cluster, &member, &format!("pid = {pid}")).await?;
     canceler.cancel(&token).await;
-    let (session, ended) = tokio::time::timeout(WITHIN, asleep)
+    let (session, ended) = tokio::time::timeout(TIMEOUT, asleep)
         .await
         .context("the statement was not cancelled")??;
     let error = ended.err().context("600 s are not over")?;
     let code = error.code().map(|state| state.code().to_owned());
     anyhow::ensure!(code.as_deref() == Some(CANCELED), "{error}");
     // Only the statement was cancelled; the session survives.
-    anyhow::ensure!(whereabouts(&session).await?.0 == server);
+    anyhow::ensure!(server_of(&session).await?.0 == server);
     Ok(member)
 }
 
 /// Waits until PostgreSQL itself shows the sleeper.
-async fn sleeps(cluster: &Cluster, member: &str, which: &str) -> anyhow::Result<()> {
+async fn wait_until_sleeping(cluster: &Cluster, member: &str, which: &str) -> anyhow::Result<()> {
     let direct = cluster.direct(member)?;
     let sql = format!(
         "SELECT count(*) FROM pg_stat_activity \
@@ -171,7 +175,7 @@ async fn sleeps(cluster: &Cluster, member: &str, which: &str) -> anyhow::Result<
     until_value(&direct, &sql, &1_i64).await
 }
 
-async fn encrypted(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
+async fn check_tls(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let ssl = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     for name in cluster.names() {
         for port in [cluster.read_write(&name)?, cluster.read_only(&name)?] {
@@ -187,18 +191,18 @@ async fn encrypted(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
         };
         let at = cancel(cluster, tls.clone(), tls).await;
         at.with_context(|| format!("read-only port of {name}, all encrypted"))?;
-        let asks = psql(cluster, &cluster.read_write(&name)?, ssl)?;
-        let output = asks.wait_with_output()?;
+        let query = psql(cluster, &cluster.read_write(&name)?, ssl)?;
+        let output = query.wait_with_output()?;
         assert_eq!(output.stdout, b"t\n", "{output:?}");
 
         let statement = format!("SELECT pg_sleep(600) /* through {name} */");
         let sleeper = psql(cluster, &cluster.read_write(&name)?, &statement)?;
-        sleeps(cluster, primary, &format!("query = '{statement}'")).await?;
+        wait_until_sleeping(cluster, primary, &format!("query = '{statement}'")).await?;
         // What Ctrl-C does: libpq sends the request over a connection of its own, in plain.
         process::signal(i32::try_from(sleeper.id())?, Signal::SIGINT);
         let output = tokio::task::spawn_blocking(|| sleeper.wait_with_output()).await??;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(said.contains(CANCELED), "{output:?}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(stderr.contains(CANCELED), "{output:?}");
     }
     Ok(())
 }
@@ -223,49 +227,49 @@ fn psql(cluster: &Cluster, port: &Target, sql: &str) -> anyhow::Result<std::proc
 }
 
 /// How long to wait before asserting that nothing happened.
-const QUIET: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const CANNOT_CONNECT_NOW: &str = "57P03";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).initial("proxy.hold_ms", 120_000);
     let mut cluster = Cluster::start_with(options).await?;
-    let left = alone(&mut cluster).await?;
+    let left = kill_all_but_one_replica(&mut cluster).await?;
     let port = cluster.read_write(&left)?;
     let mut held: Vec<_> = (0..4)
         .map(|_| {
             let port = port.clone();
             tokio::spawn(async move {
-                let session = port.connect(WITHIN).await?;
+                let session = port.connect(TIMEOUT).await?;
                 session.value::<bool>("SELECT pg_is_in_recovery()").await
             })
         })
         .collect();
-    tokio::time::sleep(QUIET).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let early = held.iter().filter(|client| client.is_finished()).count();
     assert_eq!(early, 0, "served or refused without a primary");
     // Reads need no primary.
-    let reader = cluster.read_only(&left)?.connect(WITHIN).await?;
+    let reader = cluster.read_only(&left)?.connect(TIMEOUT).await?;
     assert!(reader.value("SELECT pg_is_in_recovery()").await?);
     cluster.restart_stopped()?;
     for client in held.drain(..) {
-        let in_recovery = tokio::time::timeout(WITHIN, client)
+        let in_recovery = tokio::time::timeout(TIMEOUT, client)
             .await
             .context("held")???;
         assert!(!in_recovery, "served by a replica");
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
 
     // Clients are refused after the hold time, and not before.
     const HOLD: Duration = Duration::from_millis(1500);
     set(&cluster, &[format!("proxy.hold_ms={}", HOLD.as_millis())]).await?;
     for name in cluster.names() {
-        until_told(&cluster.ctl_of(&name)?, &["settings", "show"], &["1500"]).await?;
+        until_prints(&cluster.ctl_of(&name)?, &["settings", "show"], &["1500"]).await?;
     }
-    let left = alone(&mut cluster).await?;
+    let left = kill_all_but_one_replica(&mut cluster).await?;
     let port = cluster.read_write(&left)?;
     let began = Instant::now();
-    let refusal = port.connect(WITHIN).await.err();
+    let refusal = port.connect(TIMEOUT).await.err();
     let refusal = refusal.context("served by nobody")?;
     assert_eq!(refusal.code(), Some(CANNOT_CONNECT_NOW), "{refusal}");
     assert!(began.elapsed() >= HOLD, "refused too early");
@@ -275,13 +279,13 @@ async fn clients_are_held_while_there_is_no_primary() -> anyhow::Result<()> {
     let error = error.as_db_error();
     let error = error.context("no error of PostgreSQL's kind")?;
     assert!(error.message().contains("pgha"), "{error}");
-    encryption_is_declined_only_then(&port).await?;
+    check_tls_declined_after_hold(&port).await?;
     cluster.restart_stopped()?;
-    ends_whole(cluster).await
+    finish_converged(cluster).await
 }
 
 /// Leaves one replica without a quorum, and returns its name.
-async fn alone(cluster: &mut Cluster) -> anyhow::Result<String> {
+async fn kill_all_but_one_replica(cluster: &mut Cluster) -> anyhow::Result<String> {
     let [_, left] = primary_first(cluster).await?;
     for name in others(cluster, &left) {
         cluster.member_mut(&name)?.kill(Component::Node)?;
@@ -292,12 +296,12 @@ async fn alone(cluster: &mut Cluster) -> anyhow::Result<String> {
 
 /// A client that requests TLS receives nothing while it is held. Then TLS is declined, and the
 /// error follows.
-async fn encryption_is_declined_only_then(port: &Target) -> anyhow::Result<()> {
+async fn check_tls_declined_after_hold(port: &Target) -> anyhow::Result<()> {
     const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
-    let mut stream = port.stream(CONNECT).await?;
+    let mut stream = port.stream(CONNECT_TIMEOUT).await?;
     stream.write_all(&SSL_REQUEST).await?;
     let mut answer = [0; 1];
-    tokio::time::timeout(WITHIN, stream.read_exact(&mut answer)).await??;
+    tokio::time::timeout(TIMEOUT, stream.read_exact(&mut answer)).await??;
     anyhow::ensure!(answer == *b"N", "{answer:?}");
     let mut startup = 196_608_u32.to_be_bytes().to_vec();
     startup.extend_from_slice(b"user\0postgres\0\0");
@@ -305,7 +309,7 @@ async fn encryption_is_declined_only_then(port: &Target) -> anyhow::Result<()> {
     stream.write_all(&length.to_be_bytes()).await?;
     stream.write_all(&startup).await?;
     let mut rest = Vec::new();
-    tokio::time::timeout(WITHIN, stream.read_to_end(&mut rest)).await??;
+    tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await??;
     let text = String::from_utf8_lossy(&rest).into_owned();
     anyhow::ensure!(text.starts_with('E') && text.contains("C57P03"), "{text:?}");
     Ok(())

@@ -13,12 +13,12 @@ use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::helpers::{
-    WITHIN, is_whole, others, primary_first, raft_ids, status_of, until_fenced, until_value,
+    TIMEOUT, others, primary_first, raft_ids, status_of, until_converged, until_fenced, until_value,
 };
 
 /// Uses a lease that does not expire on a busy machine, because these tests count changes of
 /// primary.
-pub(crate) fn patient(members: usize) -> ClusterOptions {
+pub(crate) fn long_lease_options(members: usize) -> ClusterOptions {
     ClusterOptions::new(members).initial("lease_ms", 4000)
 }
 
@@ -28,15 +28,15 @@ pub(crate) async fn recover(
     name: &str,
     id: &str,
 ) -> anyhow::Result<serde_json::Value> {
-    let order = ["quorum", "recover", "--confirm", id, "--yes"];
-    let done: serde_json::Value = cluster.ctl_of(name)?.json(&order).await?;
+    let request = ["quorum", "recover", "--confirm", id, "--yes"];
+    let done: serde_json::Value = cluster.ctl_of(name)?.json(&request).await?;
     ObservedOutput::assert_json_compatible("quorum recover", &done.to_string())?;
     Ok(done)
 }
 
 /// Checks that the member's old store was quarantined, and marked with the generation that removed
 /// its vote.
-pub(crate) fn ruled_out(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+pub(crate) fn assert_ruled_out(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let aside = cluster.member(name)?.directory.join("raft.quarantined-1");
     let mark = std::fs::read_to_string(aside.join("ruled-out"))
         .with_context(|| format!("{name} has not moved its store aside"))?;
@@ -47,12 +47,12 @@ pub(crate) fn ruled_out(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
 }
 
 /// All three stream and vote, those that came back under new ids.
-pub(crate) async fn all_are_back(
+pub(crate) async fn assert_all_rejoined(
     cluster: &Cluster,
     survivor: &str,
     before: &BTreeMap<String, u64>,
 ) -> anyhow::Result<()> {
-    is_whole(cluster).await?;
+    until_converged(cluster).await?;
     let healthy = cluster.status().await?;
     assert_eq!(healthy.generation, 2);
     assert_eq!(healthy.primary.as_deref(), Some(survivor));
@@ -63,7 +63,7 @@ pub(crate) async fn all_are_back(
             assert_eq!(id, &before[name]);
         } else {
             assert!(id > highest, "{name} has raft id {id}, before {before:?}");
-            ruled_out(cluster, name)?;
+            assert_ruled_out(cluster, name)?;
         }
     }
     Ok(())
@@ -72,7 +72,7 @@ pub(crate) async fn all_are_back(
 /// Kills the survivor's sidecar at different points of its recovery. Afterwards it is either in the
 /// old generation and can be recovered again, or in the new one and continues automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
+async fn an_interrupted_recovery_is_atomic() -> anyhow::Result<()> {
     const KILL_AFTER_MS: [u64; 7] = [5, 20, 40, 60, 90, 150, 400];
     let mut cluster = Cluster::start(3).await?;
     let [primary, survivor] = primary_first(&cluster).await?;
@@ -88,17 +88,17 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
     for after in KILL_AFTER_MS {
         until_fenced(&cluster, &survivor).await?;
         let ctl = cluster.ctl_of(&survivor)?;
-        let order = id.clone();
-        let asked = tokio::spawn(async move {
-            let order = ["quorum", "recover", "--confirm", &order];
-            ctl.run(&[&order[..], &["--yes", "--no-wait"]].concat())
+        let request = id.clone();
+        let task = tokio::spawn(async move {
+            let request = ["quorum", "recover", "--confirm", &request];
+            ctl.run(&[&request[..], &["--yes", "--no-wait"]].concat())
                 .await
         });
         tokio::time::sleep(Duration::from_millis(after)).await;
         cluster.member_mut(&survivor)?.kill(Component::Sidecar)?;
-        let answer = asked.await??;
+        let answer = task.await??;
         cluster.member_mut(&survivor)?.start()?;
-        let status = wait::until("the survivor to answer", WITHIN, || async {
+        let status = wait::until("the survivor to answer", TIMEOUT, || async {
             let status = status_of(&cluster, &survivor).await?;
             anyhow::ensure!(status.cluster_id.is_some(), "{status:?}");
             Ok(status)
@@ -120,7 +120,7 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
         let generation = status_of(&cluster, &survivor).await?.generation;
         assert_eq!(generation, 2, "{seen:?}");
     }
-    wait::until("the survivor to be primary", WITHIN, || async {
+    wait::until("the survivor to be primary", TIMEOUT, || async {
         let status = status_of(&cluster, &survivor).await?;
         anyhow::ensure!(status.primary.as_ref() == Some(&survivor), "{status:?}");
         Ok(())
@@ -136,18 +136,18 @@ async fn a_recovery_that_is_killed_happened_or_did_not() -> anyhow::Result<()> {
 
 /// A witness has no data to continue with, and a sidecar without a cluster has nothing to recover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
+async fn a_member_without_data_cannot_recover() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::new(3))?;
     cluster.member_mut("n3")?.flags.push("--witness".to_owned());
     cluster.member_mut("n3")?.start()?;
-    let order = ["quorum", "recover", "--confirm", "any", "--yes"];
-    wait::until("n3 to answer", WITHIN, || async {
-        let answer = cluster.ctl_of("n3")?.run(&order).await?;
+    let request = ["quorum", "recover", "--confirm", "any", "--yes"];
+    wait::until("n3 to answer", TIMEOUT, || async {
+        let answer = cluster.ctl_of("n3")?.run(&request).await?;
         answer.assert_refused(1, &["no cluster yet"])
     })
     .await?;
     cluster.restart_stopped()?;
-    let id = wait::until("a cluster with a primary", WITHIN, || async {
+    let id = wait::until("a cluster with a primary", TIMEOUT, || async {
         let status = status_of(&cluster, "n3").await?;
         status.primary.context("no primary yet")?;
         status.cluster_id.context("no cluster yet")
@@ -156,8 +156,8 @@ async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
     for name in ["n1", "n2"] {
         cluster.member_mut(name)?.kill(Component::Node)?;
     }
-    let order = ["quorum", "recover", "--confirm", &id, "--yes"];
-    let answer = cluster.ctl_of("n3")?.run(&order).await?;
+    let request = ["quorum", "recover", "--confirm", &id, "--yes"];
+    let answer = cluster.ctl_of("n3")?.run(&request).await?;
     answer.assert_refused(1, &["n3 is a witness and has no data"])?;
     assert_eq!(status_of(&cluster, "n3").await?.generation, 1);
     cluster.finish();
@@ -167,11 +167,11 @@ async fn who_has_no_data_does_not_go_on() -> anyhow::Result<()> {
 /// Two of three voters are lost, including the witness, which rejoins as a witness.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_comes_back_too() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(patient(3))?;
+    let mut cluster = Cluster::prepare(long_lease_options(3))?;
     cluster.member_mut("n3")?.flags.push("--witness".to_owned());
     cluster.restart_stopped()?;
     let whole = async |cluster: &Cluster, generation: u64| {
-        wait::until("a whole cluster", WITHIN, || async {
+        wait::until("a whole cluster", TIMEOUT, || async {
             let status = cluster.status().await?;
             let primary = status.primary.clone().context("no primary")?;
             let replica = if primary == "n1" { "n2" } else { "n1" };
@@ -199,7 +199,7 @@ async fn a_witness_comes_back_too() -> anyhow::Result<()> {
     let (now, ..) = whole(&cluster, 2).await?;
     assert_eq!(now, survivor);
     for name in ["n3", primary.as_str()] {
-        ruled_out(&cluster, name)?;
+        assert_ruled_out(&cluster, name)?;
     }
     cluster.finish();
     Ok(())

@@ -10,7 +10,8 @@ use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
 use crate::helpers::{
-    WITHIN, lacks, lose, metric_of, others, set, told, until_logged, until_rows, until_value,
+    TIMEOUT, assert_prints, kill_primary, metric_of, others, set, skip_if_missing, until_logged,
+    until_rows, until_value,
 };
 
 /// Suspends the WAL senders, so that the primary gets ahead of its replicas.
@@ -18,9 +19,9 @@ const HOLD_STREAMS: &str = "DO $$ BEGIN EXECUTE (SELECT format('COPY (SELECT WHE
      'kill -STOP ' || string_agg(pid::text, ' ')) FROM pg_stat_replication); END $$";
 
 /// An application that reconnects whenever its session ends.
-async fn keeps_connecting(port: &Target) -> std::convert::Infallible {
+async fn reconnect_loop(port: &Target) -> std::convert::Infallible {
     loop {
-        if let Ok(session) = port.connect(WITHIN).await {
+        if let Ok(session) = port.connect(TIMEOUT).await {
             let _ended = session
                 .run("SET application_name = shop; SELECT pg_sleep(600)")
                 .await;
@@ -29,14 +30,14 @@ async fn keeps_connecting(port: &Target) -> std::convert::Infallible {
     }
 }
 
-async fn until_connected(port: &Target, programs: i64) -> anyhow::Result<()> {
+async fn until_connected(port: &Target, applications: i64) -> anyhow::Result<()> {
     let sql = "SELECT count(*) FROM pg_stat_activity WHERE application_name IN ('shop', 'billing') \
                AND backend_start < now() - interval '1 s'";
-    until_value(port, sql, &programs).await
+    until_value(port, sql, &applications).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyhow::Result<()> {
+async fn a_drill_names_what_would_fail_and_scripts_follow_the_role() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).initial("rehearse.wait", "5s");
     let mut cluster = Cluster::prepare(options)?;
     let directory = tempfile::tempdir()?;
@@ -54,7 +55,7 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
         .members
         .iter_mut()
         .try_for_each(|member| member.start())?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n3")?);
     let libraries: String = port
         .value("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")
@@ -66,10 +67,10 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
     install(0).and_then(|_| install(1))?;
     port.run("CREATE FUNCTION own() RETURNS trigger LANGUAGE c AS './own.so', 'autoinc'")
         .await?;
-    let billing = port.connect(WITHIN).await?;
+    let billing = port.connect(TIMEOUT).await?;
     billing.run("SET application_name = billing").await?;
 
-    let rehearsals = async {
+    let drills = async {
         ctl.run_ok(&["pause"]).await?;
         ctl.run(&["rehearse", "--yes"])
             .await?
@@ -102,32 +103,32 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
             "on_role_change replica chaos",
         ];
         // No switchover waits for scripts, and each member applies the report in its own time.
-        wait::until("the report and the scripts", WITHIN, || async {
+        wait::until("the report and the scripts", TIMEOUT, || async {
             let found = ctl.run(&["doctor"]).await?.stdout;
             let is_it = |line: &str| {
                 line.starts_with("problem") && line.contains("billing (postgres at 127.")
             };
             ensure!(found.to_lowercase().lines().any(is_it), "{found}");
             ensure!(metric_of(&cluster, "n2", "pgha_rehearsal_faults").await? == 2);
-            let told_n2 = fs::read_to_string(&roles)?;
-            ensure!(told_n2.lines().eq(expected), "{told_n2}");
+            let logged = fs::read_to_string(&roles)?;
+            ensure!(logged.lines().eq(expected), "{logged}");
             Ok(())
         })
         .await?;
 
         install(2)?;
         until_connected(&port, 1).await?;
-        told(&ctl, &["rehearse", "--yes", "--no-wait"], &["has begun"]).await?;
+        assert_prints(&ctl, &["rehearse", "--yes", "--no-wait"], &["has begun"]).await?;
         let passed = ["passed: the primary went to n2, n3"];
-        wait::until("the rehearsal without its caller", WITHIN, || {
-            told(&ctl, &["rehearse", "--last"], &passed)
+        wait::until("the rehearsal without its caller", TIMEOUT, || {
+            assert_prints(&ctl, &["rehearse", "--last"], &passed)
         })
         .await?;
         anyhow::Ok(())
     };
     tokio::select! {
-        outcome = rehearsals => outcome?,
-        never = keeps_connecting(&port) => match never {},
+        outcome = drills => outcome?,
+        never = reconnect_loop(&port) => match never {},
     }
     ensure!(cluster.primary().await? == "n1");
     cluster.finish();
@@ -135,7 +136,7 @@ async fn a_rehearsal_names_what_would_fail_and_scripts_follow_the_role() -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_primary_knows_the_hot_tables_and_the_fate_of_commits() -> anyhow::Result<()> {
+async fn the_next_primary_knows_hot_tables_and_commit_status() -> anyhow::Result<()> {
     let options = ClusterOptions::new(3).initial("prewarm.every", "2s");
     let mut cluster =
         Cluster::start_with(options.initial("postgres.parameters.autovacuum_naptime", "1h"))
@@ -162,13 +163,13 @@ async fn the_next_primary_knows_the_hot_tables_and_the_fate_of_commits() -> anyh
         let has = |text: String| {
             text.contains(&format!("\t{table}\t0\t0\t")) && text.contains(&format!("\t{table}\n"))
         };
-        wait::until_true("the primary's note", WITHIN, || {
+        wait::until_true("the primary's note", TIMEOUT, || {
             fs::read_to_string(&note).is_ok_and(has)
         })
         .await?;
     }
     ensure!(status(&cluster.direct(&replicas[0])?, &kept).await? == "not known");
-    let open = port.connect(WITHIN).await?;
+    let open = port.connect(TIMEOUT).await?;
     open.run("BEGIN").await?;
     let unfinished: String = open.value("SELECT pgha_commits.token()").await?;
     ensure!(status(&port, &unfinished).await? == "not known");
@@ -176,13 +177,13 @@ async fn the_next_primary_knows_the_hot_tables_and_the_fate_of_commits() -> anyh
     port.run(HOLD_STREAMS).await?;
     let (lost, number): (String, String) = {
         let rows = port
-            .connect(WITHIN)
+            .connect(TIMEOUT)
             .await?
             .rows("SELECT pgha_commits.token(), pg_current_xact_id()::text")
             .await?;
         (rows[0].get(0), rows[0].get(1))
     };
-    lose(&mut cluster, &primary).await?;
+    kill_primary(&mut cluster, &primary).await?;
     for _ in 0..5 {
         token().await?;
     }
@@ -195,11 +196,11 @@ async fn the_next_primary_knows_the_hot_tables_and_the_fate_of_commits() -> anyh
     );
     let ask = format!("SELECT pgha_commits.status('{lost}')");
     until_value(&port, &ask, "rolled back").await?;
-    let early = port.connect(WITHIN).await?;
+    let early = port.connect(TIMEOUT).await?;
     early.run("SET pgha.opened = 0").await?;
     ensure!(early.value::<String>(&ask).await? == "not known");
-    for (token, fate) in [(kept, "committed"), (unfinished, "rolled back")] {
-        ensure!(status(&port, &token).await? == fate, "{token}");
+    for (token, outcome) in [(kept, "committed"), (unfinished, "rolled back")] {
+        ensure!(status(&port, &token).await? == outcome, "{token}");
     }
     until_value(
         &port,
@@ -215,13 +216,13 @@ async fn the_next_primary_knows_the_hot_tables_and_the_fate_of_commits() -> anyh
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_missed_a_failover_catches_up_from_the_repository() -> anyhow::Result<()> {
-    if lacks(
+    if skip_if_missing(
         "a_replica_that_missed_a_failover_catches_up_from_the_repository",
-        crate::backup::PROGRAM,
+        crate::backup::PGBACKREST,
     ) {
         return Ok(());
     }
-    let cluster = crate::backup::backed_up("").await?;
+    let cluster = crate::backup::cluster_with_backup("").await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     port.run("CREATE TABLE notes (n int)").await?;
     set(
@@ -245,7 +246,7 @@ async fn a_replica_that_missed_a_failover_catches_up_from_the_repository() -> an
     ctl.run_ok(&["switchover", "--yes", "--to", "n2"]).await?;
     writes().await?;
     let oldest = "SELECT count(*) FROM pg_ls_waldir() WHERE name LIKE '00000001%'";
-    wait::until("the end of the old WAL", WITHIN, || async {
+    wait::until("the end of the old WAL", TIMEOUT, || async {
         port.run("CHECKPOINT").await?;
         ensure!(port.value::<i64>(oldest).await? == 0);
         Ok(())

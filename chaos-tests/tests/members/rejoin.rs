@@ -9,7 +9,8 @@ use pgha_harness::netns::{self, Cut};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
 use crate::helpers::{
-    WITHIN, is_whole, judge_load, others, primary_first, raft_ids, set, start_load, status_of,
+    TIMEOUT, others, primary_first, raft_ids, set, start_load, status_of, stop_and_check_load,
+    until_converged,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,12 +36,12 @@ async fn members_return_without_data_without_store_without_either() -> anyhow::R
         }
         member.start()?;
         if store {
-            returns_under_a_new_raft_id(&cluster, &name, &ids).await?;
+            wait_for_new_raft_id(&cluster, &name, &ids).await?;
         }
-        cluster.wait_healthy(WITHIN).await?;
-        load.wait_for_rows(20, WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
+        load.wait_for_rows(20, TIMEOUT).await?;
     }
-    judge_load(&cluster, load, true).await?;
+    stop_and_check_load(&cluster, load, true).await?;
     let after = cluster.status().await?;
     assert_eq!(before.primary, after.primary);
     assert_eq!(
@@ -60,9 +61,9 @@ async fn members_return_without_data_without_store_without_either() -> anyhow::R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_store_does_not_vote() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
-    let (name, before) = set_store_back(&mut cluster).await?;
+    let (name, before) = restore_stale_store(&mut cluster).await?;
     cluster.member_mut(&name)?.start()?;
-    comes_back_without_it(&cluster, &name, &before).await?;
+    assert_rejoins_with_new_store(&cluster, &name, &before).await?;
     cluster.finish();
     Ok(())
 }
@@ -70,29 +71,26 @@ async fn an_old_copy_of_a_store_does_not_vote() -> anyhow::Result<()> {
 /// A stale store is also detected if the network comes up after the sidecar, so that no member
 /// answers at startup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached() -> anyhow::Result<()>
-{
-    if netns::skip_if_unavailable(
-        "an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached",
-    ) {
+async fn a_stale_store_that_starts_isolated_is_detected_on_contact() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_stale_store_that_starts_isolated_is_detected_on_contact") {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
-    let (name, before) = set_store_back(&mut cluster).await?;
+    let (name, before) = restore_stale_store(&mut cluster).await?;
     let network = cluster.network.as_ref().context("no namespaces")?;
     for other in others(&cluster, &name) {
         let ends = (cluster.index(&name)?, cluster.index(&other)?);
         network.cut(Cut::Between(ends.0, ends.1))?;
     }
     cluster.member_mut(&name)?.start()?;
-    wait::until("it goes on with the old copy", WITHIN, || async {
+    wait::until("it goes on with the old copy", TIMEOUT, || async {
         let status = status_of(&cluster, &name).await?;
         anyhow::ensure!(!status.quorum, "{status:?}");
         Ok(())
     })
     .await?;
     cluster.network.as_ref().context("no namespaces")?.heal()?;
-    comes_back_without_it(&cluster, &name, &before).await?;
+    assert_rejoins_with_new_store(&cluster, &name, &before).await?;
     cluster.finish();
     Ok(())
 }
@@ -101,7 +99,7 @@ async fn an_old_copy_that_starts_out_of_reach_is_found_out_once_it_is_reached() 
 /// member uses any more, are put back. When the second one starts, no other member is running to
 /// detect it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<()> {
+async fn superseded_stores_are_detected() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [_, one, other] = primary_first(&cluster).await?;
     for (name, starts_first) in [(one, false), (other, true)] {
@@ -112,7 +110,7 @@ async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<(
         let old = store.with_file_name("found-again");
         std::fs::rename(&store, &old)?;
         member.start()?;
-        returns_under_a_new_raft_id(&cluster, &name, &first).await?;
+        wait_for_new_raft_id(&cluster, &name, &first).await?;
         let second = raft_ids(&cluster).await?;
         cluster.member_mut(&name)?.kill(Component::Node)?;
         std::fs::remove_dir_all(&store)?;
@@ -124,7 +122,7 @@ async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<(
         }
         cluster.member_mut(&name)?.start()?;
         if starts_first {
-            wait::until("it goes on with the old store", WITHIN, || async {
+            wait::until("it goes on with the old store", TIMEOUT, || async {
                 let status = status_of(&cluster, &name).await?;
                 anyhow::ensure!(status.cluster_id.is_some() && !status.quorum, "{status:?}");
                 Ok(())
@@ -132,7 +130,7 @@ async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<(
             .await?;
             cluster.restart_stopped()?;
         }
-        comes_back_without_it(&cluster, &name, &second).await?;
+        assert_rejoins_with_new_store(&cluster, &name, &second).await?;
     }
     cluster.finish();
     Ok(())
@@ -140,7 +138,9 @@ async fn stores_that_were_replaced_meanwhile_are_found_out() -> anyhow::Result<(
 
 /// Kills a replica and restores a copy of its store from before a switchover to it. Returns its
 /// name and the previous Raft ids.
-async fn set_store_back(cluster: &mut Cluster) -> anyhow::Result<(String, BTreeMap<String, u64>)> {
+async fn restore_stale_store(
+    cluster: &mut Cluster,
+) -> anyhow::Result<(String, BTreeMap<String, u64>)> {
     let [_, name] = primary_first(cluster).await?;
     let before = raft_ids(cluster).await?;
     let copy = cluster.scratch.path().join("old-store");
@@ -150,54 +150,54 @@ async fn set_store_back(cluster: &mut Cluster) -> anyhow::Result<(String, BTreeM
     let copied = Command::new("cp").arg("-a").args([&from, &copy]).status()?;
     assert!(copied.success(), "{copied}");
     // Its last report keeps it healthy in the status for a while.
-    wait::until("it is missed", WITHIN, || async {
-        let ailment = cluster.status().await?.unhealthy_reason(&cluster.names());
-        ailment.map(drop).context("not yet")
+    wait::until("it is missed", TIMEOUT, || async {
+        let reason = cluster.status().await?.unhealthy_reason(&cluster.names());
+        reason.map(drop).context("not yet")
     })
     .await?;
     cluster.member_mut(&name)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!(raft_ids(cluster).await?, before, "a start loses nothing");
 
     // After a switchover to it, it has the new entries and the others have its report of the next
     // state. The switchover is refused until it streams, which an old report may wrongly suggest.
     let ctl = cluster.ctl();
     let to = ["switchover", "--to", &name, "--yes"];
-    wait::until("a switchover to it", WITHIN, || ctl.run_ok(&to)).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    wait::until("a switchover to it", TIMEOUT, || ctl.run_ok(&to)).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster.member_mut(&name)?.kill(Component::Node)?;
     std::fs::remove_dir_all(&from)?;
     std::fs::rename(&copy, &from)?;
     Ok((name, before))
 }
 
-async fn comes_back_without_it(
+async fn assert_rejoins_with_new_store(
     cluster: &Cluster,
     name: &str,
     before: &BTreeMap<String, u64>,
 ) -> anyhow::Result<()> {
-    returns_under_a_new_raft_id(cluster, name, before).await?;
+    wait_for_new_raft_id(cluster, name, before).await?;
     let member = cluster.member(name)?;
     let log = member.log_text();
     assert!(log.contains("an old copy was put back"), "{log}");
     let aside = member.raft_directory().with_file_name("raft.quarantined-1");
     assert!(aside.exists(), "{}", aside.display());
-    is_whole(cluster).await.map(drop)
+    until_converged(cluster).await.map(drop)
 }
 
-async fn returns_under_a_new_raft_id(
+async fn wait_for_new_raft_id(
     cluster: &Cluster,
     name: &str,
     before: &BTreeMap<String, u64>,
 ) -> anyhow::Result<()> {
     // The cluster appears healthy until the others notice that the old process is gone.
-    let after = wait::until(&format!("a new raft id of {name}"), WITHIN, || async {
+    let after = wait::until(&format!("a new raft id of {name}"), TIMEOUT, || async {
         let after = raft_ids(cluster).await?;
         anyhow::ensure!(after[name] > before[name], "{after:?}");
         Ok(after)
     })
     .await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let highest = before.values().max().context("no ids")?;
     assert!(after[name] > *highest, "{before:?} {after:?}");
     for other in others(cluster, name) {

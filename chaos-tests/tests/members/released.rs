@@ -7,8 +7,10 @@ use anyhow::{Context, ensure};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
-use crate::backup::{PROGRAM, backs_up};
-use crate::helpers::{WITHIN, lacks, shown, until_logged, until_told, until_value};
+use crate::backup::{PGBACKREST, enable_backups};
+use crate::helpers::{
+    TIMEOUT, path_string, skip_if_missing, until_logged, until_prints, until_value,
+};
 
 fn fixture(release: &str, name: &str) -> anyhow::Result<String> {
     let path = format!("../fixtures/{release}/member/{name}");
@@ -18,7 +20,7 @@ fn fixture(release: &str, name: &str) -> anyhow::Result<String> {
 /// Restarts the only member with these files of a release.
 async fn restart_with(cluster: &mut Cluster, release: &str, names: &[&str]) -> anyhow::Result<()> {
     let member = &mut cluster.members[0];
-    member.stop(WITHIN).await?;
+    member.stop(TIMEOUT).await?;
     for name in names {
         let (path, text) = (member.directory.join(name), fixture(release, name)?);
         cluster.account.write_file(&path, text.as_bytes(), 0o600)?;
@@ -58,29 +60,29 @@ async fn commit_tokens_collations_and_corrupt_pages_of_0_3_are_kept() -> anyhow:
     let hash = &released["pgha_sorting_1"]["libc C.UTF-8 UTF8"]["order"];
     let is_same = format!("SELECT strpos(shobj_description(1664, 'pg_tablespace'), '{hash}') > 0");
     until_value(&port, &is_same, &true).await?;
-    until_told(&ctl, &["events"], &["has its pages checked"]).await?;
+    until_prints(&ctl, &["events"], &["has its pages checked"]).await?;
     cluster.finish();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trial_restore_and_a_pending_restore_are_kept() -> anyhow::Result<()> {
-    if lacks("a_trial_restore_and_a_pending_restore_are_kept", PROGRAM) {
+    if skip_if_missing("a_trial_restore_and_a_pending_restore_are_kept", PGBACKREST) {
         return Ok(());
     }
     let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
     let repository = cluster.scratch.path().join("repository");
     cluster.account.create_dir(&repository, 0o700)?;
-    backs_up(&mut cluster.members[0], &shown(&repository));
+    enable_backups(&mut cluster.members[0], &path_string(&repository));
     cluster.members[0].set_flag("--backup-proof", "none");
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let files = ["pgbackrest/proof.json", "pgbackrest/restored.json"];
     for release in ["0.2.0", "0.3.0"] {
         restart_with(&mut cluster, release, &files).await?;
         let proof: Value = fixture(release, files[0])?.parse()?;
         let restored: Value = fixture(release, files[1])?.parse()?;
-        wait::until("both in `backup list`", WITHIN, || async {
+        wait::until("both in `backup list`", TIMEOUT, || async {
             let list: Value = cluster.ctl().json(&["backup", "list"]).await?;
             ensure!(list["proof"]["seconds"] == proof["seconds"], "{list}");
             ensure!(list["restored"]["until"] == restored["until"], "{list}");

@@ -13,7 +13,8 @@ use pgha_harness::{Cluster, ClusterOptions, process, trial, wait};
 
 use crate::access;
 use crate::helpers::{
-    WITHIN, is_whole, judge_load, others, primary_first, start_load, until_logged, until_told,
+    TIMEOUT, others, primary_first, start_load, stop_and_check_load, until_converged, until_logged,
+    until_prints,
 };
 
 /// A new sidecar grants nothing until its predecessor's grants have expired. This must be a fixed
@@ -25,7 +26,7 @@ const LEASE: Duration = Duration::from_secs(3);
 /// Stopping a hung PostgreSQL takes 13 s. Another member is lost meanwhile, so the primary needs
 /// this one's grant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::Result<()> {
+async fn a_new_sidecar_votes_and_grants_while_the_old_postgresql_hangs() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let before = cluster.status().await?;
     let [primary, hangs, lost] = primary_first(&cluster).await?;
@@ -45,7 +46,7 @@ async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::R
     let hangs = postgres.iter().any(process::Process::is_running);
     assert!(hangs, "it was ended too soon to prove anything");
     cluster.member_mut(&lost)?.start()?;
-    let after = cluster.wait_healthy(WITHIN).await?;
+    let after = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!((after.primary, after.epoch), (before.primary, before.epoch));
     load.stop().await?;
     cluster.finish();
@@ -55,7 +56,7 @@ async fn it_votes_and_grants_while_the_postgresql_before_it_hangs() -> anyhow::R
 /// Pids are reused after a host or container restart. PostgreSQL considers its old postmaster alive
 /// if any process of the same user has that pid, even a thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow::Result<()> {
+async fn postgresql_starts_although_its_old_pid_is_reused() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     let other = cluster.member(&primary)?.processes_of(Component::Sidecar)?;
@@ -71,9 +72,9 @@ async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow
 
     cluster.member_mut(&replica)?.kill(Component::Node)?;
     // Its last report keeps it healthy in the status for a while, even after its start.
-    wait::until("it is missed", WITHIN, || async {
-        let ailment = cluster.status().await?.unhealthy_reason(&cluster.names());
-        ailment.map(drop).context("not yet")
+    wait::until("it is missed", TIMEOUT, || async {
+        let reason = cluster.status().await?.unhealthy_reason(&cluster.names());
+        reason.map(drop).context("not yet")
     })
     .await?;
     let member = cluster.member_mut(&replica)?;
@@ -86,7 +87,7 @@ async fn postgresql_starts_although_its_old_number_is_somebody_elses() -> anyhow
         fs::write(&file, format!("{taken}\n{rest}"))?;
     }
     member.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let aside = data.with_file_name("postgres.aside-1");
     assert!(!aside.exists(), "good data was copied anew");
     cluster.finish();
@@ -105,17 +106,17 @@ impl Reader {
         Ok(Self {
             name: name.to_owned(),
             postmaster: cluster.member(name)?.postmaster_pid()?,
-            session: cluster.direct(name)?.connect(WITHIN).await?,
+            session: cluster.direct(name)?.connect(TIMEOUT).await?,
         })
     }
 
     /// The same PostgreSQL serves the same session, and still gets what is written.
-    async fn goes_on(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    async fn assert_uninterrupted(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let postmaster = cluster.member(&self.name)?.postmaster_pid()?;
         anyhow::ensure!(postmaster == self.postmaster, "{} started anew", self.name);
         let rows = "SELECT count(*) FROM pgha_load";
         let before: i64 = self.session.value(rows).await?;
-        wait::until("what is written to arrive", WITHIN, || async {
+        wait::until("what is written to arrive", TIMEOUT, || async {
             let now: i64 = self.session.value(rows).await?;
             anyhow::ensure!(now > before, "{now} rows");
             Ok(())
@@ -135,13 +136,13 @@ async fn the_postgresql_of_a_replica_outlives_its_sidecar() -> anyhow::Result<()
         let member = cluster.member_mut(&name)?;
         member.kill(Component::Sidecar)?;
         member.start()?;
-        cluster.wait_grant_after_restart(&name, WITHIN).await?;
-        cluster.wait_healthy(WITHIN).await?;
-        reader.goes_on(&cluster).await?;
+        cluster.wait_grant_after_restart(&name, TIMEOUT).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
+        reader.assert_uninterrupted(&cluster).await?;
     }
-    let after = cluster.wait_healthy(WITHIN).await?;
+    let after = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!((after.primary, after.epoch), (before.primary, before.epoch));
-    judge_load(&cluster, load, true).await?;
+    stop_and_check_load(&cluster, load, true).await?;
     cluster.finish();
     Ok(())
 }
@@ -163,23 +164,23 @@ async fn each_sidecar_is_replaced_and_the_primary_changes_once() -> anyhow::Resu
     }
     for reader in &readers {
         replace(&cluster, &reader.name).await?;
-        cluster.wait_healthy(WITHIN).await?;
-        reader.goes_on(&cluster).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
+        reader.assert_uninterrupted(&cluster).await?;
     }
     assert_eq!(cluster.primary().await?, primary);
     assert_eq!(cluster.history().await?.len(), before);
 
     replace(&cluster, &primary).await?;
-    let after = cluster.wait_healthy(WITHIN).await?;
+    let after = cluster.wait_healthy(TIMEOUT).await?;
     assert_ne!(after.primary, Some(primary));
     for reader in &readers {
-        reader.goes_on(&cluster).await?;
+        reader.assert_uninterrupted(&cluster).await?;
     }
     let history = cluster.history().await?;
     let changes: Vec<&str> = history[before..].iter().map(|e| e.cause.as_str()).collect();
     assert_eq!(changes, ["switchover"]);
-    load.wait_for_rows(20, WITHIN).await?;
-    judge_load(&cluster, load, true).await?;
+    load.wait_for_rows(20, TIMEOUT).await?;
+    stop_and_check_load(&cluster, load, true).await?;
     cluster.finish();
     Ok(())
 }
@@ -195,7 +196,7 @@ async fn a_primary_without_a_replica_is_not_replaced() -> anyhow::Result<()> {
     process::signal(pid, Signal::SIGUSR2);
     until_logged(member, "the sidecar is not replaced and stays as it is").await?;
     assert_eq!(member.log_text().matches(STARTED).count(), 1);
-    let after = cluster.wait_healthy(WITHIN).await?;
+    let after = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!((after.primary, after.epoch), (before.primary, before.epoch));
     cluster.finish();
     Ok(())
@@ -210,7 +211,7 @@ async fn replace(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
     let starts = || member.log_text().matches(STARTED).count();
     let (before, pid) = (starts(), member.sidecar_pid()?);
     process::signal(pid, Signal::SIGUSR2);
-    wait::until_true("another sidecar", WITHIN, || starts() > before).await?;
+    wait::until_true("another sidecar", TIMEOUT, || starts() > before).await?;
     let runs = process::Process::of(pid).is_some_and(|process| process.is_running());
     anyhow::ensure!(runs, "{name} has another process");
     Ok(())
@@ -219,7 +220,7 @@ async fn replace(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
 /// Otherwise the others would expect it where it was, a switchover to it would succeed, and no
 /// client would reach it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()> {
+async fn a_member_started_with_the_wrong_identity_exits() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let [primary, name] = primary_first(&cluster).await?;
     let elsewhere = SocketAddr::from(([127, 0, 0, 1], cluster.ports.take()?));
@@ -228,23 +229,23 @@ async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()
     let peers = peers.join(",");
     let renamed = peers.replace(&format!("{name}="), "zz=");
     let member = cluster.member_mut(&name)?;
-    for (flags, says) in [
+    for (flags, message) in [
         (&[("--cluster", "other", "chaos")][..], "belongs to cluster"),
         (
             &[("--name", "zz", &name), ("--peers", &renamed, &peers)],
             "belongs to member",
         ),
     ] {
-        let ended = member.stop(WITHIN).await?;
+        let ended = member.stop(TIMEOUT).await?;
         assert!(ended.success(), "{ended}: {}", member.log_tail(20));
         for (flag, wrong, _) in flags {
             member.set_flag(flag, wrong);
         }
         member.start()?;
-        let ended = member.wait_for_exit(WITHIN).await?;
+        let ended = member.wait_for_exit(TIMEOUT).await?;
         let tail = member.log_tail(20);
         assert_eq!(ended.code(), Some(1), "{flags:?}: {tail}");
-        assert!(member.log_text().contains(says), "{flags:?}: {tail}");
+        assert!(member.log_text().contains(message), "{flags:?}: {tail}");
         for (flag, _, right) in flags {
             member.set_flag(flag, right);
         }
@@ -252,21 +253,21 @@ async fn who_is_started_as_somebody_else_says_so_and_ends() -> anyhow::Result<()
         // It cannot handle a stop request before it is up.
         let streams = |log: String| log.matches("state=streaming").count();
         let before = streams(member.log_text());
-        wait::until_true("it to stream again", WITHIN, || {
+        wait::until_true("it to stream again", TIMEOUT, || {
             streams(member.log_text()) > before
         })
         .await?;
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     // A changed address is not an error: the other members learn it.
     let member = cluster.member_mut(&name)?;
-    member.stop(WITHIN).await?;
+    member.stop(TIMEOUT).await?;
     member.set_flag("--http-listen", &elsewhere.to_string());
     member.start()?;
     let status = ["--output", "json", "status"];
     let address = elsewhere.to_string();
-    until_told(&cluster.ctl_of(&primary)?, &status, &[&address]).await?;
-    assert_eq!(is_whole(&cluster).await?, primary);
+    until_prints(&cluster.ctl_of(&primary)?, &status, &[&address]).await?;
+    assert_eq!(until_converged(&cluster).await?, primary);
     cluster.finish();
     Ok(())
 }
@@ -288,9 +289,9 @@ async fn all_that_was_acknowledged_is_there_after_an_orderly_stop_of_all() -> an
         );
     }
     for name in &replicas {
-        cluster.member_mut(name)?.wait_for_exit(WITHIN).await?;
+        cluster.member_mut(name)?.wait_for_exit(TIMEOUT).await?;
     }
-    let ended = cluster.member_mut(&primary)?.stop(WITHIN).await?;
+    let ended = cluster.member_mut(&primary)?.stop(TIMEOUT).await?;
     assert!(ended.success(), "{primary} ended with {ended}");
     let record = load.stop().await?;
     let log = cluster.member(&primary)?.postgres_log_text();
@@ -300,7 +301,7 @@ async fn all_that_was_acknowledged_is_there_after_an_orderly_stop_of_all() -> an
     assert!(is_clean, "not a clean stop: {last:?}");
 
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     trial::check_rows(&cluster, record, true).await?;
     cluster.finish();
     Ok(())
@@ -309,28 +310,28 @@ async fn all_that_was_acknowledged_is_there_after_an_orderly_stop_of_all() -> an
 /// A former primary follows the new one and is stopped soon afterwards. It has no WAL that the
 /// others lack.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_former_primary_that_is_stopped_as_a_replica_tells_of_no_loss() -> anyhow::Result<()> {
+async fn a_former_primary_that_is_stopped_as_a_replica_reports_no_loss() -> anyhow::Result<()> {
     // A restart in place would be valid too, but is not under test.
     let options = ClusterOptions::new(3).initial("on_primary_crash", "failover");
     let cluster = Cluster::start_with(options).await?;
     let former = cluster.primary().await?;
     let load = start_load(cluster.read_write_except(&[&former])?, 30).await?;
     trial::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
-    cluster.wait_primary_other_than(&former, WITHIN).await?;
-    cluster.wait_healthy(WITHIN).await?;
-    load.wait_for_rows(30, WITHIN).await?;
+    cluster.wait_primary_other_than(&former, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     // Its control file is about the new timeline from then on.
     let replica = cluster.direct(&former)?;
     replica.run("CHECKPOINT").await?;
     let starts = |log: String| log.matches("PostgreSQL was started").count();
     let before = starts(cluster.member(&former)?.log_text());
     trial::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
-    wait::until_true("PostgreSQL starts again", WITHIN, || {
+    wait::until_true("PostgreSQL starts again", TIMEOUT, || {
         let member = cluster.member(&former);
         member.is_ok_and(|member| starts(member.log_text()) > before)
     })
     .await?;
-    judge_load(&cluster, load, true).await?;
+    stop_and_check_load(&cluster, load, true).await?;
     let mut history = cluster.history().await?;
     history.retain(|entry| entry.lost_bytes.is_some_and(|bytes| bytes > 0));
     assert!(history.is_empty(), "{history:?}");

@@ -17,10 +17,10 @@ use pgha_harness::scratch::Scratch;
 use pgha_harness::skip;
 
 /// No message may take longer, also on a busy machine.
-const TOLD_WITHIN: Duration = Duration::from_secs(20);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn systemd_takes_the_unit_and_calls_it_safe() -> anyhow::Result<()> {
+fn the_unit_passes_systemd_verification_and_security_analysis() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let unit = directory.path().join("pgha.service");
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd/pgha.service");
@@ -36,22 +36,22 @@ fn systemd_takes_the_unit_and_calls_it_safe() -> anyhow::Result<()> {
         return Ok(());
     };
     // An unknown key prints a line but does not fail the command.
-    let said = [verified.stdout, verified.stderr].concat();
-    ensure!(said.is_empty(), "{}", String::from_utf8_lossy(&said));
-    let judged = analyze(&["security", "--offline=true", "--threshold=30"])?;
-    ensure!(judged.status.success(), "{judged:?}");
+    let printed = [verified.stdout, verified.stderr].concat();
+    ensure!(printed.is_empty(), "{}", String::from_utf8_lossy(&printed));
+    let security = analyze(&["security", "--offline=true", "--threshold=30"])?;
+    ensure!(security.status.success(), "{security:?}");
     Ok(())
 }
 
 #[test]
-fn a_member_that_waits_for_others_is_ready_and_says_so() -> anyhow::Result<()> {
+fn a_member_that_waits_for_others_notifies_readiness() -> anyhow::Result<()> {
     let account = Account::detect()?;
     let scratch = Scratch::new(&account)?;
     let pgha = Binaries::find()?.make_accessible(scratch.path())?.pgha;
     let socket = scratch.path().join("notify");
     let systemd = UnixDatagram::bind(&socket)?;
     account.chown(&socket)?;
-    systemd.set_read_timeout(Some(TOLD_WITHIN))?;
+    systemd.set_read_timeout(Some(NOTIFY_TIMEOUT))?;
     let mut ports = Ports::reserve()?;
     let mut port = || anyhow::Ok(format!("127.0.0.1:{}", ports.take()?));
     let (own, other) = (port()?, port()?);
@@ -65,7 +65,7 @@ fn a_member_that_waits_for_others_is_ready_and_says_so() -> anyhow::Result<()> {
         .arg(scratch.path().join("data"))
         .stderr(Stdio::null());
     let mut sidecar = command.spawn()?;
-    let told = (|| {
+    let received = (|| {
         let next = || {
             let mut buffer = [0; 4096];
             let length = systemd.recv(&mut buffer).context("nothing was told")?;
@@ -76,15 +76,15 @@ fn a_member_that_waits_for_others_is_ready_and_says_so() -> anyhow::Result<()> {
         while next()? != "STOPPING=1" {}
         anyhow::Ok(first)
     })();
-    if told.is_err() {
+    if received.is_err() {
         sidecar.kill()?;
     }
-    ensure!(sidecar.wait()?.success() || told.is_err(), "it failed");
-    let [ready, status, alive] = told?;
+    ensure!(sidecar.wait()?.success() || received.is_err(), "it failed");
+    let [ready, status, alive] = received?;
     let is_alive = ready == "READY=1" && alive == "WATCHDOG=1";
     ensure!(is_alive, "{ready}, {alive}");
-    let tells = status.starts_with("STATUS=") && status.len() > 10;
-    ensure!(tells, "{status}");
+    let has_status = status.starts_with("STATUS=") && status.len() > 10;
+    ensure!(has_status, "{status}");
     Ok(())
 }
 

@@ -7,18 +7,18 @@ use anyhow::ensure;
 use futures_util::future::try_join_all;
 use pgha_harness::{Cluster, ClusterOptions};
 
-use crate::helpers::{WITHIN, metric_of, set, told, until_told, until_value};
+use crate::helpers::{TIMEOUT, assert_prints, metric_of, set, until_prints, until_value};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow::Result<()> {
     let cluster = Cluster::start(1).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     port.run("CREATE TABLE shop AS SELECT 1 AS n").await?;
-    let reader = port.connect(WITHIN).await?;
+    let reader = port.connect(TIMEOUT).await?;
     reader.run("BEGIN; SELECT FROM shop").await?;
     let mut clients = Vec::new();
     for _ in 0..50 {
-        clients.push(port.connect(WITHIN).await?);
+        clients.push(port.connect(TIMEOUT).await?);
     }
     let alter = "ALTER TABLE shop ADD COLUMN price int";
     let queue = || async {
@@ -40,7 +40,7 @@ async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow
 
     let cause = "wants AccessExclusiveLock on table public.shop of database postgres, which is held by process";
     let operator = async {
-        until_told(
+        until_prints(
             &ctl,
             &["status"],
             &[cause, "idle in transaction", "pg_cancel_backend"],
@@ -59,7 +59,7 @@ async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow
         altered.is_err() && (1..6).contains(&waited.as_secs()),
         "{waited:?}"
     );
-    until_told(&ctl, &["events"], &["with 50 sessions behind it", cause]).await?;
+    until_prints(&ctl, &["events"], &["with 50 sessions behind it", cause]).await?;
     ensure!(cluster.member("n1")?.postgres_log_text().contains(cause));
 
     // Without a queue behind it the statement may wait, and the lock holder is unaffected.
@@ -75,19 +75,19 @@ async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_holds_vacuum_back_is_named_and_ended_by_rule() -> anyhow::Result<()> {
+async fn vacuum_blockers_are_named_and_terminated_by_rule() -> anyhow::Result<()> {
     let options =
         ClusterOptions::new(1).initial("postgres.parameters.max_prepared_transactions", 2);
     let cluster = Cluster::start_with(options.initial("vacuum.hold_max", 10_000)).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     port.run("BEGIN; CREATE TABLE forgotten (); PREPARE TRANSACTION 'it''s old'")
         .await?;
-    let (idle, bystander) = (port.connect(WITHIN).await?, port.connect(WITHIN).await?);
+    let (idle, bystander) = (port.connect(TIMEOUT).await?, port.connect(TIMEOUT).await?);
     idle.run("BEGIN; SELECT txid_current()").await?;
     bystander
         .run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         .await?;
-    let session = port.connect(WITHIN).await?;
+    let session = port.connect(TIMEOUT).await?;
     session.run("SET synchronous_commit = off").await?;
     session
         .run("DO 'BEGIN FOR n IN 1..11000 LOOP PERFORM txid_current(); COMMIT; END LOOP; END'")
@@ -98,8 +98,8 @@ async fn what_holds_vacuum_back_is_named_and_ended_by_rule() -> anyhow::Result<(
         "11000 transactions old",
         "`ROLLBACK PREPARED 'it''s old'` in postgres",
     ];
-    until_told(&ctl, &["status"], &words).await?;
-    told(
+    until_prints(&ctl, &["status"], &words).await?;
+    assert_prints(
         &ctl,
         &["events"],
         &["vacuum.hold_max of 10000 ended on n1: process"],

@@ -4,7 +4,9 @@ use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
-use crate::helpers::{WITHIN, refuses, set, told, until_rows, until_told, until_value};
+use crate::helpers::{
+    TIMEOUT, assert_prints, assert_settings_refused, set, until_prints, until_rows, until_value,
+};
 
 const CONNECTIONS: &str = "137";
 const SHOW: &str = "SHOW max_connections";
@@ -19,7 +21,7 @@ async fn replicas_follow_a_primary_that_was_started_with_higher_settings() -> an
     let more = format!("postgres.parameters.max_connections={CONNECTIONS}");
     set(&cluster, &[more]).await?;
     let show = ["--output", "json", "settings", "show"];
-    until_told(&cluster.ctl(), &show, &["\"max_connections\""]).await?;
+    until_prints(&cluster.ctl(), &show, &["\"max_connections\""]).await?;
     cluster.member_mut(&primary)?.kill(Component::Postmaster)?;
     let port = cluster.read_write(&primary)?;
     until_value(&port, SHOW, CONNECTIONS).await?;
@@ -28,7 +30,7 @@ async fn replicas_follow_a_primary_that_was_started_with_higher_settings() -> an
         until_value(&cluster.direct(&name)?, SHOW, CONNECTIONS).await?;
     }
     until_rows(&cluster, "after_it", 0).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster.finish();
     Ok(())
 }
@@ -37,14 +39,14 @@ async fn replicas_follow_a_primary_that_was_started_with_higher_settings() -> an
 /// it serves again, and the others pause their replay: their own files require no restart, and the
 /// handover finds them before they follow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_follow_after_a_higher_setting_was_taken_back() -> anyhow::Result<()> {
+async fn replicas_follow_after_a_higher_setting_was_reverted() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
     let ctl = cluster.ctl();
     let first = cluster.primary().await?;
     let more = format!("postgres.parameters.max_connections={CONNECTIONS}");
     set(&cluster, &[more]).await?;
     ctl.run_ok(&["switchover", "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     set(&cluster, &["--unset=postgres.parameters.max_connections"]).await?;
     ctl.run_ok(&["switchover", "--yes", "--to", &first]).await?;
     let runs_with: String = cluster.direct(&first)?.value(SHOW).await?;
@@ -52,7 +54,7 @@ async fn replicas_follow_after_a_higher_setting_was_taken_back() -> anyhow::Resu
     let port = cluster.read_write(&first)?;
     port.run("CREATE TABLE after_it (n int)").await?;
     until_rows(&cluster, "after_it", 0).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster.finish();
     Ok(())
 }
@@ -60,7 +62,7 @@ async fn replicas_follow_after_a_higher_setting_was_taken_back() -> anyhow::Resu
 /// An operator edits the output of `settings show`. It is validated on every member, applied
 /// atomically, and recorded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_is_tried_applied_and_remembered() -> anyhow::Result<()> {
+async fn a_file_is_validated_applied_and_recorded() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
     let ctl = cluster.ctl();
     set(
@@ -112,7 +114,7 @@ async fn a_file_is_tried_applied_and_remembered() -> anyhow::Result<()> {
         {"key": "postgres.parameters.work_mem", "from": "7MB", "to": null},
     ]);
     assert_eq!(last["changes"], changes);
-    told(&ctl, &["events"], &["work_mem 7MB -> unset"]).await?;
+    assert_prints(&ctl, &["events"], &["work_mem 7MB -> unset"]).await?;
     cluster.finish();
     Ok(())
 }
@@ -136,7 +138,7 @@ async fn rules_for_logins_reach_every_member() -> anyhow::Result<()> {
             &["nothing is changed", "invalid regular expression"],
         ),
     ] {
-        refuses(&cluster, &[line], words).await?;
+        assert_settings_refused(&cluster, &[line], words).await?;
     }
     let before: Value = ctl.json(&["settings", "show"]).await?;
     assert_eq!(before["version"], 0);
@@ -149,7 +151,7 @@ async fn rules_for_logins_reach_every_member() -> anyhow::Result<()> {
         until_value(&cluster.direct(&name)?, rules, &true).await?;
         let map = cluster.member(&name)?.directory.join("conf/pg_ident.conf");
         // It is written after the rules.
-        wait::until(&format!("the map of {name}"), WITHIN, || async {
+        wait::until(&format!("the map of {name}"), TIMEOUT, || async {
             let map = std::fs::read_to_string(&map)?;
             anyhow::ensure!(map.contains("staff /^(.*)@EXAMPLE\\.ORG$ \\1"), "{map}");
             Ok(())
@@ -158,7 +160,7 @@ async fn rules_for_logins_reach_every_member() -> anyhow::Result<()> {
     }
     // The sidecars still get in by their own map.
     ctl.run_ok(&["switchover", "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     set(&cluster, &["--unset=postgres.hba.10-guest"]).await?;
     for name in cluster.names() {
         until_value(&cluster.direct(&name)?, rules, &false).await?;
@@ -180,7 +182,7 @@ async fn limits_rise_and_fall_in_the_order_that_replicas_survive() -> anyhow::Re
             &[format!("postgres.parameters.max_connections={wanted}")],
         )
         .await?;
-        wait::until("every member to wait for a restart", WITHIN, || async {
+        wait::until("every member to wait for a restart", TIMEOUT, || async {
             let status: Value = ctl.json(&["status"]).await?;
             let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
             let waiting = serde_json::json!({"running": running, "configured": wanted});
@@ -192,9 +194,9 @@ async fn limits_rise_and_fall_in_the_order_that_replicas_survive() -> anyhow::Re
         })
         .await?;
         let line = format!("max_connections {running} -> {wanted}");
-        told(&ctl, &["status"], &[&line]).await?;
+        assert_prints(&ctl, &["status"], &[&line]).await?;
         ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         for name in cluster.names() {
             let now: String = cluster.direct(&name)?.value(SHOW).await?;
             assert_eq!(now, wanted, "{name}");

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use pgha_harness::{Cluster, ClusterOptions};
 
-use crate::helpers::{WITHIN, primary_first, set, told, until_told, until_value};
+use crate::helpers::{TIMEOUT, assert_prints, primary_first, set, until_prints, until_value};
 
 const BUFFERS: &str = "SELECT pg_size_bytes(current_setting('shared_buffers')) / 1024 / 1024";
 
@@ -20,7 +20,7 @@ async fn quarter(cluster: &Cluster, members: i64) -> anyhow::Result<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
+async fn a_new_cluster_tunes_unset_parameters() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(ClusterOptions::with_default_sizes(2)).await?;
     let [primary, replica] = primary_first(&cluster).await?;
     let (first, second) = (cluster.direct(&primary)?, cluster.direct(&replica)?);
@@ -58,9 +58,14 @@ async fn a_new_cluster_fits_what_is_set_nowhere() -> anyhow::Result<()> {
     }
     let file = cluster.scratch.path().join("settings");
     std::fs::write(&file, "postgres.parameters.maintenance_work_mem=33MB\n")?;
-    let apply = ["settings", "apply", "--yes", &crate::helpers::shown(&file)];
-    told(&cluster.ctl(), &apply, &["nothing changed"]).await?;
-    told(
+    let apply = [
+        "settings",
+        "apply",
+        "--yes",
+        &crate::helpers::path_string(&file),
+    ];
+    assert_prints(&cluster.ctl(), &apply, &["nothing changed"]).await?;
+    assert_prints(
         &cluster.ctl(),
         &["settings", "suggest"],
         &["nothing to suggest"],
@@ -75,14 +80,14 @@ async fn another_cluster_keeps_its_sizes_until_the_suggestion_is_accepted() -> a
     let cluster = Cluster::start_with(ClusterOptions::new(2)).await?;
     let (ctl, quarter) = (cluster.ctl(), quarter(&cluster, 2).await?);
     let suggested = format!("{quarter}MB");
-    told(&ctl, &["settings", "show"], &["settings suggest"]).await?;
-    told(&ctl, &["settings", "suggest"], &[&suggested, "--yes"]).await?;
+    assert_prints(&ctl, &["settings", "show"], &["settings suggest"]).await?;
+    assert_prints(&ctl, &["settings", "suggest"], &[&suggested, "--yes"]).await?;
     assert_eq!(cluster.direct("n1")?.value::<i64>(BUFFERS).await?, 128);
 
-    told(&ctl, &["settings", "suggest", "--yes"], &[&suggested]).await?;
-    until_told(&ctl, &["settings", "show"], &["next time: shared_buffers"]).await?;
+    assert_prints(&ctl, &["settings", "suggest", "--yes"], &[&suggested]).await?;
+    until_prints(&ctl, &["settings", "show"], &["next time: shared_buffers"]).await?;
     ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     for name in cluster.names() {
         assert_eq!(cluster.direct(&name)?.value::<i64>(BUFFERS).await?, quarter);
     }

@@ -7,8 +7,8 @@ use pgha_harness::status::MemberStatus;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::helpers::{
-    WITHIN, lose, others, primary_first, set, until_detail, until_member, until_state, until_told,
-    until_value,
+    TIMEOUT, kill_primary, others, primary_first, set, until_detail, until_member, until_prints,
+    until_state, until_value,
 };
 
 /// Writes more WAL than a slot may keep, on whichever member is the primary.
@@ -27,7 +27,7 @@ async fn outgrow_the_slots(cluster: &Cluster) -> anyhow::Result<()> {
 /// the first one's host is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make members-long"]
-async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<()> {
+async fn members_without_their_wal_reclone_one_at_a_time() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let ctl = cluster.ctl();
     let settings = [
@@ -35,7 +35,7 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
         "clone.max_rate=256KiB",
         "postgres.parameters.wal_keep_size=0",
     ];
-    wait::until("settings of this version", WITHIN, || {
+    wait::until("settings of this version", TIMEOUT, || {
         set(&cluster, &settings)
     })
     .await?;
@@ -65,7 +65,7 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
     cluster.member_mut(&first)?.kill(Component::Node)?;
     until_state(&cluster, &second, "streaming").await?;
     cluster.member_mut(&first)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     for name in [&first, &second] {
         let log = cluster.member(name)?.log_text();
         let kept = "the data directory that was here is kept";
@@ -78,7 +78,7 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
     ctl.run_ok(&["stop", &second, "--yes"]).await?;
     outgrow_the_slots(&cluster).await?;
     let server = cluster.direct(&cluster.primary().await?)?;
-    wait::until("slots that keep no WAL", WITHIN, || async {
+    wait::until("slots that keep no WAL", TIMEOUT, || async {
         let kept = "SELECT coalesce(max(pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn)), 0)::int8 \
                     FROM pg_replication_slots";
         let kept: i64 = server.value(kept).await?;
@@ -93,15 +93,15 @@ async fn members_without_their_wal_copy_one_after_the_other() -> anyhow::Result<
 async fn slots_of(cluster: &Cluster, name: &str) -> anyhow::Result<BTreeSet<String>> {
     let sql =
         "SELECT slot_name::text FROM pg_replication_slots WHERE slot_name !~ '^pgha_t[0-9]+_'";
-    let session = cluster.direct(name)?.connect(WITHIN).await;
+    let session = cluster.direct(name)?.connect(TIMEOUT).await;
     let session = session.map_err(|error| anyhow::anyhow!("{name}: {error:?}"))?;
     let rows = session.rows(sql).await?;
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
-async fn has_slots(cluster: &Cluster, name: &str, wanted: &[&str]) -> anyhow::Result<()> {
+async fn wait_for_slots(cluster: &Cluster, name: &str, wanted: &[&str]) -> anyhow::Result<()> {
     let wanted: BTreeSet<String> = wanted.iter().map(|slot| (*slot).to_owned()).collect();
-    wait::until(&format!("{wanted:?} on {name}"), WITHIN, || async {
+    wait::until(&format!("{wanted:?} on {name}"), TIMEOUT, || async {
         let there = slots_of(cluster, name).await?;
         anyhow::ensure!(there == wanted, "{there:?}");
         Ok(())
@@ -130,18 +130,18 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
         "slots.backup=physical",
         "slots.changes=logical:postgres:test_decoding",
     ];
-    wait::until("settings of this version", WITHIN, || {
+    wait::until("settings of this version", TIMEOUT, || {
         set(&cluster, &declare)
     })
     .await?;
-    has_slots(&cluster, &first, &["backup", "changes", "pgha_by_hand"]).await?;
+    wait_for_slots(&cluster, &first, &["backup", "changes", "pgha_by_hand"]).await?;
     let on_replicas: &[&str] = if copied {
         &["backup", "changes"]
     } else {
         &["backup"]
     };
     for name in others(&cluster, &first) {
-        has_slots(&cluster, &name, on_replicas).await?;
+        wait_for_slots(&cluster, &name, on_replicas).await?;
     }
     let read = "SELECT count(*) FROM pg_logical_slot_get_changes('changes', NULL, NULL) WHERE data LIKE 'table%'";
     port.run("INSERT INTO told VALUES (1)").await?;
@@ -150,17 +150,17 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
     // Positions sent to a consumer may be lost with the primary, so the new WAL must continue
     // beyond them.
     let given: String = port.value("SELECT pg_current_wal_lsn()::text").await?;
-    let second = lose(&mut cluster, &first).await?;
+    let second = kill_primary(&mut cluster, &first).await?;
     let port = cluster.read_write(&second)?;
     let beyond = format!("SELECT pg_current_wal_lsn() > '{given}'::pg_lsn + (48 << 20)");
-    let goes_on = port.value::<bool>(&beyond).await?;
-    assert!(goes_on, "positions after {given} are used again");
-    has_slots(&cluster, &second, &["backup", "changes"]).await?;
+    let is_beyond = port.value::<bool>(&beyond).await?;
+    assert!(is_beyond, "positions after {given} are used again");
+    wait_for_slots(&cluster, &second, &["backup", "changes"]).await?;
     port.run("INSERT INTO told VALUES (2)").await?;
     assert_eq!(port.value::<i64>(read).await?, 1);
     if !copied {
-        let says = format!("the logical slot changes was made on {second}");
-        until_told(&ctl, &["events"], &[&says]).await?;
+        let message = format!("the logical slot changes was made on {second}");
+        until_prints(&ctl, &["events"], &[&message]).await?;
     }
 
     // The slot follows its setting.
@@ -170,8 +170,8 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
     until_value(&port, place, "other").await?;
 
     cluster.member_mut(&first)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
-    wait::until("the slots of the old primary", WITHIN, || async {
+    cluster.wait_healthy(TIMEOUT).await?;
+    wait::until("the slots of the old primary", TIMEOUT, || async {
         let there = slots_of(&cluster, &first).await?;
         // A logical slot that is not a copy would return wrong changes after another promotion.
         let good = there.contains("backup") && (copied || !there.contains("changes"));
@@ -184,13 +184,13 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
         let copies = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'backup'";
         until_value(&cluster.direct(&name)?, copies, &0_i64).await?;
     }
-    has_slots(&cluster, &second, &["backup", "changes"]).await?;
+    wait_for_slots(&cluster, &second, &["backup", "changes"]).await?;
     cluster.finish();
     Ok(())
 }
 
 /// Waits until `name` streams from `from`.
-async fn streams(cluster: &Cluster, name: &str, from: &str) -> anyhow::Result<()> {
+async fn wait_streaming_from(cluster: &Cluster, name: &str, from: &str) -> anyhow::Result<()> {
     let server = cluster.direct(name)?;
     let port = i32::from(cluster.direct(from)?.address.port());
     let sender = "SELECT sender_port FROM pg_stat_wal_receiver WHERE status = 'streaming'";
@@ -204,32 +204,32 @@ async fn a_replica_streams_from_another_falls_back_and_returns() -> anyhow::Resu
     let [first, middle, last] = primary_first(&cluster).await?;
     let ctl = cluster.ctl();
     let from = format!("replicate_from={middle}");
-    wait::until("tags of this version", WITHIN, || async {
+    wait::until("tags of this version", TIMEOUT, || async {
         ctl.run_ok(&["member", "set", &last, &from]).await.map(drop)
     })
     .await?;
-    streams(&cluster, &last, &middle).await?;
+    wait_streaming_from(&cluster, &last, &middle).await?;
     let port = cluster.read_write(&first)?;
     port.run("CREATE TABLE t AS SELECT 1 AS i").await?;
     until_value(&cluster.direct(&last)?, "SELECT count(*) FROM t", &1_i64).await?;
 
     cluster.member_mut(&middle)?.kill(Component::Node)?;
-    streams(&cluster, &last, &first).await?;
+    wait_streaming_from(&cluster, &last, &first).await?;
     cluster.member_mut(&middle)?.start()?;
-    streams(&cluster, &last, &middle).await?;
+    wait_streaming_from(&cluster, &last, &middle).await?;
 
     // Another primary, on another timeline.
     for next in [&middle, &first] {
         ctl.run_ok(&["switchover", "--to", next, "--yes"]).await?;
-        streams(&cluster, &last, &middle).await?;
+        wait_streaming_from(&cluster, &last, &middle).await?;
     }
     ctl.run_ok(&["member", "set", &last, "no_fallback=true"])
         .await?;
     cluster.member_mut(&middle)?.kill(Component::Node)?;
     until_detail(&cluster, &last, &["no_fallback"]).await?;
     cluster.member_mut(&middle)?.start()?;
-    cluster.wait_healthy(WITHIN).await?;
-    streams(&cluster, &last, &middle).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    wait_streaming_from(&cluster, &last, &middle).await?;
     cluster.finish();
     Ok(())
 }

@@ -7,20 +7,20 @@ use anyhow::ensure;
 use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, http, wait};
 
-use crate::helpers::{WITHIN, lose, read_write_ports, until_rows, until_value};
+use crate::helpers::{TIMEOUT, kill_primary, read_write_ports, until_rows, until_value};
 
 const MANUAL: &str = include_str!("../../../docs/standby-cluster.md");
 
-async fn follows(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
+async fn demote_to_standby(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
     let ports = read_write_ports(source);
     let secret = cluster.scratch.path().join("source.password");
     std::fs::write(&secret, "its password\n")?;
     let secret = secret.display().to_string();
-    let order = ["demote-cluster", "--yes", "--slots", "--user", "site_b"];
+    let command = ["demote-cluster", "--yes", "--slots", "--user", "site_b"];
     let source = ["--source", &ports, "--password-file", &secret];
     cluster
         .ctl()
-        .run_ok(&[&order[..], &source].concat())
+        .run_ok(&[&command[..], &source].concat())
         .await
         .map(drop)
 }
@@ -29,14 +29,14 @@ async fn follows(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
 async fn source(members: usize) -> anyhow::Result<(Cluster, String)> {
     let cluster = Cluster::start(members).await?;
     let primary = cluster.primary().await?;
-    let session = cluster.read_write(&primary)?.connect(WITHIN).await?;
+    let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     // The commands of the manual that make the role.
     let role = MANUAL.split("```sql\n").nth(1).unwrap_or_default();
     let role = role.split("```").next().unwrap_or_default();
     let role = role.replace("'secret'", "'its password'");
     session.run(&role).await?;
     session.run("CREATE TABLE notes (i int)").await?;
-    writes(&cluster, 100).await?;
+    insert_rows(&cluster, 100).await?;
     Ok((cluster, primary))
 }
 
@@ -50,31 +50,31 @@ async fn leaders(cluster: &Cluster) -> anyhow::Result<usize> {
     Ok(leaders)
 }
 
-async fn writes(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
+async fn insert_rows(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
-    let session = cluster.read_write(&primary)?.connect(WITHIN).await?;
+    let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     let sql = format!("INSERT INTO notes SELECT generate_series(1, {rows})");
     session.run(&sql).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_clusters_change_places() -> anyhow::Result<()> {
-    let (mut here, primary) = source(3).await?;
-    let there = Cluster::start(2).await?;
+async fn two_clusters_swap_roles() -> anyhow::Result<()> {
+    let (mut site_a, primary) = source(3).await?;
+    let site_b = Cluster::start(2).await?;
 
-    follows(&there, &here).await?;
-    until_rows(&there, "notes", 100).await?;
-    there.ctl().run_ok(&["wait", "--timeout", "90"]).await?;
-    let leaders = (leaders(&here).await?, leaders(&there).await?);
+    demote_to_standby(&site_b, &site_a).await?;
+    until_rows(&site_b, "notes", 100).await?;
+    site_b.ctl().run_ok(&["wait", "--timeout", "90"]).await?;
+    let leaders = (leaders(&site_a).await?, leaders(&site_b).await?);
     ensure!(leaders == (0, 1), "{leaders:?}");
     // The WAL crosses between the sites once, and the unused slot advances too.
     until_value(
-        &there.direct("n1")?,
+        &site_b.direct("n1")?,
         "SELECT count(*) FROM pg_stat_replication",
         &1_i64,
     )
     .await?;
-    let first = here.direct(&primary)?;
+    let first = site_a.direct(&primary)?;
     let before: String = first.value("SELECT pg_current_wal_lsn()::text").await?;
     for _ in 0..2 {
         first
@@ -83,52 +83,52 @@ async fn two_clusters_change_places() -> anyhow::Result<()> {
     }
     let kept = format!("SELECT count(*) FROM pg_replication_slots WHERE restart_lsn <= '{before}'");
     until_value(&first, &kept, &0_i64).await?;
-    let port = there.members[0].name.clone();
-    let refused = there
+    let port = site_b.members[0].name.clone();
+    let refused = site_b
         .read_write(&port)?
         .connect(Duration::from_secs(1))
         .await;
     let refused = format!("{:?}", refused.err().expect("it takes no writes"));
     ensure!(refused.contains("follows"), "{refused}");
 
-    lose(&mut here, &primary).await?;
-    writes(&here, 10).await?;
-    until_rows(&there, "notes", 110).await?;
-    here.restart_stopped()?;
-    here.wait_healthy(WITHIN).await?;
+    kill_primary(&mut site_a, &primary).await?;
+    insert_rows(&site_a, 10).await?;
+    until_rows(&site_b, "notes", 110).await?;
+    site_a.restart_stopped()?;
+    site_a.wait_healthy(TIMEOUT).await?;
 
     let timelines = (
-        here.status().await?.timeline,
-        there.status().await?.timeline,
+        site_a.status().await?.timeline,
+        site_b.status().await?.timeline,
     );
     ensure!(timelines.0 == timelines.1, "{timelines:?}");
 
-    let refused = there.ctl().run(&["switchover", "--yes"]).await?;
+    let refused = site_b.ctl().run(&["switchover", "--yes"]).await?;
     refused.assert_refused(1, &["follows"])?;
     let promote = ["promote-cluster", "--yes"];
-    let refused = there.ctl().run(&promote).await?;
+    let refused = site_b.ctl().run(&promote).await?;
     refused.assert_refused(1, &["takes writes", "--source-is-down"])?;
-    writes(&here, 1000).await?;
-    follows(&here, &there).await?;
-    wait::until("the end of the primary", WITHIN, || async {
-        let status = here.status().await?;
+    insert_rows(&site_a, 1000).await?;
+    demote_to_standby(&site_a, &site_b).await?;
+    wait::until("the end of the primary", TIMEOUT, || async {
+        let status = site_a.status().await?;
         ensure!(status.primary.is_none(), "{:?}", status.primary);
         Ok(())
     })
     .await?;
-    there.ctl().run_ok(&promote).await?;
-    until_rows(&there, "notes", 1110).await?;
-    writes(&there, 5).await?;
-    until_rows(&here, "notes", 1115).await?;
-    here.ctl().run_ok(&["wait", "--timeout", "90"]).await?;
-    here.finish();
-    there.finish();
+    site_b.ctl().run_ok(&promote).await?;
+    until_rows(&site_b, "notes", 1110).await?;
+    insert_rows(&site_b, 5).await?;
+    until_rows(&site_a, "notes", 1115).await?;
+    site_a.ctl().run_ok(&["wait", "--timeout", "90"]).await?;
+    site_a.finish();
+    site_b.finish();
     Ok(())
 }
 
 /// Waits until the members' `on_role_change` scripts last got these roles, in alphabetical order.
 async fn until_callbacks(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
-    wait::until("the role callbacks", WITHIN, || async {
+    wait::until("the role callbacks", TIMEOUT, || async {
         let mut roles = Vec::new();
         for member in &cluster.members {
             let file = cluster.scratch.path().join(format!("{}.role", member.name));
@@ -144,47 +144,47 @@ async fn until_callbacks(cluster: &Cluster, expected: &str) -> anyhow::Result<()
 /// The first site is lost with rows that the second has not received, and returns with its old
 /// data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_place_comes_back_as_the_second_one() -> anyhow::Result<()> {
-    let (mut here, _) = source(2).await?;
-    let mut there = Cluster::prepare(ClusterOptions::new(2))?;
-    for member in &mut there.members {
-        let file = there.scratch.path().join(format!("{}.role", member.name));
+async fn a_lost_site_returns_as_the_standby_cluster() -> anyhow::Result<()> {
+    let (mut site_a, _) = source(2).await?;
+    let mut site_b = Cluster::prepare(ClusterOptions::new(2))?;
+    for member in &mut site_b.members {
+        let file = site_b.scratch.path().join(format!("{}.role", member.name));
         let script = format!("sh -c 'echo $2 > {}' script", file.display());
         member.set_flag("--scripts-on-role-change", &script);
         member.start()?;
     }
-    there.wait_healthy(WITHIN).await?;
-    follows(&there, &here).await?;
-    until_rows(&there, "notes", 100).await?;
-    until_callbacks(&there, "replica standby_leader").await?;
+    site_b.wait_healthy(TIMEOUT).await?;
+    demote_to_standby(&site_b, &site_a).await?;
+    until_rows(&site_b, "notes", 100).await?;
+    until_callbacks(&site_b, "replica standby_leader").await?;
 
     // Freezing would not be enough: socket buffers can hold all these rows.
-    for member in &mut there.members {
+    for member in &mut site_b.members {
         member.kill(Component::Node)?;
     }
-    writes(&here, 400_000).await?;
-    for member in &mut here.members {
+    insert_rows(&site_a, 400_000).await?;
+    for member in &mut site_a.members {
         member.kill(Component::Node)?;
     }
-    there.restart_stopped()?;
-    until_rows(&there, "notes", 100).await?;
-    let refused = there.ctl().run(&["promote-cluster", "--yes"]).await?;
+    site_b.restart_stopped()?;
+    until_rows(&site_b, "notes", 100).await?;
+    let refused = site_b.ctl().run(&["promote-cluster", "--yes"]).await?;
     refused.assert_refused(1, &["is not known", "--source-is-down"])?;
-    let order = ["promote-cluster", "--yes", "--source-is-down"];
-    there.ctl().run_ok(&order).await?;
-    writes(&there, 7).await?;
-    until_rows(&there, "notes", 107).await?;
-    until_callbacks(&there, "primary replica").await?;
+    let command = ["promote-cluster", "--yes", "--source-is-down"];
+    site_b.ctl().run_ok(&command).await?;
+    insert_rows(&site_b, 7).await?;
+    until_rows(&site_b, "notes", 107).await?;
+    until_callbacks(&site_b, "primary replica").await?;
 
-    here.restart_stopped()?;
-    here.wait_healthy(WITHIN).await?;
-    follows(&here, &there).await?;
-    until_rows(&here, "notes", 107).await?;
-    let mut members = here.members.iter();
+    site_a.restart_stopped()?;
+    site_a.wait_healthy(TIMEOUT).await?;
+    demote_to_standby(&site_a, &site_b).await?;
+    until_rows(&site_a, "notes", 107).await?;
+    let mut members = site_a.members.iter();
     let copied = members.find(|member| member.log_text().contains("copied the data from 127"));
     let wrong = "all data was copied, and not only what had changed";
     ensure!(copied.is_none(), "{wrong}");
-    here.finish();
-    there.finish();
+    site_a.finish();
+    site_b.finish();
     Ok(())
 }

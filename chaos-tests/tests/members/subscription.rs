@@ -13,7 +13,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, skip, wait};
 
 use crate::access::{self, new_secret};
-use crate::helpers::{WITHIN, lose, others, primary_first, set, shown, until_value};
+use crate::helpers::{TIMEOUT, kill_primary, others, path_string, primary_first, set, until_value};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {
@@ -38,12 +38,14 @@ async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {
     let directory = cluster.scratch.path().join("subscriber");
     let mut subscriber = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     subscriber.start(None).await?;
-    let there = subscriber.target();
-    there.run("CREATE TABLE told (i int)").await?;
-    there.run(&subscribes(&port, "failover = true")).await?;
+    let downstream = subscriber.target();
+    downstream.run("CREATE TABLE told (i int)").await?;
+    downstream
+        .run(&create_subscription_sql(&port, "failover = true"))
+        .await?;
     let rows = "SELECT count(*) FROM told";
     port.run("INSERT INTO told VALUES (1)").await?;
-    until_value(&there, rows, &1_i64).await?;
+    until_value(&downstream, rows, &1_i64).await?;
 
     let ready = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'mirror' AND synced AND NOT temporary";
     for name in others(&cluster, &primary) {
@@ -52,15 +54,15 @@ async fn a_subscription_outlives_its_primary() -> anyhow::Result<()> {
     cluster.ctl().run_ok(&["switchover", "--yes"]).await?;
     assert_ne!(cluster.primary().await?, primary);
     port.run("INSERT INTO told VALUES (2)").await?;
-    until_value(&there, rows, &2_i64).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    until_value(&downstream, rows, &2_i64).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     subscriber.kill();
     cluster.finish();
     Ok(())
 }
 
 /// Returns the statement that subscribes to the server at this port.
-fn subscribes(port: &Target, with: &str) -> String {
+fn create_subscription_sql(port: &Target, with: &str) -> String {
     let (host, number, password) = (port.address.ip(), port.address.port(), &port.password);
     format!(
         "CREATE SUBSCRIPTION mirror CONNECTION 'host={host} port={number} user=postgres dbname=postgres password={password}' \
@@ -76,7 +78,7 @@ fn copies(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
 }
 
 /// Waits until every replica has a usable copy of the slot. `before` has each one's previous count.
-async fn is_everywhere(
+async fn wait_for_slot_copies(
     cluster: &Cluster,
     primary: &str,
     before: &BTreeMap<String, usize>,
@@ -86,7 +88,7 @@ async fn is_everywhere(
     let by_postgres = plain::major()? >= 17;
     for name in others(cluster, primary) {
         let replica = cluster.direct(&name)?;
-        wait::until(&format!("a good slot on {name}"), WITHIN * 2, || async {
+        wait::until(&format!("a good slot on {name}"), TIMEOUT * 2, || async {
             let good = match by_postgres {
                 true => replica.value::<i64>(synced).await? == 1,
                 false => copies(cluster, &name)? > before.get(&name).copied().unwrap_or(0),
@@ -109,7 +111,7 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
     let secret = new_secret(files.path(), "secret", &account)?;
     let options = ClusterOptions::new(3)
         .initial("postgres.parameters.wal_level", "logical")
-        .flag(access::FLAG, &shown(&secret));
+        .flag(access::SECRET_FLAG, &path_string(&secret));
     let mut cluster = Cluster::start_with(options).await?;
     let ctl = cluster.ctl();
     let mut primary = cluster.primary().await?;
@@ -117,13 +119,13 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
     port.run("CREATE TABLE told (i int); CREATE PUBLICATION all_of_it FOR TABLE told")
         .await?;
     let slot = ["slots.mirror=logical:postgres:pgoutput"];
-    wait::until("settings of this version", WITHIN, || set(&cluster, &slot)).await?;
+    wait::until("settings of this version", TIMEOUT, || set(&cluster, &slot)).await?;
 
     let directory = cluster.scratch.path().join("subscriber");
     let mut subscriber = PlainPostgres::init(&cluster.account, &directory, cluster.ports.take()?)?;
     subscriber.start(None).await?;
-    let there = subscriber.target();
-    there
+    let downstream = subscriber.target();
+    downstream
         .run("CREATE TABLE told (i int, c1 int, c2 int)")
         .await?;
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'mirror'";
@@ -138,14 +140,16 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
     };
     let with = format!("create_slot = false, slot_name = 'mirror'{failover}");
     let stays = cluster.read_write(&spared)?;
-    there.run(&subscribes(&stays, &with)).await?;
+    downstream
+        .run(&create_subscription_sql(&stays, &with))
+        .await?;
     let rows = "SELECT coalesce(string_agg(i::text, ' ' ORDER BY i), '') FROM told";
     port.run("INSERT INTO told VALUES (1)").await?;
-    until_value(&there, rows, "1").await?;
-    is_everywhere(&cluster, &primary, &BTreeMap::new()).await?;
+    until_value(&downstream, rows, "1").await?;
+    wait_for_slot_copies(&cluster, &primary, &BTreeMap::new()).await?;
 
     for (number, arrived) in [(1, "1 10 11 12"), (2, "1 10 11 12 20 21 22")] {
-        there.run("ALTER SUBSCRIPTION mirror DISABLE").await?;
+        downstream.run("ALTER SUBSCRIPTION mirror DISABLE").await?;
         let unread = format!(
             "INSERT INTO told VALUES ({number}0); ALTER TABLE told ADD COLUMN c{number} int; \
              INSERT INTO told VALUES ({number}1)"
@@ -161,18 +165,18 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
                 .await?;
             cluster.primary().await?
         } else {
-            cluster.wait_healthy(WITHIN).await?;
-            lose(&mut cluster, &primary).await?
+            cluster.wait_healthy(TIMEOUT).await?;
+            kill_primary(&mut cluster, &primary).await?
         };
         assert_ne!(next, primary);
         port = cluster.read_write(&next)?;
         port.run(&format!("INSERT INTO told VALUES ({number}2)"))
             .await?;
-        there.run("ALTER SUBSCRIPTION mirror ENABLE").await?;
-        until_value(&there, rows, arrived).await?;
+        downstream.run("ALTER SUBSCRIPTION mirror ENABLE").await?;
+        until_value(&downstream, rows, arrived).await?;
         primary = next;
         if number == 1 {
-            is_everywhere(&cluster, &primary, &before).await?;
+            wait_for_slot_copies(&cluster, &primary, &before).await?;
         }
     }
     let events = ctl.run_ok(&["events"]).await?.stdout;
@@ -180,7 +184,7 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
     assert_eq!(made, 1, "{events}");
     subscriber.kill();
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster.finish();
     Ok(())
 }

@@ -18,8 +18,8 @@ use serde_json::Value;
 
 use crate::access;
 use crate::helpers::{
-    WITHIN, ends_whole, is_whole, others, primary_first, shown, start_load, third, told,
-    until_member, until_state, until_value,
+    TIMEOUT, assert_prints, finish_converged, others, path_string, primary_first, start_load,
+    third, until_converged, until_member, until_state, until_value,
 };
 
 /// Long enough that a machine busy with other tests causes no failover of its own.
@@ -48,32 +48,32 @@ async fn no_new_connection_is_refused_or_closed() -> anyhow::Result<()> {
     let cluster = Cluster::start_with(options().with_tls()).await?;
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     let storm = ConnectionStorm::start(at_all_ports(&cluster)?);
-    load.wait_for_rows(30, WITHIN).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     let first = cluster.primary().await?;
     let mut served = vec![first.clone()];
     for step in 0..4 {
-        storm.wait_for_answers(2, WITHIN).await?;
+        storm.wait_for_answers(2, TIMEOUT).await?;
         let target = match step {
             0 => None,
             3 => Some(first.clone()),
             _ => Some(third(&cluster, &first, &served[step])?),
         };
         let named = target.iter().flat_map(|name| ["--to", name]);
-        let order: Vec<&str> = ["switchover", "--yes"].into_iter().chain(named).collect();
-        cluster.ctl().run_ok(&order).await?;
-        storm.wait_for_answers(2, WITHIN).await?;
-        let now = cluster.wait_healthy(WITHIN).await?.primary;
+        let command: Vec<&str> = ["switchover", "--yes"].into_iter().chain(named).collect();
+        cluster.ctl().run_ok(&command).await?;
+        storm.wait_for_answers(2, TIMEOUT).await?;
+        let now = cluster.wait_healthy(TIMEOUT).await?.primary;
         let now = now.unwrap_or_default();
         assert_eq!(target.unwrap_or_else(|| now.clone()), now);
         served.push(now);
     }
-    load.wait_for_rows(30, WITHIN).await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
     let record = load.stop().await?;
-    for met in storm.stop().await? {
-        assert!(met.failed.is_empty() && met.misrouted == 0, "{met:?}");
+    for tally in storm.stop().await? {
+        assert!(tally.failed.is_empty() && tally.misrouted == 0, "{tally:?}");
     }
-    nobody_was_refused(&record)?;
-    assert_eq!(is_whole(&cluster).await?, first);
+    assert_no_refusals(&record)?;
+    assert_eq!(until_converged(&cluster).await?, first);
     let history = cluster.history().await?;
     let primaries: Vec<&String> = history.iter().map(|entry| &entry.primary).collect();
     assert_eq!(primaries, served.iter().collect::<Vec<_>>());
@@ -108,11 +108,11 @@ async fn readers_of_the_third_member_stay() -> anyhow::Result<()> {
         }
     }
     assert!(!readers.is_empty(), "nobody reads at {third}");
-    let order = ["--output", "json", "switchover", "--yes", "--to"];
-    let order = [&order, &[target.as_str()][..]].concat();
-    let done = cluster.ctl().run_ok(&order).await?;
+    let command = ["--output", "json", "switchover", "--yes", "--to"];
+    let command = [&command, &[target.as_str()][..]].concat();
+    let done = cluster.ctl().run_ok(&command).await?;
     ObservedOutput::assert_json_compatible("switchover", &done.stdout)?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     for (session, before) in &readers {
         assert_eq!(session.value::<String>(WHERE).await?, *before);
     }
@@ -121,7 +121,7 @@ async fn readers_of_the_third_member_stay() -> anyhow::Result<()> {
 }
 
 /// Ignores the load's own one-second timeouts, and sessions that ended while preparing statements.
-fn nobody_was_refused(record: &Record) -> anyhow::Result<()> {
+fn assert_no_refusals(record: &Record) -> anyhow::Result<()> {
     let own = |kind: &str| kind == "silent" || kind.starts_with("prepare: ");
     let refused = record.failed_connections.keys().find(|kind| !own(kind));
     anyhow::ensure!(refused.is_none(), "{:?}", record.failed_connections);
@@ -130,17 +130,17 @@ fn nobody_was_refused(record: &Record) -> anyhow::Result<()> {
 
 /// State that must not change.
 #[derive(Debug, PartialEq, Eq)]
-struct Untouched {
+struct PrimarySnapshot {
     primary: Option<String>,
     epoch: Option<u64>,
     entries: usize,
     started: String,
 }
 
-async fn untouched(cluster: &Cluster, primary: &str) -> anyhow::Result<Untouched> {
+async fn snapshot(cluster: &Cluster, primary: &str) -> anyhow::Result<PrimarySnapshot> {
     let status = cluster.status().await?;
     let started = "SELECT pg_postmaster_start_time()::text";
-    Ok(Untouched {
+    Ok(PrimarySnapshot {
         primary: status.primary,
         epoch: status.epoch,
         entries: cluster.history().await?.len(),
@@ -153,22 +153,22 @@ async fn untouched(cluster: &Cluster, primary: &str) -> anyhow::Result<Untouched
 async fn a_refused_switchover_changes_nothing() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(options().initial("max_lag_on_failover", "1MiB")).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
-    let before = untouched(&cluster, &primary).await?;
+    let before = snapshot(&cluster, &primary).await?;
     let port = cluster.read_write(&one)?;
-    let witness = port.connect(WITHIN).await?;
+    let session = port.connect(TIMEOUT).await?;
     let begin = "CREATE TABLE kept (id int); BEGIN; INSERT INTO kept VALUES (1)";
-    witness.run(begin).await?;
+    session.run(begin).await?;
 
     cluster.member_mut(&other)?.kill(Component::Node)?;
     until_state(&cluster, &other, "unreachable").await?;
-    refused(&cluster, Some(&other), &["does not answer at"]).await?;
-    assert_eq!(untouched(&cluster, &primary).await?, before);
+    assert_switchover_refused(&cluster, Some(&other), &["does not answer at"]).await?;
+    assert_eq!(snapshot(&cluster, &primary).await?, before);
     cluster.restart_stopped()?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
 
     cluster.member(&other)?.freeze(Component::Node)?;
     until_state(&cluster, &other, "unreachable").await?;
-    refused(&cluster, Some(&other), &["does not answer at"]).await?;
+    assert_switchover_refused(&cluster, Some(&other), &["does not answer at"]).await?;
     let receivers = cluster.member(&one)?.backends("walreceiver");
     assert!(!receivers.is_empty(), "{one} has no WAL receiver");
     process::signal_all(&receivers, Signal::SIGSTOP);
@@ -179,31 +179,35 @@ async fn a_refused_switchover_changes_nothing() -> anyhow::Result<()> {
         member.lag_bytes > Some(1 << 20)
     })
     .await?;
-    refused(&cluster, Some(&one), &["bytes behind"]).await?;
+    assert_switchover_refused(&cluster, Some(&one), &["bytes behind"]).await?;
     let words = ["no replica is fit", one.as_str(), other.as_str()];
-    refused(&cluster, None, &words).await?;
+    assert_switchover_refused(&cluster, None, &words).await?;
     process::signal_all(&receivers, Signal::SIGCONT);
     cluster.member(&other)?.thaw(Component::Node)?;
 
-    cluster.wait_healthy(WITHIN).await?;
-    assert_eq!(untouched(&cluster, &primary).await?, before);
+    cluster.wait_healthy(TIMEOUT).await?;
+    assert_eq!(snapshot(&cluster, &primary).await?, before);
     // The session that was open all the time, in its transaction.
-    witness.run("INSERT INTO kept VALUES (2); COMMIT").await?;
+    session.run("INSERT INTO kept VALUES (2); COMMIT").await?;
     let kept = "SELECT count(*) FROM kept";
     assert_eq!(cluster.direct(&primary)?.value::<i64>(kept).await?, 2);
-    ends_whole(cluster).await
+    finish_converged(cluster).await
 }
 
-async fn refused(cluster: &Cluster, target: Option<&str>, words: &[&str]) -> anyhow::Result<()> {
+async fn assert_switchover_refused(
+    cluster: &Cluster,
+    target: Option<&str>,
+    words: &[&str],
+) -> anyhow::Result<()> {
     let named = target.into_iter().flat_map(|name| ["--to", name]);
-    let order: Vec<&str> = ["switchover", "--yes"].into_iter().chain(named).collect();
-    let answer = cluster.ctl().run(&order).await?;
+    let command: Vec<&str> = ["switchover", "--yes"].into_iter().chain(named).collect();
+    let answer = cluster.ctl().run(&command).await?;
     let words: Vec<&str> = words.iter().copied().chain(target).collect();
     answer.assert_refused(1, &words)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
+async fn scripts_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     fs::set_permissions(directory.path(), Permissions::from_mode(0o777))?;
     let script = directory.path().join("script");
@@ -211,9 +215,9 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     let refuses =
         "[ \"$1 $2\" != \"pre_promote n3\" ] || { echo the storage is not fenced >&2; exit 1; }";
     // A user's script may print its environment, so that must contain no secret.
-    let tells = "{ echo \"$*\"; env | grep ^PGHA_SECRET; }";
-    let tells = format!("{tells} >> '{}'", log.display());
-    let text = format!("#!/bin/sh\n{tells}\n{refuses}\n");
+    let prints = "{ echo \"$*\"; env | grep ^PGHA_SECRET; }";
+    let prints = format!("{prints} >> '{}'", log.display());
+    let text = format!("#!/bin/sh\n{prints}\n{refuses}\n");
     fs::write(&script, text)?;
     fs::set_permissions(&script, Permissions::from_mode(0o755))?;
     let script = script.display();
@@ -223,31 +227,31 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     // A second script records the notifications. Two members may send at once, so each is written
     // atomically.
     let at = |name: &str| directory.path().join(name);
-    let (keeper, news, notify) = (at("keeps"), at("news"), at("notify.yml"));
+    let (recorder, notifications, notify) = (at("keeps"), at("news"), at("notify.yml"));
     let keeps = "printf '%s\\n' \"$(cat)\"";
-    let text = format!("#!/bin/sh\n{keeps} >> '{}'\n", news.display());
-    fs::write(&keeper, text)?;
-    fs::set_permissions(&keeper, Permissions::from_mode(0o755))?;
-    let text = format!("- script: '{}'\n", keeper.display());
+    let text = format!("#!/bin/sh\n{keeps} >> '{}'\n", notifications.display());
+    fs::write(&recorder, text)?;
+    fs::set_permissions(&recorder, Permissions::from_mode(0o755))?;
+    let text = format!("- script: '{}'\n", recorder.display());
     Account::detect()?.write_file(&notify, text.as_bytes(), 0o600)?;
     let options = ClusterOptions::new(3)
-        .flag("--config", &shown(&config))
-        .flag("--notify-file", &shown(&notify));
+        .flag("--config", &path_string(&config))
+        .flag("--notify-file", &path_string(&notify));
     let cluster = access::start_with_variable(options).await?;
     let first = cluster.primary().await?;
     assert_eq!(first, "n1");
 
-    let order = ["switchover", "--yes", "--to", "n2"];
-    cluster.ctl().run_ok(&order).await?;
+    let command = ["switchover", "--yes", "--to", "n2"];
+    cluster.ctl().run_ok(&command).await?;
     let ran = fs::read_to_string(&log)?;
     assert_eq!(ran, "before_stop n1 chaos\npre_promote n2 chaos\n");
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
 
     // The operator wants n3, whose script refuses: another member serves instead.
-    let order = ["switchover", "--yes", "--to", "n3"];
-    let answer = cluster.ctl().run(&order).await?;
+    let command = ["switchover", "--yes", "--to", "n3"];
+    let answer = cluster.ctl().run(&command).await?;
     assert_ne!(answer.code, 0, "{answer:?}");
-    let now = cluster.wait_healthy(WITHIN).await?.primary;
+    let now = cluster.wait_healthy(TIMEOUT).await?.primary;
     let now = now.filter(|name| name != "n3").context("n3 is primary")?;
     let log = cluster.members[2].log_text();
     assert!(log.contains("the storage is not fenced"), "{log}");
@@ -255,22 +259,22 @@ async fn they_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()> {
     // The primary and the Raft leader have changed. If a leader is replaced between sending a
     // message and recording it, the next leader sends it again with the same id.
     let begin = "script got a message from n";
-    told(&cluster.ctl(), &["notify", "test"], &[begin]).await?;
+    assert_prints(&cluster.ctl(), &["notify", "test"], &[begin]).await?;
     let newest = format!("\"text\":\"{now} is primary");
-    let news = wait::until("the newest primary in the news", WITHIN, || async {
-        let news = fs::read_to_string(&news)?;
-        anyhow::ensure!(news.contains(&newest), "{news}");
-        Ok(news)
+    let notifications = wait::until("the newest primary in the news", TIMEOUT, || async {
+        let notifications = fs::read_to_string(&notifications)?;
+        anyhow::ensure!(notifications.contains(&newest), "{notifications}");
+        Ok(notifications)
     })
     .await?;
-    let read = news.lines().map(serde_json::from_str::<Value>);
+    let read = notifications.lines().map(serde_json::from_str::<Value>);
     let read = read.collect::<Result<Vec<_>, _>>()?;
     let of_the_cluster = read.iter().filter(|event| event["subject"] != "test");
     let ids: Vec<String> = of_the_cluster
         .map(|event| event["id"].to_string())
         .collect();
     let times = |id| ids.iter().filter(|other| *other == id).count();
-    assert!(ids.iter().all(|id| times(id) <= 2), "{news}");
+    assert!(ids.iter().all(|id| times(id) <= 2), "{notifications}");
     cluster.finish();
     Ok(())
 }

@@ -14,32 +14,32 @@ use pgha_harness::{Cluster, ClusterOptions, wait};
 use tokio::time::timeout;
 
 use crate::helpers::{
-    WITHIN, judge_load, lose, others, primary_first, read_write_ports, refuses, set, start_load,
-    told, until_told, until_value,
+    TIMEOUT, assert_prints, assert_settings_refused, kill_primary, others, primary_first,
+    read_write_ports, set, start_load, stop_and_check_load, until_prints, until_value,
 };
 
 /// A commit that waits for a replica does not end in this time.
-const BLOCKED: Duration = Duration::from_secs(2);
+const BLOCKED_PERIOD: Duration = Duration::from_secs(2);
 /// On an idle machine, a frozen standby blocks commits for less than 1.5 s.
-const LET_GO: Duration = Duration::from_secs(6);
+const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_primary_costs_no_acknowledged_row() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let too_many = ["sync.mode=strict", "sync.count=3"];
-    refuses(&cluster, &too_many, &["sync.count = 3", "there would be 2"]).await?;
+    assert_settings_refused(&cluster, &too_many, &["sync.count = 3", "there would be 2"]).await?;
     cluster.set_synchronous(&["sync.mode=sync"], 2).await?;
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     for _ in 0..2 {
-        load.wait_for_rows(100, WITHIN).await?;
+        load.wait_for_rows(100, TIMEOUT).await?;
         let primary = cluster.primary().await?;
-        lose(&mut cluster, &primary).await?;
-        load.wait_for_rows(50, WITHIN).await?;
+        kill_primary(&mut cluster, &primary).await?;
+        load.wait_for_rows(50, TIMEOUT).await?;
         cluster.restart_stopped()?;
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         cluster.wait_standbys(2).await?;
     }
-    judge_load(&cluster, load, true).await?;
+    stop_and_check_load(&cluster, load, true).await?;
     cluster.finish();
     Ok(())
 }
@@ -48,7 +48,7 @@ async fn a_lost_primary_costs_no_acknowledged_row() -> anyhow::Result<()> {
 async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
     let primary = cluster.primary().await?;
-    let session = cluster.direct(&primary)?.connect(WITHIN).await?;
+    let session = cluster.direct(&primary)?.connect(TIMEOUT).await?;
     session.run("CREATE TABLE waits (i int)").await?;
     let each = |act: fn(&Member, Component) -> anyhow::Result<()>| {
         let mut replicas = others(&cluster, &primary).into_iter();
@@ -59,30 +59,30 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
     each(Member::freeze)?;
     {
         let mut commit = Box::pin(session.run("INSERT INTO waits VALUES (1)"));
-        let early = timeout(BLOCKED, &mut commit).await;
+        let early = timeout(BLOCKED_PERIOD, &mut commit).await;
         ensure!(early.is_err(), "a commit ended that no replica has");
         each(Member::thaw)?;
-        let ended = timeout(WITHIN, commit).await;
+        let ended = timeout(TIMEOUT, commit).await;
         ended.context("it waits for ever")??;
     }
 
     // A timeout ends the wait, and PostgreSQL calls that a success.
-    let by_port = cluster.read_write(&primary)?.connect(WITHIN).await?;
+    let by_port = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     by_port.run("SET statement_timeout = '1s'").await?;
     each(Member::freeze)?;
     let gives_up = "DO $$ BEGIN INSERT INTO waits VALUES (3); COMMIT; END $$";
-    let doubt = timeout(WITHIN, by_port.run(gives_up)).await;
+    let doubt = timeout(TIMEOUT, by_port.run(gives_up)).await;
     each(Member::thaw)?;
     let doubt = doubt.context("it waits for ever")?;
     let doubt = format!("{:#}", doubt.expect_err("no replica has it"));
     let cancelled = "the wait for the replicas was cancelled";
     ensure!(doubt.contains(cancelled), "{doubt}");
-    wait::until("the journal to tell it", WITHIN, || async {
+    wait::until("the journal to tell it", TIMEOUT, || async {
         let sync = cluster.status().await?.sync;
         let history: serde_json::Value = cluster.ctl().json(&["history"]).await?;
         let last = history.as_array().and_then(|all| all.last());
-        let told = last.and_then(|last| last["unconfirmed"].as_u64());
-        ensure!(told == Some(1), "{told:?}, {sync:?}");
+        let unconfirmed = last.and_then(|last| last["unconfirmed"].as_u64());
+        ensure!(unconfirmed == Some(1), "{unconfirmed:?}, {sync:?}");
         Ok(())
     })
     .await?;
@@ -90,11 +90,14 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
     cluster.set_synchronous(&["sync.mode=sync"], 2).await?;
     each(Member::freeze)?;
     let began = Instant::now();
-    let goes_on = timeout(WITHIN, session.run("INSERT INTO waits VALUES (2)")).await;
+    let goes_on = timeout(TIMEOUT, session.run("INSERT INTO waits VALUES (2)")).await;
     let took = began.elapsed();
     each(Member::thaw)?;
     goes_on.context("it waits for replicas that are away")??;
-    ensure!(took < LET_GO, "the replicas were let go of after {took:?}");
+    ensure!(
+        took < UNBLOCK_TIMEOUT,
+        "the replicas were let go of after {took:?}"
+    );
     cluster.wait_standbys(2).await?;
     cluster.finish();
     Ok(())
@@ -106,10 +109,10 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
 async fn reads_find_what_was_written() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
     let primary = cluster.primary().await?;
-    let writes = cluster.read_write(&primary)?.connect(WITHIN).await?;
+    let writes = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     let port = cluster.read_only(&primary)?;
     let is_replica = "SELECT pg_is_in_recovery()";
-    refuses(
+    assert_settings_refused(
         &cluster,
         &["read.mode=sync"],
         &["read.mode = sync", "sync.mode = async"],
@@ -129,8 +132,8 @@ async fn reads_find_what_was_written() -> anyhow::Result<()> {
     writes.run("CREATE TABLE notes (i int)").await?;
     // The primary serves reads while the replicas reconnect for synchronous mode, which would prove
     // nothing.
-    let reader = wait::until("a session at a replica", WITHIN, || async {
-        let session = port.connect(WITHIN).await?;
+    let reader = wait::until("a session at a replica", TIMEOUT, || async {
+        let session = port.connect(TIMEOUT).await?;
         ensure!(
             session.value::<bool>(is_replica).await?,
             "the primary serves"
@@ -156,7 +159,7 @@ async fn reads_find_what_was_written() -> anyhow::Result<()> {
 
 /// A copy that no failover can use must not confirm commits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_with_the_name_of_a_member_is_ended() -> anyhow::Result<()> {
+async fn a_receiver_with_the_name_of_a_member_is_disconnected() -> anyhow::Result<()> {
     let cluster = Cluster::start(3).await?;
     let [primary, standby] = primary_first(&cluster).await?;
     let port = cluster.read_write(&primary)?;
@@ -179,7 +182,7 @@ async fn a_receiver_with_the_name_of_a_member_is_ended() -> anyhow::Result<()> {
     };
     let mut backup = receives("nightly")?;
     let mut stranger = receives(&standby)?;
-    let ended = timeout(WITHIN, stranger.wait()).await;
+    let ended = timeout(TIMEOUT, stranger.wait()).await;
     ensure!(!ended.context("it goes on")??.success());
     ensure!(backup.try_wait()?.is_none(), "other names are left alone");
     cluster.wait_standbys(2).await?;
@@ -195,7 +198,7 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     /// Fails unless the received WAL contains this text.
-    pub(crate) fn has(&self, text: &str) -> anyhow::Result<()> {
+    pub(crate) fn assert_received(&self, text: &str) -> anyhow::Result<()> {
         let found = std::process::Command::new("grep")
             .args(["-rlq", text])
             .arg(&self.directory)
@@ -216,7 +219,7 @@ impl Drop for Receiver {
     }
 }
 
-pub(crate) fn receive(cluster: &Cluster, directory: &Path) -> anyhow::Result<Receiver> {
+pub(crate) fn start_receiver(cluster: &Cluster, directory: &Path) -> anyhow::Result<Receiver> {
     let ports = read_write_ports(cluster);
     let password = format!("PGPASSWORD={}", cluster.read_write("n1")?.password);
     let mut command = cluster.account.command("env", None);
@@ -232,14 +235,14 @@ pub(crate) fn receive(cluster: &Cluster, directory: &Path) -> anyhow::Result<Rec
     })
 }
 
-async fn is_waited_for(cluster: &Cluster, waited: bool) -> anyhow::Result<()> {
-    let look = || async {
+async fn wait_for_receiver_sync(cluster: &Cluster, waited: bool) -> anyhow::Result<()> {
+    let poll = || async {
         let status: serde_json::Value = cluster.ctl().json(&["status"]).await?;
         let receiver = &status["sync"]["receiver"];
         ensure!((receiver == "receive") == waited, "{}", status["sync"]);
         Ok(())
     };
-    wait::until("the receiver in the set, or out of it", WITHIN, look).await
+    wait::until("the receiver in the set, or out of it", TIMEOUT, poll).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -249,8 +252,8 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
     let synchronous = ["sync.mode=sync", slot];
     cluster.set_synchronous(&synchronous, 2).await?;
     let wal = cluster.scratch.path().join("wal");
-    let receiver = receive(&cluster, &wal)?;
-    is_waited_for(&cluster, true).await?;
+    let receiver = start_receiver(&cluster, &wal)?;
+    wait_for_receiver_sync(&cluster, true).await?;
 
     let primary = cluster.primary().await?;
     let port = cluster.read_write(&primary)?;
@@ -259,16 +262,16 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
         let text = format!("row {row} of the first primary");
         let insert = format!("INSERT INTO kept VALUES ('{text}')");
         port.run(&insert).await?;
-        receiver.has(&text)?;
+        receiver.assert_received(&text)?;
     }
 
     // The new primary does not wait for the receiver until it knows of it.
-    let next = lose(&mut cluster, &primary).await?;
-    is_waited_for(&cluster, true).await?;
+    let next = kill_primary(&mut cluster, &primary).await?;
+    wait_for_receiver_sync(&cluster, true).await?;
     let port = cluster.read_write(&next)?;
     port.run("INSERT INTO kept VALUES ('the second primary')")
         .await?;
-    receiver.has("the second primary")?;
+    receiver.assert_received("the second primary")?;
 
     let all = process::with_descendants(&[receiver.pid()?]);
     process::signal_all(&all, Signal::SIGSTOP);
@@ -277,10 +280,10 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
     process::signal_all(&all, Signal::SIGCONT);
     held.context("the receiver stands still")?;
     let took = began.elapsed();
-    ensure!(took < LET_GO, "{took:?}");
-    is_waited_for(&cluster, true).await?;
+    ensure!(took < UNBLOCK_TIMEOUT, "{took:?}");
+    wait_for_receiver_sync(&cluster, true).await?;
     drop(receiver);
-    is_waited_for(&cluster, false).await?;
+    wait_for_receiver_sync(&cluster, false).await?;
     port.run("INSERT INTO kept VALUES ('without it')").await?;
     let doctor = cluster.ctl().run(&["doctor"]).await?;
     let away = "the slot receive is away";
@@ -291,14 +294,14 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
 
 /// Governor's own configuration files have this setting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_promised_of_commits_that_do_not_wait() -> anyhow::Result<()> {
+async fn local_commits_are_reported_as_unprotected() -> anyhow::Result<()> {
     const KEY: &str = "postgres.parameters.synchronous_commit";
     let options = ClusterOptions::new(2).initial("sync.mode", "sync");
     let cluster = Cluster::start_with(options.initial(KEY, "local")).await?;
     let (ctl, primary) = (cluster.ctl(), cluster.direct(&cluster.primary().await?)?);
     let listed = "SELECT count(*) FROM pg_stat_replication WHERE sync_state <> 'async'";
     until_value(&primary, listed, &1_i64).await?;
-    told(&ctl, &["status"], &["commits wait for no replica"]).await?;
+    assert_prints(&ctl, &["status"], &["commits wait for no replica"]).await?;
     let doctor = ctl.run(&["doctor"]).await?.stdout;
     ensure!(
         doctor.contains("take synchronous_commit = local out"),
@@ -306,7 +309,7 @@ async fn nothing_is_promised_of_commits_that_do_not_wait() -> anyhow::Result<()>
     );
     ctl.run_ok(&["settings", "set", "--yes", "--unset", KEY])
         .await?;
-    until_told(&ctl, &["status"], &["a failover loses none"]).await?;
+    until_prints(&ctl, &["status"], &["a failover loses none"]).await?;
     cluster.finish();
     Ok(())
 }

@@ -9,14 +9,16 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use crate::helpers::{WITHIN, lose, set, shown, told, until_told, until_value};
+use crate::helpers::{
+    TIMEOUT, assert_prints, kill_primary, path_string, set, until_prints, until_value,
+};
 
 const FILL: &str = "CREATE UNLOGGED TABLE staging AS SELECT generate_series(1, 1000)";
 const COUNT: &str = "SELECT count(*) FROM staging";
 const EMPTIES: &str = "empties the unlogged tables postgres.public.staging";
 
 async fn until_doctor(cluster: &Cluster, level: &str, words: &[&str]) -> anyhow::Result<()> {
-    wait::until("a finding", WITHIN, || async {
+    wait::until("a finding", TIMEOUT, || async {
         let found = cluster.ctl().run(&["doctor"]).await?.stdout;
         let is_it = |line: &str| {
             line.to_lowercase().starts_with(level) && words.iter().all(|it| line.contains(it))
@@ -46,11 +48,11 @@ async fn install(cluster: &mut Cluster, name: &str, root: &Path) -> anyhow::Resu
         );
     }
     let member = cluster.member_mut(name)?;
-    member.stop(WITHIN).await?;
-    member.set_flag("--pg-bin-dir", &shown(&copies[0]));
+    member.stop(TIMEOUT).await?;
+    member.set_flag("--pg-bin-dir", &path_string(&copies[0]));
     member.start()?;
-    cluster.wait_grant_after_restart(name, WITHIN).await?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_grant_after_restart(name, TIMEOUT).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     Ok(copies)
 }
 
@@ -112,12 +114,15 @@ async fn a_member_that_differs_is_a_problem_and_the_last_choice() -> anyhow::Res
         rehearsed.stdout,
         rehearsed.stderr
     );
-    until_told(&ctl, &["events"], &[EMPTIES]).await?;
+    until_prints(&ctl, &["events"], &[EMPTIES]).await?;
 
-    cluster.wait_healthy(WITHIN).await?;
-    ensure!(lose(&mut cluster, "n1").await? == "n3");
+    cluster.wait_healthy(TIMEOUT).await?;
+    ensure!(kill_primary(&mut cluster, "n1").await? == "n3");
     let returning = cluster.member_mut("n1")?;
-    returning.set_flag("--backup-repository", &shown(&root.path().join("backups")));
+    returning.set_flag(
+        "--backup-repository",
+        &path_string(&root.path().join("backups")),
+    );
     returning.start()?;
     until_doctor(
         &cluster,
@@ -155,10 +160,10 @@ async fn replaced_binaries_are_a_pending_restart() -> anyhow::Result<()> {
     )
     .await?;
     let upgrade = ["upgrade", "postgres", "--minor", "--yes"];
-    told(&ctl, &upgrade, &["every member runs PostgreSQL"]).await?;
+    assert_prints(&ctl, &upgrade, &["every member runs PostgreSQL"]).await?;
     let second = postmaster()?;
     ensure!(second != first);
-    told(&ctl, &upgrade, &["already"]).await?;
+    assert_prints(&ctl, &upgrade, &["already"]).await?;
 
     // As with a new minor version, the running server cannot start another WAL receiver.
     replace()?;
@@ -168,13 +173,13 @@ async fn replaced_binaries_are_a_pending_restart() -> anyhow::Result<()> {
         .direct("n1")?
         .run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = 'n2'")
         .await?;
-    wait::until("the restart", WITHIN, || async {
+    wait::until("the restart", TIMEOUT, || async {
         ensure!(postmaster()? != second);
         Ok(())
     })
     .await?;
     fs::rename(&hidden, &receiver)?;
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     cluster.finish();
     Ok(())
 }
@@ -189,7 +194,7 @@ async fn a_cleanly_stopped_primary_keeps_its_unlogged_tables() -> anyhow::Result
             ctl.run_ok(&["stop", "--all", "--yes"]).await?;
         }
         for member in &mut cluster.members {
-            member.stop(WITHIN).await?;
+            member.stop(TIMEOUT).await?;
             // As a power loss may leave it.
             fs::write(member.postgres_directory().join("postmaster.pid"), "")?;
         }
@@ -198,10 +203,10 @@ async fn a_cleanly_stopped_primary_keeps_its_unlogged_tables() -> anyhow::Result
             .iter_mut()
             .try_for_each(|member| member.start())?;
         if members > 1 {
-            until_told(&ctl, &["status"], &["n1: stopped_by_operator"]).await?;
-            until_told(&ctl, &["start", "--all"], &[]).await?;
+            until_prints(&ctl, &["status"], &["n1: stopped_by_operator"]).await?;
+            until_prints(&ctl, &["start", "--all"], &[]).await?;
         }
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         until_value(&port, COUNT, &1000_i64).await?;
         cluster.finish();
     }

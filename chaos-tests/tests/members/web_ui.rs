@@ -12,20 +12,20 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-use crate::helpers::{lacks, set};
+use crate::helpers::{set, skip_if_missing};
 
 /// Chromium's path on Debian.
-const PROGRAM: &str = "/usr/bin/chromium";
+const CHROMIUM: &str = "/usr/bin/chromium";
 /// Starts Chromium with its DevTools protocol on file descriptors 3 and 4.
 const START: &str = r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null"#;
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A browser with one tab, killed when dropped.
 struct Browser {
     _process: Child,
-    orders: ChildStdin,
-    answers: BufReader<ChildStdout>,
-    last: u64,
+    requests: ChildStdin,
+    responses: BufReader<ChildStdout>,
+    last_id: u64,
     page: Value,
 }
 
@@ -33,7 +33,7 @@ impl Browser {
     async fn open(cluster: &Cluster, address: &str) -> anyhow::Result<Self> {
         let home = cluster.scratch.path().join("browser");
         let mut command = Command::from(cluster.account.command("sh", None));
-        command.args(["-c", START, PROGRAM, "--headless=new", "--disable-gpu"]);
+        command.args(["-c", START, CHROMIUM, "--headless=new", "--disable-gpu"]);
         // Containers mostly forbid the namespaces that the sandbox is made of.
         command.args(["--no-sandbox", "--disable-dev-shm-usage", "--no-first-run"]);
         let quiet = [
@@ -48,35 +48,37 @@ impl Browser {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.stderr(Stdio::null()).spawn()?;
         let mut browser = Self {
-            orders: process.stdin.take().context("piped")?,
-            answers: BufReader::new(process.stdout.take().context("piped")?),
+            requests: process.stdin.take().context("piped")?,
+            responses: BufReader::new(process.stdout.take().context("piped")?),
             _process: process,
-            last: 0,
+            last_id: 0,
             page: Value::Null,
         };
-        let page = browser.order("Target.createTarget", json!({"url": address}));
+        let page = browser.call("Target.createTarget", json!({"url": address}));
         let page = json!({"targetId": page.await?["targetId"], "flatten": true});
-        let page = browser.order("Target.attachToTarget", page).await?;
+        let page = browser.call("Target.attachToTarget", page).await?;
         browser.page = page["sessionId"].clone();
         Ok(browser)
     }
 
-    async fn order(&mut self, method: &str, parameters: Value) -> anyhow::Result<Value> {
-        self.last += 1;
-        let mut order = json!({"id": self.last, "method": method, "params": parameters});
+    async fn call(&mut self, method: &str, parameters: Value) -> anyhow::Result<Value> {
+        self.last_id += 1;
+        let mut request = json!({"id": self.last_id, "method": method, "params": parameters});
         if self.page != Value::Null {
-            order["sessionId"] = self.page.clone();
+            request["sessionId"] = self.page.clone();
         }
-        self.orders
-            .write_all(format!("{order}\0").as_bytes())
+        self.requests
+            .write_all(format!("{request}\0").as_bytes())
             .await?;
         loop {
             let mut answer = Vec::new();
-            let read = self.answers.read_until(0, &mut answer);
-            timeout(WITHIN, read).await.context("the browser hangs")??;
+            let read = self.responses.read_until(0, &mut answer);
+            timeout(TIMEOUT, read)
+                .await
+                .context("the browser hangs")??;
             anyhow::ensure!(answer.pop() == Some(0), "the browser has ended");
             let answer: Value = serde_json::from_slice(&answer)?;
-            if answer["id"] == self.last {
+            if answer["id"] == self.last_id {
                 anyhow::ensure!(answer["error"].is_null(), "{method}: {answer}");
                 return Ok(answer["result"].clone());
             }
@@ -86,15 +88,15 @@ impl Browser {
     /// Waits until an expression is true on the page.
     async fn wait(&mut self, expression: &str) -> anyhow::Result<()> {
         let browser = tokio::sync::Mutex::new(self);
-        wait::until(expression, WITHIN, || async {
+        wait::until(expression, TIMEOUT, || async {
             let mut browser = browser.lock().await;
-            let asked = json!({"expression": expression});
-            let told = browser.order("Runtime.evaluate", asked).await?;
-            if told["result"]["value"] == true {
+            let parameters = json!({"expression": expression});
+            let result = browser.call("Runtime.evaluate", parameters).await?;
+            if result["result"]["value"] == true {
                 return Ok(());
             }
-            let asked = json!({"expression": "document.body.innerText"});
-            let shown = browser.order("Runtime.evaluate", asked).await?;
+            let parameters = json!({"expression": "document.body.innerText"});
+            let shown = browser.call("Runtime.evaluate", parameters).await?;
             anyhow::bail!("the page shows {}", shown["result"]["value"])
         })
         .await
@@ -102,8 +104,8 @@ impl Browser {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_page_follows_the_cluster_without_a_reload() -> anyhow::Result<()> {
-    if lacks("the_page_follows_the_cluster_without_a_reload", PROGRAM) {
+async fn the_web_ui_follows_the_cluster_without_a_reload() -> anyhow::Result<()> {
+    if skip_if_missing("the_web_ui_follows_the_cluster_without_a_reload", CHROMIUM) {
         return Ok(());
     }
     let mut cluster = Cluster::start(1).await?;

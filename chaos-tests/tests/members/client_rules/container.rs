@@ -6,7 +6,7 @@ use anyhow::ensure;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 use tokio_postgres::{Config, NoTls};
 
-use crate::helpers::{WITHIN, shown};
+use crate::helpers::{TIMEOUT, path_string};
 
 const PASSWORD: &str = "in a container";
 
@@ -23,7 +23,7 @@ impl Container {
         let cluster = &mut self.0;
         let (scratch, member) = (cluster.scratch.path(), &mut cluster.members[0]);
         if member.is_up() {
-            member.stop(WITHIN).await?;
+            member.stop(TIMEOUT).await?;
         }
         let at = &member.addresses;
         let variables = [
@@ -31,10 +31,10 @@ impl Container {
                 "PATH",
                 format!("{}:/usr/bin:/bin", plain::binaries()?.display()),
             ),
-            ("PGDATA", shown(&member.directory)),
+            ("PGDATA", path_string(&member.directory)),
             ("POSTGRES_PASSWORD", PASSWORD.to_owned()),
             ("PGHA_INITIAL", "lease_ms=10000".to_owned()),
-            ("PGHA_PG_SOCKET_DIR", shown(scratch)),
+            ("PGHA_PG_SOCKET_DIR", path_string(scratch)),
             ("PGHA_LISTEN", at.raft.to_string()),
             ("PGHA_HTTP_LISTEN", at.http.to_string()),
             ("PGHA_PROXY_RW", at.read_write.to_string()),
@@ -77,7 +77,10 @@ impl Container {
     }
 
     async fn until_ready(&self) -> anyhow::Result<()> {
-        wait::until("a login over TCP", WITHIN, || self.run(false, PASSWORD, "")).await
+        wait::until("a login over TCP", TIMEOUT, || {
+            self.run(false, PASSWORD, "")
+        })
+        .await
     }
 
     async fn socket_needs_password(&self) -> anyhow::Result<()> {
@@ -151,7 +154,7 @@ async fn an_adopted_volume_keeps_its_socket_password() -> anyhow::Result<()> {
     container.start(r#"initdb --no-sync -U postgres --auth=scram-sha-256 --pwfile=<(echo "$POSTGRES_PASSWORD"); serve"#).await?;
     container.until_ready().await?;
     // The sidecar's account is the superuser until the sidecar has created its own role.
-    wait::until("the adopted rules", WITHIN, || {
+    wait::until("the adopted rules", TIMEOUT, || {
         container.socket_needs_password()
     })
     .await?;

@@ -4,10 +4,10 @@ use anyhow::{Context, ensure};
 use pgha_harness::sql::Target;
 
 use super::{
-    VERSION, expect, follow_paused, order, single, until_following, until_nothing_is_left,
+    VERSION, expect, follow_paused, request_stage, start_single, until_cleaned_up, until_following,
     until_problem, until_stage,
 };
-use crate::helpers::{WITHIN, until_value};
+use crate::helpers::{TIMEOUT, until_value};
 
 /// What a framework sends at each start. Only the first run changes something.
 const REPEATED: &str = "CREATE TABLE IF NOT EXISTS t (i int PRIMARY KEY, twice int GENERATED ALWAYS AS (i * 2) STORED, note text)
@@ -52,7 +52,7 @@ COMMENT ON TABLE t IS NULL
 SELECT 1 AS i INTO other";
 
 async fn run_migrations(port: &Target, refused: &str) -> anyhow::Result<()> {
-    let session = port.connect(WITHIN).await?;
+    let session = port.connect(TIMEOUT).await?;
     session.run("SET SESSION AUTHORIZATION app").await?;
     for statement in REPEATED.lines() {
         session.run(statement).await.context(statement)?;
@@ -72,7 +72,7 @@ async fn statements_that_change_no_schema_pass() -> anyhow::Result<()> {
          (SELECT array_agg(concat(roleid::regrole, member::regrole, grantor::regrole, admin_option, inherit_option, set_option) \
          ORDER BY roleid::regrole::text, member::regrole::text, grantor::regrole::text) FROM pg_auth_members))";
     const XID: &str = "SELECT txid_current()";
-    let Some(cluster) = single("statements_that_change_no_schema_pass", 16, 18).await? else {
+    let Some(cluster) = start_single("statements_that_change_no_schema_pass", 16, 18).await? else {
         return Ok(());
     };
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
@@ -111,7 +111,7 @@ async fn statements_that_change_no_schema_pass() -> anyhow::Result<()> {
         );
         ctl.run_ok(command).await?;
         until_stage(&ctl, stage).await?;
-        cluster.wait_healthy(WITHIN).await?;
+        cluster.wait_healthy(TIMEOUT).await?;
         until_value(&port, STATE, &before).await?;
         ensure!(port.value::<i64>(XID).await? > xid);
     }
@@ -122,7 +122,7 @@ async fn statements_that_change_no_schema_pass() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rehearsal_and_doctor_name_what_ends_the_rollback_path() -> anyhow::Result<()> {
-    let Some(cluster) = single(
+    let Some(cluster) = start_single(
         "the_rehearsal_and_doctor_name_what_ends_the_rollback_path",
         14,
         17,
@@ -171,9 +171,9 @@ async fn the_rehearsal_and_doctor_name_what_ends_the_rollback_path() -> anyhow::
         &report,
     )
     .await?;
-    until_nothing_is_left(&cluster).await?;
+    until_cleaned_up(&cluster).await?;
 
-    order(&ctl, &["--to", "17"], "switched").await?;
+    request_stage(&ctl, &["--to", "17"], "switched").await?;
     until_following(&ctl).await?;
     port.run(&format!(
         "{write}; SET ROLE admin; CREATE ROLE anna LOGIN PASSWORD 'x'"

@@ -4,10 +4,10 @@ use anyhow::{Context, ensure};
 use pgha_harness::{Cluster, plain};
 
 use super::{
-    VERSION, expect, follow_paused, order, single, until_following, until_nothing_is_left,
+    VERSION, expect, follow_paused, request_stage, start_single, until_cleaned_up, until_following,
     until_problem, until_stage,
 };
-use crate::helpers::{WITHIN, shown, until_told, until_value};
+use crate::helpers::{TIMEOUT, path_string, until_prints, until_value};
 
 /// The versions print the views, the rule, the check and the names `json` and `system_user`
 /// differently, and differ in the identity columns of partitions.
@@ -60,7 +60,7 @@ fn plant(cluster: &Cluster, sql: &str) -> anyhow::Result<()> {
         .with_file_name("run/twin");
     let conninfo = format!(
         "host={} port=1 user=postgres options=-cdefault_transaction_read_only=off",
-        shown(&socket)
+        path_string(&socket)
     );
     plain::run_binary(
         &cluster.account,
@@ -71,7 +71,7 @@ fn plant(cluster: &Cluster, sql: &str) -> anyhow::Result<()> {
 }
 
 /// Plants each difference, and expects the command to fail because of it.
-async fn each_fails(cluster: &Cluster, command: &str) -> anyhow::Result<()> {
+async fn assert_each_difference_fails(cluster: &Cluster, command: &str) -> anyhow::Result<()> {
     for line in PLANTED.lines() {
         let [statement, undo, named]: [&str; 3] = Vec::from_iter(line.split(" | "))
             .try_into()
@@ -86,13 +86,14 @@ async fn each_fails(cluster: &Cluster, command: &str) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_kind_of_difference_stops_the_cutover() -> anyhow::Result<()> {
-    let Some(cluster) = single("each_kind_of_difference_stops_the_cutover", 14, 17).await? else {
+    let Some(cluster) = start_single("each_kind_of_difference_stops_the_cutover", 14, 17).await?
+    else {
         return Ok(());
     };
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     port.run(SCHEMA).await?;
     follow_paused(&ctl, 17).await?;
-    each_fails(&cluster, "compare").await?;
+    assert_each_difference_fails(&cluster, "compare").await?;
     expect(
         &ctl,
         &["compare"],
@@ -110,11 +111,11 @@ async fn each_kind_of_difference_stops_the_cutover() -> anyhow::Result<()> {
         ended["major"] == 14 && ended.to_string().contains("table public.t differs"),
         "{ended}"
     );
-    until_nothing_is_left(&cluster).await?;
+    until_cleaned_up(&cluster).await?;
 
-    order(&ctl, &["--to", "17"], "switched").await?;
+    request_stage(&ctl, &["--to", "17"], "switched").await?;
     until_following(&ctl).await?;
-    each_fails(&cluster, "back").await?;
+    assert_each_difference_fails(&cluster, "back").await?;
     port.run("ALTER EVENT TRIGGER audit DISABLE").await?;
     until_problem(
         &cluster,
@@ -125,7 +126,7 @@ async fn each_kind_of_difference_stops_the_cutover() -> anyhow::Result<()> {
     expect(&ctl, &["back", "--skip-rows"], 1, &["event trigger audit"]).await?;
     port.run("ALTER EVENT TRIGGER audit ENABLE").await?;
     plant(&cluster, "UPDATE t SET n = 2")?;
-    let ended = order(&ctl, &["back", "--skip-rows"], "none").await?;
+    let ended = request_stage(&ctl, &["back", "--skip-rows"], "none").await?;
     ensure!(
         ended["compared"]
             .to_string()
@@ -140,7 +141,7 @@ async fn each_kind_of_difference_stops_the_cutover() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_change_and_a_loss_in_place_stop_the_cutover() -> anyhow::Result<()> {
     let Some(cluster) =
-        single("a_late_change_and_a_loss_in_place_stop_the_cutover", 14, 17).await?
+        start_single("a_late_change_and_a_loss_in_place_stop_the_cutover", 14, 17).await?
     else {
         return Ok(());
     };
@@ -148,12 +149,12 @@ async fn a_late_change_and_a_loss_in_place_stop_the_cutover() -> anyhow::Result<
     port.run(SCHEMA).await?;
     follow_paused(&ctl, 17).await?;
     // It commits after the catalogs were compared.
-    let session = port.connect(WITHIN).await?;
+    let session = port.connect(TIMEOUT).await?;
     session
         .run("BEGIN; ALTER EVENT TRIGGER audit DISABLE")
         .await?;
     ctl.run_ok(&["resume"]).await?;
-    until_told(
+    until_prints(
         &ctl,
         &["upgrade", "postgres"],
         &["waiting for the transaction of process"],
@@ -169,7 +170,7 @@ async fn a_late_change_and_a_loss_in_place_stop_the_cutover() -> anyhow::Result<
     // pg_upgrade drops what users create in pg_catalog.
     port.run("CREATE FUNCTION pg_catalog.lost() RETURNS int RETURN 1")
         .await?;
-    order(&ctl, &["--to", "17", "--in-place"], "preparing").await?;
+    request_stage(&ctl, &["--to", "17", "--in-place"], "preparing").await?;
     let ended = until_stage(&ctl, "none").await?;
     ensure!(
         ended["major"] == 14 && ended.to_string().contains("pg_catalog.lost() is missing"),

@@ -16,8 +16,8 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 
-use super::{VERSION, follow_paused, single, until_following};
-use crate::helpers::WITHIN;
+use super::{VERSION, follow_paused, start_single, until_following};
+use crate::helpers::TIMEOUT;
 
 const TABLES: usize = 4;
 /// Types, and a value for the number `n`.
@@ -134,8 +134,8 @@ impl Trial<'_> {
     /// Runs statements on both servers. Returns true if one has succeeded.
     async fn change(&mut self, templates: &str, count: usize) -> anyhow::Result<bool> {
         let (own, plain, mut any) = (
-            self.port.connect(WITHIN).await?,
-            self.plain.connect(WITHIN).await?,
+            self.port.connect(TIMEOUT).await?,
+            self.plain.connect(TIMEOUT).await?,
             false,
         );
         for _ in 0..count {
@@ -163,7 +163,7 @@ impl Trial<'_> {
         let unguarded = self.rng.random_range(0..=self.unguarded_max);
         self.may_refuse |= self.change(UNGUARDED, unguarded).await?;
         ctl.run_ok(command).await?;
-        let end = wait::until("the cutover or its refusal", WITHIN * 2, || async {
+        let end = wait::until("the cutover or its refusal", TIMEOUT * 2, || async {
             let state: Value = ctl.json(&["upgrade", "postgres"]).await?;
             ensure!(
                 state["stage"] == "none"
@@ -204,7 +204,7 @@ impl Trial<'_> {
 }
 
 async fn state(server: &Target) -> anyhow::Result<BTreeSet<String>> {
-    let session = server.connect(WITHIN).await?;
+    let session = server.connect(TIMEOUT).await?;
     session.run("SET timezone = 'UTC'").await?;
     Ok(session
         .rows(STATE)
@@ -228,7 +228,7 @@ fn range(variable: &str, default: Range<u32>) -> anyhow::Result<Range<u32>> {
 async fn random_changes_end_equal_or_refused() -> anyhow::Result<()> {
     let versions = range("PGHA_UPGRADE_VERSIONS", 14..17)?;
     for seed in range("PGHA_UPGRADE_SEEDS", 0..2)? {
-        let Some(mut cluster) = single(
+        let Some(mut cluster) = start_single(
             "random_changes_end_equal_or_refused",
             versions.start,
             versions.end,

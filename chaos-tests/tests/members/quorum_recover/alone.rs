@@ -7,13 +7,14 @@ use pgha_harness::member::Component;
 use pgha_harness::process::Process;
 use pgha_harness::{Cluster, checker, wait};
 
-use super::{all_are_back, patient, recover};
+use super::{assert_all_rejoined, long_lease_options, recover};
 use crate::helpers::{
-    WITHIN, lose, primary_first, raft_ids, start_load, status_of, told, until_fenced,
+    TIMEOUT, assert_prints, kill_primary, primary_first, raft_ids, start_load, status_of,
+    until_fenced,
 };
 
 /// Invalid requests are refused and change nothing.
-async fn refusals(cluster: &Cluster, survivor: &str, id: &str) -> anyhow::Result<()> {
+async fn check_refusals(cluster: &Cluster, survivor: &str, id: &str) -> anyhow::Result<()> {
     let ctl = cluster.ctl_of(survivor)?;
     let wrong = ["quorum", "recover", "--confirm", "no-such-cluster", "--yes"];
     let answer = ctl.run(&wrong).await?;
@@ -41,8 +42,8 @@ enum Survivor {
 
 /// Two of three members are lost, the third recovers, and the two return after all. With
 /// `lost_power`, all three lost power and only the survivor came back.
-async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start_with(patient(3)).await?;
+async fn check_sole_survivor(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with(long_lease_options(3)).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
     let (survivor, lost) = match was {
         Survivor::Primary => (&primary, [&one, &other]),
@@ -53,9 +54,9 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     let load = start_load(cluster.read_write_except(&[])?, 100).await?;
 
     // With a quorum there is nothing to recover.
-    let order = ["quorum", "recover", "--confirm", &id, "--yes"];
+    let command = ["quorum", "recover", "--confirm", &id, "--yes"];
     let ctl = cluster.ctl_of(survivor)?;
-    ctl.run(&order)
+    ctl.run(&command)
         .await?
         .assert_refused(1, &["a quorum answers"])?;
 
@@ -70,20 +71,20 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     }
     let record = load.stop().await?;
     let status = until_fenced(&cluster, survivor).await?;
-    let way_out = "pgha-ctl quorum recover";
+    let hint = "pgha-ctl quorum recover";
     assert_eq!(status.reason.as_deref(), Some("no_quorum"));
-    told(&ctl, &["status"], &[way_out]).await?;
-    assert!(cluster.member(survivor)?.log_text().contains(way_out));
+    assert_prints(&ctl, &["status"], &[hint]).await?;
+    assert!(cluster.member(survivor)?.log_text().contains(hint));
     let doctor = ctl.run(&["doctor"]).await?;
-    let tells = doctor.code == 1 && doctor.stdout.contains(way_out);
-    assert!(tells, "{doctor:?}");
+    let has_hint = doctor.code == 1 && doctor.stdout.contains(hint);
+    assert!(has_hint, "{doctor:?}");
     let direct = cluster.direct(survivor)?;
     let rows = "SELECT count(*) FROM pgha_load";
     let kept: i64 = direct.value(rows).await?;
     assert!(kept >= 90, "{kept} rows");
     let written = direct.run("CREATE TABLE t (n int)").await;
     assert!(written.is_err(), "it is read-only");
-    refusals(&cluster, survivor, &id).await?;
+    check_refusals(&cluster, survivor, &id).await?;
     let shown: serde_json::Value = ctl.json(&["quorum", "show"]).await?;
     assert_eq!(shown["obstacle"], serde_json::Value::Null, "{shown}");
     assert_eq!(shown["last_primary"], primary.as_str(), "{shown}");
@@ -91,9 +92,9 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
 
     let pid = cluster.member(survivor)?.sidecar_pid()?;
     let guard = cluster.member(survivor)?.guard_pid()?;
-    let asked = Instant::now();
+    let started = Instant::now();
     let done = recover(&cluster, survivor, &id).await?;
-    eprintln!("recovered in {:?}: {done}", asked.elapsed());
+    eprintln!("recovered in {:?}: {done}", started.elapsed());
     let status = status_of(&cluster, survivor).await?;
     assert_eq!(status.generation, 2);
     assert!(status.epoch > Some(1), "{status:?}");
@@ -110,18 +111,18 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
     assert_eq!(cluster.member(survivor)?.sidecar_pid()?, pid);
     assert!(cluster.member_mut(survivor)?.is_up());
     // The guard of a replica is adopted and runs on.
-    wait::until_true("the old guard to run on, or to be reaped", WITHIN, || {
+    wait::until_true("the old guard to run on, or to be reaped", TIMEOUT, || {
         Process::of(guard).is_none_or(|p| p.parent != pid || p.is_running())
     })
     .await?;
-    ctl.run(&order)
+    ctl.run(&command)
         .await?
         .assert_refused(1, &["a quorum answers"])?;
 
     for name in lost {
         cluster.member_mut(name)?.start()?;
     }
-    all_are_back(&cluster, survivor, &before).await?;
+    assert_all_rejoined(&cluster, survivor, &before).await?;
     // Their return cost the survivor nothing: it served all the time.
     let history = cluster.history().await?;
     let causes: Vec<&str> = history.iter().map(|entry| entry.cause.as_str()).collect();
@@ -135,7 +136,7 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
         verdict.assert_losses_reported(&history, 16 << 20)?;
     }
     // The new votes count: two of them are a quorum without the survivor.
-    let next = lose(&mut cluster, survivor).await?;
+    let next = kill_primary(&mut cluster, survivor).await?;
     let port = cluster.read_write(&next)?;
     port.run("INSERT INTO went_on VALUES (2)").await?;
     cluster.finish();
@@ -143,23 +144,23 @@ async fn goes_on_alone(was: Survivor, lost_power: bool) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_goes_on_alone() -> anyhow::Result<()> {
-    goes_on_alone(Survivor::Replica, false).await
+async fn a_replica_recovers_alone() -> anyhow::Result<()> {
+    check_sole_survivor(Survivor::Replica, false).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_goes_on_alone() -> anyhow::Result<()> {
-    goes_on_alone(Survivor::Primary, false).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "minutes: make proof"]
-async fn a_replica_goes_on_alone_after_all_lost_power() -> anyhow::Result<()> {
-    goes_on_alone(Survivor::Replica, true).await
+async fn a_primary_recovers_alone() -> anyhow::Result<()> {
+    check_sole_survivor(Survivor::Primary, false).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "minutes: make proof"]
-async fn a_primary_goes_on_alone_after_all_lost_power() -> anyhow::Result<()> {
-    goes_on_alone(Survivor::Primary, true).await
+async fn a_replica_recovers_alone_after_all_lost_power() -> anyhow::Result<()> {
+    check_sole_survivor(Survivor::Replica, true).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "minutes: make proof"]
+async fn a_primary_recovers_alone_after_all_lost_power() -> anyhow::Result<()> {
+    check_sole_survivor(Survivor::Primary, true).await
 }

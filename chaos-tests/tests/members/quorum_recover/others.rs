@@ -8,19 +8,19 @@ use pgha_harness::member::Component;
 use pgha_harness::netns::{self, Cut};
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use super::{all_are_back, patient, recover, ruled_out};
+use super::{assert_all_rejoined, assert_ruled_out, long_lease_options, recover};
 use crate::helpers::{
-    WITHIN, is_whole, others, primary_first, raft_ids, status_of, until_fenced, until_rows,
+    TIMEOUT, others, primary_first, raft_ids, status_of, until_converged, until_fenced, until_rows,
 };
 
 /// Time limit for the old generation to stop accepting writes once it can reach the new one.
-const FENCED_WITHIN: Duration = Duration::from_secs(10);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The operator was wrong, or the two were restarted out of the survivor's reach. They form a
 /// quorum of the old generation and keep serving until they learn of the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<()> {
-    if netns::skip_if_unavailable("two_that_were_not_lost_fence_as_soon_as_they_hear") {
+async fn the_old_generation_fences_on_contact() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("the_old_generation_fences_on_contact") {
         return Ok(());
     }
     let mut cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
@@ -47,7 +47,7 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     for name in &lost {
         cluster.member_mut(name)?.start()?;
     }
-    let old = wait::until("a primary of the old generation", WITHIN, || async {
+    let old = wait::until("a primary of the old generation", TIMEOUT, || async {
         let status = status_of(&cluster, &lost[0]).await?;
         anyhow::ensure!(status.generation == 1, "{status:?}");
         status.primary.context("none yet")
@@ -55,14 +55,14 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     .await?;
     let direct = cluster.direct(&old)?;
     let give_up = "INSERT INTO side VALUES ('given up')";
-    wait::until("the old generation serves", WITHIN, || direct.run(give_up)).await?;
+    wait::until("the old generation serves", TIMEOUT, || direct.run(give_up)).await?;
     // This is the split brain that the command warned of, which only the operator could have
     // foreseen.
     kept.run("INSERT INTO side VALUES ('kept')").await?;
 
     let healed = Instant::now();
     cluster.network.as_ref().context("no namespaces")?.heal()?;
-    let stopped = wait::until("the old generation to stop", FENCED_WITHIN, || async {
+    let stopped = wait::until("the old generation to stop", FENCE_TIMEOUT, || async {
         let still_writes = direct.run(give_up).await.is_ok();
         let after = healed.elapsed();
         anyhow::ensure!(
@@ -74,12 +74,12 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
     .await?;
     eprintln!("the old primary took no write any more {stopped:?} after the network healed");
 
-    let healthy = cluster.wait_healthy(WITHIN).await?;
+    let healthy = cluster.wait_healthy(TIMEOUT).await?;
     let now = (healthy.generation, healthy.primary);
     assert_eq!(now, (2, Some(survivor)));
-    is_whole(&cluster).await?;
+    until_converged(&cluster).await?;
     for name in &lost {
-        ruled_out(&cluster, name)?;
+        assert_ruled_out(&cluster, name)?;
     }
     for name in cluster.names() {
         let direct = cluster.direct(&name)?;
@@ -94,8 +94,8 @@ async fn two_that_were_not_lost_fence_as_soon_as_they_hear() -> anyhow::Result<(
 
 /// Three of five members are lost. One survivor recovers, and the other learns of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start_with(patient(5)).await?;
+async fn a_second_survivor_joins_the_recovered_member() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with(long_lease_options(5)).await?;
     let [primary, one, other, rest @ ..]: [String; 5] = primary_first(&cluster).await?;
     let lost = [&[primary.clone()][..], &rest].concat();
     let mut left = [one, other];
@@ -128,7 +128,7 @@ async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Resu
     recover(&cluster, survivor, &id).await?;
 
     // It needs no restart and no operator action.
-    wait::until("the other one to stream", WITHIN, || async {
+    wait::until("the other one to stream", TIMEOUT, || async {
         let status = status_of(&cluster, survivor).await?;
         let member = status.member(other).context("known")?;
         anyhow::ensure!(member.state == "streaming", "{member:?}");
@@ -138,11 +138,11 @@ async fn the_other_one_that_is_left_joins_the_one_that_goes_on() -> anyhow::Resu
         Ok(())
     })
     .await?;
-    ruled_out(&cluster, other)?;
+    assert_ruled_out(&cluster, other)?;
     for name in &lost {
         cluster.member_mut(name)?.start()?;
     }
-    all_are_back(&cluster, survivor, &before).await?;
+    assert_all_rejoined(&cluster, survivor, &before).await?;
     let history = cluster.history().await?;
     anyhow::ensure!(history.len() == 2, "{history:#?}");
     cluster.finish();

@@ -6,8 +6,8 @@ use pgha_harness::plain::PlainPostgres;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 
-use super::subscribes;
-use crate::helpers::{WITHIN, lose, primary_first, set, until_told, until_value};
+use super::create_subscription_sql;
+use crate::helpers::{TIMEOUT, kill_primary, primary_first, set, until_prints, until_value};
 
 /// Sends a signal to the WAL senders of the members.
 async fn signal_senders(primary: &Target, signal: &str) -> anyhow::Result<()> {
@@ -30,7 +30,7 @@ async fn strict(options: ClusterOptions) -> anyhow::Result<Cluster> {
 }
 
 async fn until_doctor(cluster: &Cluster, text: &str, is_shown: bool) -> anyhow::Result<()> {
-    wait::until(text, WITHIN, || async {
+    wait::until(text, TIMEOUT, || async {
         let report = cluster.ctl().run(&["doctor"]).await?.stdout;
         ensure!(report.contains(text) == is_shown, "{report}");
         Ok(())
@@ -60,7 +60,7 @@ async fn a_commit_counts_once_the_synchronous_replica_has_it() -> anyhow::Result
         ))
         .await?;
         signal_senders(&port, "STOP").await?;
-        let (writer, reader) = (port.connect(WITHIN).await?, port.connect(WITHIN).await?);
+        let (writer, reader) = (port.connect(TIMEOUT).await?, port.connect(TIMEOUT).await?);
         reader.run("SET ROLE client").await?;
         writer.run("SET synchronous_commit = off").await?;
         let token: String = writer.value("SELECT pgha_commits.token()").await?;
@@ -105,7 +105,7 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
         .run("CREATE TABLE told (i int); CREATE PUBLICATION all_of_it FOR TABLE told")
         .await?;
     port.run("CREATE TABLE told (i int)").await?;
-    port.run(&subscribes(
+    port.run(&create_subscription_sql(
         &source,
         "copy_data = false, synchronous_commit = local",
     ))
@@ -131,7 +131,7 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
         let copies = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'changes' AND slot_type = 'logical'";
         until_value(&cluster.direct(&name)?, copies, &1_i64).await?;
     }
-    cluster.wait_healthy(WITHIN).await?;
+    cluster.wait_healthy(TIMEOUT).await?;
     let streaming = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'";
     until_value(&port, streaming, &2_i64).await?;
     let version: i32 = port
@@ -154,11 +154,11 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
             held = until_value(&port, &is_held, &true) => held?,
         }
     }
-    lose(&mut cluster, &primary).await?;
+    kill_primary(&mut cluster, &primary).await?;
     until_value(&port, "SELECT count(*) FROM told", &100_i64).await?;
-    wait::until("the consumer", WITHIN, || port.run(consume)).await?;
+    wait::until("the consumer", TIMEOUT, || port.run(consume)).await?;
     if !holds_back {
-        until_told(
+        until_prints(
             &cluster.ctl(),
             &["events"],
             &["may be ahead", "slots: changes"],
