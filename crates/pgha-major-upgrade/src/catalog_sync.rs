@@ -48,12 +48,12 @@ impl CatalogSync {
         let (mut pairs, pairing) = (Vec::new(), worker.work_dir.pairing(worker.upgrade.other));
         let newer = Some(primary).filter(|it| it.major == pairing.newest);
         for database @ Database { name, .. } in databases {
-            let shadow = shadow.visit(name, QUERY_TIMEOUT).await?;
+            let shadow = shadow.connect_to_database(name, QUERY_TIMEOUT).await?;
             // The shadow's publication serves the rollback path, and may need other options under
             // this version.
             sql::publish::publish_all(&shadow, &drop).await?;
             pairs.push(SessionPair {
-                own: own.visit(name, QUERY_TIMEOUT).await?,
+                own: own.connect_to_database(name, QUERY_TIMEOUT).await?,
                 sequences: Sequences::list(&shadow).await?,
                 shadow,
                 database: database.clone(),
@@ -85,7 +85,11 @@ impl CatalogSync {
     }
 
     pub(crate) async fn connect_shadow(&self, database: &str) -> anyhow::Result<Session> {
-        Ok(self.first()?.shadow.visit(database, QUERY_TIMEOUT).await?)
+        Ok(self
+            .first()?
+            .shadow
+            .connect_to_database(database, QUERY_TIMEOUT)
+            .await?)
     }
 
     pub(crate) fn first(&self) -> anyhow::Result<&SessionPair> {
@@ -181,7 +185,7 @@ impl CatalogSync {
             let mut schema = SchemaComparison::new(self.pairing.dialect);
             let differences = schema
                 .run(
-                    &own.visit(&name, QUERY_TIMEOUT).await?,
+                    &own.connect_to_database(&name, QUERY_TIMEOUT).await?,
                     &self.connect_shadow(&name).await?,
                 )
                 .await?;
@@ -263,7 +267,9 @@ impl CatalogSync {
 
 impl SessionPair {
     async fn reopen(&mut self, own: &Session) -> anyhow::Result<()> {
-        self.own = own.visit(&self.database.name, QUERY_TIMEOUT).await?;
+        self.own = own
+            .connect_to_database(&self.database.name, QUERY_TIMEOUT)
+            .await?;
         Ok(())
     }
 }

@@ -17,7 +17,11 @@ impl SavedCatalogs {
         let (comparison, mut schemas) = (SchemaComparison::new(pairing.dialect), Vec::new());
         for database in copy.databases().await? {
             let schema = comparison
-                .read(&copy.visit(&database.name, QUERY_TIMEOUT).await?)
+                .read(
+                    &copy
+                        .connect_to_database(&database.name, QUERY_TIMEOUT)
+                        .await?,
+                )
                 .await?;
             schemas.push((database.name, schema));
         }
@@ -39,7 +43,10 @@ impl SavedCatalogs {
             sql::globals::sync_globals(shadow, (&self.globals, found), &self.pairing).await?;
         for (name, schema) in &self.schemas {
             let (objects, differences) = comparison
-                .run_against(schema, &shadow.visit(name, QUERY_TIMEOUT).await?)
+                .run_against(
+                    schema,
+                    &shadow.connect_to_database(name, QUERY_TIMEOUT).await?,
+                )
                 .await?;
             report.add_schema(name, objects, &differences);
         }

@@ -180,7 +180,9 @@ pub(crate) async fn check_primary(
     }
     let deadline = Instant::now() + STATISTICS_DELAY;
     for database in own.databases().await? {
-        let session = own.visit(&database.name, QUERY_TIMEOUT).await?;
+        let session = own
+            .connect_to_database(&database.name, QUERY_TIMEOUT)
+            .await?;
         found
             .obstacles_of_replication
             .extend(sql::identity::keyless_without_statistics(&session, deadline).await?);

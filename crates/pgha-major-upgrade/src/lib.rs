@@ -42,7 +42,7 @@ use pgha_core::major_upgrade::{ShadowState, ShadowTask, Upgrade};
 use pgha_core::settings::SyncMode;
 use pgha_data::shadow_directory;
 use pgha_node::context::Node;
-use pgha_postgres::shadow_processes::end_processes;
+use pgha_postgres::shadow_processes::kill_processes;
 use tokio::time::{sleep, timeout};
 
 use cleanup::Cleanup;
@@ -68,7 +68,7 @@ pub fn start(node: &Arc<Node>) {
 /// Stops the shadow instance with the sidecar. The next sidecar resumes it.
 pub async fn stop(node: &Node) {
     if let Some(server) = &node.server
-        && let Err(error) = end_processes(&server.layout.data_dir).await
+        && let Err(error) = kill_processes(&server.layout.data_dir).await
     {
         tracing::warn!(%error, "the twin goes on without a sidecar");
     }

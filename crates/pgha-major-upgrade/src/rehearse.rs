@@ -253,7 +253,9 @@ impl Rehearsal<'_> {
         );
         let mut shadow = subscriber.subscribe(shadow, &primary, from).await?;
         let catalog_sync = subscriber.follow(&shadow).await?;
-        let watcher = primary.visit(primary.database(), QUERY_TIMEOUT).await?;
+        let watcher = primary
+            .connect_to_database(primary.database(), QUERY_TIMEOUT)
+            .await?;
         let examine = async {
             self.report.following = Some(self.measure(&subscriber, &primary, from).await?);
             self.end_step("follow");

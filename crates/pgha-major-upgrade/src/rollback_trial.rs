@@ -52,7 +52,9 @@ pub(crate) async fn run(
             "trying the rollback path: database {}",
             database.name
         ));
-        let source = new.visit(&database.name, QUERY_TIMEOUT).await?;
+        let source = new
+            .connect_to_database(&database.name, QUERY_TIMEOUT)
+            .await?;
         if let Err(error) = try_database((&source, &tunnel), &mut old, &database, &mut trial).await
         {
             trial
@@ -74,7 +76,7 @@ async fn try_database(
     let subscriber = old
         .session()
         .await?
-        .visit(&database.name, QUERY_TIMEOUT)
+        .connect_to_database(&database.name, QUERY_TIMEOUT)
         .await?;
     let major = subscriber.version().major;
     let slot = database.slot_for(major);

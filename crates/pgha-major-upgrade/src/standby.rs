@@ -12,7 +12,7 @@ use pgha_data::Installation;
 use pgha_node::postgres::local_clone_options;
 use pgha_postgres::job::{CloneOptions, JobOptions};
 use pgha_postgres::session::SIDECAR_ROLE;
-use pgha_postgres::session::logical::NAME;
+use pgha_postgres::session::logical::OBJECT_NAME;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +29,7 @@ const CUTOVER_POLL_INTERVAL: Duration = Duration::from_millis(3);
 const DETACHED_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn is_standby_slot(name: &str) -> bool {
-    name.starts_with(&format!("{NAME}_for_"))
+    name.starts_with(&format!("{OBJECT_NAME}_for_"))
 }
 
 /// Creates this member's slot on the server behind the tunnel, and returns the role of a standby
@@ -40,7 +40,7 @@ pub(crate) async fn create_slot(
     source: &Session,
 ) -> anyhow::Result<ShadowRole> {
     let own = worker.own_report().context("it is no member")?;
-    let slot = format!("{NAME}_for_{}", own.raft_id);
+    let slot = format!("{OBJECT_NAME}_for_{}", own.raft_id);
     sql::publish::ensure_shadow_slot(source, &slot).await?;
     Ok(ShadowRole::Standby(Some((
         tunnel.primary_conninfo()?,
@@ -64,10 +64,10 @@ pub(crate) async fn clone_through_tunnel(
         require_tls: false,
         ..own.job
     };
-    let wal_like = Some(work_dir.data_dir().to_owned());
+    let wal_location_of = Some(work_dir.data_dir().to_owned());
     let options = CloneOptions {
         job,
-        wal_like,
+        wal_location_of,
         ..own
     };
     let on_progress = |text| worker.set_progress(text);

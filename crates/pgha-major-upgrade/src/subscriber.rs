@@ -168,7 +168,9 @@ impl<'a> Subscriber<'a> {
 
     async fn start(&self, primary: &Session) -> anyhow::Result<Shadow> {
         for (database, slot) in self.databases.iter().zip(self.slots()) {
-            let database_session = primary.visit(&database.name, QUERY_TIMEOUT).await?;
+            let database_session = primary
+                .connect_to_database(&database.name, QUERY_TIMEOUT)
+                .await?;
             self.tunnel.streams.remove_columns(
                 &slot,
                 sql::publish::published_generated_columns(&database_session).await?,
@@ -193,7 +195,9 @@ impl<'a> Subscriber<'a> {
     async fn is_subscribed(&self, shadow: &Shadow) -> anyhow::Result<bool> {
         let session = shadow.session().await?;
         for database in &self.databases {
-            let database_session = session.visit(&database.name, QUERY_TIMEOUT).await?;
+            let database_session = session
+                .connect_to_database(&database.name, QUERY_TIMEOUT)
+                .await?;
             if !sql::subscribe::is_subscribed(&database_session, self.worker.upgrade.index).await? {
                 return Ok(false);
             }
@@ -220,7 +224,9 @@ impl<'a> Subscriber<'a> {
         sql::publish::drop_slots_matching(primary, is_own_slot).await?;
         for database in primary.databases().await? {
             sql::publish::guard_schema(
-                &primary.visit(&database.name, QUERY_TIMEOUT).await?,
+                &primary
+                    .connect_to_database(&database.name, QUERY_TIMEOUT)
+                    .await?,
                 worker.work_dir.pairing(worker.upgrade.other).dialect,
             )
             .await?;
@@ -235,7 +241,9 @@ impl<'a> Subscriber<'a> {
             return Err(Fatal(obstacle.text).into());
         }
         for database in &self.databases {
-            let database_session = primary.visit(&database.name, QUERY_TIMEOUT).await?;
+            let database_session = primary
+                .connect_to_database(&database.name, QUERY_TIMEOUT)
+                .await?;
             sql::publish::publish_all(&database_session, on_progress).await?;
             on_progress(format!(
                 "it waits for the transactions that write, to make the slot of database {}",
@@ -297,8 +305,12 @@ impl<'a> Subscriber<'a> {
         // The primary has these slots from its time as a shadow instance.
         sql::publish::drop_slots_matching(primary, is_standby_slot).await?;
         for database in &self.databases {
-            sql::subscribe::unsubscribe(&primary.visit(&database.name, QUERY_TIMEOUT).await?)
-                .await?;
+            sql::subscribe::unsubscribe(
+                &primary
+                    .connect_to_database(&database.name, QUERY_TIMEOUT)
+                    .await?,
+            )
+            .await?;
         }
         let shadow = self.start(primary).await?;
         let end = shadow.session().await?.position().await?;
@@ -361,7 +373,9 @@ impl<'a> Subscriber<'a> {
         );
         let session = shadow.session().await?;
         for database in &self.databases {
-            let database_session = session.visit(&database.name, QUERY_TIMEOUT).await?;
+            let database_session = session
+                .connect_to_database(&database.name, QUERY_TIMEOUT)
+                .await?;
             let source = self.tunnel.subscription_conninfo(&database.name)?;
             sql::subscribe::subscribe(
                 &database_session,

@@ -191,7 +191,7 @@ impl Verifier<'_> {
     ) -> anyhow::Result<()> {
         let primary = self.tunnel.session().await?;
         sql::snapshot::abandon_snapshots(&primary).await?;
-        let source = primary.visit(database, QUERY_TIMEOUT).await?;
+        let source = primary.connect_to_database(database, QUERY_TIMEOUT).await?;
         let shadow = self
             .catalog_sync
             .lock()

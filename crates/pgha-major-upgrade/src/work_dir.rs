@@ -17,7 +17,7 @@ use pgha_node::postgres::{LocalPostgres, local_clone_options};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use pgha_postgres::job::{self, CloneOptions};
-use pgha_postgres::shadow_processes::end_processes;
+use pgha_postgres::shadow_processes::kill_processes;
 use tokio::sync::MutexGuard;
 
 use crate::catalog_archive::{self, StopPosition};
@@ -144,7 +144,7 @@ impl<'a> WorkDir<'a> {
     }
 
     async fn clear_except(&self, kept: Option<&Path>) -> anyhow::Result<()> {
-        end_processes(self.data_dir()).await?;
+        kill_processes(self.data_dir()).await?;
         let mut directories = shadow_directory::directories(self.data_dir());
         directories.retain(|directory| Some(directory.as_path()) != kept);
         Ok(blocking_io(|| {

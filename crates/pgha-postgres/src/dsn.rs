@@ -19,7 +19,7 @@ const CHARS_MAX: usize = 4096;
 pub struct Dsn {
     pub(crate) config: Config,
     /// The CA that must have signed the server certificate, and whether to verify the host name.
-    pub(crate) verifies: Option<(PathBuf, bool)>,
+    pub(crate) verification: Option<(PathBuf, bool)>,
 }
 
 impl FromStr for Dsn {
@@ -31,14 +31,14 @@ impl FromStr for Dsn {
         if text.len() > CHARS_MAX {
             return Err(format!("it has more than {CHARS_MAX} characters"));
         }
-        let (head, pairs, joint) = match text.starts_with("postgres") && text.contains("://") {
+        let (head, pairs, separator) = match text.starts_with("postgres") && text.contains("://") {
             true => text
                 .split_once('?')
                 .map_or((text, "", "&"), |(head, pairs)| (head, pairs, "&")),
             false => ("", text, " "),
         };
         let (mut root, mut checks_name, mut rest) = (None, None, Vec::new());
-        for pair in pairs.split(joint) {
+        for pair in pairs.split(separator) {
             match pair
                 .split_once('=')
                 .map(|(key, value)| (key, value.trim_matches('\'')))
@@ -53,19 +53,19 @@ impl FromStr for Dsn {
         let text = format!(
             "{head}{}{}",
             if head.is_empty() { "" } else { "?" },
-            rest.join(joint)
+            rest.join(separator)
         );
-        let not_understood = |error: tokio_postgres::Error| {
+        let parse_error = |error: tokio_postgres::Error| {
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
         };
-        let mut config: Config = text.parse().map_err(not_understood)?;
+        let mut config: Config = text.parse().map_err(parse_error)?;
         if config.get_hosts().is_empty() || config.get_user().is_none() {
             return Err(
                 "it names no host, or no user: expected postgresql://USER@HOST:PORT/DATABASE"
                     .to_owned(),
             );
         }
-        let verifies = match (root, checks_name) {
+        let verification = match (root, checks_name) {
             (None, Some(_)) => {
                 return Err(
                     "its sslmode needs sslrootcert, the file of the server's authority".to_owned(),
@@ -74,10 +74,13 @@ impl FromStr for Dsn {
             (None, None) => None,
             (Some(root), checks_name) => Some((root, checks_name == Some(true))),
         };
-        if verifies.is_some() {
+        if verification.is_some() {
             config.ssl_mode(SslMode::Require);
         }
-        Ok(Self { config, verifies })
+        Ok(Self {
+            config,
+            verification,
+        })
     }
 }
 
@@ -92,7 +95,7 @@ impl Dsn {
             .dbname(database);
         Self {
             config,
-            verifies: None,
+            verification: None,
         }
     }
 
@@ -143,7 +146,7 @@ impl Dsn {
             .with("port", &ports.join(","))?
             .with("user", user)?
             .with("dbname", config.get_dbname().unwrap_or(user))?;
-        match (&self.verifies, config.get_ssl_mode()) {
+        match (&self.verification, config.get_ssl_mode()) {
             (Some((root, checks_name)), _) => conninfo
                 .with(
                     "sslmode",
@@ -173,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_reach_libpq_without_the_password() {
+    fn uri_and_key_value_forms_yield_conninfo_without_password() {
         let forms = [
             "postgresql://me:p%40ss@db.example:6000/shop?sslmode=verify-full&sslrootcert=/etc/ca.pem",
             "host=db.example port=6000 sslrootcert=/etc/ca.pem user=me password='p@ss' dbname=shop sslmode=verify-full",

@@ -18,7 +18,7 @@ use pgha_data::swap::{clear_staging, finish_swap, swap_in};
 use pgha_data::{DataDirectory, Installation, Layout, clear_rewound};
 use tokio_util::sync::CancellationToken;
 
-use crate::job::{Control, JobError, Run, run};
+use crate::job::{Invocation, JobControl, JobError, run};
 
 /// Options for creating a cluster.
 #[derive(Clone, Debug)]
@@ -35,16 +35,16 @@ pub struct InitdbOptions {
     /// Extra `initdb` arguments. They take precedence over pgha's own.
     pub args: Vec<String>,
     /// Setup to run after `initdb`.
-    pub fill: Option<Fill>,
+    pub post_init: Option<PostInit>,
     /// pgha kills `initdb` after this long without output.
-    pub stall_limit: Duration,
+    pub stall_timeout: Duration,
     /// Cancels the job.
     pub cancel: CancellationToken,
 }
 
 /// Setup of a new cluster after `initdb`.
 #[derive(Clone, Debug)]
-pub struct Fill {
+pub struct PostInit {
     /// A database for applications.
     pub database: String,
     /// Directory of user-supplied init scripts.
@@ -56,14 +56,14 @@ pub struct Fill {
     pub host_auth: Option<ClientAuth>,
 }
 
-const PROGRAM: &str = include_str!("fill.sh");
+const POST_INIT_SCRIPT: &str = include_str!("fill.sh");
 /// Generous, because restoring a large dump prints nothing.
-const SILENT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+const POST_INIT_STALL_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Only determines the name of the socket file, which is in a directory that no application uses.
 const PORT: &str = "5432";
 
 /// Creates a cluster next to the data directory and renames it into place, so a crash never leaves
-/// a partial cluster, however far the [`Fill`] scripts got. The data directory must be missing or
+/// a partial cluster, however far the [`PostInit`] scripts got. The data directory must be missing or
 /// empty.
 pub async fn initdb(
     installation: &Installation,
@@ -78,12 +78,12 @@ pub async fn initdb(
         DataDirectory::Missing | DataDirectory::Empty => (),
         other => {
             let (data_dir, what) = (layout.data_dir.clone(), format!("{other:?}"));
-            return Err(JobError::Occupied { data_dir, what });
+            return Err(JobError::NotEmpty { data_dir, what });
         }
     }
-    let control = Control {
+    let control = JobControl {
         cancel: options.cancel.clone(),
-        ..Control::default()
+        ..JobControl::default()
     };
     let mut marker = Marker::begin(&layout.run_dir, JobKind::Initdb, options.epoch)?;
     let staging = clear_staging(&layout.data_dir)?;
@@ -92,12 +92,18 @@ pub async fn initdb(
     let password = format!("{}\n", options.password.expose());
     write_atomically(&pwfile, password.as_bytes())?;
     let args = initdb_args(options, &staging, &pwfile);
-    let step = Run::new(installation, "initdb", args, options.stall_limit, &control);
+    let step = Invocation::new(
+        installation,
+        "initdb",
+        args,
+        options.stall_timeout,
+        &control,
+    );
     let made = run(step, &mut marker, |_| ()).await;
     remove_durably(&pwfile)?;
     made?;
-    if let Some(wanted) = &options.fill {
-        if let Some(method) = wanted.host_auth {
+    if let Some(post_init) = &options.post_init {
+        if let Some(method) = post_init.host_auth {
             append_host_rule(&staging, method)?;
         }
         // `initdb` sets up peer authentication, but the superuser's name may differ from the OS
@@ -105,30 +111,32 @@ pub async fn initdb(
         let hba_file = layout.run_dir.join("initdb.hba");
         let mut postmaster = PrivatePostmaster::default();
         postmaster
-            .set_all(wanted.parameters.iter())
+            .set_all(post_init.parameters.iter())
             .listen_privately(&layout.run_dir, &hba_file)?
             .set("port", PORT);
-        let args = ["-c", PROGRAM, "pgha-fill"].map(str::to_owned).into_iter();
+        let args = ["-c", POST_INIT_SCRIPT, "pgha-fill"]
+            .map(str::to_owned)
+            .into_iter();
         let args = args.chain(postmaster.args());
-        let step = Run {
-            env: Some(variables(layout, options, wanted, &staging)),
-            ..Run::new(
+        let step = Invocation {
+            env: Some(post_init_env(layout, options, post_init, &staging)),
+            ..Invocation::new(
                 installation,
                 "/bin/bash",
                 args.collect(),
-                SILENT_MAX,
+                POST_INIT_STALL_TIMEOUT,
                 &control,
             )
         };
-        let filled = run(step, &mut marker, show).await;
+        let filled = run(step, &mut marker, print_line).await;
         remove_durably(&hba_file)?;
         filled.map_err(|error| match error {
             JobError::Cancelled { .. } => error,
-            error => JobError::Filling(Box::new(error)),
+            error => JobError::PostInit(Box::new(error)),
         })?;
-        if let Some(method) = wanted.host_auth {
+        if let Some(method) = post_init.host_auth {
             let stored = store_initial_rules(&staging, method);
-            stored.map_err(|error| JobError::Filling(Box::new(error.into())))?;
+            stored.map_err(|error| JobError::PostInit(Box::new(error.into())))?;
         }
     }
     sync_file_systems(&staging)?;
@@ -152,7 +160,7 @@ fn initdb_args(options: &InitdbOptions, staging: &Path, pwfile: &Path) -> Vec<St
         format!("--username={}", options.superuser),
         format!("--pwfile={}", pwfile.display()),
     ];
-    if let Some(method) = options.fill.as_ref().and_then(|fill| fill.host_auth) {
+    if let Some(method) = options.post_init.as_ref().and_then(|fill| fill.host_auth) {
         // With `md5`, initdb would store MD5 passwords.
         let host = if method == ClientAuth::Md5 {
             ClientAuth::Scram
@@ -169,25 +177,25 @@ fn initdb_args(options: &InitdbOptions, staging: &Path, pwfile: &Path) -> Vec<St
 }
 
 /// Prints script output directly to stdout, where operators expect it.
-fn show(line: &str) {
+fn print_line(line: &str) {
     // Ignore a failure: a reader that has closed the pipe has seen enough.
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn variables(
+fn post_init_env(
     layout: &Layout,
     options: &InitdbOptions,
-    wanted: &Fill,
+    post_init: &PostInit,
     staging: &Path,
 ) -> Vec<(&'static str, OsString)> {
     let password = options.password.expose();
-    let scripts = wanted.scripts.clone().unwrap_or_default();
+    let scripts = post_init.scripts.clone().unwrap_or_default();
     vec![
         ("PGDATA", staging.into()),
         ("PGHOST", layout.run_dir.clone().into()),
         ("PGPORT", PORT.into()),
         ("PGPASSWORD", password.into()),
-        ("POSTGRES_DB", wanted.database.clone().into()),
+        ("POSTGRES_DB", post_init.database.clone().into()),
         ("POSTGRES_PASSWORD", password.into()),
         ("POSTGRES_USER", options.superuser.clone().into()),
         ("PGHA_ROLE", SIDECAR_ROLE.into()),

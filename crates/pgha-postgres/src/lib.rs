@@ -14,13 +14,13 @@ mod source;
 use std::time::Duration;
 
 pub use dsn::Dsn;
-pub use initdb::{Fill, InitdbOptions, initdb};
+pub use initdb::{InitdbOptions, PostInit, initdb};
 pub use job::{Job, JobError, Progress};
-pub use remote::turns_members_away;
+pub use remote::certificate_problem;
 pub use session::{Probe, Session, SessionError, SessionOptions, asks_for_password};
 pub use source::{
-    SourceAnswer, SourceError, SourceOptions, advance_source_slot, ask_source, drop_source_slot,
-    log_in_to_source,
+    SourceError, SourceOptions, SourceProbe, advance_source_slot, check_source_login,
+    drop_source_slot, probe_source,
 };
 
 /// How long pgha waits for a checkpoint.

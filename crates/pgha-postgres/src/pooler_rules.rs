@@ -15,7 +15,7 @@ use crate::session::response::Row;
 use crate::session::{Session, SessionError};
 
 /// The first PgBouncer version that forwards replication connections.
-const REPLICATES_SINCE: (u32, u32) = (1, 23);
+const REPLICATION_SINCE: (u32, u32) = (1, 23);
 
 /// A line of `pg_hba.conf`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,14 +31,14 @@ pub struct Rule {
 
 /// Builds rules from user-supplied HBA lines, which match real client addresses. `others` is the
 /// method for all other clients; `None` rejects them.
-pub fn rules_of_lines(
+pub fn rules_from_lines(
     lines: &[String],
     own: &LocalNetworks,
     others: Option<ClientAuth>,
 ) -> Vec<Rule> {
     let mut rules: Vec<Rule> = lines
         .iter()
-        .filter_map(|line| Rule::of_line(line, own))
+        .filter_map(|line| Rule::from_line(line, own))
         .collect();
     // The pooler must authenticate to PostgreSQL as the client, unless everyone is trusted.
     if others != Some(ClientAuth::Trust) {
@@ -46,7 +46,7 @@ pub fn rules_of_lines(
         trusting.for_each(|rule| "md5".clone_into(&mut rule.method));
     }
     let rest = others.map(|by| format!("host all,replication all all {by}"));
-    rules.extend(rest.and_then(|line| Rule::of_line(&line, own)));
+    rules.extend(rest.and_then(|line| Rule::from_line(&line, own)));
     rules
 }
 
@@ -81,11 +81,14 @@ impl Session {
         let users = found.rules.iter().flat_map(|rule| &rule.users);
         let groups = users.filter(|name| name.starts_with(['+', '/']));
         let mut groups: BTreeSet<String> = groups.cloned().collect();
-        if found.rules.iter().any(Rule::asks_for_role) {
+        if found.rules.iter().any(Rule::uses_samerole) {
             groups.extend(databases.iter().map(|name| format!("+{name}")));
         }
         for group in groups {
-            let names = self.rows(&users_of(&group)?, limit).await?.first_column();
+            let names = self
+                .rows(&matching_users_sql(&group)?, limit)
+                .await?
+                .first_column();
             found.users.insert(group, names);
         }
         let named = found.rules.iter().flat_map(|rule| &rule.databases);
@@ -111,13 +114,13 @@ impl Session {
         let rows = self.rows(sql, limit).await?;
         Ok(rows
             .iter()
-            .filter(|row| fits(row, address))
+            .filter(|row| matches_address(row, address))
             .map(rule)
             .collect())
     }
 }
 
-fn users_of(group: &str) -> Result<String, SessionError> {
+fn matching_users_sql(group: &str) -> Result<String, SessionError> {
     let name = quote_literal(&group[1..])?;
     Ok(match group.starts_with('/') {
         true => format!(
@@ -138,18 +141,18 @@ fn rule(row: &Row) -> Rule {
         kind: text("type"),
         databases: list("databases"),
         users: list("users"),
-        networks: everywhere(),
+        networks: all_networks(),
         method: text("auth_method"),
         options: list("options"),
     }
 }
 
-fn everywhere() -> Vec<IpNet> {
+fn all_networks() -> Vec<IpNet> {
     vec![Ipv4Net::default().into(), Ipv6Net::default().into()]
 }
 
 /// Whether a rule matches connections from this local address. Host names are left to PostgreSQL.
-fn fits(row: &Row, address: IpAddr) -> bool {
+fn matches_address(row: &Row, address: IpAddr) -> bool {
     let mask = row.text("netmask").and_then(|mask| mask.parse().ok());
     match row.text("address").unwrap_or_default() {
         "all" | "samehost" | "samenet" => true,
@@ -164,14 +167,14 @@ fn fits(row: &Row, address: IpAddr) -> bool {
 
 impl Rule {
     /// Parses a user-supplied HBA line, which matches real client addresses.
-    fn of_line(line: &str, own: &LocalNetworks) -> Option<Self> {
+    fn from_line(line: &str, own: &LocalNetworks) -> Option<Self> {
         let line = HbaLine::parse(line).ok()??;
         let is_refusal = line.method.text == "reject";
         let networks = match line.clients(own).ok()? {
-            Clients::All => everywhere(),
+            Clients::All => all_networks(),
             Clients::In(networks) => networks,
             // PgBouncer does not resolve host names, so reject every client that might match.
-            Clients::Named(_) if is_refusal => everywhere(),
+            Clients::Named(_) if is_refusal => all_networks(),
             Clients::Named(_) => return None,
         };
         let list = |field: &Field<'_>| {
@@ -192,9 +195,9 @@ impl Rule {
         })
     }
 
-    fn asks_for_role(&self) -> bool {
-        let is_it = |name: &String| ["samerole", "samegroup"].contains(&name.as_str());
-        self.databases.iter().any(is_it)
+    fn uses_samerole(&self) -> bool {
+        let is_samerole = |name: &String| ["samerole", "samegroup"].contains(&name.as_str());
+        self.databases.iter().any(is_samerole)
     }
 
     /// The authentication method for PgBouncer. Methods that it cannot check become `reject`, as
@@ -221,23 +224,23 @@ impl Rules {
                 kind @ ("hostssl" | "hostnossl") => kind,
                 _ => continue,
             };
-            let users = names(&rule.users, &self.users, &["all"]);
-            let replicates = version.is_some_and(|version| version >= REPLICATES_SINCE);
+            let users = expand_names(&rule.users, &self.users, &["all"]);
+            let replicates = version.is_some_and(|version| version >= REPLICATION_SINCE);
             let keywords: &[&str] = match replicates {
                 true => &["all", "sameuser", "replication"],
                 false => &["all", "sameuser"],
             };
-            let databases = names(&rule.databases, &self.databases, keywords);
+            let databases = expand_names(&rule.databases, &self.databases, keywords);
             let mut pairs = vec![(databases, users.clone())];
-            if rule.asks_for_role() {
+            if rule.uses_samerole() {
                 let groups = self
                     .users
                     .iter()
                     .filter(|(group, _)| group.starts_with('+'));
                 pairs.extend(groups.map(|(group, members)| {
-                    let is_meant =
+                    let is_matched =
                         |user: &&String| users == ["all"] || users.contains(&quoted(user));
-                    let members = members.iter().filter(is_meant).map(|user| quoted(user));
+                    let members = members.iter().filter(is_matched).map(|user| quoted(user));
                     (vec![quoted(&group[1..])], members.collect())
                 }));
             }
@@ -258,16 +261,16 @@ impl Rules {
 
 /// Expands and quotes names for PgBouncer. Before 1.23 it skips a whole line that has an unknown
 /// keyword.
-fn names(
+fn expand_names(
     given: &[String],
-    meant: &BTreeMap<String, Vec<String>>,
+    expansions: &BTreeMap<String, Vec<String>>,
     keywords: &[&str],
 ) -> Vec<String> {
     const OTHERS: [&str; 3] = ["samerole", "samegroup", "replication"];
     if given.iter().any(|name| name == "all") && !keywords.contains(&"replication") {
         return vec!["all".to_owned()];
     }
-    let each = given.iter().flat_map(|name| match meant.get(name) {
+    let each = given.iter().flat_map(|name| match expansions.get(name) {
         _ if keywords.contains(&name.as_str()) => vec![name.clone()],
         _ if keywords.len() > 1 && OTHERS.contains(&name.as_str()) => Vec::new(),
         Some(names) => names.iter().map(|name| quoted(name)).collect(),
@@ -292,7 +295,7 @@ mod tests {
             kind: kind.to_owned(),
             databases: owned(databases),
             users: owned(users),
-            networks: everywhere(),
+            networks: all_networks(),
             method: method.to_owned(),
             ..Rule::default()
         }
@@ -316,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_hold_for_the_client_of_the_pooler() {
+    fn hba_rules_apply_to_pooler_clients() {
         let certificate = Rule {
             options: vec!["clientcert=verify-full".to_owned()],
             ..rule("hostssl", &["all"], &["eve"], "scram-sha-256")
@@ -340,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_known_by_their_own_addresses() {
+    fn clients_are_matched_by_real_address() {
         let lines = [
             "host app app 10.0.0.0/8 md5",
             "host all all .example.org md5",
@@ -348,7 +351,7 @@ mod tests {
         ];
         let lines = lines.map(str::to_owned);
         let rules = Rules {
-            rules: rules_of_lines(&lines, &LocalNetworks::default(), None),
+            rules: rules_from_lines(&lines, &LocalNetworks::default(), None),
             ..Rules::default()
         };
         let text = rules.text(Some((1, 18)));
@@ -361,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn keywords_that_pgbouncer_lacks_are_written_out() {
+    fn unsupported_keywords_are_expanded() {
         let replication = || rule("host", &["all", "replication"], &["all"], "md5");
         assert_eq!(lines(vec![replication()], (1, 18)), ["host all all md5"]);
         assert_eq!(

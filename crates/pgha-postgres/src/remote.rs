@@ -10,11 +10,11 @@ use tokio_postgres::config::{ChannelBinding, SslMode};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
-pub use certificate_check::turns_members_away;
+pub use certificate_check::certificate_problem;
 
 use crate::Dsn;
-use crate::session::response::{Rows, split};
-use crate::session::{DATABASES, Session, SessionError, remote_options, within};
+use crate::session::response::{Rows, split_results};
+use crate::session::{DEFAULT_DATABASES, Session, SessionError, remote_options, with_timeout};
 
 /// Whether a connection is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,19 +47,19 @@ pub(crate) struct Login<'a> {
 impl Login<'_> {
     /// Connects to one of the default databases, falling back to the second in case the first was
     /// dropped.
-    pub(crate) async fn to_any(&self) -> Result<Remote, SessionError> {
-        let [first, second] = DATABASES;
-        match self.to(first).await {
+    pub(crate) async fn connect_to_default(&self) -> Result<Remote, SessionError> {
+        let [first, second] = DEFAULT_DATABASES;
+        match self.connect_to_database(first).await {
             // A read-only server returns this error for every database.
             Err(error) if !error.is_code(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
-                self.to(second).await
+                self.connect_to_database(second).await
             }
             done => done,
         }
     }
 
     /// Connects to `database`. A lost connection is detected by the next statement.
-    pub(crate) async fn to(&self, database: &str) -> Result<Remote, SessionError> {
+    pub(crate) async fn connect_to_database(&self, database: &str) -> Result<Remote, SessionError> {
         let mut config = Config::new();
         config
             .host(self.host)
@@ -71,7 +71,7 @@ impl Login<'_> {
             // Override settings meant for applications, which could break this session's queries.
             .options(remote_options());
         let client = connect(config, self.tls).await;
-        client.map(Remote).map_err(SessionError::of_connect)
+        client.map(Remote).map_err(SessionError::from_connect)
     }
 }
 
@@ -87,7 +87,7 @@ async fn connect(mut config: Config, tls: Tls) -> Result<Client, tokio_postgres:
             .ssl_mode(SslMode::Require)
             .channel_binding(ChannelBinding::Require),
     };
-    let libpq = tls::Libpq::new(tls == Tls::Required);
+    let libpq = tls::LibpqTls::new(tls == Tls::Required);
     let (client, connection) = config.connect(libpq).await?;
     tokio::spawn(connection);
     Ok(client)
@@ -96,7 +96,7 @@ async fn connect(mut config: Config, tls: Tls) -> Result<Client, tokio_postgres:
 impl Dsn {
     /// Opens a session.
     pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
-        let client = within(limit, connect_to(self)).await?;
+        let client = with_timeout(limit, connect_to(self)).await?;
         let role = self.config.get_user().unwrap_or_default();
         let database = self.config.get_dbname().unwrap_or(role);
         Session::with_client(client, (role, database), limit).await
@@ -104,9 +104,9 @@ impl Dsn {
 }
 
 async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
-    let libpq = match &dsn.verifies {
-        Some((root, checks_name)) => tls::Libpq::verifying(root, *checks_name),
-        None => Ok(tls::Libpq::new(false)),
+    let libpq = match &dsn.verification {
+        Some((root, checks_name)) => tls::LibpqTls::verifying(root, *checks_name),
+        None => Ok(tls::LibpqTls::new(false)),
     };
     let libpq = libpq
         .map_err(|error| SessionError::Refused(format!("sslrootcert cannot be used: {error}")))?;
@@ -119,7 +119,7 @@ async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
         config
             .connect(libpq)
             .await
-            .map_err(|error| match SessionError::of_connect(error) {
+            .map_err(|error| match SessionError::from_connect(error) {
                 // TLS has failed, or a password is missing.
                 SessionError::Unexpected(why) => SessionError::Login(why),
                 error => error,
@@ -139,8 +139,8 @@ impl Remote {
     /// Runs one statement and returns its rows.
     pub(crate) async fn rows(&self, sql: &str) -> Result<Rows, SessionError> {
         let answer = self.0.simple_query(sql).await;
-        let answer = answer.map_err(|error| SessionError::of_query(error, self.is_closed()))?;
-        let last = split(answer).pop();
+        let answer = answer.map_err(|error| SessionError::from_query(error, self.is_closed()))?;
+        let last = split_results(answer).pop();
         last.ok_or_else(|| SessionError::unexpected("an answer without a result"))
     }
 }

@@ -10,13 +10,13 @@ use nix::unistd::{Pid, getsid};
 use pgha_data::shadow_directory;
 use tokio::time::{Instant, sleep};
 
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Kills, as a crash would, the PostgreSQL processes running in the shadow directories of
 /// `data_dir`.
-pub async fn end_processes(data_dir: &Path) -> io::Result<()> {
+pub async fn kill_processes(data_dir: &Path) -> io::Result<()> {
     let began = Instant::now();
     loop {
         let found = processes(data_dir);
@@ -24,16 +24,16 @@ pub async fn end_processes(data_dir: &Path) -> io::Result<()> {
             reap_orphans();
             return Ok(());
         };
-        if began.elapsed() > ENDS_WITHIN {
-            let twin = shadow_directory::directory(data_dir);
+        if began.elapsed() > KILL_TIMEOUT {
+            let shadow = shadow_directory::directory(data_dir);
             let why = format!(
                 "process {first} in {} does not end: it is stuck in the kernel",
-                twin.display()
+                shadow.display()
             );
             return Err(io::Error::other(why));
         }
         // After SIGQUIT a postmaster still removes its shared memory and its lock files.
-        let is_late = began.elapsed() > ENDS_WITHIN / 10;
+        let is_late = began.elapsed() > KILL_TIMEOUT / 10;
         for pid in found {
             let _ended = kill(
                 pid,
@@ -44,7 +44,7 @@ pub async fn end_processes(data_dir: &Path) -> io::Result<()> {
                 },
             );
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -16,7 +16,7 @@ use pgha_data::files::{At, FileError, write_atomically};
 
 use crate::remote::{Login, Remote, Tls};
 use crate::session::response::Rows;
-use crate::session::{SessionError, within};
+use crate::session::{SessionError, with_timeout};
 
 pub use crate::session::LogicalPosition;
 
@@ -24,7 +24,7 @@ pub use crate::session::LogicalPosition;
 /// a few bytes for each transaction that changed the catalog.
 const FILE_MAX: usize = 8 << 20;
 /// Maximum number of attempts to read a slot that advances while it is being read.
-const TRIES: usize = 5;
+const READ_ATTEMPTS_MAX: usize = 5;
 
 /// A session with the primary.
 pub struct SlotSource(Remote);
@@ -49,7 +49,9 @@ impl SlotSource {
             application_name: &format!("pgha_slots_{member}"),
             tls: Tls::required_if(require_tls),
         };
-        within(limit, login.to(database)).await.map(Self)
+        with_timeout(limit, login.connect_to_database(database))
+            .await
+            .map(Self)
     }
 
     /// Whether the session has ended.
@@ -58,7 +60,7 @@ impl SlotSource {
     }
 
     async fn rows(&self, sql: &str, limit: Duration) -> Result<Rows, SessionError> {
-        within(limit, self.0.rows(sql)).await
+        with_timeout(limit, self.0.rows(sql)).await
     }
 
     /// Returns the positions of the logical slots and the `catalog_xmin` of the physical slot
@@ -100,15 +102,15 @@ impl SlotSource {
     ) -> Result<Option<SlotFile>, SessionError> {
         let path = format!("pg_replslot/{name}/state");
         let mut seen = self.file(&path, limit).await?;
-        for _ in 0..TRIES {
+        for _ in 0..READ_ATTEMPTS_MAX {
             let Some(state) = seen else { return Ok(None) };
-            let Some(found) = read(&state, name).filter(|found| found.is_logical) else {
+            let Some(found) = parse_state(&state, name).filter(|found| found.is_logical) else {
                 return Ok(None);
             };
             let snapshot = self.file(&snapshot_path(found.restart_lsn), limit).await?;
             // PostgreSQL removes a snapshot once no slot starts there.
             seen = self.file(&path, limit).await?;
-            let again = seen.as_ref().and_then(|state| read(state, name));
+            let again = seen.as_ref().and_then(|state| parse_state(state, name));
             if again.is_some_and(|again| again.restart_lsn == found.restart_lsn) {
                 return Ok(Some(SlotFile {
                     name: name.to_owned(),
@@ -150,7 +152,7 @@ impl LogicalPosition {
     /// exist. The primary has removed none so far if its own slot is not ahead of the copy. It will
     /// remove none if it retains them for this replica: `held` is the `catalog_xmin` of the
     /// physical slot that the replica streams from.
-    pub fn has_all_of(self, original: Self, held: Option<u32>) -> bool {
+    pub fn has_catalog_rows_of(self, original: Self, held: Option<u32>) -> bool {
         // Transaction ids wrap around (manual, 24.1.5 "Preventing Transaction ID Wraparound
         // Failures").
         let reaches = |xmin: u32| self.catalog_xmin.wrapping_sub(xmin).cast_signed() >= 0;
@@ -171,7 +173,7 @@ pub struct SlotFile {
 }
 
 /// Parses a `state` file. Returns `None` if it does not belong to the slot `name`.
-fn read(state: &[u8], name: &str) -> Option<StoredSlot> {
+fn parse_state(state: &[u8], name: &str) -> Option<StoredSlot> {
     StoredSlot::read(state).filter(|slot| slot.name == name)
 }
 
@@ -190,11 +192,11 @@ pub fn install(data_dir: &Path, slot: &SlotFile) -> Result<bool, FileError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         read => read.at("read", &path)?,
     };
-    let place = read(&present, &slot.name);
-    let Some((place, new)) = place.zip(read(&slot.state, &slot.name)) else {
+    let placeholder = parse_state(&present, &slot.name);
+    let Some((placeholder, new)) = placeholder.zip(parse_state(&slot.state, &slot.name)) else {
         return Ok(false);
     };
-    if place.is_logical || place.restart_lsn > new.restart_lsn {
+    if placeholder.is_logical || placeholder.restart_lsn > new.restart_lsn {
         return Ok(false);
     }
     if let Some(snapshot) = &slot.snapshot {
@@ -218,14 +220,23 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_good_once_the_primary_has_kept_all_rows_and_goes_on_to() {
-        assert!(at(700).has_all_of(at(700), Some(700)));
-        assert!(at(700).has_all_of(at(690), Some(650)));
-        assert!(!at(700).has_all_of(at(701), Some(700)), "removed before");
-        assert!(!at(700).has_all_of(at(700), Some(701)), "removed next");
-        assert!(!at(700).has_all_of(at(700), None), "nothing is held back");
-        assert!(at(5).has_all_of(at(u32::MAX - 5), Some(u32::MAX)));
-        assert!(!at(u32::MAX).has_all_of(at(5), Some(5)));
+    fn slot_copy_is_usable_only_if_primary_retains_catalog_rows() {
+        assert!(at(700).has_catalog_rows_of(at(700), Some(700)));
+        assert!(at(700).has_catalog_rows_of(at(690), Some(650)));
+        assert!(
+            !at(700).has_catalog_rows_of(at(701), Some(700)),
+            "removed before"
+        );
+        assert!(
+            !at(700).has_catalog_rows_of(at(700), Some(701)),
+            "removed next"
+        );
+        assert!(
+            !at(700).has_catalog_rows_of(at(700), None),
+            "nothing is held back"
+        );
+        assert!(at(5).has_catalog_rows_of(at(u32::MAX - 5), Some(u32::MAX)));
+        assert!(!at(u32::MAX).has_catalog_rows_of(at(5), Some(5)));
     }
 
     fn state(name: &str, database: u32, restart: u64) -> Vec<u8> {
@@ -237,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_takes_only_the_place_that_was_kept_for_it() {
+    fn slot_copy_replaces_only_its_placeholder_slot() {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path();
         let place = data_dir.join("pg_replslot/changes");

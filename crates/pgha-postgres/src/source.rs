@@ -8,7 +8,7 @@ use pgha_core::{ForkId, Lsn, Secret, SourceHistory, SystemIdentifier, TimelineId
 use tokio_postgres::error::SqlState;
 
 use crate::remote::{Login, Remote, Tls};
-use crate::session::{FORK_ROWS, SessionError, parse_fork_row, timeline_of_walfile, within};
+use crate::session::{FORK_ROWS, SessionError, parse_fork_row, timeline_of_walfile, with_timeout};
 use pgha_data::config::quote_literal;
 use pgha_data::timeline::{TimelineError, history_name, parse_history};
 
@@ -31,15 +31,15 @@ pub struct SourceOptions {
 
 /// The state of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SourceAnswer {
+pub struct SourceProbe {
     /// The source's timeline history.
-    pub line: SourceHistory,
+    pub history: SourceHistory,
     /// The end of its WAL.
-    pub end: Lsn,
+    pub wal_end: Lsn,
     /// Whether the source accepts writes.
     pub is_writable: bool,
     /// The timeline of its last checkpoint.
-    pub checkpointed: TimelineId,
+    pub checkpoint_timeline: TimelineId,
 }
 
 /// Why the source returned no usable status.
@@ -70,20 +70,20 @@ pub enum SourceError {
 
 impl SourceError {
     /// Whether the source reported that it is read-only. No other error proves that.
-    pub const fn takes_no_writes(&self) -> bool {
+    pub const fn is_read_only(&self) -> bool {
         matches!(self, Self::StandbyCluster(_))
     }
 }
 
 /// Queries the source's status within `limit`.
-pub async fn ask_source(
+pub async fn probe_source(
     options: &SourceOptions,
     limit: Duration,
-) -> Result<SourceAnswer, SourceError> {
-    within(limit, ask(options)).await
+) -> Result<SourceProbe, SourceError> {
+    with_timeout(limit, query_status(options)).await
 }
 
-/// Advances the slot created by [`ask_source`] to `to`, releasing older WAL, unless the slot is
+/// Advances the slot created by [`probe_source`] to `to`, releasing older WAL, unless the slot is
 /// active.
 pub async fn advance_source_slot(
     options: &SourceOptions,
@@ -95,18 +95,21 @@ pub async fn advance_source_slot(
         "SELECT pg_catalog.pg_replication_slot_advance(slot_name, '{to}') FROM pg_catalog.pg_get_replication_slots() \
          WHERE slot_name = {slot} AND NOT active AND restart_lsn < '{to}'"
     );
-    within(limit, async {
+    with_timeout(limit, async {
         Ok(connect(options).await?.rows(&sql).await.map(drop)?)
     })
     .await
 }
 
 /// Checks that a login succeeds within `limit`. Runs no query.
-pub async fn log_in_to_source(options: &SourceOptions, limit: Duration) -> Result<(), SourceError> {
-    within(limit, connect(options)).await.map(drop)
+pub async fn check_source_login(
+    options: &SourceOptions,
+    limit: Duration,
+) -> Result<(), SourceError> {
+    with_timeout(limit, connect(options)).await.map(drop)
 }
 
-/// Drops the slot created by [`ask_source`]. Returns false if it is active or missing.
+/// Drops the slot created by [`probe_source`]. Returns false if it is active or missing.
 pub async fn drop_source_slot(
     options: &SourceOptions,
     slot: &str,
@@ -118,7 +121,7 @@ pub async fn drop_source_slot(
          WHERE slot_name = {slot} AND NOT active"
     );
     let dropped = async { Ok(connect(options).await?.rows(&sql).await?.first().is_some()) };
-    within(limit, dropped).await
+    with_timeout(limit, dropped).await
 }
 
 async fn connect(options: &SourceOptions) -> Result<Remote, SourceError> {
@@ -133,18 +136,21 @@ async fn connect(options: &SourceOptions) -> Result<Remote, SourceError> {
             false => Tls::Preferred,
         },
     };
-    login.to_any().await.map_err(|error| match error {
-        SessionError::Server { code, message }
-            if code == SqlState::READ_ONLY_SQL_TRANSACTION.code() =>
-        {
-            SourceError::StandbyCluster(message)
-        }
-        error => error.into(),
-    })
+    login
+        .connect_to_default()
+        .await
+        .map_err(|error| match error {
+            SessionError::Server { code, message }
+                if code == SqlState::READ_ONLY_SQL_TRANSACTION.code() =>
+            {
+                SourceError::StandbyCluster(message)
+            }
+            error => error.into(),
+        })
 }
 
 /// The subset of the local probe query that an unprivileged role may run.
-const WHAT_IT_IS: &str = "\
+const STATUS_SQL: &str = "\
 SELECT r AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier, \
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS checkpointed, \
  CASE WHEN r THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) \
@@ -152,33 +158,33 @@ SELECT r AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_sy
  CASE WHEN NOT r THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_flush_lsn()) END AS walfile \
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery";
 
-async fn ask(options: &SourceOptions) -> Result<SourceAnswer, SourceError> {
+async fn query_status(options: &SourceOptions) -> Result<SourceProbe, SourceError> {
     let source = connect(options).await?;
-    let found = source.rows(WHAT_IT_IS).await?;
+    let found = source.rows(STATUS_SQL).await?;
     let row = found.one()?;
     let is_writable = !row.flag("in_recovery");
-    let checkpointed = TimelineId(row.required("checkpointed")?);
+    let checkpoint_timeline = TimelineId(row.required("checkpointed")?);
     let written = row.text("walfile").map(timeline_of_walfile).transpose()?;
-    let timeline = written.unwrap_or(checkpointed);
-    let line = SourceHistory {
+    let timeline = written.unwrap_or(checkpoint_timeline);
+    let history = SourceHistory {
         system_identifier: SystemIdentifier(row.required("system_identifier")?),
         timeline,
-        left: left(&source, options, timeline).await?,
+        left: switchpoints(&source, options, timeline).await?,
         fork_ids: fork_ids(&source).await?,
     };
     if let Some(slot) = options.slot.as_ref().filter(|_| is_writable) {
-        make_slot(&source, slot).await?;
+        create_slot(&source, slot).await?;
     }
-    Ok(SourceAnswer {
-        line,
-        end: row.required("wal_end")?,
+    Ok(SourceProbe {
+        history,
+        wal_end: row.required("wal_end")?,
         is_writable,
-        checkpointed,
+        checkpoint_timeline,
     })
 }
 
 /// Returns the LSN at which the source switched away from each ancestor timeline.
-async fn left(
+async fn switchpoints(
     source: &Remote,
     options: &SourceOptions,
     timeline: TimelineId,
@@ -211,7 +217,7 @@ async fn fork_ids(source: &Remote) -> Result<BTreeMap<TimelineId, ForkId>, Sourc
 }
 
 /// Creates the slot if it is missing, reserving WAL immediately.
-async fn make_slot(source: &Remote, slot: &str) -> Result<(), SourceError> {
+async fn create_slot(source: &Remote, slot: &str) -> Result<(), SourceError> {
     let slot = quote_literal(slot).map_err(SessionError::from)?;
     let sql = format!(
         "SELECT pg_catalog.pg_create_physical_replication_slot({slot}, true) WHERE NOT EXISTS \

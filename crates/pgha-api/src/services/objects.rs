@@ -6,7 +6,7 @@ use pgha_node::context::{Context, Node};
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_node::rpc::{RefusalCode, Refused, RpcResult};
 use pgha_postgres::Session;
-use pgha_postgres::session::objects::{Objects as Wanted, Run};
+use pgha_postgres::session::objects::{Objects as Wanted, Reconciler};
 use pgha_proto::v1;
 use pgha_proto::v1::objects_server::Objects;
 use tokio::sync::Mutex;
@@ -64,7 +64,7 @@ async fn apply(
     }
     let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await;
     let session = session.map_err(|error| Status::failed_precondition(error.to_string()))?;
-    let mut run = Run::new(request.dry_run);
+    let mut run = Reconciler::new(request.dry_run);
     let failure = run.apply(&session, &wanted).await.err();
     for change in run.changes.iter().filter(|_| !request.dry_run) {
         tracing::info!(by = request.by, change, "a file was applied");

@@ -11,7 +11,7 @@ use pgha_core::{Reason, StartKind};
 use pgha_data::config::quote_identifier;
 use pgha_node::context::{Joined, Published};
 use pgha_node::postgres::{CLIENTS_FIRST_DELAY, LocalPostgres, STATEMENT_TIMEOUT};
-use pgha_postgres::session::collation::{Indexes, Occasion};
+use pgha_postgres::session::collation::{Indexes, RecordPhase};
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 use tokio::time::{Instant, sleep};
@@ -35,7 +35,7 @@ const INDEXES_MAX: usize = 10;
 /// The role of this member's PostgreSQL for the collation check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LocalRole {
-    Primary(Occasion),
+    Primary(RecordPhase),
     Replica,
     None,
 }
@@ -43,9 +43,9 @@ enum LocalRole {
 fn local_role(published: &Published) -> LocalRole {
     let why = &published.why;
     match (why.role, why.state, why.reason) {
-        (Role::Primary, MemberState::Running, _) => LocalRole::Primary(Occasion::Serves),
+        (Role::Primary, MemberState::Running, _) => LocalRole::Primary(RecordPhase::Serving),
         (Role::None, MemberState::Fenced, Some(Reason::SortsDifferently)) => {
-            LocalRole::Primary(Occasion::Waits)
+            LocalRole::Primary(RecordPhase::ClientsBlocked)
         }
         (Role::Replica, ..) => LocalRole::Replica,
         _ => LocalRole::None,
@@ -98,7 +98,7 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
             Ok(_) = published.wait_for(|published| local_role(published) != now) => {}
         }
         let next = local_role(&published.borrow());
-        if next != now && next == LocalRole::Primary(Occasion::Serves) {
+        if next != now && next == LocalRole::Primary(RecordPhase::Serving) {
             sleep(CLIENTS_FIRST_DELAY).await;
         }
     }
@@ -129,15 +129,17 @@ impl CollationCheck<'_> {
         let (monitor, server) = (self.monitor, self.server);
         // Unless it is the cluster's first, a waiting primary is about to stop and must leave the
         // collation record unchanged.
-        let is_leaving =
-            self.local_role == LocalRole::Primary(Occasion::Waits) && !is_initial_start(monitor);
+        let is_leaving = self.local_role == LocalRole::Primary(RecordPhase::ClientsBlocked)
+            && !is_initial_start(monitor);
         if self.local_role == LocalRole::None || is_leaving {
             return Ok(true);
         }
         let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
         let mut indexes = Indexes::default();
         if let LocalRole::Primary(occasion) = self.local_role {
-            let status = session.note_sorting(occasion, STATEMENT_TIMEOUT).await?;
+            let status = session
+                .record_collations(occasion, STATEMENT_TIMEOUT)
+                .await?;
             indexes = status.stale;
             let warning = status.amcheck_error.map(|error| Finding {
 text: format!("amcheck could not verify that indexes built without pgha match this host's collations: {error}"),
@@ -153,7 +155,7 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
         if self.local_role == LocalRole::Replica && !differing.is_empty() {
             // Without the locale it cannot even open the database.
             let listed = session
-                .indexes_sorted_by(&differing, STATEMENT_TIMEOUT)
+                .indexes_using_collations(&differing, STATEMENT_TIMEOUT)
                 .await;
             indexes = listed.unwrap_or_default();
         }
@@ -177,12 +179,12 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
             differing.join(", ")
         );
         let (text, hint) = match self.local_role {
-            LocalRole::Primary(Occasion::Serves) if !indexes.is_empty() => (
+            LocalRole::Primary(RecordPhase::Serving) if !indexes.is_empty() => (
                 "indexes were built in another order of text than this host's: they may miss rows, and unique ones take duplicates".to_owned(),
                 rebuild,
             ),
             _ if differing.is_empty() => return None,
-            LocalRole::Primary(Occasion::Serves) => (
+            LocalRole::Primary(RecordPhase::Serving) => (
                 format!("this host lacks a locale that the data uses ({})", differing.join(", ")),
                 "install it, then `pgha-ctl switchover`".to_owned(),
             ),
@@ -271,7 +273,7 @@ pub async fn accept(monitor: &HealthMonitor, server: &LocalPostgres) -> String {
     let listed = async {
         let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await?;
         session
-            .indexes_sorted_by(&server.differing_collations(), STATEMENT_TIMEOUT)
+            .indexes_using_collations(&server.differing_collations(), STATEMENT_TIMEOUT)
             .await
     };
     let indexes = listed.await.unwrap_or_default();

@@ -49,7 +49,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         failed = commit_status::watch(monitor, session) => failed,
     };
     tracing::debug!(%error, "the sessions are not watched");
-    if error.shows_damage() {
+    if error.is_corruption() {
         // PostgreSQL's own counter may be unreadable now.
         monitor.checks.checksum_failures.fetch_add(1, Relaxed);
     }

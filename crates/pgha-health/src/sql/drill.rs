@@ -65,7 +65,7 @@ pub async fn broken_libraries(
                AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'c')";
     let (mut tried, mut broken) = (BTreeSet::new(), BTreeMap::new());
     for database in session.databases().await? {
-        let there = session.visit(&database.name, limit).await?;
+        let there = session.connect_to_database(&database.name, limit).await?;
         for library in there.rows(sql, limit).await?.first_column() {
             if !tried.insert(library.clone()) {
                 continue;

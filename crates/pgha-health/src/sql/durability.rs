@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::decide::is_member_slot;
 use pgha_data::config::quote_identifier;
-use pgha_postgres::session::logical::NAME;
+use pgha_postgres::session::logical::OBJECT_NAME;
 use pgha_postgres::session::{Session, SessionError};
 
 /// A permanent replication slot that serves no member, major upgrade or initial table copy.
@@ -57,15 +57,15 @@ pub async fn external_replication(
         "SELECT slot_name, slot_type = 'logical' AS logical, restart_lsn IS NOT NULL AND NOT (active OR {synced}) AS unused, \
          {failover} AND current_setting('sync_replication_slots', true) = 'on' AS fails_over, \
          {failover} AND current_setting('synchronized_standby_slots', true) ~ 'pgha_t' AS held_back \
-         FROM pg_replication_slots WHERE NOT temporary AND slot_name !~ '^({NAME}|pg_[0-9]+_sync_)' ORDER BY 1"
+         FROM pg_replication_slots WHERE NOT temporary AND slot_name !~ '^({OBJECT_NAME}|pg_[0-9]+_sync_)' ORDER BY 1"
     );
     let subscriptions = format!(
         "SELECT subname, datname, subsynccommit FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
-         WHERE NOT starts_with(subname, '{NAME}') ORDER BY 1, 2"
+         WHERE NOT starts_with(subname, '{OBJECT_NAME}') ORDER BY 1, 2"
     );
     let mut found = ExternalReplication::default();
     let rows = session
-        .repeated_rows(("pgha_consumer_slots", &slots), limit)
+        .prepared_rows(("pgha_consumer_slots", &slots), limit)
         .await?;
     for row in rows.iter() {
         found.slots.push(ConsumerSlot {
@@ -78,7 +78,7 @@ pub async fn external_replication(
     }
     found.slots.retain(|slot| !is_member_slot(&slot.name));
     let rows = session
-        .repeated_rows(("pgha_subscriptions", &subscriptions), limit)
+        .prepared_rows(("pgha_subscriptions", &subscriptions), limit)
         .await?;
     for row in rows.iter() {
         found.subscriptions.push(Subscription {
@@ -101,7 +101,9 @@ pub async fn make_synchronous(
     let sql = format!(
         "SET lock_timeout = '1s'; ALTER SUBSCRIPTION {name} SET (synchronous_commit = 'on')"
     );
-    let visited = session.visit(&subscription.database, limit).await?;
+    let visited = session
+        .connect_to_database(&subscription.database, limit)
+        .await?;
     visited.query(&sql, limit).await.map(drop)
 }
 
@@ -114,6 +116,6 @@ pub async fn has_outdated_commit_status(
 ) -> Result<bool, SessionError> {
     let sql = "SELECT 1 FROM pg_proc WHERE proname = 'status' AND pronamespace = to_regnamespace('pgha_commits') \
                AND strpos(prosrc, 'synchronous_standby_names') = 0";
-    let visited = session.visit(database, limit).await?;
+    let visited = session.connect_to_database(database, limit).await?;
     Ok(visited.value(sql, limit).await?.is_some())
 }

@@ -108,7 +108,7 @@ pub async fn terminate_holder(
     let ended = match (holder.kind, &holder.database) {
         (HolderKind::Prepared, Some(database)) => {
             session
-                .visit(database, limit)
+                .connect_to_database(database, limit)
                 .await?
                 .query(&statement, limit)
                 .await
@@ -141,7 +141,7 @@ pub async fn oldest_table(
     let sql = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 't')
             ORDER BY greatest(age(relfrozenxid), mxid_age(relminmxid)) DESC, oid DESC LIMIT 1";
     session
-        .visit(database, limit)
+        .connect_to_database(database, limit)
         .await?
         .value(sql, limit)
         .await

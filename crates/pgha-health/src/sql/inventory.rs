@@ -44,7 +44,7 @@ pub async fn inventory(
     let mut libraries: BTreeSet<_> = preload.chain(plugins.iter().cloned()).collect();
     let mut inventory = Inventory::default();
     for database in session.databases().await? {
-        let there = session.visit(&database.name, limit).await?;
+        let there = session.connect_to_database(&database.name, limit).await?;
         for row in there
             .rows(include_str!("inventory.sql"), limit)
             .await?
@@ -96,7 +96,7 @@ pub async fn takeover_parameters(
          WHEN name IN ('shared_preload_libraries', 'wal_level') THEN replace(setting, ' ', '') ELSE 'set' END AS value \
          FROM unnest('{archive_command,archive_library,shared_preload_libraries,ssl,ssl_ca_file,wal_level}'::text[]) AS name, \
          current_setting(name, true) AS setting WHERE setting IS NOT NULL";
-    let rows = session.repeated_rows(("pgha_takeover", sql), limit).await?;
+    let rows = session.prepared_rows(("pgha_takeover", sql), limit).await?;
     rows.iter()
         .map(|row| Ok((row.required("name")?, row.required("value")?)))
         .collect()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_postgres::session::collation::{NOTE, OF_DATABASES};
+use pgha_postgres::session::collation::{COLLATION_RECORD, DATABASE_COLLATIONS};
 use pgha_postgres::session::{Session, SessionError};
 
 /// What [`Session::glance`] returns.
@@ -25,9 +25,9 @@ pub async fn precheck(session: &Session, limit: Duration) -> Result<Precheck, Se
     let sql = format!(
             "SELECT pg_is_in_recovery() AS in_recovery, current_setting('hot_standby_feedback')::bool AS feedback,
             (SELECT sum(pg_stat_get_db_checksum_failures(oid)) FROM (SELECT oid FROM pg_database UNION ALL SELECT 0) AS d) AS failures,
-            concat(hashtext({NOTE}), (SELECT string_agg(DISTINCT name, '') FROM ({OF_DATABASES}) AS d)) AS collations"
+            concat(hashtext({COLLATION_RECORD}), (SELECT string_agg(DISTINCT name, '') FROM ({DATABASE_COLLATIONS}) AS d)) AS collations"
         );
-    let rows = session.repeated_rows(("pgha_glance", &sql), limit).await?;
+    let rows = session.prepared_rows(("pgha_glance", &sql), limit).await?;
     let row = rows.one()?;
     Ok(Precheck {
         in_recovery: row.flag("in_recovery"),

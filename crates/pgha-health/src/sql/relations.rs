@@ -67,7 +67,7 @@ pub(super) async fn relation(
         )));
     };
     let relation = session
-        .visit(&name, limit)
+        .connect_to_database(&name, limit)
         .await?
         .value(&sql, limit)
         .await?;

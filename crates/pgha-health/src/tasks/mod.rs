@@ -54,7 +54,7 @@ async fn keep_session(
             let session = Arc::new(session);
             latest.send_replace(Some(Arc::clone(&session)));
             let rights = async {
-                while !session.has_lost_rights(STATEMENT_TIMEOUT).await {
+                while !session.has_lost_privileges(STATEMENT_TIMEOUT).await {
                     tick::next(POLL_INTERVAL).await;
                 }
             };

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
 use pgha_data::Installation;
-use pgha_postgres::session::logical::NAME;
+use pgha_postgres::session::logical::OBJECT_NAME;
 use pgha_postgres::{Dsn, Session};
 use tokio::process::Command;
 
@@ -47,7 +47,8 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
     let entries = run(binary("pg_restore").arg("--list").arg(&archive)).await?;
     // Skip pgha's schema guard, and the privileges of the source's own roles on built-in functions.
     let is_own = |line: &str| {
-        line.split(' ').any(|word| word.starts_with(NAME)) || line.contains(" ACL pg_catalog ")
+        line.split(' ').any(|word| word.starts_with(OBJECT_NAME))
+            || line.contains(" ACL pg_catalog ")
     };
     fs::write(
         &list,

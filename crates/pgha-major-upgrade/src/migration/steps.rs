@@ -246,7 +246,7 @@ impl Migration {
             .conninfo()?
             .with("options", &sender_options(source.version().major, false))?
             .with("password", &self.from.password().unwrap_or_default())?;
-        sql::migration::subscribe_and_copy(&target, &conninfo, &database.slot_of_move()).await?;
+        sql::migration::subscribe_and_copy(&target, &conninfo, &database.migration_slot()).await?;
         Ok(target)
     }
 
@@ -270,9 +270,12 @@ impl Migration {
                     );
                 }
             }
-            let left =
-                sql::migration::unconfirmed_bytes(&self.source, &self.database.slot_of_move(), end)
-                    .await?;
+            let left = sql::migration::unconfirmed_bytes(
+                &self.source,
+                &self.database.migration_slot(),
+                end,
+            )
+            .await?;
             match (waiting, left.context("the source has lost its slot, as in a failover: --cancel, drop the database on the target, and begin again")?) {
                 (0, 0) => return Ok(()),
                 (0, left) => print_throttled(format!("{} of WAL are left", human_bytes(left))),

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pgha_postgres::session::logical::LONG;
-use pgha_postgres::session::response::split;
+use pgha_postgres::session::logical::LONG_TIMEOUT;
+use pgha_postgres::session::response::split_results;
 use pgha_postgres::{Session, SessionError, SessionOptions};
 use serde_json::Value;
 use tokio_postgres::error::SqlState;
@@ -42,7 +42,9 @@ pub(crate) async fn costly_statements(
     session: &Session,
 ) -> Result<Option<Vec<Statement>>, SessionError> {
     for database in session.databases().await? {
-        let visited = session.visit(&database.name, QUERY_TIMEOUT).await?;
+        let visited = session
+            .connect_to_database(&database.name, QUERY_TIMEOUT)
+            .await?;
         let schema = "SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pg_stat_statements'";
         let Some(schema) = visited.value(schema, QUERY_TIMEOUT).await? else {
             continue;
@@ -82,7 +84,9 @@ pub(crate) async fn check_indexes(
         return Ok(None);
     }
     for database in session.databases().await? {
-        let visited = session.visit(&database.name, QUERY_TIMEOUT).await?;
+        let visited = session
+            .connect_to_database(&database.name, QUERY_TIMEOUT)
+            .await?;
         let sql = "CREATE EXTENSION IF NOT EXISTS amcheck SCHEMA pg_catalog; \
              SELECT format('SELECT %s.bt_index_check(%s::oid::regclass)', extnamespace::regnamespace, c.oid) \
              FROM pg_extension, pg_index JOIN pg_class c ON c.oid = indexrelid JOIN pg_am a ON a.oid = relam \
@@ -90,7 +94,7 @@ pub(crate) async fn check_indexes(
              AND c.oid >= 16384 AND relnamespace <> 'pg_toast'::regnamespace";
         for check in visited.rows(sql, QUERY_TIMEOUT).await?.first_column() {
             count += 1;
-            match visited.query(&check, LONG).await {
+            match visited.query(&check, LONG_TIMEOUT).await {
                 Err(SessionError::Server { message, .. }) => {
                     failed.push(format!("database {}: {message}", database.name));
                 }
@@ -116,12 +120,13 @@ impl Statement {
         let (client, connection) = config
             .connect(NoTls)
             .await
-            .map_err(SessionError::of_connect)?;
+            .map_err(SessionError::from_connect)?;
         tokio::spawn(connection);
         let value = async |sql: &str| {
             let answer = client.simple_query(sql).await;
-            let mut answer =
-                split(answer.map_err(|error| SessionError::of_query(error, client.is_closed()))?);
+            let mut answer = split_results(
+                answer.map_err(|error| SessionError::from_query(error, client.is_closed()))?,
+            );
             Ok::<_, SessionError>(
                 answer
                     .pop()

@@ -24,7 +24,7 @@ const ENV_KEPT: [&str; 6] = [
 const LINES_MAX: usize = 12;
 
 /// One of PostgreSQL's programs. It runs in a directory of the twin, by which
-/// [`pgha_postgres::shadow_processes::end_processes`] finds it.
+/// [`pgha_postgres::shadow_processes::kill_processes`] finds it.
 pub(super) fn pg_command(installation: &Installation, name: &str, directory: &Path) -> Command {
     let mut command = Command::new(installation.binary(name));
     let kept = ENV_KEPT

@@ -17,7 +17,7 @@ use pgha_data::{
     ControlData, IGNORED_PID, Installation, prepare_primary, prepare_standby, segment_name,
     stale_postmaster_pid, tablespaces, write_atomically,
 };
-use pgha_postgres::session::logical::LONG;
+use pgha_postgres::session::logical::LONG_TIMEOUT;
 use pgha_postgres::{Session, SessionError, SessionOptions};
 use tokio::process::Child;
 use tokio::time::sleep;
@@ -116,7 +116,7 @@ pub(crate) enum ShadowRole {
 }
 
 /// A twin that runs. Dropping it leaves it running: see
-/// [`pgha_postgres::shadow_processes::end_processes`].
+/// [`pgha_postgres::shadow_processes::kill_processes`].
 pub(crate) struct Shadow {
     postmaster: Child,
     options: SessionOptions,
@@ -232,7 +232,7 @@ impl Shadow {
     pub(crate) async fn promote(&self) -> Result<Lsn, ShadowError> {
         let session = self.session().await?;
         session
-            .query("SELECT pg_promote(true, 86400)", LONG)
+            .query("SELECT pg_promote(true, 86400)", LONG_TIMEOUT)
             .await?;
         let end = session
             .rows("SELECT pg_last_wal_replay_lsn() AS lsn", QUERY_TIMEOUT)
@@ -245,7 +245,7 @@ impl Shadow {
             .iter()
         {
             let db_session = session
-                .visit(&row.required::<String>("database")?, QUERY_TIMEOUT)
+                .connect_to_database(&row.required::<String>("database")?, QUERY_TIMEOUT)
                 .await?;
             let name = quote_literal(&row.required::<String>("gid")?)?;
             db_session

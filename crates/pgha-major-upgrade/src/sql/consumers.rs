@@ -3,7 +3,7 @@
 
 use pgha_core::Lsn;
 use pgha_data::config::quote_literal;
-use pgha_postgres::session::logical::{LONG, OF_USERS, SHORT};
+use pgha_postgres::session::logical::{LONG_TIMEOUT, SHORT_TIMEOUT, USER_SLOTS};
 use pgha_postgres::session::{Session, SessionError};
 
 /// A user-defined logical slot.
@@ -19,8 +19,8 @@ pub(crate) struct Consumer {
 
 /// Lists the user-defined logical slots.
 pub(crate) async fn consumers(session: &Session) -> Result<Vec<Consumer>, SessionError> {
-    let sql = format!("SELECT slot_name, database, plugin, confirmed_flush_lsn FROM {OF_USERS}");
-    let rows = session.rows(&sql, SHORT).await?;
+    let sql = format!("SELECT slot_name, database, plugin, confirmed_flush_lsn FROM {USER_SLOTS}");
+    let rows = session.rows(&sql, SHORT_TIMEOUT).await?;
     let consumers = rows.iter().map(|row| {
         Ok(Consumer {
             slot: row.required("slot_name")?,
@@ -49,9 +49,9 @@ pub(crate) async fn create_slot_like(
     );
     let sql = format!("SELECT pg_create_logical_replication_slot({slot}, {plugin}{follows})");
     session
-        .visit(&consumer.database, SHORT)
+        .connect_to_database(&consumer.database, SHORT_TIMEOUT)
         .await?
-        .query(&sql, LONG)
+        .query(&sql, LONG_TIMEOUT)
         .await
         .map(drop)
 }
@@ -63,10 +63,10 @@ pub(crate) async fn advance_consumer_slot(
     to: Lsn,
 ) -> Result<(), SessionError> {
     let sql = format!(
-        "SELECT pg_replication_slot_advance(slot_name, '{to}') FROM {OF_USERS} AND slot_name = {} AND confirmed_flush_lsn < '{to}'",
+        "SELECT pg_replication_slot_advance(slot_name, '{to}') FROM {USER_SLOTS} AND slot_name = {} AND confirmed_flush_lsn < '{to}'",
         quote_literal(&consumer.slot)?
     );
-    session.query(&sql, LONG).await.map(drop)
+    session.query(&sql, LONG_TIMEOUT).await.map(drop)
 }
 
 impl Consumer {

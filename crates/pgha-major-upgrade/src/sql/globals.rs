@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::logical::SHORT_TIMEOUT;
 use pgha_postgres::session::reload::literals;
 use pgha_postgres::session::{SIDECAR_ROLE, Session, SessionError};
 
@@ -88,7 +88,7 @@ pub(crate) async fn globals(
             &literals([SIDECAR_ROLE, &pairing.replication].into_iter())?,
         );
     let rows = session
-        .rows(&format!("{PINNED_SETTINGS}\n{sql}"), SHORT)
+        .rows(&format!("{PINNED_SETTINGS}\n{sql}"), SHORT_TIMEOUT)
         .await?;
     let facts = rows.iter().map(|row| {
         let fact = Fact {
@@ -142,8 +142,12 @@ pub(super) async fn sync_selected(
                 continue;
             };
             let done = match is_superuser(session).await? {
-                true => session.in_silence(&format!("{statement};\n"), SHORT).await,
-                false => session.query(statement, SHORT).await.map(drop),
+                true => {
+                    session
+                        .execute_without_logging(&format!("{statement};\n"), SHORT_TIMEOUT)
+                        .await
+                }
+                false => session.query(statement, SHORT_TIMEOUT).await.map(drop),
             };
             match done {
                 Err(SessionError::Server { message, .. }) => {
@@ -167,7 +171,7 @@ pub(crate) async fn role_names(session: &Session) -> Result<RoleNames, SessionEr
     let sql = format!(
         "{PINNED_SETTINGS} SELECT oid, quote_ident(rolname) AS name FROM pg_roles WHERE rolname !~ '^pg_'"
     );
-    let rows = session.rows(&sql, SHORT).await?;
+    let rows = session.rows(&sql, SHORT_TIMEOUT).await?;
     let names = rows
         .iter()
         .map(|row| Ok((row.required("oid")?, row.required("name")?)));
@@ -187,7 +191,7 @@ pub(crate) async fn rename_roles(
     }
     for (old, new) in renames {
         session
-            .query(&format!("ALTER ROLE {old} RENAME TO {new}"), SHORT)
+            .query(&format!("ALTER ROLE {old} RENAME TO {new}"), SHORT_TIMEOUT)
             .await?;
     }
     role_names(session).await

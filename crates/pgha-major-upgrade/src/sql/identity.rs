@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_postgres::session::logical::{NAME, SHORT};
+use pgha_postgres::session::logical::{OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
@@ -24,8 +24,8 @@ pub(super) async fn identity_obstacles(
 ) -> Result<Vec<String>, SessionError> {
     let incomparable = incomparable_tables(session).await?;
     let is_full = format!(
-        "relreplident = 'f' AND coalesce(to_regclass(format('{NAME}.keyless_%s_d', c.oid)), \
-         to_regclass(format('{NAME}.keyless_%s_n', c.oid))) IS NULL"
+        "relreplident = 'f' AND coalesce(to_regclass(format('{OBJECT_NAME}.keyless_%s_d', c.oid)), \
+         to_regclass(format('{OBJECT_NAME}.keyless_%s_n', c.oid))) IS NULL"
     );
     let mut checks = vec![
         (
@@ -109,13 +109,13 @@ pub(super) async fn incomparable_tables(session: &Session) -> Result<String, Ses
          AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped"
     );
     let mut types = vec!["0".to_owned()];
-    for row in session.rows(&sql, SHORT).await?.iter() {
+    for row in session.rows(&sql, SHORT_TIMEOUT).await?.iter() {
         // Only parsed: no constraint of a domain runs.
         let probe = format!(
             "PREPARE pgha_probe AS SELECT DISTINCT NULL::{}; DEALLOCATE pgha_probe",
             row.required::<String>("type")?
         );
-        match session.query(&probe, SHORT).await {
+        match session.query(&probe, SHORT_TIMEOUT).await {
             Err(error) if error.is_code(&SqlState::UNDEFINED_FUNCTION) => {
                 types.push(row.required("oid")?);
             }

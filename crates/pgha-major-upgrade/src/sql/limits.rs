@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::logical::SHORT_TIMEOUT;
 use pgha_postgres::session::{Session, SessionError};
 
 /// The limits that a standby of this server must match, plus `max_replication_slots`.
@@ -11,7 +11,7 @@ pub(crate) async fn current_limits(
 ) -> Result<BTreeMap<String, u32>, SessionError> {
     let sql = "SELECT name, setting FROM pg_settings WHERE name IN ('max_connections', 'max_worker_processes', \
                'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction', 'max_replication_slots')";
-    let rows = session.rows(sql, SHORT).await?;
+    let rows = session.rows(sql, SHORT_TIMEOUT).await?;
     rows.iter()
         .map(|row| Ok((row.required("name")?, row.required("setting")?)))
         .collect()
@@ -25,9 +25,9 @@ pub(crate) async fn locks_for_all_tables(session: &Session) -> Result<u32, Sessi
     let mut each: Vec<u32> = Vec::new();
     for database in session.databases().await? {
         let rows = session
-            .visit(&database.name, SHORT)
+            .connect_to_database(&database.name, SHORT_TIMEOUT)
             .await?
-            .rows(sql, SHORT)
+            .rows(sql, SHORT_TIMEOUT)
             .await?;
         each.push(rows.one()?.required("locks")?);
     }
@@ -41,7 +41,7 @@ pub(crate) async fn locks_for_all_tables(session: &Session) -> Result<u32, Sessi
 pub(crate) async fn is_streaming(session: &Session) -> Result<bool, SessionError> {
     // Before version 19 the status is `streaming` right from the login.
     let sql = "SELECT status FROM pg_stat_wal_receiver WHERE latest_end_lsn IS NOT NULL";
-    let status = session.value(sql, SHORT).await?;
+    let status = session.value(sql, SHORT_TIMEOUT).await?;
     Ok(status.as_deref() == Some("streaming"))
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn wal_level_and_slot_count(
     session: &Session,
 ) -> Result<(String, u32), SessionError> {
     let sql = "SELECT current_setting('wal_level') AS level, count(*) FROM pg_replication_slots";
-    let rows = session.rows(sql, SHORT).await?;
+    let rows = session.rows(sql, SHORT_TIMEOUT).await?;
     Ok((
         rows.one()?.required("level")?,
         rows.one()?.required("count")?,

@@ -2,7 +2,7 @@
 //! allow a base backup.
 
 use pgha_data::config::{Conninfo, quote_identifier, quote_literal};
-use pgha_postgres::session::logical::{Database, LONG, NAME, SHORT};
+use pgha_postgres::session::logical::{Database, LONG_TIMEOUT, OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError};
 
 use super::publish::{self, PUBLISHED};
@@ -80,13 +80,13 @@ pub(crate) async fn set_read_only(session: &Session, read_only: bool) -> Result<
                 "ALTER DATABASE {} {change}",
                 quote_identifier(session.database())?
             ),
-            SHORT,
+            SHORT_TIMEOUT,
         )
         .await?;
     let others = "FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' \
                   AND pid <> pg_backend_pid() AND usename NOT IN ('pgha_sidecar', 'rdsadmin', 'cloudsqladmin', 'azuresu')";
     let ended = format!("SELECT pid, pg_terminate_backend(pid) {others}");
-    let pids = session.rows(&ended, SHORT).await?.first_column();
+    let pids = session.rows(&ended, SHORT_TIMEOUT).await?.first_column();
     // A session may still commit until it has exited.
     while read_only
         && super::has_any(
@@ -105,7 +105,7 @@ pub(crate) async fn set_read_only(session: &Session, read_only: bool) -> Result<
 pub(crate) async fn has_stopped_writes(session: &Session) -> Result<bool, SessionError> {
     super::has_any(session, &format!(
             "SELECT FROM pg_publication p, pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
-         WHERE pubname = '{NAME}' AND obj_description(p.oid, 'pg_publication') IS NOT NULL \
+         WHERE pubname = '{OBJECT_NAME}' AND obj_description(p.oid, 'pg_publication') IS NOT NULL \
          AND datname = current_database() AND setrole = 0 AND 'default_transaction_read_only=on' = ANY (setconfig)"
         )).await
 }
@@ -121,7 +121,7 @@ pub(crate) async fn unconfirmed_bytes(
         "SELECT confirmed_flush_lsn AS lsn FROM pg_replication_slots WHERE slot_name = {}",
         quote_literal(slot)?
     );
-    let rows = session.rows(&sql, SHORT).await?;
+    let rows = session.rows(&sql, SHORT_TIMEOUT).await?;
     let confirmed = rows
         .first()
         .map(|row| row.required::<pgha_core::Lsn>("lsn"))
@@ -133,8 +133,8 @@ pub(crate) async fn unconfirmed_bytes(
 pub(crate) async fn flush_final_commit(session: &Session) -> Result<pgha_core::Lsn, SessionError> {
     session
         .query(
-            &format!("COMMENT ON PUBLICATION {NAME} IS 'the move ends'"),
-            SHORT,
+            &format!("COMMENT ON PUBLICATION {OBJECT_NAME} IS 'the move ends'"),
+            SHORT_TIMEOUT,
         )
         .await?;
     session.position().await
@@ -147,7 +147,7 @@ pub(crate) async fn remove_migration_objects(
     progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     publish::unpublish(session).await?;
-    let own = [database.first_slot(), database.slot_of_move()];
+    let own = [database.first_slot(), database.migration_slot()];
     publish::drop_slots_matching(session, |name| own.iter().any(|own| own == name)).await?;
     publish::remove_guard(session, progress).await
 }
@@ -171,23 +171,23 @@ pub(crate) async fn subscribe_and_copy(
     slot: &str,
 ) -> Result<(), SessionError> {
     let sql = format!(
-        "CREATE SUBSCRIPTION {NAME}_{} CONNECTION {} PUBLICATION {NAME} WITH ({})",
+        "CREATE SUBSCRIPTION {OBJECT_NAME}_{} CONNECTION {} PUBLICATION {OBJECT_NAME} WITH ({})",
         current_timeline(session).await?,
         quote_literal(source.as_str())?,
         subscribe::subscription_options(session, slot).await?
     );
     // The statement has a password, and cannot be part of a transaction.
     if globals::is_superuser(session).await? {
-        session.query("SET log_statement = 'none'; SET log_min_duration_statement = -1; SET log_min_error_statement = 'panic'", SHORT).await?;
+        session.query("SET log_statement = 'none'; SET log_min_duration_statement = -1; SET log_min_error_statement = 'panic'", SHORT_TIMEOUT).await?;
     }
-    session.query(&sql, LONG).await.map(drop)
+    session.query(&sql, LONG_TIMEOUT).await.map(drop)
 }
 
 async fn current_timeline(session: &Session) -> Result<String, SessionError> {
     let timeline = session
         .value(
             "SELECT lower(left(pg_walfile_name(pg_current_wal_lsn()), 8))",
-            SHORT,
+            SHORT_TIMEOUT,
         )
         .await?;
     Ok(timeline.unwrap_or_default())
@@ -199,9 +199,12 @@ pub(crate) async fn is_on_subscription_timeline(
     session: &Session,
 ) -> Result<Option<bool>, SessionError> {
     let name = session
-        .value(&format!("SELECT subname FROM {OWN_SUBSCRIPTIONS}"), SHORT)
+        .value(
+            &format!("SELECT subname FROM {OWN_SUBSCRIPTIONS}"),
+            SHORT_TIMEOUT,
+        )
         .await?;
-    let wanted = format!("{NAME}_{}", current_timeline(session).await?);
+    let wanted = format!("{OBJECT_NAME}_{}", current_timeline(session).await?);
     Ok(name.map(|name| name == wanted))
 }
 
@@ -213,7 +216,7 @@ pub(crate) async fn cancel_subscription(
     let sql = format!(
         "SELECT format('pg_%s_sync_%s_', srsubid, srrelid) FROM pg_subscription_rel, {OWN_SUBSCRIPTIONS} AND srsubid = s.oid AND srsubstate <> 'r'"
     );
-    let prefixes = session.rows(&sql, SHORT).await?.first_column();
+    let prefixes = session.rows(&sql, SHORT_TIMEOUT).await?.first_column();
     subscribe::unsubscribe(session).await?;
     publish::drop_slots_matching(source, |name| {
         prefixes.iter().any(|it| name.starts_with(it))
@@ -240,13 +243,13 @@ pub(crate) async fn copy_public_schema(
     let sql = "SELECT format('ALTER SCHEMA public OWNER TO %s; REVOKE ALL ON SCHEMA public FROM PUBLIC; ', nspowner::regrole) || \
                coalesce((SELECT 'GRANT ' || string_agg(privilege_type, ', ') || ' ON SCHEMA public TO PUBLIC' \
                FROM aclexplode(nspacl) WHERE grantee = 0), '') FROM pg_namespace WHERE nspname = 'public'";
-    let statements = source.value(sql, SHORT).await?;
+    let statements = source.value(sql, SHORT_TIMEOUT).await?;
     session
         .query(
             statements
                 .as_deref()
                 .unwrap_or("DROP SCHEMA IF EXISTS public"),
-            SHORT,
+            SHORT_TIMEOUT,
         )
         .await
         .map(drop)
@@ -257,11 +260,11 @@ pub(crate) async fn copy_public_schema(
 pub(crate) async fn refresh_views(session: &Session, source: &Session) -> Result<(), SessionError> {
     let views = "SELECT oid::regclass FROM pg_class WHERE relkind = 'm'";
     let filled = source
-        .rows(&format!("{views} AND relispopulated"), SHORT)
+        .rows(&format!("{views} AND relispopulated"), SHORT_TIMEOUT)
         .await?
         .first_column();
     let all = session
-        .rows(&format!("{views} ORDER BY oid"), SHORT)
+        .rows(&format!("{views} ORDER BY oid"), SHORT_TIMEOUT)
         .await?
         .first_column();
     for view in all.iter().filter(|view| filled.contains(view)) {
@@ -270,7 +273,7 @@ pub(crate) async fn refresh_views(session: &Session, source: &Session) -> Result
                 &format!(
                     "SET LOCAL search_path = pg_catalog, public; REFRESH MATERIALIZED VIEW {view}"
                 ),
-                LONG,
+                LONG_TIMEOUT,
             )
             .await?;
     }

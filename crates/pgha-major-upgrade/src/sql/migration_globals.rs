@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use pgha_data::config::quote_literal;
-use pgha_postgres::session::logical::{LONG, NAME, SHORT};
+use pgha_postgres::session::logical::{LONG_TIMEOUT, OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError};
 
 use super::baseline::{Baseline, Resolution, is_copied_at_start, is_password};
@@ -35,8 +35,11 @@ pub(crate) async fn copy_globals(
              WHEN 'i' THEN format(' LOCALE_PROVIDER icu ICU_LOCALE %L', coalesce(to_jsonb(d) ->> 'daticulocale', to_jsonb(d) ->> 'datlocale')) \
              WHEN 'b' THEN format(' LOCALE_PROVIDER builtin BUILTIN_LOCALE %L', to_jsonb(d) ->> 'datlocale') ELSE '' END \
              FROM pg_database d WHERE datname = current_database()";
-        to.query(&session.value(sql, SHORT).await?.unwrap_or_default(), LONG)
-            .await?;
+        to.query(
+            &session.value(sql, SHORT_TIMEOUT).await?.unwrap_or_default(),
+            LONG_TIMEOUT,
+        )
+        .await?;
     }
     let roles = before.roles();
     let is_copied = |it: &Mismatch<'_>| is_copied_at_start(it, &before, &roles, session.database());
@@ -106,24 +109,24 @@ pub(crate) async fn store_baseline(
     let json = serde_json::to_string(baseline)
         .map_err(|error| SessionError::unexpected(error.to_string()))?;
     let sql = format!(
-        "SET LOCAL pgha.baseline = {}; CREATE MATERIALIZED VIEW {NAME}.baseline AS SELECT current_setting('pgha.baseline');",
+        "SET LOCAL pgha.baseline = {}; CREATE MATERIALIZED VIEW {OBJECT_NAME}.baseline AS SELECT current_setting('pgha.baseline');",
         quote_literal(&json)?
     );
-    session.query(&sql, SHORT).await.map(drop)
+    session.query(&sql, SHORT_TIMEOUT).await.map(drop)
 }
 
 /// Loads the baseline. Returns `None` if pgha 0.3 started the migration.
 pub(crate) async fn stored_baseline(session: &Session) -> Result<Option<Baseline>, SessionError> {
     if !super::has_any(
         session,
-        &format!("SELECT WHERE to_regclass('{NAME}.baseline') IS NOT NULL"),
+        &format!("SELECT WHERE to_regclass('{OBJECT_NAME}.baseline') IS NOT NULL"),
     )
     .await?
     {
         return Ok(None);
     }
     let json = session
-        .value(&format!("TABLE {NAME}.baseline"), SHORT)
+        .value(&format!("TABLE {OBJECT_NAME}.baseline"), SHORT_TIMEOUT)
         .await?;
     serde_json::from_str(&json.unwrap_or_default())
         .map_err(|error| SessionError::unexpected(error.to_string()))

@@ -26,7 +26,7 @@ pub(crate) mod subscribe;
 pub(crate) mod trial;
 pub(crate) mod workers;
 
-use pgha_postgres::session::logical::{Database, NAME, SHORT};
+use pgha_postgres::session::logical::{Database, OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError};
 
 pub(crate) use baseline::Baseline;
@@ -55,9 +55,16 @@ pub(crate) async fn replicated_databases(session: &Session) -> Result<Vec<Databa
     if let Some(at) = databases.iter().position(|it| it.name == "template1") {
         let sql = format!(
             "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
-             WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND nspname <> '{NAME}'"
+             WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND nspname <> '{OBJECT_NAME}'"
         );
-        if !has_any(&session.visit("template1", SHORT).await?, &sql).await? {
+        if !has_any(
+            &session
+                .connect_to_database("template1", SHORT_TIMEOUT)
+                .await?,
+            &sql,
+        )
+        .await?
+        {
             databases.remove(at);
         }
     }
@@ -67,15 +74,15 @@ pub(crate) async fn replicated_databases(session: &Session) -> Result<Vec<Databa
 /// Whether the query has a row.
 async fn has_any(session: &Session, query: &str) -> Result<bool, SessionError> {
     let answer = session
-        .value(&format!("SELECT EXISTS ({query})"), SHORT)
+        .value(&format!("SELECT EXISTS ({query})"), SHORT_TIMEOUT)
         .await?;
     Ok(answer.as_deref() == Some("t"))
 }
 
 /// Runs each statement that the query returns, separately.
 async fn run_each(session: &Session, query: &str) -> Result<(), SessionError> {
-    for statement in session.rows(query, SHORT).await?.first_column() {
-        session.query(&statement, SHORT).await?;
+    for statement in session.rows(query, SHORT_TIMEOUT).await?.first_column() {
+        session.query(&statement, SHORT_TIMEOUT).await?;
     }
     Ok(())
 }

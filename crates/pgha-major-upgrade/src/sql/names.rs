@@ -2,7 +2,7 @@
 
 use pgha_postgres::session::Session;
 use pgha_postgres::session::SessionError;
-use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::logical::SHORT_TIMEOUT;
 
 /// Maximum number of names shown per check.
 const NAMES_MAX: usize = 10;
@@ -21,7 +21,7 @@ pub(super) async fn run_check(
     (query, sentence): (&str, &str),
 ) -> Result<Option<String>, SessionError> {
     let sql = format!("{query} LIMIT {}", NAMES_MAX + 1);
-    let mut names = session.rows(&sql, SHORT).await?.first_column();
+    let mut names = session.rows(&sql, SHORT_TIMEOUT).await?.first_column();
     if names.len() > NAMES_MAX {
         "and more".clone_into(&mut names[NAMES_MAX]);
     }

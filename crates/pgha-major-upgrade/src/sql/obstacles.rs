@@ -1,6 +1,6 @@
 //! Preflight checks for what a major upgrade would lose or break.
 
-use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::logical::SHORT_TIMEOUT;
 use pgha_postgres::session::{Session, SessionError};
 
 use super::names::{run_check, run_database_check};
@@ -132,7 +132,13 @@ pub(crate) async fn server_obstacles(session: &Session) -> Result<Vec<Obstacle>,
 pub(crate) async fn obstacles(session: &Session) -> Result<Vec<Obstacle>, SessionError> {
     let mut found = server_obstacles(session).await?;
     for database in session.databases().await? {
-        let texts = database_obstacles(&session.visit(&database.name, SHORT).await?, false).await?;
+        let texts = database_obstacles(
+            &session
+                .connect_to_database(&database.name, SHORT_TIMEOUT)
+                .await?,
+            false,
+        )
+        .await?;
         let prevents = Prevents::Replication;
         found.extend(texts.into_iter().map(|text| Obstacle { text, prevents }));
     }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pgha_data::config::quote_literal;
-use pgha_postgres::session::logical::{Database, LONG, NAME, SHORT, is_own_slot};
+use pgha_postgres::session::logical::{
+    Database, LONG_TIMEOUT, OBJECT_NAME, SHORT_TIMEOUT, is_own_slot,
+};
 use pgha_postgres::session::{Session, SessionError};
 use tokio_postgres::error::SqlState;
 
@@ -64,7 +66,7 @@ pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<
     if !moves && super::has_any(session, is_wanted).await? {
         sql.push_str(REFRESH);
     }
-    session.query(&sql, SHORT).await.map(drop)
+    session.query(&sql, SHORT_TIMEOUT).await.map(drop)
 }
 
 /// Activates the schema guards by creating [`Database::first_slot`], and waits for transactions
@@ -76,12 +78,14 @@ pub(crate) async fn freeze_schemas(
 ) -> Result<(), SessionError> {
     progress("it waits for the transactions that write".to_owned());
     create_slot_if_missing(session, &database.first_slot(), CREATE_LOGICAL_SLOT).await?;
-    let now = session.value("SELECT clock_timestamp()", SHORT).await?;
+    let now = session
+        .value("SELECT clock_timestamp()", SHORT_TIMEOUT)
+        .await?;
     let older = format!(
         "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND xact_start < {} ORDER BY xact_start",
         quote_literal(&now.unwrap_or_default())?
     );
-    while let Some(pid) = session.value(&older, SHORT).await? {
+    while let Some(pid) = session.value(&older, SHORT_TIMEOUT).await? {
         progress(format!(
             "it waits for the transaction of process {pid}, which began before"
         ));
@@ -98,19 +102,24 @@ pub(crate) async fn publish_all(
     progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
     let sql = format!(
-        "SELECT c.oid::regclass AS name, format('CREATE OR REPLACE VIEW {NAME}.keyless_%s_%s AS SELECT; \
+        "SELECT c.oid::regclass AS name, format('CREATE OR REPLACE VIEW {OBJECT_NAME}.keyless_%s_%s AS SELECT; \
          ALTER TABLE %s REPLICA IDENTITY FULL', c.oid, relreplident, c.oid::regclass) AS statement FROM {KEYLESS}"
     );
     alter_each(session, &sql, progress).await?;
-    let exists = format!("SELECT FROM pg_publication WHERE pubname = '{NAME}'");
+    let exists = format!("SELECT FROM pg_publication WHERE pubname = '{OBJECT_NAME}'");
     if !super::has_any(session, &exists).await? {
-        let create = format!("CREATE PUBLICATION {NAME} FOR ALL TABLES");
+        let create = format!("CREATE PUBLICATION {OBJECT_NAME} FOR ALL TABLES");
         let option = generated_columns_option(session).await?;
         let option = option.map(|it| format!("WITH ({it})")).unwrap_or_default();
-        session.query(&format!("{create} {option}"), SHORT).await?;
+        session
+            .query(&format!("{create} {option}"), SHORT_TIMEOUT)
+            .await?;
     } else if let Some(option) = generated_columns_option(session).await? {
         session
-            .query(&format!("ALTER PUBLICATION {NAME} SET ({option})"), SHORT)
+            .query(
+                &format!("ALTER PUBLICATION {OBJECT_NAME} SET ({option})"),
+                SHORT_TIMEOUT,
+            )
             .await?;
     }
     Ok(())
@@ -136,7 +145,7 @@ pub(crate) async fn published_generated_columns(
     }
     let sql = "SELECT attrelid, string_agg((attgenerated = 's')::int::text, '' ORDER BY attnum) AS flags FROM pg_attribute \
                WHERE attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' GROUP BY 1 HAVING bool_or(attgenerated = 's')";
-    let rows = session.rows(sql, SHORT).await?;
+    let rows = session.rows(sql, SHORT_TIMEOUT).await?;
     let tables = rows.iter().map(|row| {
         let flags: String = row.required("flags")?;
         Ok((
@@ -154,10 +163,10 @@ async fn alter_each(
     query: &str,
     progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
-    for row in session.rows(query, SHORT).await?.iter() {
+    for row in session.rows(query, SHORT_TIMEOUT).await?.iter() {
         let statement: String = row.required("statement")?;
         let statement = format!("SET LOCAL lock_timeout = '100ms'; {statement}");
-        while let Err(error) = session.query(&statement, SHORT).await {
+        while let Err(error) = session.query(&statement, SHORT_TIMEOUT).await {
             if !error.is_code(&SqlState::LOCK_NOT_AVAILABLE) {
                 return Err(error);
             }
@@ -202,7 +211,7 @@ async fn create_slot_if_missing(
         "SELECT {} WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {name})",
         call.replace("$1", &name)
     );
-    session.query(&sql, LONG).await.map(drop)
+    session.query(&sql, LONG_TIMEOUT).await.map(drop)
 }
 
 /// Returns the first of these slots that is missing or has lost its WAL.
@@ -211,7 +220,7 @@ pub(crate) async fn lost_slot(
     slots: &[String],
 ) -> Result<Option<String>, SessionError> {
     let sql = "SELECT slot_name FROM pg_replication_slots WHERE wal_status IS DISTINCT FROM 'lost'";
-    let kept = session.rows(sql, SHORT).await?.first_column();
+    let kept = session.rows(sql, SHORT_TIMEOUT).await?.first_column();
     Ok(slots.iter().find(|slot| !kept.contains(slot)).cloned())
 }
 
@@ -221,17 +230,17 @@ pub(crate) async fn drop_slots_matching(
     should_drop: impl Fn(&str) -> bool,
 ) -> Result<(), SessionError> {
     let names = session
-        .rows("SELECT slot_name FROM pg_replication_slots", SHORT)
+        .rows("SELECT slot_name FROM pg_replication_slots", SHORT_TIMEOUT)
         .await?;
     let mut names = names.first_column();
     names.retain(|name| should_drop(name));
-    session.drop_slots(&names, SHORT).await
+    session.drop_slots(&names, SHORT_TIMEOUT).await
 }
 
 /// Whether this session's database has a schema guard owned by this session's role.
 pub(crate) async fn has_schema_guard(session: &Session) -> Result<bool, SessionError> {
     let sql = format!(
-        "SELECT FROM pg_namespace WHERE nspname = '{NAME}' AND pg_get_userbyid(nspowner) = current_user"
+        "SELECT FROM pg_namespace WHERE nspname = '{OBJECT_NAME}' AND pg_get_userbyid(nspowner) = current_user"
     );
     super::has_any(session, &sql).await
 }
@@ -246,20 +255,31 @@ pub(crate) async fn remove_upgrade_objects(
     // While tables are published, a new one without a key could not be updated. So drop the
     // publications before the slots, which keep the guard active.
     for database in &databases {
-        let visited = session.visit(&database.name, SHORT).await?;
+        let visited = session
+            .connect_to_database(&database.name, SHORT_TIMEOUT)
+            .await?;
         subscribe::unsubscribe(&visited).await?;
         unpublish(&visited).await?;
     }
     drop_slots_matching(session, is_own_slot).await?;
     for database in databases.iter().rev() {
-        remove_guard(&session.visit(&database.name, SHORT).await?, progress).await?;
+        remove_guard(
+            &session
+                .connect_to_database(&database.name, SHORT_TIMEOUT)
+                .await?,
+            progress,
+        )
+        .await?;
     }
     Ok(())
 }
 
 pub(super) async fn unpublish(session: &Session) -> Result<(), SessionError> {
     session
-        .query(&format!("DROP PUBLICATION IF EXISTS {NAME}"), SHORT)
+        .query(
+            &format!("DROP PUBLICATION IF EXISTS {OBJECT_NAME}"),
+            SHORT_TIMEOUT,
+        )
         .await
         .map(drop)
 }
@@ -277,15 +297,15 @@ pub(super) async fn remove_guard(
         "SELECT c.oid::regclass AS name, format('ALTER TABLE %s REPLICA IDENTITY %s', c.oid::regclass, \
          CASE split_part(viewname, '_', 3) WHEN 'n' THEN 'NOTHING' ELSE 'DEFAULT' END) AS statement \
          FROM pg_views JOIN pg_class c ON c.oid::text = split_part(viewname, '_', 2) \
-         WHERE schemaname = '{NAME}' AND relreplident = 'f'"
+         WHERE schemaname = '{OBJECT_NAME}' AND relreplident = 'f'"
     );
     alter_each(session, &restore, progress).await?;
     super::run_each(session, &format!(
         "SELECT 'DROP VIEW ' || string_agg(name, ', ') FROM (SELECT oid::regclass::text AS name, row_number() OVER () AS n \
-         FROM pg_class WHERE relnamespace = '{NAME}'::regnamespace AND relkind = 'v') AS v GROUP BY n / {DROP_BATCH}"
+         FROM pg_class WHERE relnamespace = '{OBJECT_NAME}'::regnamespace AND relkind = 'v') AS v GROUP BY n / {DROP_BATCH}"
     )).await?;
     session
-        .query(&format!("DROP SCHEMA {NAME} CASCADE"), SHORT)
+        .query(&format!("DROP SCHEMA {OBJECT_NAME} CASCADE"), SHORT_TIMEOUT)
         .await
         .map(drop)
 }

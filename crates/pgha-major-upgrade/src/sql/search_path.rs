@@ -1,7 +1,7 @@
 //! Finds functions that fail on a subscriber. Its workers evaluate constraints, generated columns
 //! and index expressions with an empty `search_path`.
 
-use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::logical::SHORT_TIMEOUT;
 use pgha_postgres::session::{Session, SessionError};
 use tokio_postgres::error::SqlState;
 
@@ -51,9 +51,9 @@ pub(super) async fn search_path_obstacles(session: &Session) -> Result<Vec<Strin
          expression, input), relowner::regrole) AS probe FROM ({calls}) AS f"
     );
     let mut found = Vec::new();
-    for row in session.rows(&sql, SHORT).await?.iter() {
+    for row in session.rows(&sql, SHORT_TIMEOUT).await?.iter() {
         let probe = format!("{}; {UNDO}", row.required::<String>("probe")?);
-        let failure = match session.query(&probe, SHORT).await {
+        let failure = match session.query(&probe, SHORT_TIMEOUT).await {
             // Other errors come from the NULL that stands in for the rows of an empty table.
             Err(SessionError::Server { code, message }) => NOT_FOUND
                 .iter()
@@ -75,7 +75,7 @@ pub(super) async fn search_path_obstacles(session: &Session) -> Result<Vec<Strin
         }
     }
     // The functions may have prepared statements under the names that this session uses.
-    session.query("DEALLOCATE ALL", SHORT).await?;
+    session.query("DEALLOCATE ALL", SHORT_TIMEOUT).await?;
     session.forget_prepared();
     Ok(found)
 }

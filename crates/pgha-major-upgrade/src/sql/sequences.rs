@@ -1,6 +1,6 @@
 //! Copies the values of sequences, which logical replication leaves out.
 
-use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::logical::SHORT_TIMEOUT;
 use pgha_postgres::session::{Session, SessionError};
 
 use super::PINNED_SETTINGS;
@@ -22,7 +22,7 @@ impl Sequences {
                    oid::regclass, oid::regclass) FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'";
         Ok(Self {
             queries: session
-                .rows(&format!("{PINNED_SETTINGS} {sql}"), SHORT)
+                .rows(&format!("{PINNED_SETTINGS} {sql}"), SHORT_TIMEOUT)
                 .await?
                 .first_column(),
         })
@@ -37,8 +37,10 @@ impl Sequences {
     ) -> Result<(), SessionError> {
         for queries in self.queries.chunks(BATCH) {
             let queries = queries.join(";");
-            let (wanted, found) =
-                tokio::try_join!(from.query(&queries, SHORT), to.query(&queries, SHORT))?;
+            let (wanted, found) = tokio::try_join!(
+                from.query(&queries, SHORT_TIMEOUT),
+                to.query(&queries, SHORT_TIMEOUT)
+            )?;
             let pairs = wanted
                 .iter()
                 .zip(&found)
@@ -48,7 +50,7 @@ impl Sequences {
                 .flat_map(|(wanted, _)| wanted)
                 .collect();
             if !moved.is_empty() {
-                to.query(&moved.join(";"), SHORT).await?;
+                to.query(&moved.join(";"), SHORT_TIMEOUT).await?;
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! A snapshot with an exact WAL position, and the counters that must not go back at a cutover.
 
 use pgha_core::Lsn;
-use pgha_postgres::session::logical::{NAME, SHORT};
+use pgha_postgres::session::logical::{OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::replication::ReplicationConnection;
 use pgha_postgres::session::{Session, SessionError};
 
@@ -16,7 +16,7 @@ pub(crate) async fn open_snapshot_at_position(session: &Session) -> Result<Lsn, 
     let mut connection =
         ReplicationConnection::open(session, Some(session.database()), &options).await?;
     let command = format!(
-        "CREATE_REPLICATION_SLOT {NAME}_snapshot_{} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT",
+        "CREATE_REPLICATION_SLOT {OBJECT_NAME}_snapshot_{} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT",
         rand::random::<u32>()
     );
     let fields = connection.command(&command).await?;
@@ -41,19 +41,23 @@ pub(crate) async fn open_snapshot_at_position(session: &Session) -> Result<Lsn, 
 /// their slots while they wait.
 pub(crate) async fn abandon_snapshots(session: &Session) -> Result<(), SessionError> {
     let sql = format!(
-        "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE starts_with(slot_name, '{NAME}_snapshot_')"
+        "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE starts_with(slot_name, '{OBJECT_NAME}_snapshot_')"
     );
-    session.query(&sql, SHORT).await.map(drop)
+    session.query(&sql, SHORT_TIMEOUT).await.map(drop)
 }
 
 /// The process with the oldest transaction that has written.
 pub(crate) async fn oldest_writer(session: &Session) -> Result<Option<String>, SessionError> {
     let sql = "SELECT pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL ORDER BY xact_start";
-    session.value(sql, SHORT).await
+    session.value(sql, SHORT_TIMEOUT).await
 }
 
 /// A 64-bit transaction ID above those of all finished transactions.
 pub(crate) async fn next_transaction_id(session: &Session) -> Result<u64, SessionError> {
     let sql = "SELECT txid_snapshot_xmax(txid_current_snapshot()) AS id";
-    session.rows(sql, SHORT).await?.one()?.required("id")
+    session
+        .rows(sql, SHORT_TIMEOUT)
+        .await?
+        .one()?
+        .required("id")
 }

@@ -4,7 +4,7 @@
 use pgha_core::Lsn;
 use pgha_data::config::{Conninfo, quote_literal};
 use pgha_postgres::session::connect::startup_options;
-use pgha_postgres::session::logical::{LONG, NAME, SHORT};
+use pgha_postgres::session::logical::{LONG_TIMEOUT, OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError};
 
 /// The subscriptions that pgha created in this database.
@@ -57,7 +57,7 @@ pub(super) async fn subscription_options(
 /// Whether the subscription with this number exists and has a start position.
 pub(crate) async fn is_subscribed(session: &Session, number: u64) -> Result<bool, SessionError> {
     let sql = format!(
-        "SELECT FROM {OWN_SUBSCRIPTIONS} AND subname = '{NAME}_{number}' AND pg_replication_origin_progress('pg_' || s.oid, false) IS NOT NULL"
+        "SELECT FROM {OWN_SUBSCRIPTIONS} AND subname = '{OBJECT_NAME}_{number}' AND pg_replication_origin_progress('pg_' || s.oid, false) IS NOT NULL"
     );
     super::has_any(session, &sql).await
 }
@@ -74,13 +74,13 @@ pub(crate) async fn subscribe(
     let options = subscription_options(session, slot).await?;
     let source = quote_literal(source.as_str())?;
     let create = format!(
-        "CREATE SUBSCRIPTION {NAME}_{number} CONNECTION {source} PUBLICATION {NAME} WITH (enabled = false, copy_data = false, {options})"
+        "CREATE SUBSCRIPTION {OBJECT_NAME}_{number} CONNECTION {source} PUBLICATION {OBJECT_NAME} WITH (enabled = false, copy_data = false, {options})"
     );
-    session.query(&create, LONG).await?;
+    session.query(&create, LONG_TIMEOUT).await?;
     let begin = format!(
         "SELECT pg_replication_origin_advance('pg_' || s.oid, '{from}') FROM {OWN_SUBSCRIPTIONS}"
     );
-    session.query(&begin, SHORT).await.map(drop)
+    session.query(&begin, SHORT_TIMEOUT).await.map(drop)
 }
 
 /// Gives the workers of subscriptions the settings of this session. Those of a role override those
@@ -125,12 +125,14 @@ pub(crate) async fn analyze_all(
     target: Option<u32>,
 ) -> Result<(), SessionError> {
     for database in session.databases().await? {
-        let visited = session.visit(&database.name, SHORT).await?;
+        let visited = session
+            .connect_to_database(&database.name, SHORT_TIMEOUT)
+            .await?;
         let set = match target {
             Some(target) => format!("SET default_statistics_target = {target}"),
             None => "RESET default_statistics_target".to_owned(),
         };
-        visited.query(&set, SHORT).await?;
+        visited.query(&set, SHORT_TIMEOUT).await?;
         analyze(&visited).await?;
     }
     Ok(())
@@ -139,13 +141,16 @@ pub(crate) async fn analyze_all(
 /// Collects planner statistics in this session's database. A failing index expression affects only
 /// its own table.
 pub(crate) async fn analyze(session: &Session) -> Result<(), SessionError> {
-    match session.query("ANALYZE", LONG).await {
+    match session.query("ANALYZE", LONG_TIMEOUT).await {
         Err(error) if error.is_permanent() => {}
         done => return done.map(drop),
     }
     let sql = "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't'";
-    for table in session.rows(sql, SHORT).await?.first_column() {
-        match session.query(&format!("ANALYZE {table}"), LONG).await {
+    for table in session.rows(sql, SHORT_TIMEOUT).await?.first_column() {
+        match session
+            .query(&format!("ANALYZE {table}"), LONG_TIMEOUT)
+            .await
+        {
             Err(error) if error.is_permanent() => {
                 tracing::warn!(table, %error, "ANALYZE failed");
             }

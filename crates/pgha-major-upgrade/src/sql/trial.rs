@@ -1,7 +1,7 @@
 //! Writes for the rehearsal of a rollback. They run on copies that are deleted afterwards.
 
 use pgha_core::major_upgrade::RowMethod;
-use pgha_postgres::session::logical::{LONG, NAME, SHORT};
+use pgha_postgres::session::logical::{LONG_TIMEOUT, OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError};
 use tokio_postgres::error::SqlState;
 
@@ -39,7 +39,7 @@ impl TrialRows {
                 Err(SessionError::Server { message, .. }) => {
                     // A user's publication may forbid that under both versions.
                     let delete = format!("DELETE FROM ONLY {} WHERE false", table.name);
-                    if old.query(&delete, SHORT).await.is_ok() {
+                    if old.query(&delete, SHORT_TIMEOUT).await.is_ok() {
                         trial.problems.push(problem(session, &table, &message));
                     }
                 }
@@ -80,7 +80,10 @@ fn problem(session: &Session, table: &Table, what: &str) -> String {
 /// Publishes all tables of a copy that may lack the guard.
 pub(crate) async fn publish_for_trial(session: &Session) -> Result<(), SessionError> {
     session
-        .query(&format!("CREATE SCHEMA IF NOT EXISTS {NAME}"), SHORT)
+        .query(
+            &format!("CREATE SCHEMA IF NOT EXISTS {OBJECT_NAME}"),
+            SHORT_TIMEOUT,
+        )
         .await?;
     publish::publish_all(session, &drop).await
 }
@@ -113,7 +116,7 @@ async fn rewrite_rows(
          WHERE c.oid = {} AND attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''",
         table.regclass
     );
-    let (rows, name) = (session.rows(&sql, SHORT).await?, &table.name);
+    let (rows, name) = (session.rows(&sql, SHORT_TIMEOUT).await?, &table.name);
     let Some(columns) = rows.one()?.text("columns") else {
         return Ok(None);
     };
@@ -124,14 +127,14 @@ async fn rewrite_rows(
          written AS (INSERT INTO {name} ({columns}) OVERRIDING SYSTEM VALUE SELECT * FROM deleted ORDER BY random() RETURNING ctid) {written}"
     );
     match (
-        session.value(&insert, LONG).await?,
+        session.value(&insert, LONG_TIMEOUT).await?,
         rows.one()?.text("updated"),
     ) {
         (Some(rows), Some(column)) => {
             let update = format!(
                 "WITH written AS (UPDATE ONLY {name} SET {column} = {column} WHERE {rows} RETURNING ctid) {written}"
             );
-            session.value(&update, LONG).await
+            session.value(&update, LONG_TIMEOUT).await
         }
         (rows, _) => Ok(rows),
     }

@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::SinkExt as _;
-use pgha_postgres::session::logical::SHORT;
+use pgha_postgres::session::logical::SHORT_TIMEOUT;
 use pgha_postgres::session::{Session, SessionError};
 
 use super::PINNED_SETTINGS;
@@ -41,7 +41,7 @@ pub(crate) async fn workers(session: &Session) -> Result<Workers, SessionError> 
          (SELECT count(*) FROM pg_subscription_rel WHERE srsubid = s.oid) AS tables, {errors} AS errors, coalesce(relid, 0) AS relid, pid \
          FROM (SELECT subid, relid, pid FROM pg_stat_subscription) AS w, {OWN_SUBSCRIPTIONS} AND w.subid = s.oid"
     );
-    let rows = session.rows(&sql, SHORT).await?;
+    let rows = session.rows(&sql, SHORT_TIMEOUT).await?;
     let running = rows.iter().filter(|row| row.text("pid").is_some());
     let running = running.map(|row| Ok((row.required("relid")?, row.required("pid")?)));
     Ok(Workers {
@@ -62,7 +62,7 @@ pub(crate) async fn worker_error(
         "SELECT encode(pg_read_binary_file(path, greatest(size - {LOG_BYTES}, 0), {LOG_BYTES}), 'escape') \
          FROM coalesce(pg_current_logfile('stderr'), '/proc/session/fd/2') AS path, pg_stat_file(path) WHERE size > 0"
     );
-    let log = session.value(&tail, SHORT).await.ok().flatten();
+    let log = session.value(&tail, SHORT_TIMEOUT).await.ok().flatten();
     if let Some(error) = log.and_then(|log| worker_errors(&log).pop()) {
         return Ok(Some(error));
     }
@@ -70,16 +70,16 @@ pub(crate) async fn worker_error(
         "SELECT srrelid::regclass FROM pg_subscription_rel, {OWN_SUBSCRIPTIONS} AND srsubid = s.oid AND srsubstate = 'd' \
          AND NOT EXISTS (SELECT FROM pg_stat_subscription WHERE relid = srrelid)"
     );
-    for table in session.rows(&sql, SHORT).await?.first_column() {
+    for table in session.rows(&sql, SHORT_TIMEOUT).await?.first_column() {
         let sessions = [source, session];
         for visited in sessions {
             visited
-                .query(&format!("BEGIN; {PINNED_SETTINGS}"), SHORT)
+                .query(&format!("BEGIN; {PINNED_SETTINGS}"), SHORT_TIMEOUT)
                 .await?;
         }
         let copied = copy_table(session, source, &table).await;
         for visited in sessions {
-            visited.query("ROLLBACK", SHORT).await?;
+            visited.query("ROLLBACK", SHORT_TIMEOUT).await?;
         }
         if let Some(error) = copied
             .as_ref()

@@ -15,7 +15,7 @@ use pgha_data::config::{
     is_address_restricted, lint_hba, write_authentication, write_passfile,
 };
 use pgha_data::existing::{expand_name_files, read_adopted_access};
-use pgha_postgres::pooler_rules::{Rule, rules_of_lines};
+use pgha_postgres::pooler_rules::{Rule, rules_from_lines};
 
 use super::{LocalPostgres, files};
 
@@ -223,7 +223,7 @@ impl LocalPostgres {
             .server_lines
             .is_empty()
             .then_some(self.config.postgres.client_auth);
-        Some(rules_of_lines(&options.lines(), own, others))
+        Some(rules_from_lines(&options.lines(), own, others))
     }
 
     /// Reports lines that cannot match their intended clients because the proxy hides client

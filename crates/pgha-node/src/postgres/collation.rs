@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pgha_core::report::Finding;
 use pgha_guard::clock;
-use pgha_postgres::session::collation::Occasion;
+use pgha_postgres::session::collation::RecordPhase;
 use pgha_postgres::{Session, SessionError};
 use tokio::time::timeout;
 
@@ -20,7 +20,7 @@ const ACCEPTANCE_TTL: Duration = Duration::from_secs(600);
 impl LocalPostgres {
     /// The collations that mismatched on this host at the last comparison.
     pub fn differing_collations(&self) -> Vec<String> {
-        self.cache.collations.lock().differing.clone()
+        self.cache.collations.lock().mismatched.clone()
     }
 
     /// The warning while the last comparison has no result.
@@ -51,7 +51,7 @@ impl LocalPostgres {
 
     /// Compares the collations again, as the host's libraries may have changed.
     pub async fn compare_collations(&self, session: &Session) -> Result<(), SessionError> {
-        let compared = session.compare_sorting(None, STATEMENT_TIMEOUT).await?;
+        let compared = session.compare_collations(None, STATEMENT_TIMEOUT).await?;
         *self.cache.collations.lock() = compared;
         Ok(())
     }
@@ -63,7 +63,7 @@ impl LocalPostgres {
         let last = Some(self.cache.collations.lock().clone()).filter(|_| !has_started);
         match timeout(
             COMPARE_TIMEOUT,
-            session.compare_sorting(last, STATEMENT_TIMEOUT),
+            session.compare_collations(last, STATEMENT_TIMEOUT),
         )
         .await
         {
@@ -73,7 +73,7 @@ impl LocalPostgres {
                 SessionError::Refused(_) | SessionError::Starting(_) | SessionError::Closed(_),
             )) => {}
             Ok(Err(error)) => self.set_collations_unchecked(&error),
-            Err(_) => self.set_collations_unchecked(&SessionError::Silent {
+            Err(_) => self.set_collations_unchecked(&SessionError::Timeout {
                 waited: COMPARE_TIMEOUT,
             }),
         }
@@ -82,7 +82,7 @@ impl LocalPostgres {
     /// Checks the collations of a cluster's initial data before any client writes to it.
     pub(super) async fn check_initial_collations(&self, session: &Session) {
         let status = session
-            .note_sorting(Occasion::MovesIn, STATEMENT_TIMEOUT)
+            .record_collations(RecordPhase::Adopting, STATEMENT_TIMEOUT)
             .await;
         if let Some(error) = status.map_or_else(Some, |status| status.amcheck_error) {
             tracing::warn!(%error, "the order of the indexes is not checked yet; the check continues in the background");
@@ -91,7 +91,7 @@ impl LocalPostgres {
 
     /// Updates the collation record, so that the next primary is compared on all collations.
     pub(super) async fn update_collation_record(&self, session: &Session) {
-        let recorded = session.note_sorting(Occasion::HandsOver, RECORD_TIMEOUT);
+        let recorded = session.record_collations(RecordPhase::SwitchingOver, RECORD_TIMEOUT);
         if !matches!(timeout(RECORD_TIMEOUT, recorded).await, Ok(Ok(_))) {
             tracing::debug!("the handover goes by the collations that were noted before");
         }

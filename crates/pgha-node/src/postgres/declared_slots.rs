@@ -131,7 +131,8 @@ impl Worker {
             return Ok(None);
         }
         let options = self.server().session_options();
-        let from = Session::make_logical_slot(&options, database, name, plugin, STATEMENT_TIMEOUT);
+        let from =
+            Session::create_logical_slot(&options, database, name, plugin, STATEMENT_TIMEOUT);
         let from = from.await.with_context(|| RefusedSlot(name.to_owned()))?;
         if state.slots_made.contains_key(name) {
             tracing::warn!(

@@ -17,7 +17,7 @@ use pgha_data::existing::stored_superusers;
 use pgha_data::write_atomically;
 use pgha_postgres::session::SIDECAR_ROLE;
 use pgha_postgres::{
-    Session, SessionError, SourceError, SourceOptions, log_in_to_source, turns_members_away,
+    Session, SessionError, SourceError, SourceOptions, certificate_problem, check_source_login,
 };
 
 use super::LocalPostgres;
@@ -157,7 +157,7 @@ impl LocalPostgres {
         let file = self.user_certificate(parameters);
         let file = file.filter(|_| self.config.authenticates_members())?;
         let key = parameters.get("ssl_key_file").unwrap_or("server.key");
-        let why = turns_members_away(&file, &self.layout.data_dir.join(key)).await?;
+        let why = certificate_problem(&file, &self.layout.data_dir.join(key)).await?;
         Some(format!(
             "ssl_cert_file = {}: no member could copy or follow the data here: {why}",
             file.display()
@@ -175,7 +175,7 @@ impl LocalPostgres {
             require_tls: self.requires_tls(state),
             slot: None,
         };
-        match log_in_to_source(&source, RESPONSE_TIMEOUT).await {
+        match check_source_login(&source, RESPONSE_TIMEOUT).await {
             Err(SourceError::Session(
                 error @ (SessionError::Server { .. } | SessionError::Unexpected(_)),
             )) => Some(format!("no member can copy the data here: {error}")),

@@ -16,8 +16,8 @@ use pgha_data::config::{
 use pgha_data::shadow_directory::major_version;
 use pgha_data::{Installation, InstallationError, Layout, compatibility};
 use pgha_guard::GuardOptions;
-use pgha_postgres::session::collation::Compared;
-use pgha_postgres::session::{Identified, SessionOptions};
+use pgha_postgres::session::collation::CollationComparison;
+use pgha_postgres::session::{IdentifyCache, SessionOptions};
 use pgha_runtime::scripts::ScriptHook;
 use tokio::sync::Notify;
 
@@ -143,7 +143,7 @@ impl LocalPostgres {
             superuser: self.current_superuser(),
             major: self.installation().version.major,
             postgres: self.installation().binary("postgres"),
-            identified: self.cache.identified.clone(),
+            identify_cache: self.cache.identified.clone(),
         }
     }
 
@@ -250,12 +250,12 @@ pub(crate) struct CachedState {
     /// Whether PostgreSQL loads the reserve library. `None` before the first start.
     pub(super) reserve_library_status: Mutex<Option<Result<(), String>>>,
     /// The result of this host's last collation comparison.
-    pub(super) collations: Mutex<Compared>,
+    pub(super) collations: Mutex<CollationComparison>,
     /// Until when this member may become primary despite a collation mismatch.
     pub(super) collation_accepted_until: Mutex<Mono>,
     /// Rules for proxied clients.
     pub(super) rules: PortRuleTracker,
-    identified: Identified,
+    identified: IdentifyCache,
 }
 
 /// Tracks the rules that this process has written for proxied clients.

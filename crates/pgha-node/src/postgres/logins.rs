@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use pgha_core::Mono;
 use pgha_core::health::Health;
 use pgha_guard::clock;
-use pgha_postgres::session::{LoginAnswer, log_in, try_login};
+use pgha_postgres::session::{LoginOutcome, log_in, try_login};
 use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -62,10 +62,10 @@ impl LoginProbe {
                 }
                 let began = clock::now();
                 let (error, unanswered) = match attempt(&server, is_full, &mut full).await {
-                    LoginAnswer::Answered => (None, None),
-                    LoginAnswer::Failed(error) => (Some(error), None),
-                    LoginAnswer::Unanswered(error) => (None, Some(error)),
-                    LoginAnswer::Undecided(error) => {
+                    LoginOutcome::Answered => (None, None),
+                    LoginOutcome::Failed(error) => (Some(error), None),
+                    LoginOutcome::Unanswered(error) => (None, Some(error)),
+                    LoginOutcome::Inconclusive(error) => {
                         tracing::debug!(error, "a test login has no result");
                         continue;
                     }
@@ -113,16 +113,16 @@ impl Drop for LoginProbe {
 async fn attempt(
     server: &LocalPostgres,
     is_full: bool,
-    full: &mut Option<BoxFuture<'static, LoginAnswer>>,
-) -> LoginAnswer {
+    full: &mut Option<BoxFuture<'static, LoginOutcome>>,
+) -> LoginOutcome {
     let options = server.session_options();
     let answer = try_login(&options, LOGIN_TIMEOUT).await;
-    if answer != LoginAnswer::Answered || !is_full && full.is_none() {
+    if answer != LoginOutcome::Answered || !is_full && full.is_none() {
         return answer;
     }
     let login = full.get_or_insert_with(|| Box::pin(async move { log_in(&options).await }));
     let Ok(answer) = timeout(LOGIN_TIMEOUT, login).await else {
-        return LoginAnswer::Answered;
+        return LoginOutcome::Answered;
     };
     *full = None;
     answer

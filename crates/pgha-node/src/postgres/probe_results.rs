@@ -91,7 +91,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
             .is_some_and(|r| r.status == "streaming"),
         receiver: probe.receiver.as_ref().and_then(|r| r.pid.try_into().ok()),
         lag,
-        checkpointed: (!probe.in_recovery).then_some(probe.checkpointed),
+        checkpointed: (!probe.in_recovery).then_some(probe.checkpoint_timeline),
         senders: probe.walsenders.into_iter().filter_map(sender).collect(),
         slots: slots
             .into_iter()

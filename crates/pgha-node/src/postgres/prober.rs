@@ -213,7 +213,7 @@ impl ProbeLoop {
             }
             let waited = clock::now().since(sent_at);
             self.report_failure(
-                &SessionError::Silent { waited },
+                &SessionError::Timeout { waited },
                 sent_at,
                 self.logins.hang(),
             );
@@ -249,7 +249,9 @@ impl ProbeLoop {
             let probed = self
                 .await_response(session.probe_within(ATTEMPT_TIMEOUT, PROBE_TIMEOUT))
                 .await;
-            let sees_all = probed.as_ref().is_ok_and(|probe| !probe.misses_processes);
+            let sees_all = probed
+                .as_ref()
+                .is_ok_and(|probe| !probe.has_hidden_processes);
             let primary = match probed {
                 Ok(mut probe) => {
                     detached.fill_in_receiver(&mut probe, sent_at);
@@ -306,7 +308,8 @@ impl ProbeLoop {
                 }
             };
             // A session that has lost its privileges would see no standbys.
-            if session.is_closed() || !sees_all && session.has_lost_rights(PROBE_TIMEOUT).await {
+            if session.is_closed() || !sees_all && session.has_lost_privileges(PROBE_TIMEOUT).await
+            {
                 return;
             }
             if let Some(timeline) = primary {
@@ -327,7 +330,7 @@ impl ProbeLoop {
         let read = move || ControlData::read(&server.installation(), &server.layout.data_dir);
         match tokio::task::spawn_blocking(read).await {
             Ok(Ok(control)) => session
-                .is_below(control.standby_minimums, PROBE_TIMEOUT)
+                .has_limits_below(control.standby_minimums, PROBE_TIMEOUT)
                 .await
                 .unwrap_or(false),
             Ok(Err(_)) | Err(_) => false,

@@ -73,9 +73,9 @@ impl Worker {
     ) -> Result<bool, SessionError> {
         let options = self.server().session_options();
         let to = original.confirmed;
-        let moved = Session::move_logical_copy(&options, name, to, ADVANCE_TIMEOUT);
+        let moved = Session::advance_slot_copy(&options, name, to, ADVANCE_TIMEOUT);
         let moved = moved.await?;
-        Ok(moved.is_some_and(|copy| copy.has_all_of(original, held)))
+        Ok(moved.is_some_and(|copy| copy.has_catalog_rows_of(original, held)))
     }
 
     /// Takes the files that were read for the next start.

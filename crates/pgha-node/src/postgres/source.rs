@@ -7,7 +7,7 @@ use pgha_core::decide::ObservedSource;
 use pgha_core::{Lsn, Secret, Source, SourceStatus};
 use pgha_guard::clock;
 use pgha_postgres::{
-    SourceAnswer, SourceError, SourceOptions, advance_source_slot, ask_source, drop_source_slot,
+    SourceError, SourceOptions, SourceProbe, advance_source_slot, drop_source_slot, probe_source,
 };
 use tokio::task::JoinHandle;
 
@@ -120,11 +120,11 @@ async fn probe(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSo
     let mut failed = None;
     for address in &source.addresses {
         let options = options(source, address, slot.map(str::to_owned))?;
-        match ask_source(&options, RESPONSE_TIMEOUT).await {
-            Ok(answer) if answer.line.system_identifier != source.system_identifier => {
+        match probe_source(&options, RESPONSE_TIMEOUT).await {
+            Ok(answer) if answer.history.system_identifier != source.system_identifier => {
                 failed = Some(anyhow::anyhow!(
                     "{address} has another system identifier than the source that was named: {} instead of {}",
-                    answer.line.system_identifier,
+                    answer.history.system_identifier,
                     source.system_identifier
                 ));
             }
@@ -142,14 +142,14 @@ async fn probe(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSo
     found.ok_or_else(|| failed.unwrap_or_else(|| anyhow::anyhow!("no address was named")))
 }
 
-fn to_status(address: &str, answer: SourceAnswer, slot: Option<&str>) -> ObservedSource {
+fn to_status(address: &str, answer: SourceProbe, slot: Option<&str>) -> ObservedSource {
     ObservedSource {
         address: address.to_owned(),
         status: SourceStatus {
-            history: answer.line,
-            end: answer.end,
+            history: answer.history,
+            end: answer.wal_end,
         },
-        checkpointed: answer.checkpointed,
+        checkpointed: answer.checkpoint_timeline,
         slot: slot.map(str::to_owned),
         at: clock::now(),
     }
@@ -175,13 +175,13 @@ pub(crate) fn options(
 /// Probes every address of the source.
 pub async fn probe_source_addresses(
     source: &Source,
-) -> Vec<(String, Result<SourceAnswer, SourceError>)> {
+) -> Vec<(String, Result<SourceProbe, SourceError>)> {
     let asked = source.addresses.iter().filter_map(|address| {
         let options = options(source, address, None).ok()?;
         Some(async move {
             (
                 address.clone(),
-                ask_source(&options, RESPONSE_TIMEOUT).await,
+                probe_source(&options, RESPONSE_TIMEOUT).await,
             )
         })
     });

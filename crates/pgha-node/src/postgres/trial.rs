@@ -111,7 +111,7 @@ impl LocalPostgres {
             return Vec::new();
         };
         session
-            .need_restart(&names, LOGIN_TIMEOUT)
+            .restart_only_parameters(&names, LOGIN_TIMEOUT)
             .await
             .unwrap_or_default()
     }

@@ -184,7 +184,7 @@ impl ExclusiveSession {
     pub async fn session(&mut self) -> Result<&mut Session, SessionError> {
         let is_usable = match &self.session {
             Some(session) if !session.is_closed() => {
-                self.is_checked || !session.has_lost_rights(PRIVILEGE_CHECK_TIMEOUT).await
+                self.is_checked || !session.has_lost_privileges(PRIVILEGE_CHECK_TIMEOUT).await
             }
             Some(_) | None => false,
         };
@@ -206,7 +206,7 @@ impl ExclusiveSession {
         let keep = names.iter().cloned().collect();
         let session = self.session().await?;
         session
-            .ensure_slots_in_place(&wanted, STATEMENT_TIMEOUT)
+            .ensure_slots_evicting_stale(&wanted, STATEMENT_TIMEOUT)
             .await?;
         session.drop_slots_except(&keep, STATEMENT_TIMEOUT).await?;
         Ok(())
@@ -247,7 +247,7 @@ impl ExclusiveSession {
         let name = self.server.config.postgres.replication_user.clone();
         let session = self.session().await?;
         session
-            .roles_as_they_are(&[SIDECAR_ROLE, &name], STATEMENT_TIMEOUT)
+            .roles_fingerprint(&[SIDECAR_ROLE, &name], STATEMENT_TIMEOUT)
             .await
     }
 

@@ -83,7 +83,7 @@ pub async fn run(context: Arc<Context>) {
 struct SnapshotWriter {
     /// The epoch in which the tables of the last snapshot were analyzed.
     analyzed_epoch: Epoch,
-    /// [`Session::work_done`] at the last snapshot.
+    /// [`Session::activity_counter`] at the last snapshot.
     work: u64,
     took: Option<Duration>,
 }
@@ -101,7 +101,7 @@ impl SnapshotWriter {
             analyze_tables(&session, &path).await?;
             (self.analyzed_epoch, self.work) = (epoch, 0);
         }
-        let work = session.work_done(STATEMENT_TIMEOUT).await?;
+        let work = session.activity_counter(STATEMENT_TIMEOUT).await?;
         let has_free_space = joined
             .published
             .borrow()
@@ -112,7 +112,7 @@ impl SnapshotWriter {
             return Ok(());
         }
         let (new, began) = (path.with_extension("new"), Instant::now());
-        session.write_buffers(&new).await?;
+        session.dump_buffer_map(&new).await?;
         let mut tables = String::new();
         for (database, table) in session.changed_tables(STATEMENT_TIMEOUT).await? {
             writeln!(tables, "{database}\t{table}")?;
@@ -134,7 +134,7 @@ async fn analyze_tables(session: &Session, path: &Path) -> anyhow::Result<()> {
     let mut count = 0;
     for (database, tables) in spawn_blocking(move || snapshot::tables(&path)).await? {
         count += session
-            .count_anew(database, &tables, STATEMENT_TIMEOUT)
+            .analyze_stale_tables(database, &tables, STATEMENT_TIMEOUT)
             .await?;
     }
     if count > 0 {

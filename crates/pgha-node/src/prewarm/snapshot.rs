@@ -1,5 +1,5 @@
 //! Reads the primary's prewarm snapshot. Each line has only numbers: six for pages (see
-//! [`pgha_postgres::Session::write_buffers`]), or two for a table.
+//! [`pgha_postgres::Session::dump_buffer_map`]), or two for a table.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

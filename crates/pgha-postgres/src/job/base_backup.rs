@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use pgha_core::Secret;
 
-use super::process::{Run, run};
-use super::{Control, Job, JobError, JobOptions, JobOutcome, LEFTOVER_LIMIT};
+use super::process::{Invocation, run};
+use super::{Job, JobControl, JobError, JobOptions, JobOutcome, KILL_TIMEOUT};
 use crate::remote::{Login, Remote, Tls};
-use crate::session::{SessionError, within};
+use crate::session::{SessionError, with_timeout};
 use pgha_data::config::replication_options;
 use pgha_data::files::{At, blocking_io, sync_file_systems};
 use pgha_data::marker::{JobKind, Marker, MarkerError, MarkerGuard};
@@ -18,7 +18,7 @@ use pgha_data::swap::{check_replaceable, clear_staging, discard_asides, finish_s
 use pgha_data::{Installation, Layout, clear_rewound, prepare_standby, tablespaces, wal_directory};
 
 /// How many of the replaced data directories are kept.
-const KEPT: usize = 1;
+const ASIDES_KEPT: usize = 1;
 
 /// What to clone, and how.
 #[derive(Clone, Debug)]
@@ -31,22 +31,22 @@ pub struct CloneOptions {
     pub max_rate: Option<u64>,
     /// A restore method that puts no load on the source. If it fails, the clone falls back to a
     /// base backup.
-    pub restored: Option<RestoredCopy>,
+    pub restore: Option<RestoredCopy>,
     /// Put the clone's WAL on the same disk as the WAL of this data directory, rather than that of
     /// the directory being replaced.
-    pub wal_like: Option<PathBuf>,
+    pub wal_location_of: Option<PathBuf>,
 }
 
-type Restoring = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+type RestoreFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// A callback that restores a new data directory without the source. The result is started as a
 /// standby.
 #[derive(Clone)]
-pub struct RestoredCopy(Arc<dyn Fn(PathBuf) -> Restoring + Send + Sync>);
+pub struct RestoredCopy(Arc<dyn Fn(PathBuf) -> RestoreFuture + Send + Sync>);
 
 impl RestoredCopy {
     /// Wraps `restore`, which receives the target directory.
-    pub fn new(restore: impl Fn(PathBuf) -> Restoring + Send + Sync + 'static) -> Self {
+    pub fn new(restore: impl Fn(PathBuf) -> RestoreFuture + Send + Sync + 'static) -> Self {
         Self(Arc::new(restore))
     }
 }
@@ -62,17 +62,18 @@ impl std::fmt::Debug for RestoredCopy {
 /// source first, so that the source retains the WAL the standby will need.
 pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) -> Job {
     Job::spawn(JobKind::Clone, move |control| async move {
-        end_leftover(&layout).await?;
+        kill_leftover_process(&layout).await?;
         let data_dir = &layout.data_dir;
         if blocking_io(|| finish_swap(&layout, JobKind::Clone))? {
-            blocking_io(|| discard_asides(data_dir, KEPT));
+            blocking_io(|| discard_asides(data_dir, ASIDES_KEPT));
             return Ok(JobOutcome::Cloned { aside: None });
         }
         // Fail before writing the marker and copying for hours: after that, the old data would
         // count as unfinished.
         check_replaceable(data_dir)?;
         let mut marker = Marker::begin(&layout.run_dir, JobKind::Clone, options.job.epoch)?;
-        let copied = copy(&installation, data_dir, &options, &mut marker, &control).await;
+        let copied =
+            take_base_backup(&installation, data_dir, &options, &mut marker, &control).await;
         if let Err(error) = copied {
             // Only the staging directory was touched, so the old data is unchanged.
             blocking_io(|| clear_staging(data_dir))?;
@@ -83,20 +84,20 @@ pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) 
         let aside = blocking_io(|| swap_in(data_dir))?;
         clear_rewound(&layout.run_dir)?;
         marker.finish()?;
-        blocking_io(|| discard_asides(data_dir, KEPT));
+        blocking_io(|| discard_asides(data_dir, ASIDES_KEPT));
         Ok(JobOutcome::Cloned { aside })
     })
 }
 
-async fn copy(
+async fn take_base_backup(
     installation: &Installation,
     data_dir: &Path,
     options: &CloneOptions,
     marker: &mut MarkerGuard,
-    control: &Control,
+    control: &JobControl,
 ) -> Result<(), JobError> {
     let staging = blocking_io(|| clear_staging(data_dir))?;
-    if is_restored(data_dir, options, &staging, control).await? {
+    if try_restore(data_dir, options, &staging, control).await? {
         return Ok(prepare_standby(&staging)?);
     }
     // Tolerate longer local disk stalls than for a streaming member.
@@ -118,14 +119,14 @@ async fn copy(
     // PostgreSQL counts in units of 1024 bytes.
     let rate = options.max_rate.map(|bytes| bytes / 1024);
     args.extend(rate.map(|kilobytes| format!("--max-rate={kilobytes}k")));
-    let like = options.wal_like.as_deref().unwrap_or(data_dir);
+    let like = options.wal_location_of.as_deref().unwrap_or(data_dir);
     let wal = blocking_io(|| wal_directory::create_for_clone(like))?;
     args.extend(wal.map(|directory| format!("--waldir={}", directory.display())));
     let of_source = tablespaces_of(options, control).await?;
     let own = blocking_io(|| tablespaces::TablespaceMapping::create(of_source))?;
     args.extend(own.args());
-    let limit = options.job.stall_limit;
-    let step = Run::new(installation, "pg_basebackup", args, limit, control);
+    let limit = options.job.stall_timeout;
+    let step = Invocation::new(installation, "pg_basebackup", args, limit, control);
     if let Err(error) = run(step, marker, |_| ()).await {
         blocking_io(|| own.discard());
         return Err(error);
@@ -138,13 +139,13 @@ async fn copy(
 
 /// Tries to restore the staging directory without the source, and returns true on success. Only a
 /// base backup can lay out an external WAL directory or tablespaces.
-async fn is_restored(
+async fn try_restore(
     data_dir: &Path,
     options: &CloneOptions,
     staging: &Path,
-    control: &Control,
+    control: &JobControl,
 ) -> Result<bool, JobError> {
-    let Some(RestoredCopy(restore)) = &options.restored else {
+    let Some(RestoredCopy(restore)) = &options.restore else {
         return Ok(false);
     };
     let has_wal_elsewhere = blocking_io(|| wal_directory::create_for_clone(data_dir))?.is_some();
@@ -164,16 +165,16 @@ async fn is_restored(
 
 async fn tablespaces_of(
     options: &CloneOptions,
-    control: &Control,
+    control: &JobControl,
 ) -> Result<Vec<PathBuf>, JobError> {
     let kind = JobKind::Clone;
-    let asked = ask_tablespaces(&options.job, &options.password);
-    let told = tokio::select! {
-        told = within(options.job.stall_limit, asked) => told,
+    let query = query_tablespaces(&options.job, &options.password);
+    let result = tokio::select! {
+        result = with_timeout(options.job.stall_timeout, query) => result,
         () = control.cancel.cancelled() => return Err(JobError::Cancelled { kind }),
     };
-    told.map_err(|error| match error {
-        SessionError::Silent { waited: limit } => JobError::Stalled {
+    result.map_err(|error| match error {
+        SessionError::Timeout { waited: limit } => JobError::Stalled {
             kind,
             limit,
             tail: "it does not say where its tablespaces are".to_owned(),
@@ -186,12 +187,18 @@ async fn tablespaces_of(
 }
 
 /// Checks that the source can be cloned by running the first query of a clone.
-pub async fn ask_copied(source: &JobOptions, password: &Secret) -> Result<(), SessionError> {
-    ask_tablespaces(source, password).await.map(drop)
+pub async fn check_clone_source(
+    source: &JobOptions,
+    password: &Secret,
+) -> Result<(), SessionError> {
+    query_tablespaces(source, password).await.map(drop)
 }
 
 /// Returns the source's PostgreSQL major version.
-pub async fn ask_major(source: &JobOptions, password: &Secret) -> Result<u32, SessionError> {
+pub async fn query_major_version(
+    source: &JobOptions,
+    password: &Secret,
+) -> Result<u32, SessionError> {
     let sql = "SELECT pg_catalog.current_setting('server_version_num')::int / 10000 AS major";
     log_in(source, password)
         .await?
@@ -210,11 +217,11 @@ async fn log_in(source: &JobOptions, password: &Secret) -> Result<Remote, Sessio
         application_name: "pgha",
         tls: Tls::required_if(source.require_tls),
     };
-    login.to_any().await
+    login.connect_to_default().await
 }
 
 /// Returns the source's tablespace locations.
-async fn ask_tablespaces(
+async fn query_tablespaces(
     source: &JobOptions,
     password: &Secret,
 ) -> Result<Vec<PathBuf>, SessionError> {
@@ -230,9 +237,9 @@ async fn ask_tablespaces(
 }
 
 /// Kills a job process left running by an earlier sidecar. Call this before writing anything.
-pub(super) async fn end_leftover(layout: &Layout) -> Result<(), JobError> {
+pub(super) async fn kill_leftover_process(layout: &Layout) -> Result<(), JobError> {
     match Marker::read(&layout.run_dir) {
-        Ok(Some(marker)) => Ok(marker.kill_leftover(LEFTOVER_LIMIT).await?),
+        Ok(Some(marker)) => Ok(marker.kill_leftover(KILL_TIMEOUT).await?),
         // The marker is written atomically, so a corrupt one was never complete and named no
         // process.
         Ok(None) | Err(MarkerError::Corrupt { .. }) => Ok(()),

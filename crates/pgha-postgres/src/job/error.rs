@@ -59,7 +59,7 @@ pub enum JobError {
         "{} is not empty ({what}): initdb is refused, nothing was touched; empty it, or set \
          postgres.data_dir to another directory", data_dir.display()
     )]
-    Occupied {
+    NotEmpty {
         /// The data directory.
         data_dir: PathBuf,
         /// What the directory contains.
@@ -77,10 +77,10 @@ pub enum JobError {
     },
     /// The setup after `initdb` failed. The next attempt starts from an empty cluster.
     #[error("the new database could not be filled, and is made anew at the next start: {0}")]
-    Filling(#[source] Box<Self>),
+    PostInit(#[source] Box<Self>),
     /// The job's task panicked or was aborted.
     #[error("{kind} broke off: {reason}")]
-    Broken {
+    Aborted {
         /// The job.
         kind: JobKind,
         /// Why.
@@ -107,7 +107,7 @@ const DISK_FULL: [&str; 2] = ["No space left on device", "Disk quota exceeded"];
 
 /// Messages from libpq and PostgreSQL's tools when the source is unreachable, refuses or
 /// disconnects.
-const SOURCE: [&str; 12] = [
+const SOURCE_ERRORS: [&str; 12] = [
     "could not connect to server",
     "connection to server",
     // Version 13 does not name the server that refuses.
@@ -125,10 +125,10 @@ const SOURCE: [&str; 12] = [
 
 /// Classifies a failure by the last output of the binary, which runs under `LC_ALL=C`.
 pub(crate) fn classify(kind: JobKind, status: String, tail: String) -> JobError {
-    let says = |words: &[&str]| words.iter().any(|word| tail.contains(word));
-    if says(&DISK_FULL) {
+    let contains_any = |words: &[&str]| words.iter().any(|word| tail.contains(word));
+    if contains_any(&DISK_FULL) {
         JobError::DiskFull { kind, tail }
-    } else if says(&SOURCE) {
+    } else if contains_any(&SOURCE_ERRORS) {
         JobError::Source { kind, tail }
     } else {
         JobError::Failed { kind, status, tail }
@@ -140,16 +140,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_the_disk_from_the_source() {
-        let judge = |tail: &str| classify(JobKind::Clone, "exit status: 1".into(), tail.into());
+    fn distinguishes_disk_full_from_source_errors() {
+        let classified =
+            |tail: &str| classify(JobKind::Clone, "exit status: 1".into(), tail.into());
         let full = "pg_basebackup: error: could not write to file \"x\": No space left on device";
-        assert!(matches!(judge(full), JobError::DiskFull { .. }));
+        assert!(matches!(classified(full), JobError::DiskFull { .. }));
         let away = "pg_basebackup: error: connection to server at \"127.0.0.1\", port 1 failed";
-        assert!(matches!(judge(away), JobError::Source { .. }));
+        assert!(matches!(classified(away), JobError::Source { .. }));
         let refused = "pg_basebackup: error: FATAL:  password authentication failed";
-        assert!(matches!(judge(refused), JobError::Source { .. }));
+        assert!(matches!(classified(refused), JobError::Source { .. }));
         let own = "2026-11-22 [7] FATAL:  could not access the status of transaction 0";
-        assert!(matches!(judge(own), JobError::Failed { .. }));
-        assert!(matches!(judge("something else"), JobError::Failed { .. }));
+        assert!(matches!(classified(own), JobError::Failed { .. }));
+        assert!(matches!(
+            classified("something else"),
+            JobError::Failed { .. }
+        ));
     }
 }

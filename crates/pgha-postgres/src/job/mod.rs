@@ -17,13 +17,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use base_backup::{CloneOptions, RestoredCopy, ask_copied, ask_major, clone};
+pub use base_backup::{CloneOptions, RestoredCopy, check_clone_source, clone, query_major_version};
 pub use error::JobError;
-pub(crate) use process::{Run, run};
+pub(crate) use process::{Invocation, run};
 pub use rewind::{RewindOptions, rewind};
 
 /// How long a process of an earlier sidecar may take to die after SIGKILL.
-pub(crate) const LEFTOVER_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct Progress {
 
 /// A job's progress channel and cancellation token.
 #[derive(Debug, Default)]
-pub(crate) struct Control {
+pub(crate) struct JobControl {
     pub(crate) progress: watch::Sender<Progress>,
     pub(crate) cancel: CancellationToken,
 }
@@ -69,11 +69,11 @@ pub struct Job {
 }
 
 impl Job {
-    fn spawn<F>(kind: JobKind, work: impl FnOnce(Control) -> F) -> Self
+    fn spawn<F>(kind: JobKind, work: impl FnOnce(JobControl) -> F) -> Self
     where
         F: Future<Output = Result<JobOutcome, JobError>> + Send + 'static,
     {
-        let control = Control::default();
+        let control = JobControl::default();
         Self {
             kind,
             progress: control.progress.subscribe(),
@@ -98,11 +98,11 @@ impl Job {
     }
 
     /// Waits for the job to finish. Cancel-safe: may be called again until it has returned a
-    /// result. The job itself times out after `stall_limit` without progress.
+    /// result. The job itself times out after `stall_timeout` without progress.
     pub async fn wait(&mut self) -> Result<JobOutcome, JobError> {
         match (&mut self.task).await {
             Ok(outcome) => outcome,
-            Err(error) => Err(JobError::Broken {
+            Err(error) => Err(JobError::Aborted {
                 kind: self.kind,
                 reason: error.to_string(),
             }),
@@ -137,7 +137,7 @@ pub struct JobOptions {
     pub require_tls: bool,
     /// pgha kills the job after this long without progress. A clone reports none during the
     /// source's checkpoint and the final flush, and a rewind none during crash recovery.
-    pub stall_limit: Duration,
+    pub stall_timeout: Duration,
 }
 
 impl JobOptions {

@@ -21,63 +21,63 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::Control;
+use super::JobControl;
 use super::error::{JobError, classify};
-use super::output::{Tail, progress};
+use super::output::{Tail, parse_progress};
 use crate::CHECKPOINT_TIMEOUT;
 
 /// The number of lines that may wait in the queue.
 const LINES_MAX: usize = 64;
 /// How long to keep reading output after the process exits: a grandchild may hold the pipe open.
-const DRAIN_LIMIT: Duration = Duration::from_secs(1);
-const BURY_POLL: Duration = Duration::from_millis(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Flushing or recovering a large data directory takes as long as the disk needs. If pgha killed it
 /// midway, the next attempt would start over and fail the same way.
-const LOCAL_MAX: Duration = Duration::from_secs(3 * 3600);
+const LOCAL_IO_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 /// Returns the stall timeout to use if this line announces a long, silent step (PostgreSQL 14 to
 /// 18, messages in the C locale).
-fn silent_for(line: &str) -> Option<Duration> {
+fn stall_timeout_after(line: &str) -> Option<Duration> {
     const STEPS: [(&str, Duration); 3] = [
         ("waiting for checkpoint to complete", CHECKPOINT_TIMEOUT),
-        ("syncing target data directory", LOCAL_MAX),
-        ("to complete crash recovery", LOCAL_MAX),
+        ("syncing target data directory", LOCAL_IO_TIMEOUT),
+        ("to complete crash recovery", LOCAL_IO_TIMEOUT),
     ];
     let step = STEPS.iter().find(|(step, _)| line.contains(step));
     step.map(|(_, limit)| *limit)
 }
 
 /// One invocation of a binary.
-pub(crate) struct Run<'a> {
+pub(crate) struct Invocation<'a> {
     pub(crate) installation: &'a Installation,
-    pub(crate) program: PathBuf,
+    pub(crate) binary: PathBuf,
     pub(crate) args: Vec<String>,
     /// Variables added to this process's environment. `None` means a clean environment.
     pub(crate) env: Option<Vec<(&'static str, OsString)>>,
     /// A pid that `postgres`, if the binary runs it, must not mistake for a live postmaster.
     pub(crate) ignored_pid: Option<u32>,
     /// pgha kills the process after this long without a line of output.
-    pub(crate) stall_limit: Duration,
-    pub(crate) control: &'a Control,
+    pub(crate) stall_timeout: Duration,
+    pub(crate) control: &'a JobControl,
 }
 
-impl<'a> Run<'a> {
+impl<'a> Invocation<'a> {
     /// Takes the name of a PostgreSQL binary, or an absolute path.
     pub(crate) fn new(
         installation: &'a Installation,
-        program: &str,
+        binary: &str,
         args: Vec<String>,
-        stall_limit: Duration,
-        control: &'a Control,
+        stall_timeout: Duration,
+        control: &'a JobControl,
     ) -> Self {
         Self {
             installation,
-            program: installation.binary(program),
+            binary: installation.binary(binary),
             args,
             env: None,
             ignored_pid: None,
-            stall_limit,
+            stall_timeout,
             control,
         }
     }
@@ -85,18 +85,18 @@ impl<'a> Run<'a> {
 
 /// Runs the binary to completion and passes every output line to `on_line`.
 pub(crate) async fn run(
-    run: Run<'_>,
+    run: Invocation<'_>,
     marker: &mut MarkerGuard,
     mut on_line: impl FnMut(&str),
 ) -> Result<(), JobError> {
     let kind = marker.kind();
-    let (mut child, group) = spawn_held(&run).at("run", &run.program)?;
+    let (mut child, group) = spawn_held(&run).at("run", &run.binary)?;
     marker.record_process(group.0)?;
     let mut lines = read_lines(&mut child);
     let released = release(&mut child).await;
     let mut tail = Tail::default();
     let mut note = |line: String| {
-        match progress(&line) {
+        match parse_progress(&line) {
             Some(now) => {
                 run.control.progress.send_replace(now);
             }
@@ -104,31 +104,31 @@ pub(crate) async fn run(
         }
         on_line(&line);
     };
-    let mut stalled_at = Instant::now() + run.stall_limit;
+    let mut stalled_at = Instant::now() + run.stall_timeout;
     let status = loop {
         tokio::select! {
             Some(line) = lines.recv() => {
-                let limit = silent_for(&line).unwrap_or(run.stall_limit);
+                let limit = stall_timeout_after(&line).unwrap_or(run.stall_timeout);
                 note(line);
                 stalled_at = Instant::now() + limit;
             }
             status = child.wait() => break status,
             () = run.control.cancel.cancelled() => {
-                end(&mut child, &group).await;
+                kill_and_reap(&mut child, &group).await;
                 // The last output shows whether the process has modified the directory.
                 drain(&mut lines, &mut note).await;
                 return Err(JobError::Cancelled { kind });
             }
             () = sleep_until(stalled_at) => {
-                end(&mut child, &group).await;
+                kill_and_reap(&mut child, &group).await;
                 drain(&mut lines, &mut note).await;
-                return Err(JobError::Stalled { kind, limit: run.stall_limit, tail: tail.text() });
+                return Err(JobError::Stalled { kind, limit: run.stall_timeout, tail: tail.text() });
             }
         }
     };
     drain(&mut lines, &mut note).await;
     let status = status.and_then(|status| released.map(|()| status));
-    let status = status.at("run", &run.program)?;
+    let status = status.at("run", &run.binary)?;
     match status.success() {
         true => Ok(()),
         false => Err(classify(kind, status.to_string(), tail.text())),
@@ -137,16 +137,16 @@ pub(crate) async fn run(
 
 /// The process group of a running job. Dropping this kills the group, also if the task itself is
 /// dropped.
-struct Group(i32);
+struct ProcessGroup(i32);
 
-impl Group {
+impl ProcessGroup {
     fn kill(&self) {
         // This fails only if no process is left in the group.
         let _ = killpg(Pid::from_raw(self.0), Signal::SIGKILL);
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.kill();
     }
@@ -154,11 +154,11 @@ impl Drop for Group {
 
 /// Spawns a shell that waits for a line of input and then execs the binary, so nothing runs before
 /// the marker records the pid. If the sidecar dies first, the pipe closes and the shell exits.
-fn spawn_held(run: &Run<'_>) -> io::Result<(Child, Group)> {
+fn spawn_held(run: &Invocation<'_>) -> io::Result<(Child, ProcessGroup)> {
     let mut command = Command::new("/bin/sh");
     command
         .args(["-c", "read -r word && exec \"$@\" </dev/null", "pgha-job"])
-        .arg(&run.program)
+        .arg(&run.binary)
         .args(&run.args)
         .process_group(0)
         .kill_on_drop(true)
@@ -176,7 +176,7 @@ fn spawn_held(run: &Run<'_>) -> io::Result<(Child, Group)> {
     let child = command.spawn()?;
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     let pid = pid.ok_or_else(|| io::Error::other("it ended at once"))?;
-    Ok((child, Group(pid)))
+    Ok((child, ProcessGroup(pid)))
 }
 
 /// Clears the environment and forces English messages, which pgha parses. libpq variables could
@@ -206,7 +206,7 @@ async fn release(child: &mut Child) -> io::Result<()> {
     }
 }
 
-async fn end(child: &mut Child, group: &Group) {
+async fn kill_and_reap(child: &mut Child, group: &ProcessGroup) {
     group.kill();
     // After SIGKILL a process exits as soon as the kernel releases it. One that is stuck in the
     // kernel must not block the job forever; the marker still records it.
@@ -215,10 +215,10 @@ async fn end(child: &mut Child, group: &Group) {
         // As a subreaper, this process must reap the job's children: `postmaster.pid` may name one,
         // and PostgreSQL would not start while it exists.
         while waitpid(Pid::from_raw(-group.0), Some(WaitPidFlag::WNOHANG)).is_ok() {
-            tokio::time::sleep(BURY_POLL).await;
+            tokio::time::sleep(REAP_POLL_INTERVAL).await;
         }
     };
-    let ended = tokio::time::timeout(super::LEFTOVER_LIMIT, ended).await;
+    let ended = tokio::time::timeout(super::KILL_TIMEOUT, ended).await;
     if ended.is_err() {
         let pid = group.0;
         tracing::warn!(pid, "a killed job does not end: it is stuck in the kernel");
@@ -260,7 +260,7 @@ async fn drain(lines: &mut mpsc::Receiver<String>, note: &mut impl FnMut(String)
         }
     };
     // If the pipes do not close in time, only the last output may be missing.
-    let _ = tokio::time::timeout(DRAIN_LIMIT, all).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, all).await;
 }
 
 #[cfg(test)]
@@ -268,21 +268,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_steps_without_a_word_are_waited_for() {
+    fn long_silent_steps_extend_stall_timeout() {
         for (line, expected) in [
             (
                 "pg_basebackup: initiating base backup, waiting for checkpoint to complete",
                 Some(CHECKPOINT_TIMEOUT),
             ),
-            ("pg_rewind: syncing target data directory", Some(LOCAL_MAX)),
+            (
+                "pg_rewind: syncing target data directory",
+                Some(LOCAL_IO_TIMEOUT),
+            ),
             (
                 "pg_rewind: executing \"postgres\" for target server to complete crash recovery",
-                Some(LOCAL_MAX),
+                Some(LOCAL_IO_TIMEOUT),
             ),
             ("pg_basebackup: checkpoint completed", None),
             ("30/100 kB (30%), 0/1 tablespace", None),
         ] {
-            assert_eq!(silent_for(line), expected, "{line}");
+            assert_eq!(stall_timeout_after(line), expected, "{line}");
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use pgha_core::TimelineId;
 
-use super::base_backup::end_leftover;
-use super::output::diverged;
-use super::process::{Run, run};
+use super::base_backup::kill_leftover_process;
+use super::output::parse_divergence;
+use super::process::{Invocation, run};
 use super::{Job, JobError, JobOptions, JobOutcome};
-use crate::session::DATABASES;
+use crate::session::DEFAULT_DATABASES;
 use pgha_data::config::NO_LIBRARIES;
 use pgha_data::files::{remove_durably, sync_file_systems};
 use pgha_data::marker::{JobKind, Marker};
@@ -29,12 +29,12 @@ pub struct RewindOptions {
 /// automatically (version 13 and later).
 pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions) -> Job {
     Job::spawn(JobKind::Rewind, move |control| async move {
-        end_leftover(&layout).await?;
+        kill_leftover_process(&layout).await?;
         refuse_unfinished(&layout)?;
         let mut marker = Marker::begin(&layout.run_dir, JobKind::Rewind, options.job.epoch)?;
-        let [first, second] = DATABASES;
-        let mut seen = RewindOutput::default();
-        let mut attempt = async |database, seen: &mut RewindOutput| {
+        let [first, second] = DEFAULT_DATABASES;
+        let mut output = RewindOutput::default();
+        let mut attempt = async |database, output: &mut RewindOutput| {
             // Crash recovery in single-user mode refuses to run as a standby.
             remove_durably(&layout.data_dir.join("standby.signal"))?;
             let args = vec![
@@ -42,36 +42,36 @@ pub fn rewind(installation: Installation, layout: Layout, options: RewindOptions
                 format!("--source-server={}", conninfo(&options, database)?),
                 "--progress".to_owned(),
             ];
-            let limit = options.job.stall_limit;
-            let step = Run {
+            let limit = options.job.stall_timeout;
+            let step = Invocation {
                 ignored_pid: stale_postmaster_pid(&layout.data_dir, None),
-                ..Run::new(&installation, "pg_rewind", args, limit, &control)
+                ..Invocation::new(&installation, "pg_rewind", args, limit, &control)
             };
-            run(step, &mut marker, |line| seen.note(line)).await
+            run(step, &mut marker, |line| output.parse_line(line)).await
         };
-        let done = match attempt(first, &mut seen).await {
-            Err(error) if is_about(&error, first) => attempt(second, &mut seen).await,
+        let done = match attempt(first, &mut output).await {
+            Err(error) if mentions_database(&error, first) => attempt(second, &mut output).await,
             done => done,
         };
-        let done = done.and_then(|()| seen.refuse_twin(options.unassigned));
-        if done.is_ok() || !seen.touched {
-            let is_flushed = !seen.recovered || (done.is_ok() && !seen.not_needed);
+        let done = done.and_then(|()| output.reject_forked_timeline(options.unassigned));
+        if done.is_ok() || !output.touched {
+            let is_flushed = !output.recovered || (done.is_ok() && !output.not_needed);
             if !is_flushed {
                 // The crash recovery that `pg_rewind` runs does not flush: `pg_rewind` flushes
                 // once, at its end.
                 sync_file_systems(&layout.data_dir)?;
             }
             prepare_standby(&layout.data_dir)?;
-            if done.is_ok() && !seen.not_needed {
+            if done.is_ok() && !output.not_needed {
                 mark_rewound(&layout.run_dir, options.job.epoch)?;
             }
             marker.finish()?;
         }
-        done.map_err(|error| refine(error, &seen))?;
-        Ok(match seen.not_needed {
+        done.map_err(|error| refine_error(error, &output))?;
+        Ok(match output.not_needed {
             true => JobOutcome::RewindNotNeeded,
             false => JobOutcome::Rewound {
-                diverged: seen.diverged,
+                diverged: output.diverged,
             },
         })
     })
@@ -89,8 +89,8 @@ struct RewindOutput {
 }
 
 impl RewindOutput {
-    fn note(&mut self, line: &str) {
-        self.diverged = self.diverged.or_else(|| diverged(line));
+    fn parse_line(&mut self, line: &str) {
+        self.diverged = self.diverged.or_else(|| parse_divergence(line));
         self.not_needed |= line.contains("no rewind required");
         self.recovered |= line.contains("to complete crash recovery");
         self.touched |= line.contains("need to copy");
@@ -99,7 +99,7 @@ impl RewindOutput {
     /// Refuses a rewind along a timeline that the cluster never assigned. `pg_rewind` compares only
     /// the numbers of timelines, so this happens if the source moved on between the decision and
     /// the connection.
-    fn refuse_twin(&mut self, unassigned: Option<TimelineId>) -> Result<(), JobError> {
+    fn reject_forked_timeline(&mut self, unassigned: Option<TimelineId>) -> Result<(), JobError> {
         match self.diverged {
             Some((lsn, timeline)) if unassigned == Some(timeline) => {
                 self.touched = true;
@@ -144,7 +144,7 @@ fn refuse_unfinished(layout: &Layout) -> Result<(), JobError> {
 
 /// Whether the source lacks this database or rejects connections to it. The message may be in any
 /// language, but it names the database.
-fn is_about(error: &JobError, database: &str) -> bool {
+fn mentions_database(error: &JobError, database: &str) -> bool {
     let (JobError::Source { tail, .. } | JobError::Failed { tail, .. }) = error else {
         return false;
     };
@@ -152,7 +152,7 @@ fn is_about(error: &JobError, database: &str) -> bool {
 }
 
 /// Messages after which a later attempt would fail as well.
-const NEVER: [&str; 5] = [
+const PERMANENT_ERRORS: [&str; 5] = [
     "could not find common ancestor",
     "could not find previous WAL record",
     "could not open file",
@@ -160,12 +160,16 @@ const NEVER: [&str; 5] = [
     "could not restore file",
 ];
 
-fn refine(error: JobError, seen: &RewindOutput) -> JobError {
+fn refine_error(error: JobError, output: &RewindOutput) -> JobError {
     match error {
-        JobError::Failed { tail, .. } if NEVER.iter().any(|words| tail.contains(words)) => {
+        JobError::Failed { tail, .. }
+            if PERMANENT_ERRORS
+                .iter()
+                .any(|message| tail.contains(message)) =>
+        {
             JobError::NotRewindable { reason: tail }
         }
-        other if seen.touched => JobError::NotRewindable {
+        other if output.touched => JobError::NotRewindable {
             reason: format!("it was interrupted half way: {other}"),
         },
         other => other,
@@ -199,14 +203,14 @@ mod tests {
     use super::*;
 
     /// Installs a shell script as `pg_rewind`.
-    fn program(bin_dir: &Path, script: &str) -> Installation {
-        let program = bin_dir.join("pg_rewind");
+    fn fake_pg_rewind(bin_dir: &Path, script: &str) -> Installation {
+        let binary = bin_dir.join("pg_rewind");
         // Another test's child may inherit a file that this process has open for writing, and Linux
         // refuses to execute such a file.
         let draft = bin_dir.join("draft");
         fs::write(&draft, format!("#!/bin/sh\n{script}")).unwrap();
         let mut install = std::process::Command::new("install");
-        assert!(install.arg(draft).arg(program).status().unwrap().success());
+        assert!(install.arg(draft).arg(binary).status().unwrap().success());
         Installation {
             bin_dir: bin_dir.to_owned(),
             version: Version {
@@ -237,7 +241,7 @@ mod tests {
                 member: "n1".to_owned(),
                 epoch: Epoch(1),
                 require_tls: false,
-                stall_limit: Duration::from_secs(60),
+                stall_timeout: Duration::from_secs(60),
             },
             unassigned: None,
         }
@@ -245,14 +249,14 @@ mod tests {
 
     /// Single-threaded, so output printed before the cancellation is still unread at that point.
     #[tokio::test]
-    async fn what_a_cancelled_rewind_said_last_counts() {
+    async fn cancelled_rewind_parses_its_final_output() {
         let dir = tempfile::tempdir().unwrap();
         let layout = layout(dir.path());
         // Once released, the script prints that it starts copying, creates a flag file, and sleeps
         // until killed.
         let copies = "cd \"${0%/*}\"\n: >begun\nuntil [ -e go ]; do sleep 0.01; done\n\
                       echo 'pg_rewind: need to copy 1 MB' >&2\n: >copying\nexec sleep 60\n";
-        let installation = program(dir.path(), copies);
+        let installation = fake_pg_rewind(dir.path(), copies);
         let mut job = rewind(installation, layout.clone(), options(dir.path()));
         let until = Instant::now() + Duration::from_secs(20);
         let left = |name: &str| {
@@ -277,8 +281,8 @@ mod tests {
 
     /// With two timelines of the same number, data rewound along the wrong one is never started.
     #[tokio::test]
-    async fn data_that_was_rewound_along_a_twin_is_not_used() {
-        let says =
+    async fn data_rewound_along_forked_timeline_is_not_used() {
+        let script =
             "echo 'pg_rewind: servers diverged at WAL location 0/3000060 on timeline 3' >&2\n";
         for (unassigned, is_used) in [(None, true), (Some(2), true), (Some(3), false)] {
             let dir = tempfile::tempdir().unwrap();
@@ -287,7 +291,7 @@ mod tests {
                 unassigned: unassigned.map(TimelineId),
                 ..options(dir.path())
             };
-            let mut job = rewind(program(dir.path(), says), layout.clone(), options);
+            let mut job = rewind(fake_pg_rewind(dir.path(), script), layout.clone(), options);
             let outcome = job.wait().await;
             let broken = matches!(outcome, Err(JobError::NotRewindable { .. }));
             assert_eq!(broken, !is_used, "{unassigned:?}: {outcome:?}");

@@ -12,17 +12,17 @@ use tokio::io::duplex;
 use tokio_openssl::SslStream;
 use tokio_postgres::tls::TlsConnect as _;
 
-use super::tls::{Libpq, hash};
+use super::tls::{LibpqTls, hash};
 
 /// Short, because both ends of the handshake are in this process.
-const SHAKEN_WITHIN: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-const NO_AGREEMENT: &str = "clients of PostgreSQL and this key find no way to encrypt: take an RSA key, or one on the curve P-256, P-384 or P-521";
+const HANDSHAKE_FAILED: &str = "clients of PostgreSQL and this key find no way to encrypt: take an RSA key, or one on the curve P-256, P-384 or P-521";
 
 /// Tries a handshake and returns why members could not connect to a PostgreSQL with this
 /// certificate and key. Also returns `None` if the check is inconclusive, as with an encrypted key:
 /// PostgreSQL validates the rest.
-pub async fn turns_members_away(certificate: &Path, key: &Path) -> Option<String> {
+pub async fn certificate_problem(certificate: &Path, key: &Path) -> Option<String> {
     let read = |path| pgha_input::read_bytes(path, pgha_input::CONFIG_BYTES_MAX).ok();
     let certificate = X509::from_pem(&read(certificate)?).ok()?;
     if let Err(refusal) = hash(&certificate) {
@@ -33,12 +33,15 @@ pub async fn turns_members_away(certificate: &Path, key: &Path) -> Option<String
     let mut server = SslContext::builder(SslMethod::tls_server()).ok()?;
     server.set_certificate(&certificate).ok()?;
     server.set_private_key(&key).ok()?;
-    let (here, there) = duplex(64 << 10);
-    let mut server = SslStream::new(Ssl::new(&server.build()).ok()?, there).ok()?;
-    let client = Libpq::new(true).handshake("");
-    let shaken = async { tokio::join!(client.connect(here), Pin::new(&mut server).accept()) };
-    let (client, _) = tokio::time::timeout(SHAKEN_WITHIN, shaken).await.ok()?;
-    client.err().map(|_| NO_AGREEMENT.to_owned())
+    let (client_end, server_end) = duplex(64 << 10);
+    let mut server = SslStream::new(Ssl::new(&server.build()).ok()?, server_end).ok()?;
+    let client = LibpqTls::new(true).handshake("");
+    let handshake =
+        async { tokio::join!(client.connect(client_end), Pin::new(&mut server).accept()) };
+    let (client, _) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
+        .await
+        .ok()?;
+    client.err().map(|_| HANDSHAKE_FAILED.to_owned())
 }
 
 #[cfg(test)]
@@ -49,14 +52,14 @@ mod tests {
 
     fn openssl(arguments: &[&str], path: &Path) -> String {
         let command = Command::new("openssl").args(arguments).arg(path).output();
-        let said = command.expect("openssl");
-        assert!(said.status.success(), "{arguments:?}: {said:?}");
-        String::from_utf8_lossy(&said.stdout).into_owned()
+        let output = command.expect("openssl");
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     /// The expected digests come from `openssl x509 -fingerprint`.
     #[tokio::test]
-    async fn members_follow_what_libpq_follows() {
+    async fn accepts_the_same_certificates_as_libpq() {
         let directory = tempfile::tempdir().expect("a directory");
         let (path, key) = (directory.path().join("crt"), directory.path().join("key"));
         let key_path = key.to_string_lossy().into_owned();
@@ -87,16 +90,16 @@ mod tests {
             let (_, printed) = printed.trim().split_once('=').expect("a fingerprint");
             let printed = printed.replace(':', "").to_lowercase();
             assert_eq!(hex.concat(), printed, "{kind:?} {more:?}");
-            assert_eq!(turns_members_away(&path, &key).await, None, "{kind:?}");
+            assert_eq!(certificate_problem(&path, &key).await, None, "{kind:?}");
         }
         for kind in ["ed25519", "ed448"] {
             make(&[kind], &[]);
-            let refusal = turns_members_away(&path, &key).await.expect("refused");
+            let refusal = certificate_problem(&path, &key).await.expect("refused");
             assert!(refusal.to_lowercase().contains(kind), "{refusal}");
         }
         // PostgreSQL starts with this key, but no client offers its curve.
         make(&curve("ec_paramgen_curve:secp256k1"), &[]);
-        let refusal = turns_members_away(&path, &key).await.expect("refused");
+        let refusal = certificate_problem(&path, &key).await.expect("refused");
         assert!(refusal.contains("P-256"), "{refusal}");
     }
 }

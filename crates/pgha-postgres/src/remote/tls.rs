@@ -27,21 +27,21 @@ use x509_cert::spki::AlgorithmIdentifierOwned;
 /// A TLS connector that by default verifies no certificate. If the server must authenticate, it
 /// proves on the same connection that it knows the password (`channel_binding`).
 #[derive(Clone)]
-pub(super) struct Libpq {
+pub(super) struct LibpqTls {
     /// Set only if the certificate is verified. Otherwise the context is created when a server
     /// offers TLS, because OpenSSL's first use takes 2 MiB of memory.
     verifier: Option<SslContext>,
-    binds: bool,
+    requires_binding: bool,
     checks_name: bool,
 }
 
-impl Libpq {
-    /// With `binds`, a certificate that does not support channel binding is rejected with a
+impl LibpqTls {
+    /// With `requires_binding`, a certificate that does not support channel binding is rejected with a
     /// specific error.
-    pub(super) const fn new(binds: bool) -> Self {
+    pub(super) const fn new(requires_binding: bool) -> Self {
         Self {
             verifier: None,
-            binds,
+            requires_binding,
             checks_name: false,
         }
     }
@@ -57,7 +57,7 @@ impl Libpq {
         }
         Ok(Self {
             verifier: Some(context.build()),
-            binds: false,
+            requires_binding: false,
             checks_name,
         })
     }
@@ -79,7 +79,7 @@ fn context() -> Result<SslContextBuilder, ErrorStack> {
 
 /// A connection that is about to be encrypted.
 pub(super) struct Handshake {
-    client: Libpq,
+    client: LibpqTls,
     host: String,
 }
 
@@ -103,7 +103,7 @@ impl Handshake {
     }
 }
 
-impl<S> MakeTlsConnect<S> for Libpq
+impl<S> MakeTlsConnect<S> for LibpqTls
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -142,7 +142,7 @@ where
             let certificate = stream.ssl().peer_certificate();
             let hash = certificate.map(|certificate| hash(&certificate));
             match hash {
-                Some(Err(refusal)) if self.client.binds => Err(refusal.into()),
+                Some(Err(refusal)) if self.client.requires_binding => Err(refusal.into()),
                 hash => Ok(Stream {
                     stream,
                     hash: hash.and_then(Result::ok),

@@ -65,12 +65,12 @@ impl Session {
     }
 
     /// Whether any limit on this standby is below its required minimum.
-    pub async fn is_below(
+    pub async fn has_limits_below(
         &self,
-        floor: StandbyMinimums,
+        minimums: StandbyMinimums,
         limit: Duration,
     ) -> Result<bool, SessionError> {
-        let below = floor.limits().map(|(name, least)| {
+        let below = minimums.limits().map(|(name, least)| {
             format!("pg_catalog.current_setting('{name}')::pg_catalog.int4 < {least}")
         });
         let sql = format!("SELECT {}", below.join(" OR "));

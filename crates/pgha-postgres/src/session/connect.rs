@@ -10,24 +10,24 @@ use pgha_data::config::quote_literal;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
-use super::identify::TimelineMemory;
+use super::identify::CachedTimeline;
 use super::probe::DatabaseNames;
-use super::{SIDECAR_ROLE, Session, SessionError, SessionOptions, within};
+use super::{SIDECAR_ROLE, Session, SessionError, SessionOptions, with_timeout};
 
 /// How long a cancel request may take; it has a connection of its own.
-const CANCEL_LIMIT: Duration = Duration::from_secs(1);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Effectively no timeout for the setup queries: the timeout of `connect` covers them.
-const UNLIMITED: Duration = Duration::from_secs(3600);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Databases that `initdb` creates and that allow connections, in order of preference. Users may
 /// drop, rename or close them.
-pub const DATABASES: [&str; 2] = ["postgres", "template1"];
+pub const DEFAULT_DATABASES: [&str; 2] = ["postgres", "template1"];
 
 impl Session {
     /// Opens the session within `limit`.
     pub async fn connect(options: &SessionOptions, limit: Duration) -> Result<Self, SessionError> {
-        within(limit, Self::open(options)).await
+        with_timeout(limit, Self::open(options)).await
     }
 
     /// Logs in as pgha's own role, which users' role policies do not affect. Falls back to the
@@ -35,7 +35,7 @@ impl Session {
     /// runs the cluster.
     async fn open(options: &SessionOptions) -> Result<Self, SessionError> {
         match Self::open_as(SIDECAR_ROLE, options).await {
-            Err(error) if is_no_superuser(&error) => {
+            Err(error) if is_role_unusable(&error) => {
                 Self::open_as(&options.superuser, options).await
             }
             own => own,
@@ -43,9 +43,9 @@ impl Session {
     }
 
     async fn open_as(role: &str, options: &SessionOptions) -> Result<Self, SessionError> {
-        let [first, second] = DATABASES;
+        let [first, second] = DEFAULT_DATABASES;
         match Self::open_in(first, role, options).await {
-            Err(error) if is_closed_database(&error) || error.is_system_error() => {}
+            Err(error) if is_database_unavailable(&error) || error.is_system_error() => {}
             opened => return opened,
         }
         let session = Self::open_in(second, role, options).await?;
@@ -61,12 +61,16 @@ impl Session {
         // A DROP DATABASE that was interrupted leaves -2.
         let sql = "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2 \
                    AND NOT datistemplate AND datname <> 'postgres' ORDER BY oid LIMIT 1";
-        self.value(sql, UNLIMITED).await
+        self.value(sql, SETUP_TIMEOUT).await
     }
 
     /// Opens another session as the same role, in `database`.
-    pub async fn visit(&self, database: &str, limit: Duration) -> Result<Self, SessionError> {
-        within(limit, Self::open_in(database, &self.role, &self.options)).await
+    pub async fn connect_to_database(
+        &self,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Self, SessionError> {
+        with_timeout(limit, Self::open_in(database, &self.role, &self.options)).await
     }
 
     /// Returns a database's name, or `None` if it was dropped or does not allow connections.
@@ -89,25 +93,26 @@ impl Session {
         let (client, connection) = config(database, role, options)
             .connect(NoTls)
             .await
-            .map_err(SessionError::of_connect)?;
+            .map_err(SessionError::from_connect)?;
         tokio::spawn(async move {
             // The next statement detects the lost connection; the error is logged once here.
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "session to the local PostgreSQL ended");
             }
         });
-        let session = Self::of(client, options.clone(), (role, database)).await?;
-        session.pin_settings(UNLIMITED).await?;
+        let session = Self::from_client(client, options.clone(), (role, database)).await?;
+        session.pin_settings(SETUP_TIMEOUT).await?;
         Ok(session)
     }
 
-    /// Wraps a connection to a server outside the cluster. [`Self::visit`] does not work on it.
+    /// Wraps a connection to a server outside the cluster. [`Self::connect_to_database`] does not work on it.
     pub(crate) async fn with_client(
         client: Client,
         (role, database): (&str, &str),
         limit: Duration,
     ) -> Result<Self, SessionError> {
-        let session = Self::of(client, SessionOptions::default(), (role, database)).await?;
+        let session =
+            Self::from_client(client, SessionOptions::default(), (role, database)).await?;
         let sql = "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE context = 'user' AND (name ~ '^enable_|_timeout$' \
                    OR name IN ('standard_conforming_strings', 'DateStyle', 'array_nulls', 'quote_all_identifiers', 'transform_null_equals', \
                    'default_tablespace', 'default_table_access_method') OR name = 'synchronous_commit' AND setting = 'off')";
@@ -122,7 +127,7 @@ impl Session {
         }
     }
 
-    async fn of(
+    async fn from_client(
         client: Client,
         options: SessionOptions,
         (role, database): (&str, &str),
@@ -133,18 +138,18 @@ impl Session {
             role: role.to_owned(),
             database: database.to_owned(),
             version: Version { major: 0, minor: 0 },
-            timeline: TimelineMemory::default(),
+            timeline: CachedTimeline::default(),
             databases: DatabaseNames::default(),
             cancelling: Mutex::new(None),
             prepared: Mutex::default(),
         };
-        session.version = session.ask_version().await?;
+        session.version = session.query_version().await?;
         Ok(session)
     }
 
-    async fn ask_version(&self) -> Result<Version, SessionError> {
+    async fn query_version(&self) -> Result<Version, SessionError> {
         let sql = "SELECT pg_catalog.current_setting('server_version_num')";
-        let text = self.value(sql, UNLIMITED).await?.unwrap_or_default();
+        let text = self.value(sql, SETUP_TIMEOUT).await?.unwrap_or_default();
         let number = text
             .parse()
             .map_err(|_| SessionError::unexpected(format!("version {text}")))?;
@@ -156,21 +161,21 @@ impl Session {
         let task = tokio::spawn(async move {
             // Best effort: if the cancel request fails, the statement runs until it completes or
             // PostgreSQL stops.
-            let _ = tokio::time::timeout(CANCEL_LIMIT, token.cancel_query(NoTls)).await;
+            let _ = tokio::time::timeout(CANCEL_TIMEOUT, token.cancel_query(NoTls)).await;
         });
         *self.cancelling.lock() = Some(task);
     }
 }
 
 /// The role is missing, may not log in, or may not change settings that only a superuser may.
-pub(super) fn is_no_superuser(error: &SessionError) -> bool {
+pub(super) fn is_role_unusable(error: &SessionError) -> bool {
     error.is_code(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
         || error.is_code(&SqlState::INSUFFICIENT_PRIVILEGE) && !error.is_system_error()
 }
 
 /// Whether the database was dropped or renamed, disallows connections, is at its connection limit,
 /// or has a corrupt catalog.
-pub(super) fn is_closed_database(error: &SessionError) -> bool {
+pub(super) fn is_database_unavailable(error: &SessionError) -> bool {
     let closed = [
         SqlState::DATA_CORRUPTED,
         SqlState::INVALID_CATALOG_NAME,
@@ -200,7 +205,7 @@ pub(super) fn config(database: &str, role: &str, options: &SessionOptions) -> Co
 ///   login triggers);
 /// - `exit_on_error`: the first failed statement would terminate the session;
 /// - `jit`: with its cost thresholds at 0, every probe would be compiled.
-const AT_STARTUP: [(&str, &str); 13] = [
+const STARTUP_SETTINGS: [(&str, &str); 13] = [
     ("role", "none"),
     ("search_path", "pg_catalog"),
     ("default_transaction_isolation", "read\\ committed"),
@@ -217,7 +222,7 @@ const AT_STARTUP: [(&str, &str); 13] = [
 ];
 
 /// More startup settings, each with the PostgreSQL version that introduced it.
-const SINCE: [(u32, &str, &str); 3] = [
+const VERSIONED_STARTUP_SETTINGS: [(u32, &str, &str); 3] = [
     (14, "idle_session_timeout", "0"),
     (17, "event_triggers", "off"),
     (17, "transaction_timeout", "0"),
@@ -230,12 +235,12 @@ const SINCE: [(u32, &str, &str); 3] = [
 ///   up;
 /// - those of a transaction: a standby refuses to change them;
 /// - `max_stack_depth`: PostgreSQL determines it at its start, and the built-in value is lower.
-const ELSEWHERE: &str = "'search_path', 'session_replication_role', 'jit', 'client_min_messages', 'lc_messages', \
+const UNPINNED_SETTINGS: &str = "'search_path', 'session_replication_role', 'jit', 'client_min_messages', 'lc_messages', \
      'client_encoding', 'application_name', 'synchronous_commit', 'transaction_isolation', 'transaction_read_only', \
      'transaction_deferrable', 'event_triggers', 'max_stack_depth'";
 
-/// The settings in [`AT_STARTUP`] and [`SINCE`] that only a superuser may set.
-const OF_SUPERUSERS: [&str; 4] = [
+/// The settings in [`STARTUP_SETTINGS`] and [`VERSIONED_STARTUP_SETTINGS`] that only a superuser may set.
+const SUPERUSER_SETTINGS: [&str; 4] = [
     "event_triggers",
     "session_preload_libraries",
     "session_replication_role",
@@ -250,11 +255,13 @@ pub fn remote_options() -> String {
 /// `options` of the startup packet.
 pub fn startup_options(major: u32, is_superuser: bool) -> String {
     // An older version refuses a session with a setting that it lacks.
-    let newer = SINCE.into_iter().filter(|(since, ..)| major >= *since);
-    let all = AT_STARTUP
+    let newer = VERSIONED_STARTUP_SETTINGS
+        .into_iter()
+        .filter(|(since, ..)| major >= *since);
+    let all = STARTUP_SETTINGS
         .into_iter()
         .chain(newer.map(|(_, name, value)| (name, value)));
-    let allowed = all.filter(|(name, _)| is_superuser || !OF_SUPERUSERS.contains(name));
+    let allowed = all.filter(|(name, _)| is_superuser || !SUPERUSER_SETTINGS.contains(name));
     let options = allowed.map(|(name, value)| format!("-c {name}={value}"));
     options.collect::<Vec<_>>().join(" ")
 }
@@ -265,7 +272,7 @@ impl Session {
         self.query("SET synchronous_commit = local", limit).await?;
         let pinned = format!(
             "FROM pg_catalog.pg_show_all_settings() \
-             WHERE context IN ('user', 'superuser') AND boot_val IS NOT NULL AND name NOT IN ({ELSEWHERE})"
+             WHERE context IN ('user', 'superuser') AND boot_val IS NOT NULL AND name NOT IN ({UNPINNED_SETTINGS})"
         );
         let set = "pg_catalog.set_config(name, boot_val, false)";
         let all = format!("SELECT pg_catalog.count({set}) {pinned}");

@@ -53,11 +53,11 @@ impl Session {
     ) -> Result<Lsn, ForkRowError> {
         let name = quote_literal(&fork_row_name(timeline, fork)?).map_err(SessionError::from)?;
         let create = format!("SELECT pg_catalog.pg_replication_origin_create({name})");
-        let is_there = |error: &SessionError| {
+        let is_duplicate = |error: &SessionError| {
             error.is_code(&SqlState::UNIQUE_VIOLATION) || error.is_code(&SqlState::DUPLICATE_OBJECT)
         };
         match self.query(&create, limit).await {
-            Err(error) if !is_there(&error) => return Err(error.into()),
+            Err(error) if !is_duplicate(&error) => return Err(error.into()),
             Ok(_) | Err(_) => (),
         }
         Ok(self.flush_lsn(limit).await?)
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_ids_that_are_no_names() {
+    fn rejects_invalid_fork_ids() {
         for id in ["", "a b", "a'b", &"x".repeat(65)] {
             let name = fork_row_name(TimelineId(1), &ForkId::from(id));
             assert!(name.is_err(), "{id}");

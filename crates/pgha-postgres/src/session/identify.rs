@@ -9,7 +9,7 @@ use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use pgha_data::config::replication_options;
 
 use super::replication::ReplicationConnection;
-use super::{Session, SessionError, within};
+use super::{Session, SessionError, with_timeout};
 
 /// The result of `IDENTIFY_SYSTEM`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Identity {
 
 /// A standby's WAL positions within one run of its postmaster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct StandbyProgress {
     pub(super) run: i64,
     pub(super) receive: Option<Lsn>,
     pub(super) replay: Option<Lsn>,
@@ -33,18 +33,18 @@ pub(super) struct Progress {
 /// The last known timeline of a standby. Without a WAL receiver, reading it takes a separate
 /// connection, so it is cached until another record arrives.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TimelineMemory {
-    at: Progress,
+pub(super) struct CachedTimeline {
+    at: StandbyProgress,
     timeline: TimelineId,
 }
 
 /// Caches a standby's last `IDENTIFY_SYSTEM` result. Each call costs a login, and a failover would
 /// otherwise wait for one per session.
 #[derive(Clone, Debug, Default)]
-pub struct Identified(Arc<Mutex<TimelineMemory>>);
+pub struct IdentifyCache(Arc<Mutex<CachedTimeline>>);
 
-impl Identified {
-    fn lock(&self) -> MutexGuard<'_, TimelineMemory> {
+impl IdentifyCache {
+    fn lock(&self) -> MutexGuard<'_, CachedTimeline> {
         self.0.lock()
     }
 }
@@ -55,7 +55,7 @@ impl Session {
     /// control file's.
     pub(super) async fn standby_timeline(
         &mut self,
-        at: Progress,
+        at: StandbyProgress,
         receiver: Option<TimelineId>,
         control: TimelineId,
         limit: Duration,
@@ -78,27 +78,27 @@ impl Session {
                 }
             },
         };
-        self.timeline = TimelineMemory { at, timeline };
+        self.timeline = CachedTimeline { at, timeline };
         timeline
     }
 
     async fn replayed_timeline(
         &self,
-        at: Progress,
+        at: StandbyProgress,
         limit: Duration,
     ) -> Result<TimelineId, SessionError> {
-        let last = *self.options.identified.lock();
+        let last = *self.options.identify_cache.lock();
         if last.at == at {
             return Ok(last.timeline);
         }
         let timeline = self.identify(limit).await?.timeline;
-        *self.options.identified.lock() = TimelineMemory { at, timeline };
+        *self.options.identify_cache.lock() = CachedTimeline { at, timeline };
         Ok(timeline)
     }
 
     /// Runs `IDENTIFY_SYSTEM` on a separate replication connection.
     pub async fn identify(&self, limit: Duration) -> Result<Identity, SessionError> {
-        within(limit, self.identify_now()).await
+        with_timeout(limit, self.identify_now()).await
     }
 
     async fn identify_now(&self) -> Result<Identity, SessionError> {

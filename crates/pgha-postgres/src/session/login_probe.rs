@@ -15,12 +15,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, UnixStream};
 use tokio_postgres::NoTls;
 
-use super::connect::{DATABASES, config, is_closed_database, is_no_superuser};
+use super::connect::{DEFAULT_DATABASES, config, is_database_unavailable, is_role_unusable};
 use super::{SIDECAR_ROLE, SessionError, SessionOptions};
 
 /// The result of a connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LoginAnswer {
+pub enum LoginOutcome {
     /// A backend answered. It may have rejected the client by a rule or a limit.
     Answered,
     /// The postmaster runs, and a system error keeps clients out.
@@ -29,22 +29,22 @@ pub enum LoginAnswer {
     Unanswered(String),
     /// The attempt could not be made, because the socket was removed or this process is out of file
     /// descriptors. Clients that connect another way may be unaffected.
-    Undecided(String),
+    Inconclusive(String),
 }
 
 /// Asks for encryption on a new connection, and disconnects after the answer. A new backend answers
 /// before it checks the user and the number of connections (manual, "SSL Session Encryption" in
 /// "Message Flow"), so neither a full connection table nor a locked catalog delays it. PostgreSQL
 /// does not log such a disconnect.
-pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginAnswer {
+pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginOutcome {
     let mut stream = match UnixStream::connect(options.socket()).await {
         Ok(stream) => stream,
         // The kernel's queue is full of connections that the postmaster has not accepted
         // (`unix(7)`).
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            return LoginAnswer::Unanswered("the listen queue is full".to_owned());
+            return LoginOutcome::Unanswered("the listen queue is full".to_owned());
         }
-        Err(error) => return LoginAnswer::Undecided(error.to_string()),
+        Err(error) => return LoginOutcome::Inconclusive(error.to_string()),
     };
     let postmaster = stream.peer_cred().ok().and_then(|peer| peer.pid());
     let mut request = BytesMut::new();
@@ -56,43 +56,43 @@ pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginAnswer
     };
     let error = match tokio::time::timeout(limit, asked).await {
         Ok(Ok(b'E')) => "PostgreSQL cannot start a new process".to_owned(),
-        Ok(Ok(_)) => return LoginAnswer::Answered,
+        Ok(Ok(_)) => return LoginOutcome::Answered,
         Ok(Err(error)) => format!("the connection was closed without an answer: {error}"),
         Err(_) => format!("no answer within {limit:?}"),
     };
     match postmaster.is_some_and(is_stuck) {
-        true => LoginAnswer::Unanswered(error),
-        false => LoginAnswer::Failed(error),
+        true => LoginOutcome::Unanswered(error),
+        false => LoginOutcome::Failed(error),
     }
 }
 
 /// Logs in and out: most system errors show only when a backend attaches shared memory and reads
 /// the catalogs. This has no time limit, as a backend that waits for a catalog lock would keep its
 /// connection slot after a disconnect.
-pub async fn log_in(options: &SessionOptions) -> LoginAnswer {
+pub async fn log_in(options: &SessionOptions) -> LoginOutcome {
     let mut outcome = log_in_as(SIDECAR_ROLE, options).await;
-    if outcome.as_ref().is_err_and(is_no_superuser) {
+    if outcome.as_ref().is_err_and(is_role_unusable) {
         outcome = log_in_as(&options.superuser, options).await;
     }
     match outcome {
-        Err(SessionError::Refused(error)) => LoginAnswer::Undecided(error),
-        Err(error) if error.is_system_error() => LoginAnswer::Failed(error.to_string()),
-        Ok(()) | Err(_) => LoginAnswer::Answered,
+        Err(SessionError::Refused(error)) => LoginOutcome::Inconclusive(error),
+        Err(error) if error.is_system_error() => LoginOutcome::Failed(error.to_string()),
+        Ok(()) | Err(_) => LoginOutcome::Answered,
     }
 }
 
 async fn log_in_as(role: &str, options: &SessionOptions) -> Result<(), SessionError> {
     let log_in_to = async |database| {
         let connected = config(database, role, options).connect(NoTls).await;
-        let (client, connection) = connected.map_err(SessionError::of_connect)?;
+        let (client, connection) = connected.map_err(SessionError::from_connect)?;
         drop(client);
         // This sends the Terminate message.
         let _closed = connection.await;
         Ok(())
     };
-    let [first, second] = DATABASES;
+    let [first, second] = DEFAULT_DATABASES;
     match log_in_to(first).await {
-        Err(error) if is_closed_database(&error) => log_in_to(second).await,
+        Err(error) if is_database_unavailable(&error) => log_in_to(second).await,
         outcome => outcome,
     }
 }
@@ -109,10 +109,10 @@ pub async fn asks_for_password(
     from: Ipv4Addr,
     limit: Duration,
 ) -> io::Result<bool> {
-    tokio::time::timeout(limit, ask(postgres, from)).await?
+    tokio::time::timeout(limit, send_startup(postgres, from)).await?
 }
 
-async fn ask(postgres: SocketAddr, from: Ipv4Addr) -> io::Result<bool> {
+async fn send_startup(postgres: SocketAddr, from: Ipv4Addr) -> io::Result<bool> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((from, 0).into())?;
     let mut stream = socket

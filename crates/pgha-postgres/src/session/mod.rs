@@ -35,25 +35,25 @@ use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use response::{Rows, split};
+use response::{Rows, split_results};
 
 pub use actions::SessionFilter;
 pub use clients::CLIENTS_FILE;
-pub use connect::{DATABASES, remote_options, startup_options};
+pub use connect::{DEFAULT_DATABASES, remote_options, startup_options};
 pub(crate) use fork::{FORK_ROWS, parse_fork_row};
 pub use fork::{ForkRowError, fork_row_name};
-pub use identify::{Identified, Identity};
+pub use identify::{IdentifyCache, Identity};
 pub use response::SessionError;
-pub use response::within;
+pub use response::with_timeout;
 
-pub use login_probe::{LoginAnswer, asks_for_password, log_in, try_login};
+pub use login_probe::{LoginOutcome, asks_for_password, log_in, try_login};
 pub(crate) use probe::timeline_of_walfile;
 pub use probe::{Probe, Receiver, Slot, WalSender};
 pub use promote::PromoteError;
-pub use receiver::{CutError, EndOfWal};
+pub use receiver::{EndOfWal, StopReceiverError};
 pub use reload::{ReloadError, ReloadReport};
 pub use slots::{LogicalPosition, SlotSpec};
-pub use statistics::{Family, Found, Line, Metric, Statistics, StatisticsReader};
+pub use statistics::{Family, FamilySamples, Metric, SampleRow, Statistics, StatisticsReader};
 
 pub use pgha_data::config::hba::SIDECAR_ROLE;
 
@@ -71,7 +71,7 @@ pub struct SessionOptions {
     /// The `postgres` binary, which reports the configuration lines that it rejects.
     pub postgres: PathBuf,
     /// The cached `IDENTIFY_SYSTEM` result, shared by all sessions with these options.
-    pub identified: Identified,
+    pub identify_cache: IdentifyCache,
 }
 
 /// A persistent session to PostgreSQL.
@@ -82,7 +82,7 @@ pub struct Session {
     role: String,
     database: String,
     version: Version,
-    timeline: identify::TimelineMemory,
+    timeline: identify::CachedTimeline,
     databases: probe::DatabaseNames,
     cancelling: Mutex<Option<JoinHandle<()>>>,
     /// The names of the statements that PostgreSQL has prepared.
@@ -117,7 +117,7 @@ impl Session {
 
     /// Whether the session's role has lost its privileges since the login. Dropping the role
     /// removes them, and recreating it under the same name does not restore them.
-    pub async fn has_lost_rights(&self, limit: Duration) -> bool {
+    pub async fn has_lost_privileges(&self, limit: Duration) -> bool {
         // A superuser has every role, and OID 10 is the bootstrap superuser.
         let sql = "SELECT pg_catalog.pg_has_role(10::pg_catalog.oid, 'USAGE')";
         let has = self.value(sql, limit).await;
@@ -128,18 +128,18 @@ impl Session {
     /// the session stays usable.
     pub async fn query(&self, sql: &str, limit: Duration) -> Result<Vec<Rows>, SessionError> {
         match tokio::time::timeout(limit, self.send(sql)).await {
-            Ok(Ok(messages)) => Ok(split(messages)),
-            Ok(Err(error)) => Err(SessionError::of_query(error, self.is_closed())),
+            Ok(Ok(messages)) => Ok(split_results(messages)),
+            Ok(Err(error)) => Err(SessionError::from_query(error, self.is_closed())),
             Err(_) => {
                 self.cancel_in_background();
-                Err(SessionError::Silent { waited: limit })
+                Err(SessionError::Timeout { waited: limit })
             }
         }
     }
 
     /// Like [`Self::query`], for named statements that run repeatedly. They are prepared once,
     /// because planning them takes longer than running them.
-    async fn repeat(
+    async fn query_prepared(
         &self,
         statements: &[(&'static str, &str)],
         limit: Duration,
@@ -167,12 +167,12 @@ impl Session {
     }
 
     /// Runs one prepared statement and returns its rows.
-    pub async fn repeated_rows(
+    pub async fn prepared_rows(
         &self,
         statement: (&'static str, &str),
         limit: Duration,
     ) -> Result<Rows, SessionError> {
-        last(self.repeat(&[statement], limit).await?)
+        last(self.query_prepared(&[statement], limit).await?)
     }
 
     /// Sends a query after any pending cancel request has completed, because a cancel hits

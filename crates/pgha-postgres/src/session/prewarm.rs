@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pgha_data::config::quote_literal;
 
-use super::logical::LONG;
+use super::logical::LONG_TIMEOUT;
 use super::{Session, SessionError};
 
 /// A table is recorded once this many rows, plus 2% of the table, have changed.
@@ -14,7 +14,7 @@ const ROWS_MIN: u32 = 500;
 
 impl Session {
     /// A counter that grows with pages read and rows written.
-    pub async fn work_done(&self, limit: Duration) -> Result<u64, SessionError> {
+    pub async fn activity_counter(&self, limit: Duration) -> Result<u64, SessionError> {
         let sql = "SELECT sum(blks_read + tup_inserted + tup_updated + tup_deleted) AS work FROM pg_stat_database";
         self.rows(sql, limit).await?.one()?.required("work")
     }
@@ -22,7 +22,7 @@ impl Session {
     /// Makes a primary dump a map of its shared buffers, one line per 64-page range with cached
     /// pages: tablespace, database, file, fork, first page, and a bitmap. The `pg_buffercache`
     /// function is created only for this statement, so no extension is installed.
-    pub async fn write_buffers(&self, to: &Path) -> Result<(), SessionError> {
+    pub async fn dump_buffer_map(&self, to: &Path) -> Result<(), SessionError> {
         let sql = format!(
             "BEGIN; CREATE FUNCTION pg_temp.buffers() RETURNS SETOF record LANGUAGE c AS '$libdir/pg_buffercache', 'pg_buffercache_pages'; \
              COPY (SELECT space, db, file, fork, page / 64 * 64, bit_or(1::int8 << (page % 64)::int) FROM pg_temp.buffers() \
@@ -30,8 +30,8 @@ impl Session {
               WHERE file IS NOT NULL GROUP BY 1, 2, 3, 4, 5 ORDER BY 1, 2, 3, 4, 5) TO {}",
             quote_literal(&to.to_string_lossy())?
         );
-        let written = self.query(&sql, LONG).await;
-        self.query("ROLLBACK", LONG).await?;
+        let written = self.query(&sql, LONG_TIMEOUT).await;
+        self.query("ROLLBACK", LONG_TIMEOUT).await?;
         written.map(drop)
     }
 
@@ -52,7 +52,7 @@ impl Session {
                 continue;
             };
             for row in self
-                .visit(&name, limit)
+                .connect_to_database(&name, limit)
                 .await?
                 .rows(&changed, limit)
                 .await?
@@ -67,7 +67,7 @@ impl Session {
     /// Analyses the given tables whose counters are missing or stale, throttled like autovacuum, to
     /// recount their dead rows. Returns how many were analysed. A former primary keeps its old
     /// counters, but has restarted to become a replica.
-    pub async fn count_anew(
+    pub async fn analyze_stale_tables(
         &self,
         database: u32,
         tables: &[u32],
@@ -76,7 +76,7 @@ impl Session {
         let Some(name) = self.database_name(database, limit).await? else {
             return Ok(0);
         };
-        let there = self.visit(&name, limit).await?;
+        let session = self.connect_to_database(&name, limit).await?;
         let tables: Vec<_> = tables.iter().map(ToString::to_string).collect();
         let sql = format!(
             "RESET default_statistics_target; SET vacuum_cost_delay = '2ms'; \
@@ -87,9 +87,9 @@ impl Session {
             tables.join(",")
         );
         let mut count = 0;
-        for table in there.rows(&sql, limit).await?.first_column() {
-            match there
-                .query(&format!("ANALYZE (SKIP_LOCKED) {table}"), LONG)
+        for table in session.rows(&sql, limit).await?.first_column() {
+            match session
+                .query(&format!("ANALYZE (SKIP_LOCKED) {table}"), LONG_TIMEOUT)
                 .await
             {
                 // The table was dropped meanwhile, or an index function fails.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use tokio::time::Instant;
 
-use super::identify::Progress;
+use super::identify::StandbyProgress;
 use super::response::Row;
 use super::{Session, SessionError};
 
@@ -33,7 +33,7 @@ pub struct Probe {
     pub awaits_flush: bool,
     /// PostgreSQL hides some processes from the session, including WAL senders: its role may have
     /// lost its privileges.
-    pub misses_processes: bool,
+    pub has_hidden_processes: bool,
     /// Standby: its WAL receiver.
     pub receiver: Option<Receiver>,
     /// All WAL senders of this server.
@@ -43,7 +43,7 @@ pub struct Probe {
     /// Start of the postmaster, in microseconds of its wall clock: identifies the run.
     pub started_at_micros: i64,
     /// Timeline of the last checkpoint, from the control file.
-    pub checkpointed: TimelineId,
+    pub checkpoint_timeline: TimelineId,
     /// Chosen at random by `initdb`.
     pub system_identifier: SystemIdentifier,
 }
@@ -134,7 +134,7 @@ impl Session {
         limit: Duration,
     ) -> Result<Probe, SessionError> {
         let receiver = format!(
-            "SELECT {OF_RECEIVER} FROM pg_catalog.pg_stat_get_wal_receiver() WHERE pid IS NOT NULL"
+            "SELECT {RECEIVER_COLUMNS} FROM pg_catalog.pg_stat_get_wal_receiver() WHERE pid IS NOT NULL"
         );
         let statements = [
             ("pgha_role", BASE),
@@ -142,7 +142,7 @@ impl Session {
             ("pgha_senders", SENDERS),
             ("pgha_slots", SLOTS),
         ];
-        let answer = self.repeat(&statements, main_limit).await?;
+        let answer = self.query_prepared(&statements, main_limit).await?;
         let [base, receiver, senders, slots] = answer.as_slice() else {
             let what = format!("{} results of 4", answer.len());
             return Err(SessionError::unexpected(what));
@@ -155,7 +155,7 @@ impl Session {
         probe.timeline = match base.text("walfile") {
             Some(walfile) => timeline_of_walfile(walfile)?,
             None => {
-                let at = Progress {
+                let at = StandbyProgress {
                     run: probe.started_at_micros,
                     receive: probe.receive,
                     replay: probe.replay,
@@ -165,7 +165,7 @@ impl Session {
                     .await
             }
         };
-        self.name_databases(&mut probe.slots, limit).await;
+        self.resolve_database_names(&mut probe.slots, limit).await;
         Ok(probe)
     }
 
@@ -177,11 +177,11 @@ impl Session {
         span: Duration,
         limit: Duration,
     ) -> Result<Option<Receiver>, SessionError> {
-        let looks = span.as_millis();
+        let polls = span.as_millis();
         let sql = format!(
-            "SELECT {OF_RECEIVER} FROM (SELECT (seen).* FROM (
+            "SELECT {RECEIVER_COLUMNS} FROM (SELECT (seen).* FROM (
               SELECT pg_catalog.pg_sleep(0.001), pg_catalog.pg_stat_get_wal_receiver() AS seen
-              FROM pg_catalog.generate_series(1, {looks}) OFFSET 0) AS looks) AS receivers
+              FROM pg_catalog.generate_series(1, {polls}) OFFSET 0) AS looks) AS receivers
             WHERE pid IS NOT NULL LIMIT 1"
         );
         let rows = self.rows(&sql, span + limit).await?;
@@ -190,7 +190,7 @@ impl Session {
 
     /// The end of the WAL that is safe on this node's disk: cheap enough for every renewal.
     pub async fn flush_lsn(&self, limit: Duration) -> Result<Lsn, SessionError> {
-        let rows = self.repeated_rows(("pgha_flush", FLUSH_LSN), limit).await?;
+        let rows = self.prepared_rows(("pgha_flush", FLUSH_LSN), limit).await?;
         let Some(text) = rows.first().and_then(Row::first_text) else {
             return Ok(Lsn::ZERO);
         };
@@ -226,12 +226,12 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         replay_paused: row.flag("replay_paused"),
         startup_wait: row.text("startup_wait").map(str::to_owned),
         awaits_flush: row.flag("awaits_flush"),
-        misses_processes: row.flag("misses_processes"),
+        has_hidden_processes: row.flag("misses_processes"),
         receiver: None,
         walsenders: Vec::new(),
         slots: Vec::new(),
         started_at_micros: row.required("started_at")?,
-        checkpointed: TimelineId(row.required("control_timeline")?),
+        checkpoint_timeline: TimelineId(row.required("control_timeline")?),
         system_identifier: SystemIdentifier(row.required::<u64>("system_identifier")?),
     })
 }
@@ -304,7 +304,7 @@ FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery,
    bool_or(backend_type IS NULL) AS misses_processes
   FROM pg_catalog.pg_stat_get_activity(NULL)) AS activity";
 
-const OF_RECEIVER: &str = "\
+const RECEIVER_COLUMNS: &str = "\
 pid, status, received_tli, latest_end_lsn, sender_port,
  (extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time) * 1000)::bigint AS silent_ms";
 
@@ -328,33 +328,33 @@ SELECT CASE WHEN r
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery";
 
 /// How long database names are cached, since a database can be renamed.
-const KNOWN_FOR: Duration = Duration::from_secs(10);
+const DATABASE_NAMES_TTL: Duration = Duration::from_secs(10);
 /// A lock on `pg_database` must not keep a probe waiting.
-const NAMES_MAX: Duration = Duration::from_millis(100);
+const DATABASE_NAMES_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A cache of database names by OID.
 #[derive(Debug, Default)]
 pub(super) struct DatabaseNames {
-    asked: Option<Instant>,
+    fetched_at: Option<Instant>,
     names: HashMap<u32, String>,
 }
 
 impl Session {
     /// Fills in the slots' database names. If `pg_database` is locked, the cached names are used.
-    pub(super) async fn name_databases(&mut self, slots: &mut [Slot], limit: Duration) {
+    pub(super) async fn resolve_database_names(&mut self, slots: &mut [Slot], limit: Duration) {
         if slots.iter().all(|slot| slot.database_oid.is_none()) {
             return;
         }
         if self
             .databases
-            .asked
-            .is_none_or(|at| at.elapsed() >= KNOWN_FOR)
+            .fetched_at
+            .is_none_or(|at| at.elapsed() >= DATABASE_NAMES_TTL)
         {
-            match self.database_names(limit.min(NAMES_MAX)).await {
+            match self.database_names(limit.min(DATABASE_NAMES_TIMEOUT)).await {
                 Ok(names) => self.databases.names = names,
                 Err(error) => tracing::debug!(%error, "the names of databases are not known"),
             }
-            self.databases.asked = Some(Instant::now());
+            self.databases.fetched_at = Some(Instant::now());
         }
         for slot in slots {
             let name = slot

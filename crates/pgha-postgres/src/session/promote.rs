@@ -6,23 +6,23 @@ use std::time::Duration;
 use pgha_core::{Lsn, TimelineId};
 use tokio::time::Instant;
 
-use super::receiver::Look;
+use super::receiver::RecoveryStatus;
 use super::{Session, SessionError};
 use pgha_data::files::blocking_io;
 use pgha_data::postmaster::{activity, kill_archive_command};
 use pgha_data::timeline::{TimelineError, block_timelines, verify_promoted};
 
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval between replay checks. Each lists all sessions, which takes CPU time from the
 /// promotion.
-const LOOK: Duration = Duration::from_millis(20);
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A polling round counts for at most this long; a longer one means the host was paused or
 /// PostgreSQL suspended.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 /// If replay stalls for this long, pgha terminates the sessions that block it.
-const PATIENCE: Duration = Duration::from_millis(60);
+const CONFLICT_TIMEOUT: Duration = Duration::from_millis(60);
 /// Wait events for a buffer that a reader has pinned. Version 19 uses the second name.
-const FOR_A_BUFFER: [&str; 2] = ["BufferPin", "BufferCleanup"];
+const BUFFER_PIN_WAITS: [&str; 2] = ["BufferPin", "BufferCleanup"];
 
 /// A promotion failed. Its timeline number is used up.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum PromoteError {
     #[error(
         "PostgreSQL was not promoted, and made no progress for {waited:?}: replay is at {replay}, startup waits for {waits_for:?}"
     )]
-    Late {
+    Stalled {
         /// How long pgha waited.
         waited: Duration,
         /// How far replay is.
@@ -65,16 +65,16 @@ pub enum PromoteError {
 impl Session {
     /// Promotes to exactly the timeline `assigned` and verifies the result. `own` is this standby's
     /// current timeline. Terminates sessions that block replay. Returns where the new timeline
-    /// begins. Any progress restarts `limit` and calls `advances`.
+    /// begins. Any progress restarts `limit` and calls `on_progress`.
     pub async fn promote(
         &self,
         data_dir: &Path,
         own: TimelineId,
         assigned: TimelineId,
         limit: Duration,
-        advances: impl Fn(),
+        on_progress: impl Fn(),
     ) -> Result<Lsn, PromoteError> {
-        let before = self.look(limit).await?;
+        let before = self.recovery_status(limit).await?;
         if let Some(timeline) = before.timeline {
             return Err(PromoteError::NotInRecovery { timeline });
         }
@@ -82,7 +82,7 @@ impl Session {
         self.value("SELECT pg_catalog.pg_promote(false)", limit)
             .await?;
         let found = self
-            .await_primary(data_dir, before, limit, advances)
+            .await_primary(data_dir, before, limit, on_progress)
             .await?;
         if found != assigned {
             return Err(PromoteError::OtherTimeline { found, assigned });
@@ -93,28 +93,28 @@ impl Session {
     async fn await_primary(
         &self,
         data_dir: &Path,
-        mut last: Look,
+        mut last: RecoveryStatus,
         limit: Duration,
-        advances: impl Fn(),
+        on_progress: impl Fn(),
     ) -> Result<TimelineId, PromoteError> {
         let mut moved_at = Instant::now();
         let (mut stalled, mut worked) = (Duration::ZERO, None);
         loop {
             let began = Instant::now();
-            let now = self.look(limit).await?;
+            let now = self.recovery_status(limit).await?;
             if let Some(timeline) = now.timeline {
                 return Ok(timeline);
             }
             if now.replay != last.replay {
                 moved_at = Instant::now();
-            } else if moved_at.elapsed() >= PATIENCE {
+            } else if moved_at.elapsed() >= CONFLICT_TIMEOUT {
                 // Every process must acknowledge a barrier for a dropped database, and since
                 // version 19 for the promotion itself. The archiver does so only between two
                 // commands.
                 if now.wait.as_deref() == Some("ProcSignalBarrier") {
                     kill_archive_command(data_dir);
                 }
-                self.end_conflicting_sessions(now.wait.as_deref(), limit)
+                self.terminate_conflicting_sessions(now.wait.as_deref(), limit)
                     .await?;
                 moved_at = Instant::now();
             }
@@ -123,25 +123,25 @@ impl Session {
             let work = now.startup.filter(|_| now.does_io).map(activity);
             if now.replay != last.replay || work > worked {
                 (stalled, worked) = (Duration::ZERO, work.max(worked));
-                advances();
+                on_progress();
             }
             if stalled >= limit {
-                return Err(PromoteError::Late {
+                return Err(PromoteError::Stalled {
                     waited: limit,
                     replay: now.replay.unwrap_or_default(),
                     waits_for: now.wait,
                 });
             }
             last = now;
-            let next_look = Instant::now() + LOOK;
-            while Instant::now() < next_look && self.recovers(limit).await? {
-                tokio::time::sleep(POLL).await;
+            let next_poll = Instant::now() + REPLAY_POLL_INTERVAL;
+            while Instant::now() < next_poll && self.is_in_recovery(limit).await? {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             stalled += began.elapsed().min(ROUND_MAX);
         }
     }
 
-    async fn recovers(&self, limit: Duration) -> Result<bool, SessionError> {
+    async fn is_in_recovery(&self, limit: Duration) -> Result<bool, SessionError> {
         let sql = "SELECT pg_catalog.pg_is_in_recovery()";
         Ok(self.value(sql, limit).await?.as_deref() == Some("t"))
     }
@@ -149,14 +149,14 @@ impl Session {
     /// Terminates the sessions that block replay, and returns their number. For a lock conflict,
     /// these are the holders of a lock on the same object. For a snapshot or buffer conflict,
     /// PostgreSQL does not show the blockers, so every session with a snapshot is terminated.
-    pub async fn end_conflicting_sessions(
+    pub async fn terminate_conflicting_sessions(
         &self,
         startup_wait: Option<&str>,
         limit: Duration,
     ) -> Result<u64, SessionError> {
         let mut ended = self.count(BLOCKERS_BY_LOCK, limit).await?;
         let by_rows = startup_wait.is_some_and(|wait| {
-            wait.starts_with("RecoveryConflict") || FOR_A_BUFFER.contains(&wait)
+            wait.starts_with("RecoveryConflict") || BUFFER_PIN_WAITS.contains(&wait)
         });
         if by_rows || ended == 0 && startup_wait_is_lock(startup_wait) {
             ended += self.count(HOLDERS_OF_SNAPSHOTS, limit).await?;

@@ -15,13 +15,13 @@ use super::reload::ReloadError;
 use super::{Session, SessionError};
 use pgha_data::config::{ManagedSettings, Upstream};
 
-const POLL: Duration = Duration::from_millis(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// How many consecutive polls must find no receiver while the startup process is busy.
-const CALM_LOOKS: u32 = 4;
+const QUIET_POLLS: u32 = 4;
 
 /// The receiver was not stopped, so the member must not report the end of its WAL.
 #[derive(Debug, thiserror::Error)]
-pub enum CutError {
+pub enum StopReceiverError {
     /// The empty `primary_conninfo` had no effect.
     #[error(transparent)]
     Reload(#[from] ReloadError),
@@ -30,7 +30,7 @@ pub enum CutError {
     Session(#[from] SessionError),
     /// The receiver is still alive.
     #[error("the WAL receiver is still there {waited:?} after its end was ordered: {last}")]
-    StillThere {
+    StillRunning {
         /// How long pgha waited.
         waited: Duration,
         /// What was last seen.
@@ -53,7 +53,7 @@ pub enum EndOfWal {
 }
 
 /// A snapshot of the state of recovery.
-pub(super) struct Look {
+pub(super) struct RecoveryStatus {
     receivers: Vec<i32>,
     receive: Option<Lsn>,
     pub(super) replay: Option<Lsn>,
@@ -67,7 +67,7 @@ pub(super) struct Look {
     pub(super) timeline: Option<TimelineId>,
 }
 
-impl Look {
+impl RecoveryStatus {
     /// During this sleep the startup process has found nothing more in `pg_wal`, and it handles
     /// a reload before it requests a new receiver.
     fn has_read_all(&self) -> bool {
@@ -98,43 +98,43 @@ impl Session {
     /// SIGTERM until no receiver is left. The reload alone does not stop it while replay waits for
     /// a reader, so it would keep acknowledging WAL to the old primary. SQL cannot stop it either:
     /// `pg_terminate_backend` does not accept receivers.
-    pub async fn cut_receiver(
+    pub async fn stop_receiver(
         &self,
         data_dir: &Path,
         settings: &mut ManagedSettings,
         limit: Duration,
-    ) -> Result<(), CutError> {
+    ) -> Result<(), StopReceiverError> {
         self.set_upstream(data_dir, settings, None, limit).await?;
         let deadline = Instant::now() + limit;
         self.reload_startup(limit).await?;
-        let mut calm = 0;
+        let mut quiet_polls = 0;
         loop {
-            let look = self.look(limit).await?;
-            if look.receivers.is_empty() && look.has_read_all() {
+            let status = self.recovery_status(limit).await?;
+            if status.receivers.is_empty() && status.has_read_all() {
                 return Ok(());
             }
-            calm = if look.receivers.is_empty() && !look.expects_stream() {
-                calm + 1
+            quiet_polls = if status.receivers.is_empty() && !status.expects_stream() {
+                quiet_polls + 1
             } else {
                 0
             };
-            if calm >= CALM_LOOKS {
+            if quiet_polls >= QUIET_POLLS {
                 return Ok(());
             }
-            for pid in &look.receivers {
+            for pid in &status.receivers {
                 signal(*pid, Signal::SIGTERM)?;
             }
             if Instant::now() >= deadline {
                 let last = format!(
                     "processes {:?}, startup waits for {:?}",
-                    look.receivers, look.wait
+                    status.receivers, status.wait
                 );
-                return Err(CutError::StillThere {
+                return Err(StopReceiverError::StillRunning {
                     waited: limit,
                     last,
                 });
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -142,28 +142,31 @@ impl Session {
     /// process at a time, and until the startup process gets it, it may request a receiver for the
     /// old upstream, even after a period without one.
     async fn reload_startup(&self, limit: Duration) -> Result<(), SessionError> {
-        if let Some(pid) = self.look(limit).await?.startup {
+        if let Some(pid) = self.recovery_status(limit).await?.startup {
             signal(pid, Signal::SIGHUP)?;
         }
         Ok(())
     }
 
-    /// Where the WAL of this standby ends. Only meaningful after `cut_receiver`. If the standby
+    /// Where the WAL of this standby ends. Only meaningful after `stop_receiver`. If the standby
     /// received WAL in this run, the end is known at once; after a restart it is known once replay
     /// has read all of `pg_wal`.
     pub async fn end_of_wal(&self, limit: Duration) -> Result<EndOfWal, SessionError> {
-        let look = self.look(limit).await?;
-        let at = look.receive.max(look.replay).unwrap_or(Lsn::ZERO);
-        if look.receive.is_some() || look.has_read_all() {
+        let status = self.recovery_status(limit).await?;
+        let at = status.receive.max(status.replay).unwrap_or(Lsn::ZERO);
+        if status.receive.is_some() || status.has_read_all() {
             return Ok(EndOfWal::Known(at));
         }
         Ok(EndOfWal::Replaying {
             at,
-            waits_for: look.wait,
+            waits_for: status.wait,
         })
     }
 
-    pub(super) async fn look(&self, limit: Duration) -> Result<Look, SessionError> {
+    pub(super) async fn recovery_status(
+        &self,
+        limit: Duration,
+    ) -> Result<RecoveryStatus, SessionError> {
         let sql = "SELECT pg_catalog.pg_last_wal_receive_lsn() AS receive, \
              pg_catalog.pg_last_wal_replay_lsn() AS replay, \
              (SELECT pg_catalog.string_agg(pid::text, ' ') FROM pg_catalog.pg_stat_get_activity(NULL) \
@@ -176,11 +179,11 @@ impl Session {
                WHERE backend_type = 'startup') AS startup, \
              CASE WHEN NOT r THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_flush_lsn()) END AS walfile \
              FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery";
-        let rows = self.repeated_rows(("pgha_look", sql), limit).await?;
+        let rows = self.prepared_rows(("pgha_look", sql), limit).await?;
         let row = rows.one()?;
         let receivers = row.text("receivers").unwrap_or_default();
         let receivers: Result<_, _> = receivers.split_whitespace().map(str::parse).collect();
-        Ok(Look {
+        Ok(RecoveryStatus {
             receivers: receivers
                 .map_err(|_| SessionError::unexpected("a process that is no number"))?,
             receive: row.optional("receive")?,

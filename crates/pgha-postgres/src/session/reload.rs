@@ -14,10 +14,10 @@ use pgha_data::config::{
     ManagedSettings, QuoteError, UserParameters, disable_rejected_lines, quote_literal,
 };
 
-const POLL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// PostgreSQL reloads within a few milliseconds. After this delay, pgha checks whether it rejects a
 /// file.
-const TAKEN_WITHIN: Duration = Duration::from_millis(100);
+const REPAIR_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum ReloadError {
         "PostgreSQL did not take the new settings within {waited:?}; it takes no file with an \
          error in it: {problems}"
     )]
-    NotTaken {
+    NotApplied {
         /// How long pgha waited.
         waited: Duration,
         /// The errors in `pg_file_settings`.
@@ -72,7 +72,9 @@ impl Session {
     ) -> Result<ReloadReport, ReloadError> {
         self.apply_quickly(data_dir, settings, limit).await?;
         let pending_restart = self.pending_restart(limit).await?;
-        let mut refused = self.refused(&settings.parameters, limit).await?;
+        let mut refused = self
+            .rejected_parameters(&settings.parameters, limit)
+            .await?;
         // PostgreSQL reports both cases with the same message.
         refused.retain(|name| !pending_restart.contains_key(name));
         Ok(ReloadReport {
@@ -94,10 +96,10 @@ impl Session {
         // The postmaster reads the file first and then signals its processes, this session's
         // among them. So once this session shows the new revision, the signals are on their way.
         let sql = "SELECT pg_catalog.current_setting('pgha.revision', true)";
-        let mut mends_at = Some(Instant::now() + TAKEN_WITHIN);
+        let mut repair_at = Some(Instant::now() + REPAIR_DELAY);
         while self.value(sql, limit).await?.as_ref() != Some(&revision) {
-            if mends_at.take_if(|at| Instant::now() >= *at).is_some()
-                && tokio::time::timeout_at(deadline, self.leaves_out_refused(data_dir))
+            if repair_at.take_if(|at| Instant::now() >= *at).is_some()
+                && tokio::time::timeout_at(deadline, self.disable_rejected_lines(data_dir))
                     .await
                     .unwrap_or(false)
             {
@@ -105,13 +107,13 @@ impl Session {
                 deadline = Instant::now() + limit;
             }
             if Instant::now() >= deadline {
-                let problems = self.problems(limit).await?.join("; ");
-                return Err(ReloadError::NotTaken {
+                let problems = self.config_file_errors(limit).await?.join("; ");
+                return Err(ReloadError::NotApplied {
                     waited: limit,
                     problems,
                 });
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -124,10 +126,10 @@ impl Session {
 
     /// Disables the lines that make PostgreSQL reject its whole configuration. Returns whether
     /// there were any.
-    async fn leaves_out_refused(&self, data_dir: &Path) -> bool {
+    async fn disable_rejected_lines(&self, data_dir: &Path) -> bool {
         let (postgres, data_dir) = (self.options.postgres.clone(), data_dir.to_owned());
-        let mended = move || disable_rejected_lines(&postgres, &data_dir);
-        match tokio::task::spawn_blocking(mended).await {
+        let repair = move || disable_rejected_lines(&postgres, &data_dir);
+        match tokio::task::spawn_blocking(repair).await {
             Ok(Ok(true)) => {
                 tracing::warn!(
                     "PostgreSQL refused a line of its files: `pgha-ctl status` names it"
@@ -143,7 +145,7 @@ impl Session {
     }
 
     /// Returns those of `names` that can only be set at server start.
-    pub async fn need_restart(
+    pub async fn restart_only_parameters(
         &self,
         names: &[&str],
         limit: Duration,
@@ -155,7 +157,7 @@ impl Session {
         Ok(self.rows(&sql, limit).await?.first_column())
     }
 
-    async fn problems(&self, limit: Duration) -> Result<Vec<String>, SessionError> {
+    async fn config_file_errors(&self, limit: Duration) -> Result<Vec<String>, SessionError> {
         let sql = "SELECT pg_catalog.format('%s line %s, %s: %s', sourcefile, sourceline, name, error) \
                    FROM pg_catalog.pg_show_all_file_settings() WHERE error IS NOT NULL";
         Ok(self.rows(sql, limit).await?.first_column())
@@ -188,7 +190,7 @@ impl Session {
     }
 
     /// Users' parameters whose value could not be applied.
-    async fn refused(
+    async fn rejected_parameters(
         &self,
         parameters: &UserParameters,
         limit: Duration,

@@ -136,5 +136,5 @@ fn server_error(body: &ErrorResponseBody) -> SessionError {
             _ => (),
         }
     }
-    SessionError::of_code(code, message)
+    SessionError::from_code(code, message)
 }

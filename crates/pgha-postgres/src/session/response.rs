@@ -21,7 +21,7 @@ pub enum SessionError {
     /// No response in time. PostgreSQL may be hung or the machine slow: a single timeout proves
     /// nothing.
     #[error("PostgreSQL gave no answer within {waited:?}")]
-    Silent {
+    Timeout {
         /// How long pgha waited.
         waited: Duration,
     },
@@ -57,7 +57,7 @@ impl SessionError {
     }
 
     /// Classifies an error of a connection attempt.
-    pub fn of_connect(error: tokio_postgres::Error) -> Self {
+    pub fn from_connect(error: tokio_postgres::Error) -> Self {
         if let Some(source) = io_cause(&error) {
             return match source.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
@@ -66,13 +66,13 @@ impl SessionError {
                 _ => Self::Closed(source.to_string()),
             };
         }
-        Self::of_server(error)
+        Self::from_server(error)
     }
 
     /// Classifies an error of a statement. `closed` is true if the connection has closed.
-    pub fn of_query(error: tokio_postgres::Error, closed: bool) -> Self {
+    pub fn from_query(error: tokio_postgres::Error, closed: bool) -> Self {
         match error.as_db_error() {
-            Some(_) => Self::of_server(error),
+            Some(_) => Self::from_server(error),
             None if closed || error.is_closed() || io_cause(&error).is_some() => {
                 Self::Closed(error.to_string())
             }
@@ -80,7 +80,7 @@ impl SessionError {
         }
     }
 
-    fn of_server(error: tokio_postgres::Error) -> Self {
+    fn from_server(error: tokio_postgres::Error) -> Self {
         let Some(answer) = error.as_db_error() else {
             let cause = std::error::Error::source(&error);
             let cause = cause.map_or_else(String::new, |cause| format!(": {cause}"));
@@ -90,10 +90,10 @@ impl SessionError {
                 Self::Unexpected(format!("{error}{cause}"))
             };
         };
-        Self::of_code(answer.code().code().to_owned(), answer.message().to_owned())
+        Self::from_code(answer.code().code().to_owned(), answer.message().to_owned())
     }
 
-    pub(crate) fn of_code(code: String, message: String) -> Self {
+    pub(crate) fn from_code(code: String, message: String) -> Self {
         let is = |state: &SqlState| state.code() == code;
         if is(&SqlState::CANNOT_CONNECT_NOW) {
             Self::Starting(message)
@@ -135,7 +135,7 @@ impl SessionError {
     }
 
     /// Whether PostgreSQL hit a corrupt or unreadable page.
-    pub fn shows_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         self.is_code(&SqlState::DATA_CORRUPTED) || self.is_code(&SqlState::IO_ERROR)
     }
 
@@ -158,12 +158,12 @@ impl SessionError {
 }
 
 /// Waits for an answer, but no longer than `limit`.
-pub async fn within<T, E: From<SessionError>>(
+pub async fn with_timeout<T, E: From<SessionError>>(
     limit: Duration,
     answer: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let answer = tokio::time::timeout(limit, answer).await;
-    answer.unwrap_or_else(|_| Err(SessionError::Silent { waited: limit }.into()))
+    answer.unwrap_or_else(|_| Err(SessionError::Timeout { waited: limit }.into()))
 }
 
 fn io_cause(error: &tokio_postgres::Error) -> Option<&io::Error> {
@@ -252,7 +252,7 @@ impl Row {
 }
 
 /// Splits a multi-statement response into one result per statement.
-pub fn split(messages: Vec<SimpleQueryMessage>) -> Vec<Rows> {
+pub fn split_results(messages: Vec<SimpleQueryMessage>) -> Vec<Rows> {
     let mut results = Vec::new();
     let mut current = Rows::default();
     for message in messages {

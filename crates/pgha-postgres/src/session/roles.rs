@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use pgha_core::Secret;
 
-use super::connect::DATABASES;
+use super::connect::DEFAULT_DATABASES;
 use super::reload::literals;
 use super::scram::verifier_of_random;
-use super::{SIDECAR_ROLE, Session, SessionError, within};
+use super::{SIDECAR_ROLE, Session, SessionError, with_timeout};
 use pgha_data::config::{quote_identifier, quote_literal};
 
 /// The functions that a non-superuser needs on the source of `pg_rewind` (manual, "pg_rewind",
@@ -33,7 +33,7 @@ const UNRESTRICTED: &str = "LOGIN VALID UNTIL 'infinity' CONNECTION LIMIT -1";
 
 /// Keeps statements with password verifiers out of logs and statistics, for one transaction.
 /// The last two settings belong to extensions; without these they have no effect.
-const SILENCE: &str = "\
+const SUPPRESS_LOGGING: &str = "\
 SET LOCAL log_statement = 'none';
 SET LOCAL log_min_duration_statement = -1;
 SET LOCAL log_min_error_statement = 'panic';
@@ -44,7 +44,7 @@ impl Session {
     /// Creates pgha's own role, or restores its attributes. First revokes it from its members: a
     /// user who created a role of this name before pgha did would otherwise become a superuser.
     pub async fn ensure_own_role(&self, limit: Duration) -> Result<(), SessionError> {
-        let verb = self.verb_for(SIDECAR_ROLE, limit).await?;
+        let verb = self.create_or_alter(SIDECAR_ROLE, limit).await?;
         let role = quote_identifier(SIDECAR_ROLE)?;
         let members = format!(
             "SELECT member::pg_catalog.regrole FROM pg_catalog.pg_auth_members \
@@ -59,7 +59,7 @@ impl Session {
         sql.push_str(&format!(
             "{verb} ROLE {role} {UNRESTRICTED} SUPERUSER PASSWORD NULL;\nALTER ROLE {role} RESET ALL;\n"
         ));
-        self.in_silence(&sql, limit).await
+        self.execute_without_logging(&sql, limit).await
     }
 
     /// Returns true if pgha's own role is a superuser that can log in.
@@ -86,7 +86,11 @@ impl Session {
         self.value(&sql, limit).await
     }
 
-    async fn verb_for(&self, role: &str, limit: Duration) -> Result<&'static str, SessionError> {
+    async fn create_or_alter(
+        &self,
+        role: &str,
+        limit: Duration,
+    ) -> Result<&'static str, SessionError> {
         let literal = quote_literal(role)?;
         let exists = format!("SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = {literal}");
         let exists = self.value(&exists, limit).await?.is_some();
@@ -102,9 +106,9 @@ impl Session {
         limit: Duration,
     ) -> Result<(), SessionError> {
         let role = quote_identifier(name)?;
-        let verb = self.verb_for(name, limit).await?;
+        let verb = self.create_or_alter(name, limit).await?;
         let verifier = quote_literal(&verifier_of_random(password))?;
-        let each = self.limits();
+        let each = self.restrictive_settings();
         let each = each.map(|limit| format!("ALTER ROLE {role} SET {limit} FROM CURRENT;\n"));
         let sql = format!(
             "{verb} ROLE {role} {UNRESTRICTED} REPLICATION NOSUPERUSER NOCREATEDB NOCREATEROLE \
@@ -112,16 +116,16 @@ impl Session {
              ALTER ROLE {role} SET session_preload_libraries TO {HARMLESS_LIBRARY};\n",
             each.collect::<String>()
         );
-        self.in_silence(&sql, limit).await?;
+        self.execute_without_logging(&sql, limit).await?;
         self.grant_rewind(&role, limit).await?;
-        let [first, second] = DATABASES;
+        let [first, second] = DEFAULT_DATABASES;
         if self.database == first {
             return Ok(());
         }
         // `pg_rewind` tries the same two databases. This session leaves the second one at once,
         // because CREATE DATABASE copies it.
-        let there = within(limit, Self::open_in(second, &self.role, &self.options)).await?;
-        there.grant_rewind(&role, limit).await
+        let session = with_timeout(limit, Self::open_in(second, &self.role, &self.options)).await?;
+        session.grant_rewind(&role, limit).await
     }
 
     /// Grants `role`, already quoted, the privileges that `pg_rewind` needs in this database.
@@ -141,12 +145,12 @@ impl Session {
                 "GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {role};\n"
             ));
         }
-        self.in_silence(&sql, limit).await
+        self.execute_without_logging(&sql, limit).await
     }
 
     /// Settings whose global defaults could prevent or abort streaming or a rewind. They are all
     /// off in this session.
-    fn limits(&self) -> impl Iterator<Item = &'static str> {
+    fn restrictive_settings(&self) -> impl Iterator<Item = &'static str> {
         let limits = [
             (13, "default_transaction_isolation"),
             (13, "default_transaction_read_only"),
@@ -165,7 +169,7 @@ impl Session {
 
     /// A fingerprint of the catalog entries for these roles. It changes whenever one of them is
     /// altered.
-    pub async fn roles_as_they_are(
+    pub async fn roles_fingerprint(
         &self,
         names: &[&str],
         limit: Duration,
@@ -192,10 +196,14 @@ impl Session {
     }
 
     /// Runs a statement that contains a password, with statement logging off.
-    pub async fn in_silence(&self, sql: &str, limit: Duration) -> Result<(), SessionError> {
+    pub async fn execute_without_logging(
+        &self,
+        sql: &str,
+        limit: Duration,
+    ) -> Result<(), SessionError> {
         // An implicit transaction: after an error no block stays open, even if the caller has
         // stopped waiting.
-        self.query(&format!("{SILENCE}{sql}"), limit)
+        self.query(&format!("{SUPPRESS_LOGGING}{sql}"), limit)
             .await
             .map(drop)
     }

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chosen_password_keeps_its_rounds_and_is_told_from_another() {
+    fn verifier_uses_4096_rounds_and_matches_only_its_password() {
         let [password, other] = ["gr\u{fc}n\u{a0}", "green"].map(|it| Secret::new(it.to_owned()));
         let stored = verifier(&password);
         assert!(stored.starts_with("SCRAM-SHA-256$4096:"), "{stored}");

@@ -9,10 +9,10 @@ use pgha_core::decide::is_member_slot;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
-use super::{SIDECAR_ROLE, Session, SessionError, SessionOptions, within};
+use super::{SIDECAR_ROLE, Session, SessionError, SessionOptions, with_timeout};
 use pgha_data::config::quote_literal;
 
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A slot that should exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Session {
 
     /// Like [`Self::ensure_slots`], but drops stale member slots if no slot is free: a former
     /// primary still has those of its last timeline.
-    pub async fn ensure_slots_in_place(
+    pub async fn ensure_slots_evicting_stale(
         &self,
         wanted: &[SlotSpec],
         limit: Duration,
@@ -168,7 +168,7 @@ impl Session {
         plugin: &str,
         limit: Duration,
     ) -> Result<(), SessionError> {
-        let session = within(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
+        let session = with_timeout(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
         let plugin = quote_literal(plugin)?;
         let sql = format!(
             "SELECT pg_catalog.pg_create_logical_replication_slot('pgha_try', {plugin}, true)"
@@ -179,14 +179,14 @@ impl Session {
     /// Creates a logical slot on a primary, in a separate session in `database`. PostgreSQL waits
     /// for all running transactions to finish. Returns the position from which a consumer receives
     /// changes.
-    pub async fn make_logical_slot(
+    pub async fn create_logical_slot(
         options: &SessionOptions,
         database: &str,
         name: &str,
         plugin: &str,
         limit: Duration,
     ) -> Result<Lsn, SessionError> {
-        let session = within(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
+        let session = with_timeout(limit, Self::open_in(database, SIDECAR_ROLE, options)).await?;
         // PostgreSQL 17 and later synchronize the slot to the replicas natively.
         let failover = match session.version.major {
             ..17 => "",
@@ -201,7 +201,7 @@ impl Session {
 
     /// Advances a replica's copy of a logical slot to `to`, in a separate session in the slot's
     /// database. Returns its new position, if the replica has replayed that far.
-    pub async fn move_logical_copy(
+    pub async fn advance_slot_copy(
         options: &SessionOptions,
         name: &str,
         to: Lsn,
@@ -212,7 +212,7 @@ impl Session {
             return Ok(None);
         };
         drop(session);
-        let session = within(limit, Self::open_in(&database, SIDECAR_ROLE, options)).await?;
+        let session = with_timeout(limit, Self::open_in(&database, SIDECAR_ROLE, options)).await?;
         let name = quote_literal(name)?;
         // Otherwise each advance would write to PostgreSQL's log.
         let sql = format!(
@@ -274,7 +274,7 @@ impl Session {
                 Err(error)
                     if error.is_code(&SqlState::OBJECT_IN_USE) && Instant::now() < deadline =>
                 {
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 other => return other.map(|_| ()),
             }

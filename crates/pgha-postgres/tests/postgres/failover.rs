@@ -27,7 +27,7 @@ async fn fill_slots(session: &Session) {
 }
 
 #[test]
-fn a_whole_failover() {
+fn failover_end_to_end() {
     common::run(async {
         let (mut a, mut on_a) = Node::primary("a").await;
         let client = a.client().await;
@@ -54,13 +54,13 @@ fn a_whole_failover() {
         // follow.
         for (node, session) in [(&mut c, &mut on_c), (&mut b, &mut on_b)] {
             let started = Instant::now();
-            node.cut_receiver(session).await;
+            node.stop_receiver(session).await;
             println!("cut of {} took {:?}", node.name, started.elapsed());
             assert!(session.probe(LIMIT).await.unwrap().receiver.is_none());
         }
         let end = on_b.end_of_wal(LIMIT).await.unwrap();
-        let unheard = "INSERT INTO t SELECT generate_series(100, 2000)";
-        execute(&client, unheard).await;
+        let unreplicated = "INSERT INTO t SELECT generate_series(100, 2000)";
+        execute(&client, unreplicated).await;
         assert_eq!(on_b.end_of_wal(LIMIT).await.unwrap(), end);
         let EndOfWal::Known(end) = end else {
             panic!("{end:?}")
@@ -75,7 +75,9 @@ fn a_whole_failover() {
             keep_from: Some(end),
         }];
         fill_slots(&on_b).await;
-        on_b.ensure_slots_in_place(&slots, LIMIT).await.unwrap();
+        on_b.ensure_slots_evicting_stale(&slots, LIMIT)
+            .await
+            .unwrap();
         let made = on_b.probe(LIMIT).await.unwrap().slots;
         assert!(made[0].restart.unwrap() > Lsn::ZERO);
         let started = Instant::now();
@@ -140,7 +142,7 @@ fn a_whole_failover() {
 /// M23: a reader holds a lock that replay needs. The receiver still stops, and the promotion
 /// terminates the reader.
 #[test]
-fn a_conflicting_reader_stops_neither_cut_nor_promotion() {
+fn lock_conflict_blocks_neither_receiver_stop_nor_promotion() {
     common::run(async {
         let (mut a, on_a) = Node::primary("a").await;
         let (mut b, mut on_b) = Node::standby("b", &a).await;
@@ -161,7 +163,7 @@ fn a_conflicting_reader_stops_neither_cut_nor_promotion() {
         .await;
 
         let started = Instant::now();
-        b.cut_receiver(&on_b).await;
+        b.stop_receiver(&on_b).await;
         println!("cut behind a reader took {:?}", started.elapsed());
         // A reload alone would leave the receiver running here.
         assert!(on_b.probe(LIMIT).await.unwrap().receiver.is_none());
@@ -182,7 +184,7 @@ fn an_archive_command_that_hangs_does_not_stop_a_promotion() {
     common::run(async {
         let (mut a, on_a) = Node::primary("a").await;
         let mut b = Node::new("b");
-        b.copy(&a).await.unwrap();
+        b.clone_data_from(&a).await.unwrap();
         let hangs = [
             ("archive_mode", "always"),
             ("archive_command", "touch hangs; exec sleep 600"),
@@ -198,7 +200,7 @@ fn an_archive_command_that_hangs_does_not_stop_a_promotion() {
         execute(&client, "DROP DATABASE gone").await;
         let end = on_a.flush_lsn(LIMIT).await.unwrap();
         until(&b, &mut on_b, "the WAL", |probe| probe.receive >= Some(end)).await;
-        b.cut_receiver(&on_b).await;
+        b.stop_receiver(&on_b).await;
         a.stop(Signal::SIGQUIT).await;
         b.promote(&on_b, 1, 2).await;
         let was_ended = b.log_text().contains("terminated by signal 9");
@@ -210,7 +212,7 @@ fn an_archive_command_that_hangs_does_not_stop_a_promotion() {
 /// Vacuum removed rows that the reader still sees. PostgreSQL does not show which session blocks
 /// replay.
 #[test]
-fn a_reader_of_removed_rows_does_not_stop_a_promotion() {
+fn snapshot_conflict_does_not_block_promotion() {
     common::run(async {
         let (mut a, on_a) = Node::primary("a").await;
         let (mut b, mut on_b) = Node::standby("b", &a).await;
@@ -230,7 +232,7 @@ fn a_reader_of_removed_rows_does_not_stop_a_promotion() {
             wait.is_some_and(|wait| wait.starts_with("RecoveryConflict"))
         })
         .await;
-        b.cut_receiver(&on_b).await;
+        b.stop_receiver(&on_b).await;
         a.stop(Signal::SIGQUIT).await;
         b.promote(&on_b, 1, 2).await;
         assert!(reader.batch_execute("SELECT 1").await.is_err());
@@ -256,7 +258,7 @@ fn the_end_of_wal_survives_a_restart() {
         let written: Lsn = written.parse().unwrap();
         let is_there = |probe: &Probe| probe.replay >= Some(written);
         until(&b, &mut on_b, "the commit", is_there).await;
-        b.cut_receiver(&on_b).await;
+        b.stop_receiver(&on_b).await;
         let EndOfWal::Known(received) = on_b.end_of_wal(LIMIT).await.unwrap() else {
             panic!()
         };
@@ -280,7 +282,7 @@ fn the_end_of_wal_survives_a_restart() {
 /// A promotion that was prepared and did not happen leaves empty history files; a start with
 /// `latest` would take one of them for its target.
 #[test]
-fn a_promotion_that_did_not_happen_is_taken_back() {
+fn abandoned_promotion_is_undone() {
     common::run(async {
         let (a, on_a) = Node::primary("a").await;
         let (mut b, mut on_b) = Node::standby("b", &a).await;
@@ -305,7 +307,7 @@ fn a_promotion_that_did_not_happen_is_taken_back() {
 /// M15: two standbys are promoted from the same point. PostgreSQL gives them the same timeline
 /// number and history; the fork rows distinguish them.
 #[test]
-fn twins_are_told_apart() {
+fn fork_rows_distinguish_forked_timelines() {
     common::run(async {
         let (mut a, on_a) = Node::primary("a").await;
         let (mut b, mut on_b) = Node::standby("b", &a).await;
@@ -314,8 +316,8 @@ fn twins_are_told_apart() {
         caught_up(&on_a, &c, &mut on_c).await;
         // A clean shutdown sends all WAL to both: background writes must not reach only one.
         a.stop(Signal::SIGINT).await;
-        b.cut_receiver(&on_b).await;
-        c.cut_receiver(&on_c).await;
+        b.stop_receiver(&on_b).await;
+        c.stop_receiver(&on_c).await;
 
         let two = TimelineId(2);
         b.promote(&on_b, 1, 2).await;
@@ -343,7 +345,7 @@ fn twins_are_told_apart() {
         b.stop(Signal::SIGINT).await;
         assert_eq!(b.rewind(&c).await.unwrap(), JobOutcome::RewindNotNeeded);
         // A clone does help; the forked data is moved aside.
-        let JobOutcome::Cloned { aside: Some(aside) } = b.copy(&c).await.unwrap() else {
+        let JobOutcome::Cloned { aside: Some(aside) } = b.clone_data_from(&c).await.unwrap() else {
             panic!()
         };
         let kept = DataDirectory::inspect(&installation(), &aside).unwrap();
@@ -353,7 +355,7 @@ fn twins_are_told_apart() {
         drop(on_b);
         b.stop(Signal::SIGINT).await;
         // The next clone replaces the directory that was moved aside.
-        let JobOutcome::Cloned { aside: Some(newer) } = b.copy(&c).await.unwrap() else {
+        let JobOutcome::Cloned { aside: Some(newer) } = b.clone_data_from(&c).await.unwrap() else {
             panic!()
         };
         assert!(newer.exists() && !aside.exists());
@@ -369,17 +371,17 @@ fn sessions_share_the_timeline_of_a_detached_standby_until_it_replays_more() {
         let options = c.session_options();
         let mut first = Session::connect(&options, LIMIT).await.unwrap();
         let mut second = Session::connect(&options, LIMIT).await.unwrap();
-        c.cut_receiver(&on_c).await;
+        c.stop_receiver(&on_c).await;
         assert_eq!(first.probe(LIMIT).await.unwrap().timeline, TimelineId(1));
 
         caught_up(&on_a, &b, &mut on_b).await;
-        b.cut_receiver(&on_b).await;
+        b.stop_receiver(&on_b).await;
         b.promote(&on_b, 1, 2).await;
         let upstream = Some(c.upstream(&b, None));
         let followed = on_c.set_upstream(&c.layout.data_dir, &mut c.settings, upstream, LIMIT);
         followed.await.unwrap();
         caught_up(&on_b, &c, &mut on_c).await;
-        c.cut_receiver(&on_c).await;
+        c.stop_receiver(&on_c).await;
         until(&c, &mut on_c, "the end of replay", |probe| {
             probe.startup_wait.as_deref() == Some("RecoveryRetrieveRetryInterval")
         })

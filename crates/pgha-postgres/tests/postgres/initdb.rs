@@ -8,18 +8,18 @@ use pgha_core::TimelineId;
 use pgha_data::control::ClusterState;
 use pgha_data::existing::{read_server_settings, stored_slots, stored_superusers};
 use pgha_data::{DataDirectory, Marker};
-use pgha_postgres::{Fill, InitdbOptions, JobError, initdb};
+use pgha_postgres::{InitdbOptions, JobError, PostInit, initdb};
 
 use crate::common::{self, Node, PASSWORD, execute, initdb_options, installation, parameters};
 
 /// Runs an `initdb` that must fail, and returns its error.
-async fn make(node: &Node, options: &InitdbOptions) -> JobError {
+async fn initdb_error(node: &Node, options: &InitdbOptions) -> JobError {
     let made = initdb(&installation(), &node.layout, options).await;
     made.unwrap_err()
 }
 
 #[test]
-fn makes_a_cluster_and_leaves_nothing_else() {
+fn creates_cluster_without_leftovers() {
     common::run(async {
         let node = Node::new("n1");
         let data_dir = &node.layout.data_dir;
@@ -41,13 +41,13 @@ fn makes_a_cluster_and_leaves_nothing_else() {
         let left: Vec<_> = std::fs::read_dir(&node.layout.run_dir).unwrap().collect();
         assert!(left.is_empty(), "{left:?}");
 
-        let again = make(&node, &initdb_options()).await;
-        assert!(matches!(again, JobError::Occupied { .. }), "{again}");
+        let again = initdb_error(&node, &initdb_options()).await;
+        assert!(matches!(again, JobError::NotEmpty { .. }), "{again}");
     });
 }
 
 #[test]
-fn refuses_a_directory_of_somebody_else() {
+fn refuses_foreign_directory() {
     common::run(async {
         let node = Node::new("n1");
         let data_dir = &node.layout.data_dir;
@@ -55,7 +55,7 @@ fn refuses_a_directory_of_somebody_else() {
         std::fs::write(data_dir.join("thesis.txt"), "years").unwrap();
         let example = "thesis.txt".into();
         assert_eq!(node.inspect(), DataDirectory::NotPostgres { example });
-        make(&node, &initdb_options()).await;
+        initdb_error(&node, &initdb_options()).await;
         assert!(data_dir.join("thesis.txt").exists());
         std::fs::write(data_dir.join("PG_VERSION"), "9\n").unwrap();
         let major = "9".into();
@@ -73,7 +73,7 @@ fn a_failed_initdb_leaves_no_cluster() {
         let node = Node::new("n1");
         let mut options = initdb_options();
         options.locale = "xx_XX.no-such-locale".into();
-        let error = make(&node, &options).await;
+        let error = initdb_error(&node, &options).await;
         assert!(error.to_string().contains("invalid locale name"), "{error}");
         assert!(!error.to_string().contains(PASSWORD));
         assert!(!node.layout.data_dir.exists());
@@ -81,7 +81,7 @@ fn a_failed_initdb_leaves_no_cluster() {
 }
 
 #[test]
-fn a_new_cluster_is_filled_by_scripts_or_is_not_there() {
+fn init_scripts_are_all_or_nothing() {
     common::run(async {
         let node = Node::new("n1");
         let scripts = tempfile::tempdir().unwrap();
@@ -89,7 +89,7 @@ fn a_new_cluster_is_filled_by_scripts_or_is_not_there() {
             |name: &str, text: &str| std::fs::write(scripts.path().join(name), text).unwrap();
         let options = InitdbOptions {
             superuser: "app".into(),
-            fill: Some(Fill {
+            post_init: Some(PostInit {
                 database: "the shop".into(),
                 scripts: Some(scripts.path().to_owned()),
                 parameters: parameters(&[("work_mem", "1234kB")]),
@@ -102,8 +102,8 @@ fn a_new_cluster_is_filled_by_scripts_or_is_not_there() {
         let insert = "\"${psql[@]}\" -c \"INSERT INTO steps VALUES ('$step')\"";
         write("2.sh", insert);
         write("3.sql", "SELECT nonsense;");
-        let error = make(&node, &options).await;
-        assert!(matches!(error, JobError::Filling(_)), "{error}");
+        let error = initdb_error(&node, &options).await;
+        assert!(matches!(error, JobError::PostInit(_)), "{error}");
         assert!(error.to_string().contains("nonsense"), "{error}");
         assert!(!node.layout.data_dir.exists());
 
@@ -124,7 +124,7 @@ fn a_new_cluster_is_filled_by_scripts_or_is_not_there() {
 }
 
 #[test]
-fn its_files_tell_what_it_would_answer() {
+fn reads_superusers_slots_and_settings_from_stopped_cluster() {
     common::run(async {
         let mut node = Node::new("n1");
         node.initdb().await;

@@ -34,7 +34,7 @@ fn processes_with(argument: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_cancelled_clone_leaves_what_was_there() {
+fn cancelled_clone_keeps_old_data() {
     common::run(async {
         let (a, _on_a) = big_primary().await;
         let (mut b, on_b) = Node::standby("b", &a).await;
@@ -81,7 +81,7 @@ fn a_clone_reports_its_progress() {
 }
 
 #[test]
-fn a_clone_keeps_its_wal_on_the_disk_that_had_it() {
+fn clone_keeps_wal_on_the_same_disk() {
     common::run(async {
         let (a, on_a) = Node::primary("a").await;
         let (mut b, on_b) = Node::standby("b", &a).await;
@@ -93,7 +93,7 @@ fn a_clone_keeps_its_wal_on_the_disk_that_had_it() {
         std::fs::rename(&wal, disk.join("main")).unwrap();
         std::os::unix::fs::symlink(disk.join("main"), &wal).unwrap();
         for copies in 1..=2 {
-            b.copy(&a).await.unwrap();
+            b.clone_data_from(&a).await.unwrap();
             discard_asides(&b.layout.data_dir, 0);
             let there = std::fs::read_link(&wal).unwrap();
             assert_eq!(there.parent(), Some(disk.as_path()), "copy {copies}");
@@ -106,7 +106,7 @@ fn a_clone_keeps_its_wal_on_the_disk_that_had_it() {
 
 /// `pg_basebackup` refuses the directory of a tablespace that has files in it.
 #[test]
-fn a_copy_has_its_tablespaces_beside_those_that_are_there() {
+fn clone_puts_tablespaces_next_to_existing_ones() {
     common::run(async {
         let (a, on_a) = Node::primary("a").await;
         let disk = a.layout.run_dir.join("disk");
@@ -120,7 +120,7 @@ fn a_copy_has_its_tablespaces_beside_those_that_are_there() {
         let (mut b, on_b) = Node::standby("b", &a).await;
         drop(on_b);
         b.stop(Signal::SIGINT).await;
-        b.copy(&a).await.unwrap();
+        b.clone_data_from(&a).await.unwrap();
         discard_asides(&b.layout.data_dir, 0);
         b.follow(&a, &on_a).await;
         assert_eq!(common::count(&b.client().await, "t").await, 1);
@@ -130,7 +130,7 @@ fn a_copy_has_its_tablespaces_beside_those_that_are_there() {
 }
 
 #[test]
-fn a_source_that_is_away_is_named_so() {
+fn unreachable_source_is_a_source_error() {
     common::run(async {
         let (mut a, on_a) = Node::primary("a").await;
         let b = Node::new("b");
@@ -139,7 +139,7 @@ fn a_source_that_is_away_is_named_so() {
         a.stop(Signal::SIGINT).await;
         let is_source =
             |error: &JobError, of| matches!(error, JobError::Source { kind, .. } if *kind == of);
-        let error = b.copy(&a).await.unwrap_err();
+        let error = b.clone_data_from(&a).await.unwrap_err();
         assert!(is_source(&error, JobKind::Clone), "{error}");
         assert!(!Marker::exists(&b.layout.run_dir).unwrap());
         assert!(!b.layout.data_dir.exists());
@@ -152,25 +152,25 @@ fn a_source_that_is_away_is_named_so() {
 }
 
 #[test]
-fn a_wrong_password_is_the_sources_no() {
+fn wrong_password_is_a_source_error() {
     common::run(async {
         let (a, _on_a) = Node::primary("a").await;
         let b = Node::new("b");
         let wrong = pgha_core::Secret::new("wrong".to_owned());
         write_passfile(&b.layout.passfile(), common::REPLICATION, &wrong).unwrap();
-        let error = b.copy(&a).await.unwrap_err();
+        let error = b.clone_data_from(&a).await.unwrap_err();
         assert!(matches!(error, JobError::Source { .. }), "{error}");
         assert!(!error.to_string().contains("wrong"), "{error}");
     });
 }
 
 #[test]
-fn a_clone_that_stands_still_is_ended() {
+fn stalled_clone_is_killed() {
     common::run(async {
         let (a, _on_a) = Node::primary("a").await;
         let b = Node::new("b");
         let mut options = b.clone_options(a.port);
-        options.job.stall_limit = Duration::from_millis(500);
+        options.job.stall_timeout = Duration::from_millis(500);
         a.signal(Signal::SIGSTOP);
         let started = Instant::now();
         let mut job = clone(installation(), b.layout.clone(), options);
@@ -184,7 +184,7 @@ fn a_clone_that_stands_still_is_ended() {
 
 /// A killed sidecar leaves its job running; the next sidecar kills it before starting over.
 #[test]
-fn a_new_sidecar_ends_the_job_of_a_dead_one() {
+fn new_sidecar_kills_orphaned_job() {
     common::run(async {
         let (a, on_a) = Node::primary("a").await;
         let mut b = Node::new("b");
@@ -199,7 +199,7 @@ fn a_new_sidecar_ends_the_job_of_a_dead_one() {
         std::fs::create_dir(&staging).unwrap();
         std::fs::write(staging.join("PG_VERSION"), "half").unwrap();
 
-        b.copy(&a).await.unwrap();
+        b.clone_data_from(&a).await.unwrap();
         assert!(!orphan.wait().unwrap().success());
         b.follow(&a, &on_a).await;
     });
@@ -217,7 +217,7 @@ fn an_interrupted_rewind_needs_a_clone() {
         let error = b.rewind(&a).await.unwrap_err();
         assert!(matches!(error, JobError::NotRewindable { .. }), "{error}");
         assert!(Marker::exists(&b.layout.run_dir).unwrap());
-        b.copy(&a).await.unwrap();
+        b.clone_data_from(&a).await.unwrap();
         assert!(!Marker::exists(&b.layout.run_dir).unwrap());
     });
 }
@@ -225,29 +225,32 @@ fn an_interrupted_rewind_needs_a_clone() {
 /// Between the decision and the rewind, the primary may have become a standby on a timeline history
 /// that was never compared with ours.
 #[test]
-fn a_standby_is_no_source_of_a_rewind() {
+fn rewind_refuses_standby_as_source() {
     common::run(async {
         let (a, _on_a) = Node::primary("a").await;
         let (b, _on_b) = Node::standby("b", &a).await;
         let (mut c, on_c) = Node::standby("c", &a).await;
         drop(on_c);
         c.stop(Signal::SIGINT).await;
-        let said = c.rewind(&b).await.unwrap_err().to_string();
+        let message = c.rewind(&b).await.unwrap_err().to_string();
         let read_only = ["session is read-only", "writable connection"];
-        assert!(read_only.iter().any(|words| said.contains(words)), "{said}");
+        assert!(
+            read_only.iter().any(|pattern| message.contains(pattern)),
+            "{message}"
+        );
         assert!(!Marker::exists(&c.layout.run_dir).unwrap());
         assert_eq!(c.rewind(&a).await.unwrap(), JobOutcome::RewindNotNeeded);
     });
 }
 
 #[test]
-fn a_full_disk_is_named_so() {
+fn full_disk_is_a_disk_full_error() {
     common::run_on_small_disk(async {
         let (a, _on_a) = Node::primary("a").await;
         let disk = std::path::PathBuf::from(std::env::var_os(common::SMALL_DISK).unwrap());
         let mut b = Node::new("b");
         b.layout.data_dir = disk.join("postgres");
-        let error = b.copy(&a).await.unwrap_err();
+        let error = b.clone_data_from(&a).await.unwrap_err();
         assert!(matches!(error, JobError::DiskFull { .. }), "{error}");
         assert!(!Marker::exists(&b.layout.run_dir).unwrap());
         // The partial clone is deleted.

@@ -66,7 +66,7 @@ fn logins_need_a_password_over_tcp() {
 }
 
 #[test]
-fn a_login_under_way_is_not_logged_in() {
+fn login_in_progress_is_not_listed() {
     common::run(async {
         let (node, session) = Node::primary("a").await;
         let _over_the_socket = node.client().await;

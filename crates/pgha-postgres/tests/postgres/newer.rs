@@ -10,13 +10,13 @@ use crate::common::{self, installation};
 fn try_out(changed: &str, by: &str) -> Result<(), String> {
     let (real, directory) = (installation(), tempfile::tempdir().unwrap());
     for name in BINARIES {
-        let program = real.binary(name).display().to_string();
+        let binary = real.binary(name).display().to_string();
         let script = match name {
             "postgres" => "echo 'postgres (PostgreSQL) 99beta1'".to_owned(),
             // Before version 16 it has no `--set`.
-            "initdb" => format!("exec {program} \"${{@/--set=*/--no-sync}}\""),
-            _ if name == changed => format!("{program} \"$@\" 2> >(sed '{by}' >&2) | sed '{by}'"),
-            _ => format!("exec {program} \"$@\""),
+            "initdb" => format!("exec {binary} \"${{@/--set=*/--no-sync}}\""),
+            _ if name == changed => format!("{binary} \"$@\" 2> >(sed '{by}' >&2) | sed '{by}'"),
+            _ => format!("exec {binary} \"$@\""),
         };
         let path = directory.path().join(name);
         // Another test's child may inherit a file that this process has open for writing, and Linux
@@ -31,16 +31,16 @@ fn try_out(changed: &str, by: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_newer_version_is_taken_while_its_files_are_understood() {
+fn newer_version_is_accepted_if_its_output_parses() {
     common::run(async {
         assert_eq!(try_out("", ""), Ok(()));
-        for (program, by) in [
+        for (binary, by) in [
             ("pg_controldata", "s/REDO location/redo position/"),
             ("pg_waldump", "s/error in WAL record/bad record/"),
         ] {
-            let refusal = try_out(program, by).unwrap_err();
+            let refusal = try_out(binary, by).unwrap_err();
             assert!(
-                refusal.contains("99.0") && refusal.contains(program),
+                refusal.contains("99.0") && refusal.contains(binary),
                 "{refusal}"
             );
         }

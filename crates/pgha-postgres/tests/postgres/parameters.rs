@@ -107,13 +107,13 @@ fn reports_what_needs_a_restart_and_what_is_refused() {
 }
 
 #[test]
-fn user_parameters_of_another_spelling_are_one() {
+fn parameter_names_are_case_insensitive() {
     let parsed = parameters(&[("Work_Mem", "1MB")]);
     assert_eq!(parsed.get("work_mem"), Some("1MB"));
 }
 
 #[test]
-fn a_standing_marker_keeps_it_down() {
+fn job_marker_prevents_start() {
     common::run(async {
         let node = Node::new("n1");
         node.initdb().await;
@@ -129,7 +129,7 @@ fn a_standing_marker_keeps_it_down() {
 /// A trial start finds startup errors without touching the data, either next to the running server
 /// or in its place.
 #[test]
-fn a_start_is_tried_without_data() {
+fn trial_start_does_not_touch_data() {
     common::run(async {
         let (mut node, session) = Node::primary("n1").await;
         drop(session);

@@ -55,7 +55,7 @@ async fn texts_of(client: &Client, sql: &str) -> Vec<String> {
 }
 
 #[test]
-fn literals_and_identifiers_come_back() {
+fn literals_and_identifiers_round_trip() {
     common::run(async {
         let (node, _session) = Node::primary("n1").await;
         let client = node.client().await;
@@ -83,7 +83,7 @@ fn literals_and_identifiers_come_back() {
 }
 
 #[test]
-fn settings_come_back() {
+fn settings_round_trip() {
     common::run(async {
         let (mut node, session) = Node::primary("n1").await;
         let texts = nasty();
@@ -105,7 +105,7 @@ fn settings_come_back() {
 }
 
 #[test]
-fn names_come_back_from_the_authentication_files() {
+fn names_round_trip_through_authentication_files() {
     const FILES: usize = 20;
     common::run(async {
         let (node, _session) = Node::primary("n1").await;

@@ -17,7 +17,7 @@ mod compare;
 /// A marker keeps PostgreSQL from starting and gets a broken directory re-cloned. A rollout in the
 /// middle of a job must not make the directory seem intact.
 #[test]
-fn a_released_job_marker_stands_and_says_the_same() {
+fn released_job_marker_is_read_unchanged() {
     let paths = RELEASES.map(|release| fixtures(release).join("marks/job-markers.jsonl"));
     let markers = paths.map(|path| fs::read_to_string(path).expect("there"));
     assert!(markers.iter().all(|text| !text.is_empty()));
@@ -36,7 +36,7 @@ fn a_released_job_marker_stands_and_says_the_same() {
 }
 
 #[test]
-fn a_released_note_of_a_rewind_is_found() {
+fn released_rewind_marker_is_found() {
     let marks: &Path = &fixtures("0.1.0").join("marks");
     assert_eq!(rewound_to(marks).expect("read"), Some(Epoch(1 << 40)));
 }

@@ -11,14 +11,14 @@ use nix::sys::signal::Signal;
 use pgha_core::{Lsn, TimelineId};
 use pgha_data::control::ClusterState;
 use pgha_data::prepare_primary;
-use pgha_postgres::session::{LoginAnswer, try_login};
+use pgha_postgres::session::{LoginOutcome, try_login};
 use pgha_postgres::{Session, SessionError};
 use tokio_postgres::NoTls;
 
 use crate::common::{self, LIMIT, Node, execute, installation, parameters};
 
 #[test]
-fn a_primary_tells_what_it_is() {
+fn probe_reports_primary_state() {
     common::run(async {
         let (mut node, mut session) = Node::primary("n1").await;
         let probe = session.probe(LIMIT).await.unwrap();
@@ -111,14 +111,14 @@ fn a_full_connection_table_is_not_a_hang() {
         assert!(is_full, "{error:?}");
         assert!(!session.probe(LIMIT).await.unwrap().in_recovery);
         let answer = try_login(&node.session_options(), LIMIT).await;
-        assert_eq!(answer, LoginAnswer::Answered);
+        assert_eq!(answer, LoginOutcome::Answered);
     });
 }
 
 /// A lock on a catalog that the monitoring views join does not block a probe. A frozen PostgreSQL
 /// times out, and the session works again once it resumes.
 #[test]
-fn slow_is_told_from_dead() {
+fn slow_server_is_distinguished_from_dead() {
     common::run(async {
         let (node, mut session) = Node::primary("n1").await;
         session.probe(LIMIT).await.unwrap();
@@ -131,28 +131,34 @@ fn slow_is_told_from_dead() {
         let short = Duration::from_millis(200);
         node.signal(Signal::SIGSTOP);
         let error = Session::connect(&node.session_options(), short).await.err();
-        let is_silent = matches!(error, Some(SessionError::Silent { .. }));
+        let is_silent = matches!(error, Some(SessionError::Timeout { .. }));
         assert!(is_silent, "{error:?}");
         // Sessions that are open do not notice.
         session.probe(LIMIT).await.unwrap();
-        let unheard = try_login(&node.session_options(), short).await;
-        assert!(matches!(unheard, LoginAnswer::Unanswered(_)), "{unheard:?}");
+        let unanswered = try_login(&node.session_options(), short).await;
+        assert!(
+            matches!(unanswered, LoginOutcome::Unanswered(_)),
+            "{unanswered:?}"
+        );
         node.signal(Signal::SIGCONT);
         let options = node.session_options();
-        assert_eq!(try_login(&options, LIMIT).await, LoginAnswer::Answered);
+        assert_eq!(try_login(&options, LIMIT).await, LoginOutcome::Answered);
         // Where there is no socket any more, clients may still come over TCP.
         let socket = format!(".s.PGSQL.{}", node.port);
         let socket = node.layout.socket_dir.join(socket);
         std::fs::rename(&socket, socket.with_extension("away")).unwrap();
         let unknown = try_login(&options, LIMIT).await;
-        assert!(matches!(unknown, LoginAnswer::Undecided(_)), "{unknown:?}");
+        assert!(
+            matches!(unknown, LoginOutcome::Inconclusive(_)),
+            "{unknown:?}"
+        );
         std::fs::rename(socket.with_extension("away"), &socket).unwrap();
 
         execute(&client, "CREATE TABLE t (id int); BEGIN; LOCK t").await;
         let lock = "LOCK pg_replication_origin IN ACCESS EXCLUSIVE MODE";
         execute(&client, lock).await;
         let error = session.fork_rows(short).await.unwrap_err();
-        assert!(matches!(error, SessionError::Silent { .. }), "{error:?}");
+        assert!(matches!(error, SessionError::Timeout { .. }), "{error:?}");
         // The statement was cancelled: the lock is still held, and the session answers.
         session.probe(LIMIT).await.unwrap();
     });

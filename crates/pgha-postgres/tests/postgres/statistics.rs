@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pgha_postgres::session::{Family, Line, Statistics, StatisticsReader};
+use pgha_postgres::session::{Family, SampleRow, Statistics, StatisticsReader};
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
@@ -13,20 +13,20 @@ use crate::common::{self, LIMIT, Node, execute, parameters};
 /// The values of a metric whose labels begin with these.
 fn values(statistics: &Statistics, name: &str, labels: &[&str]) -> Vec<f64> {
     let mut values = Vec::new();
-    for found in &statistics.found {
+    for found in &statistics.families {
         let Family {
             prefix, metrics, ..
         } = found.family;
         let mut names = metrics
             .iter()
             .map(|metric| format!("{prefix}{}", metric.name));
-        let has_them = |line: &&Line| {
+        let has_them = |line: &&SampleRow| {
             line.labels
                 .iter()
                 .zip(labels)
                 .all(|(one, other)| one == other)
         };
-        let lines = found.lines.iter().filter(has_them);
+        let lines = found.rows.iter().filter(has_them);
         if let Some(place) = names.position(|found| found == name) {
             values.extend(lines.filter_map(|line| line.values[place]));
         }
@@ -42,7 +42,7 @@ async fn read(node: &Node) -> Statistics {
 }
 
 #[test]
-fn statistics_tell_what_happens() {
+fn statistics_reflect_activity() {
     common::run(async {
         let (mut node, _) = Node::primary("n1").await;
         node.stop(Signal::SIGINT).await;
@@ -105,8 +105,8 @@ fn statistics_tell_what_happens() {
         assert!((1..=20).contains(&calls.len()), "{calls:?}");
         let committed = values(&statistics, "pg_stat_database_xact_commit", &[]);
         assert_eq!(committed.len(), 4, "{committed:?}");
-        for found in &statistics.found {
-            let all = found.lines.iter().flat_map(|line| &line.values);
+        for found in &statistics.families {
+            let all = found.rows.iter().flat_map(|line| &line.values);
             assert!(all.flatten().all(|value| *value >= 0.0), "{found:?}");
         }
         // The same queries work on a standby.
@@ -176,7 +176,12 @@ fn counters_from_an_earlier_time_as_primary_are_renewed() {
         node.stop(Signal::SIGINT).await;
         node.start(None);
         let session = node.session().await;
-        let renew = async || session.count_anew(database, &[table], LIMIT).await.unwrap();
+        let renew = async || {
+            session
+                .analyze_stale_tables(database, &[table], LIMIT)
+                .await
+                .unwrap()
+        };
         assert_eq!(renew().await, 1);
         // Up to PostgreSQL 14 the statistics arrive with a delay.
         let deadline = Instant::now() + LIMIT;

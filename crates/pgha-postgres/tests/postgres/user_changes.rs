@@ -23,7 +23,7 @@ WHERE context IN ('user', 'superuser') OR name LIKE '%_preload_libraries' AND co
 
 /// Sets the unusual values of one type, or of all types, for every role. Returns how many
 /// PostgreSQL accepted.
-async fn set_for_everybody(client: &Client, vartype: Option<&str>) -> usize {
+async fn set_for_all_roles(client: &Client, vartype: Option<&str>) -> usize {
     let rows = client.query(UNUSUAL, &[]).await.unwrap();
     let mut taken = 0;
     for row in rows {
@@ -39,7 +39,7 @@ async fn set_for_everybody(client: &Client, vartype: Option<&str>) -> usize {
 }
 
 /// Runs the routine operations of a primary's sidecar.
-async fn works_as_primary(node: &Node) {
+async fn run_primary_tasks(node: &Node) {
     let mut session = node.session().await;
     assert!(!session.probe(LIMIT).await.unwrap().in_recovery);
     session.identify(LIMIT).await.unwrap();
@@ -49,10 +49,10 @@ async fn works_as_primary(node: &Node) {
         keep_from: None,
     };
     session.ensure_slots(&[slot], LIMIT).await.unwrap();
-    makes_roles(&session).await;
+    ensure_roles(&session).await;
 }
 
-async fn makes_roles(session: &Session) {
+async fn ensure_roles(session: &Session) {
     let password = Secret::new(PASSWORD.to_owned());
     session.ensure_own_role(LIMIT).await.unwrap();
     let made = session.ensure_replication_role(REPLICATION, &password, LIMIT);
@@ -60,10 +60,10 @@ async fn makes_roles(session: &Session) {
 }
 
 /// Clones and promotes a standby, then rewinds the former primary to it.
-async fn takes_over(former: &mut Node, on_former: Session) {
+async fn fail_over(former: &mut Node, on_former: Session) {
     let (mut next, mut session) = Node::standby("next", former).await;
     caught_up(&on_former, &next, &mut session).await;
-    next.cut_receiver(&session).await;
+    next.stop_receiver(&session).await;
     next.promote(&session, 1, 2).await;
     let fork = ForkId::from("x");
     let noted = session.create_fork_row(TimelineId(2), &fork, LIMIT).await;
@@ -76,17 +76,17 @@ async fn takes_over(former: &mut Node, on_former: Session) {
 
 /// A hot standby rejects every query in a serializable session.
 #[test]
-fn no_default_reaches_the_sessions() {
+fn role_defaults_do_not_affect_pgha_sessions() {
     common::run(async {
         let (mut a, on_a) = Node::primary("a").await;
-        makes_roles(&on_a).await;
+        ensure_roles(&on_a).await;
         let client = a.client().await;
         let (b, mut on_b) = Node::standby("b", &a).await;
         for vartype in ["bool", "enum", "integer", "real", "string"] {
-            let taken = set_for_everybody(&client, Some(vartype)).await;
+            let taken = set_for_all_roles(&client, Some(vartype)).await;
             assert!(taken > 0, "{vartype}");
             caught_up(&on_a, &b, &mut on_b).await;
-            works_as_primary(&a).await;
+            run_primary_tasks(&a).await;
             let mut session = b.session().await;
             assert!(session.probe(LIMIT).await.unwrap().in_recovery);
             session.identify(LIMIT).await.unwrap();
@@ -94,39 +94,39 @@ fn no_default_reaches_the_sessions() {
             execute(&client, "ALTER ROLE ALL RESET ALL").await;
         }
 
-        let all = set_for_everybody(&client, None).await;
+        let all = set_for_all_roles(&client, None).await;
         assert!(all > 100, "{all}");
-        makes_roles(&on_a).await;
-        takes_over(&mut a, on_a).await;
+        ensure_roles(&on_a).await;
+        fail_over(&mut a, on_a).await;
     });
 }
 
 /// Operators drop, rename and close the `postgres` database, and CREATE DATABASE needs `template1`
 /// to be unused.
 #[test]
-fn the_database_postgres_may_go() {
+fn works_without_the_postgres_database() {
     common::run(async {
         let (mut a, on_a) = Node::primary("a").await;
-        makes_roles(&on_a).await;
+        ensure_roles(&on_a).await;
         execute(&a.client().await, "CREATE DATABASE app").await;
         let client = a.client_in("app").await;
         execute(&client, "DROP DATABASE postgres WITH (FORCE)").await;
         let on_a = a.session().await;
-        makes_roles(&on_a).await;
+        ensure_roles(&on_a).await;
         execute(&client, "CREATE DATABASE other").await;
 
-        takes_over(&mut a, on_a).await;
+        fail_over(&mut a, on_a).await;
     });
 }
 
 /// Simulates policies that expire passwords or disable unused superusers.
 #[test]
-fn a_changed_role_shows_and_the_session_opens() {
+fn role_change_is_detected_and_session_still_opens() {
     common::run(async {
         let (node, session) = Node::primary("a").await;
-        makes_roles(&session).await;
+        ensure_roles(&session).await;
         let names = [SIDECAR_ROLE, REPLICATION];
-        let made = session.roles_as_they_are(&names, LIMIT).await.unwrap();
+        let made = session.roles_fingerprint(&names, LIMIT).await.unwrap();
         let client = node.client().await;
         for change in [
             format!("ALTER ROLE {REPLICATION} VALID UNTIL '2020-01-01'"),
@@ -138,10 +138,10 @@ fn a_changed_role_shows_and_the_session_opens() {
             "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC, pgha_replication".to_owned(),
         ] {
             execute(&client, &change).await;
-            let found = session.roles_as_they_are(&names, LIMIT).await;
+            let found = session.roles_fingerprint(&names, LIMIT).await;
             assert_ne!(found.unwrap_or_default(), made, "{change}");
             let session = node.session().await;
-            makes_roles(&session).await;
+            ensure_roles(&session).await;
         }
         let is_member = format!("SELECT pg_has_role('app', '{SIDECAR_ROLE}', 'MEMBER')");
         let is_member: bool = value(&client, &is_member).await;
@@ -153,31 +153,31 @@ fn a_changed_role_shows_and_the_session_opens() {
 
 /// The prober checks its privileges only after such a probe.
 #[test]
-fn a_probe_shows_that_its_role_lost_its_rights() {
+fn probe_reveals_lost_privileges() {
     common::run(async {
         let (node, session) = Node::primary("a").await;
         let client = node.client().await;
         for change in ["ALTER ROLE {} NOSUPERUSER", "DROP ROLE {}"] {
-            makes_roles(&session).await;
+            ensure_roles(&session).await;
             let mut own = node.session().await;
-            assert!(!own.probe(LIMIT).await.unwrap().misses_processes);
+            assert!(!own.probe(LIMIT).await.unwrap().has_hidden_processes);
             execute(&client, &change.replace("{}", SIDECAR_ROLE)).await;
             let probe = own.probe(LIMIT).await;
             assert!(
-                probe.ok().is_none_or(|probe| probe.misses_processes),
+                probe.ok().is_none_or(|probe| probe.has_hidden_processes),
                 "{change}"
             );
-            assert!(own.has_lost_rights(LIMIT).await, "{change}");
+            assert!(own.has_lost_privileges(LIMIT).await, "{change}");
         }
     });
 }
 
 /// Each library release may change a collation.
 #[test]
-fn text_that_another_system_has_sorted_is_named() {
+fn stale_collation_version_is_reported() {
     common::run(async {
         let (node, session) = Node::primary("a").await;
-        makes_roles(&session).await;
+        ensure_roles(&session).await;
         let client = node.client().await;
         let icu = "SELECT collname FROM pg_collation WHERE collname = 'en-x-icu'";
         if client.query(icu, &[]).await.unwrap().is_empty() {

@@ -53,7 +53,7 @@ fn the_end_of_removed_wal_is_read() {
 
 /// Voters learn a primary's WAL position even while it does not respond to its sidecar (P3).
 #[test]
-fn how_far_a_primary_writes_is_read_without_asking_it() {
+fn primary_write_position_is_read_from_wal_files() {
     common::run(async {
         let (node, session) = Node::primary("a").await;
         let client = node.client().await;
@@ -87,7 +87,7 @@ fn the_end_of_a_promoted_timeline_is_read_from_its_fork_on() {
         let (a, on_a) = Node::primary("a").await;
         let (mut b, mut on_b) = Node::standby("b", &a).await;
         common::caught_up(&on_a, &b, &mut on_b).await;
-        b.cut_receiver(&on_b).await;
+        b.stop_receiver(&on_b).await;
         let EndOfWal::Known(fork) = on_b.end_of_wal(LIMIT).await.unwrap() else {
             panic!("replay is not at its end");
         };
@@ -126,7 +126,7 @@ fn wal_that_ends_with_a_full_segment_is_read_at_once() {
 /// WAL is flushed in whole pages, so a crash may leave a partial record. The record before it was
 /// acknowledged: its end must be reported, not a position inside it.
 #[test]
-fn the_last_whole_record_ends_where_the_next_one_is_torn() {
+fn wal_ends_before_a_torn_record() {
     common::run(async {
         let (mut node, session) = Node::primary("a").await;
         let known = session.flush_lsn(LIMIT).await.unwrap();
@@ -139,15 +139,15 @@ fn the_last_whole_record_ends_where_the_next_one_is_torn() {
         let read = |from| end_of_wal(&installation(), data_dir, TimelineId(1), from).unwrap();
         let begins = record_starts(data_dir, known);
         let first_page = known.0 / WAL_PAGE_BYTES + 1;
-        let (mut torn, mut told_inside) = (0, 0);
+        let (mut torn, mut started_inside) = (0, 0);
         for page in (first_page + 1..=read(known).0 / WAL_PAGE_BYTES).rev() {
             let page = Lsn(page * WAL_PAGE_BYTES);
-            let (last, next) = around(&begins, page);
+            let (last, next) = records_around(&begins, page);
             if let Some(next) = next {
                 // The known flush position is a page boundary in the middle of a complete record.
                 zero_from(data_dir, next);
                 assert_eq!(read(page), next, "from {page}");
-                told_inside += 1;
+                started_inside += 1;
             }
             zero_from(data_dir, page);
             let end = read(known);
@@ -155,13 +155,16 @@ fn the_last_whole_record_ends_where_the_next_one_is_torn() {
             assert!(is_end, "{end}, not {last}, cut at {page}");
             torn += usize::from(end == last);
         }
-        assert!(torn > 5 && told_inside > 5, "{torn} and {told_inside}");
+        assert!(
+            torn > 5 && started_inside > 5,
+            "{torn} and {started_inside}"
+        );
     });
 }
 
 /// Returns the last record that starts before `page` and, if that record spills into the page and
 /// ends there, the first record that starts in it.
-fn around(begins: &[Lsn], page: Lsn) -> (Lsn, Option<Lsn>) {
+fn records_around(begins: &[Lsn], page: Lsn) -> (Lsn, Option<Lsn>) {
     let last = begins.iter().rfind(|lsn| **lsn < page).unwrap();
     let next = begins.iter().find(|lsn| **lsn > page).copied();
     let next = next.filter(|next| (41..WAL_PAGE_BYTES).contains(&(next.0 - page.0)));
@@ -204,8 +207,8 @@ fn commits_of_a_range_are_counted() {
         for _ in 0..3 {
             execute(&client, "INSERT INTO t VALUES (1)").await;
         }
-        let taken_back = "BEGIN; LOCK TABLE t; INSERT INTO t VALUES (2); ROLLBACK";
-        execute(&client, taken_back).await;
+        let rolled_back = "BEGIN; LOCK TABLE t; INSERT INTO t VALUES (2); ROLLBACK";
+        execute(&client, rolled_back).await;
         execute(&client, "SELECT pg_switch_wal()").await;
         execute(&client, "INSERT INTO t VALUES (3)").await;
         let to = session.flush_lsn(LIMIT).await.unwrap();
@@ -228,10 +231,12 @@ fn commits_of_a_range_are_counted() {
         let gone = Lsn(1 << 40);
         assert_eq!(count(gone, Lsn(gone.0 + 100)).await, None);
 
-        assert!(dumped(&data_dir, from, "Standby").contains("desc: LOCK"));
-        let before = dumped(&data_dir, from, "Transaction");
-        let ended: Vec<_> = before.lines().filter_map(ended).collect();
-        let read = ends(&data_dir).into_iter().filter(|(at, _)| *at >= from);
+        assert!(waldump(&data_dir, from, "Standby").contains("desc: LOCK"));
+        let before = waldump(&data_dir, from, "Transaction");
+        let ended: Vec<_> = before.lines().filter_map(parse_transaction_end).collect();
+        let read = transaction_ends(&data_dir)
+            .into_iter()
+            .filter(|(at, _)| *at >= from);
         let (read, times): (Vec<_>, Vec<_>) = read.unzip();
         assert_eq!(read.len(), 5);
         assert_eq!(read, ended);
@@ -239,14 +244,14 @@ fn commits_of_a_range_are_counted() {
         assert!(times.is_sorted() && times.iter().all(|at| (now - HOUR_MICROS..now).contains(at)));
         let begin = ControlData::read(&installation, &data_dir).unwrap().redo;
         remove_lock_records(&data_dir, begin, to).unwrap();
-        assert!(!dumped(&data_dir, from, "Standby").contains("desc: LOCK"));
-        let after = dumped(&data_dir, from, "Transaction");
+        assert!(!waldump(&data_dir, from, "Standby").contains("desc: LOCK"));
+        let after = waldump(&data_dir, from, "Transaction");
         assert_eq!(after, before, "every record is whole");
     });
 }
 
 /// Where each transaction ended, and when, in microseconds since 1970.
-fn ends(data_dir: &Path) -> Vec<(Lsn, i64)> {
+fn transaction_ends(data_dir: &Path) -> Vec<(Lsn, i64)> {
     let mut files = WalFiles::new(16 << 20);
     for number in 1..=2 {
         let name = format!("pg_wal/0000000100000000{number:08X}");
@@ -258,14 +263,14 @@ fn ends(data_dir: &Path) -> Vec<(Lsn, i64)> {
 }
 
 /// Parses the LSN of a commit or abort from a line of `pg_waldump`.
-fn ended(line: &str) -> Option<Lsn> {
+fn parse_transaction_end(line: &str) -> Option<Lsn> {
     let is_end = line.contains("desc: COMMIT") || line.contains("desc: ABORT");
     let at = line.split_once("lsn: ")?.1.split(',').next()?;
     is_end.then(|| at.parse().unwrap())
 }
 
 /// The `pg_waldump` output for one resource manager, up to the end of the second segment.
-fn dumped(data_dir: &Path, from: Lsn, kind: &str) -> String {
+fn waldump(data_dir: &Path, from: Lsn, kind: &str) -> String {
     let listed = Command::new(installation().binary("pg_waldump"))
         .env("TZ", "UTC")
         .arg(format!("--path={}", data_dir.join("pg_wal").display()))

@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use pgha_postgres::session::{SessionError, within};
+use pgha_postgres::session::{SessionError, with_timeout};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 /// How long to wait for server logins in progress before interrupting them.
@@ -52,9 +52,9 @@ impl PoolerConsole {
             config
                 .connect(NoTls)
                 .await
-                .map_err(SessionError::of_connect)
+                .map_err(SessionError::from_connect)
         };
-        let (client, connection) = within(timeout, opened).await?;
+        let (client, connection) = with_timeout(timeout, opened).await?;
         tokio::spawn(connection);
         Ok(Self { client, timeout })
     }
@@ -108,7 +108,7 @@ impl PoolerConsole {
 
     async fn query(&self, command: &str) -> Result<Vec<SimpleQueryMessage>, SessionError> {
         let answer = self.client.simple_query(command).await;
-        answer.map_err(|error| SessionError::of_query(error, self.client.is_closed()))
+        answer.map_err(|error| SessionError::from_query(error, self.client.is_closed()))
     }
 
     /// Runs a command with a timeout, so that a hung PgBouncer cannot block its member forever.
@@ -116,7 +116,7 @@ impl PoolerConsole {
         &self,
         command: &str,
     ) -> Result<Vec<SimpleQueryMessage>, SessionError> {
-        within(self.timeout, self.query(command)).await
+        with_timeout(self.timeout, self.query(command)).await
     }
 
     /// Returns the pooler's connection counts.

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use pgha_config::Config;
-use pgha_postgres::session::{Found, Line, SessionOptions, Statistics, StatisticsReader};
+use pgha_postgres::session::{
+    FamilySamples, SampleRow, SessionOptions, Statistics, StatisticsReader,
+};
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::cached::{Cached, Source, Times};
@@ -43,7 +45,7 @@ pub(super) async fn of_postgresql(statistics: &PostgresStatistics) -> Vec<Metric
     let answer = statistics.read().await;
     let answer = answer.as_deref().and_then(Option::as_ref);
     let failed = answer.is_none_or(|answer| answer.failures > 0);
-    let found = answer.iter().flat_map(|answer| &answer.found);
+    let found = answer.iter().flat_map(|answer| &answer.families);
     let mut families: Vec<_> = found.flat_map(metrics).collect();
     families.push(gauge(
         "pg_up",
@@ -58,7 +60,7 @@ pub(super) async fn of_postgresql(statistics: &PostgresStatistics) -> Vec<Metric
     families
 }
 
-fn metrics(found: &Found) -> impl Iterator<Item = MetricFamily> + '_ {
+fn metrics(found: &FamilySamples) -> impl Iterator<Item = MetricFamily> + '_ {
     let family = &found.family;
     family.metrics.iter().enumerate().map(|(place, metric)| {
         let name = format!("{}{}", family.prefix, metric.name);
@@ -66,8 +68,8 @@ fn metrics(found: &Found) -> impl Iterator<Item = MetricFamily> + '_ {
             true => MetricType::COUNTER,
             false => MetricType::GAUGE,
         };
-        let sample = |line: &Line| Some((line.labels.clone(), line.values[place]?));
-        let samples = found.lines.iter().filter_map(sample);
+        let sample = |line: &SampleRow| Some((line.labels.clone(), line.values[place]?));
+        let samples = found.rows.iter().filter_map(sample);
         labelled(&name, family.help, kind, family.labels, samples)
     })
 }

@@ -5,7 +5,7 @@ use pgha_core::operation::Change;
 use pgha_core::{ClusterState, Level, Lsn, Secret, Source, SystemIdentifier};
 use pgha_node::context::Joined;
 use pgha_node::postgres::probe_source_addresses;
-use pgha_postgres::{SourceAnswer, SourceError};
+use pgha_postgres::{SourceError, SourceProbe};
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
@@ -34,7 +34,7 @@ pub(super) async fn demote(
     let own = state.system_identifier.unwrap_or_default();
     let text = match found {
         Some((address, answer)) => {
-            source.system_identifier = answer.line.system_identifier;
+            source.system_identifier = answer.history.system_identifier;
             if is_own(state, address) {
                 return Err(format!(
                     "{address} is a port of this cluster: name the other one"
@@ -90,7 +90,7 @@ pub(super) async fn promote(
     let best = reports.filter_map(|report| report.received).max();
     let answered = answers
         .iter()
-        .filter_map(|(_, answer)| Some(answer.as_ref().ok()?.end));
+        .filter_map(|(_, answer)| Some(answer.as_ref().ok()?.wal_end));
     let end = answered.max().or_else(|| seen.source_wal_end(state));
     let lacks = match best.zip(end) {
         Some((best, end)) => {
@@ -149,10 +149,10 @@ fn checked(wanted: v1::DemoteCluster) -> Result<Source, String> {
     })
 }
 
-type Answers = [(String, Result<SourceAnswer, SourceError>)];
+type Answers = [(String, Result<SourceProbe, SourceError>)];
 
 /// The answer of the writable address, or else any answer.
-fn best(answers: &Answers) -> Option<(&String, &SourceAnswer)> {
+fn best(answers: &Answers) -> Option<(&String, &SourceProbe)> {
     let answered = answers
         .iter()
         .filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
@@ -161,9 +161,9 @@ fn best(answers: &Answers) -> Option<(&String, &SourceAnswer)> {
 
 /// Whether the source confirmed that it accepts no writes. A missing answer proves nothing.
 fn takes_no_writes(answers: &Answers) -> bool {
-    let says_so = |answer: &Result<SourceAnswer, SourceError>| match answer {
+    let says_so = |answer: &Result<SourceProbe, SourceError>| match answer {
         Ok(answer) => !answer.is_writable,
-        Err(error) => error.takes_no_writes(),
+        Err(error) => error.is_read_only(),
     };
     answers.iter().any(|(_, answer)| says_so(answer))
 }
@@ -190,9 +190,9 @@ fn is_own(state: &ClusterState, address: &str) -> bool {
 }
 
 /// Describes the data that this cluster has and the source lacks.
-fn given_up(joined: &Joined, view: &StateView, name: &str, answer: &SourceAnswer) -> String {
+fn given_up(joined: &Joined, view: &StateView, name: &str, answer: &SourceProbe) -> String {
     let state = &view.state;
-    if state.system_identifier != Some(answer.line.system_identifier) {
+    if state.system_identifier != Some(answer.history.system_identifier) {
         return format!(
             "all data of this cluster is replaced by a copy of that of {name}, and each member keeps the old data aside"
         );
@@ -203,15 +203,15 @@ fn given_up(joined: &Joined, view: &StateView, name: &str, answer: &SourceAnswer
         return format!("how much it has that {name} lacks is not known");
     };
     let timeline = state.lineage.head;
-    if answer.line.timeline == timeline {
-        let behind = answer.end.bytes_behind(end);
+    if answer.history.timeline == timeline {
+        let behind = answer.wal_end.bytes_behind(end);
         return format!(
             "{name} lacks {behind} bytes now, and gets them while the primary here stops"
         );
     }
     let own = state.lineage.path_to(timeline).unwrap_or_default();
     let parted = own.iter().rev().find_map(|(timeline, until)| {
-        let left = answer.line.left.get(timeline)?;
+        let left = answer.history.left.get(timeline)?;
         Some(until.unwrap_or(end).min(*left))
     });
     let lost = parted.unwrap_or(Lsn::ZERO).bytes_behind(end);

@@ -94,7 +94,7 @@ impl Scan<'_> {
         name: &str,
         missing: &mut Missing,
     ) -> Result<(), Failure> {
-        let db_session = session.visit(name, self.limit).await?;
+        let db_session = session.connect_to_database(name, self.limit).await?;
         db_session.query(&format!("BEGIN; SET cursor_tuple_fraction = 1; DECLARE files NO SCROLL CURSOR FOR {RELATION_FILES}"), self.limit).await?;
         loop {
             let rows = db_session

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use pgha_postgres::session::logical::{LONG, SHORT};
+use pgha_postgres::session::logical::{LONG_TIMEOUT, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError, SessionOptions};
 
 use super::objects::{Definition, DefinitionKind, Difference, DifferenceKind, Objects, diff};
@@ -59,9 +59,9 @@ impl Definitions {
             &self.newer_source,
         ) {
             (false, Some(options)) => {
-                let source = Session::connect(options, SHORT)
+                let source = Session::connect(options, SHORT_TIMEOUT)
                     .await?
-                    .visit(copy.database(), SHORT)
+                    .connect_to_database(copy.database(), SHORT_TIMEOUT)
                     .await?;
                 is_same_definition(&source, &found.text, wanted).await
             }
@@ -102,7 +102,7 @@ async fn reparse(
     let results = session
         .query(
             &format!("{PINNED_SETTINGS}{LOCK_TIMEOUT} {script}; {UNDO}"),
-            LONG,
+            LONG_TIMEOUT,
         )
         .await?;
     let printed = results.iter().find_map(|rows| rows.first_column().pop());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::major_upgrade::{RowCheck, RowMethod};
 use pgha_core::text::human_bytes;
-use pgha_postgres::session::logical::{LONG, NAME, SHORT};
+use pgha_postgres::session::logical::{LONG_TIMEOUT, OBJECT_NAME, SHORT_TIMEOUT};
 use pgha_postgres::session::{Session, SessionError};
 use tokio::time::{Instant, sleep_until};
 use tokio::try_join;
@@ -67,8 +67,8 @@ impl RowComparison {
             check,
             total: tables.len(),
             tables: tables.into(),
-            encodings_differ: source.value(encoding, SHORT).await?
-                != copy.value(encoding, SHORT).await?,
+            encodings_differ: source.value(encoding, SHORT_TIMEOUT).await?
+                != copy.value(encoding, SHORT_TIMEOUT).await?,
             rewrites: 0,
         })
     }
@@ -88,8 +88,8 @@ impl RowComparison {
     ) -> Result<(), SessionError> {
         let compared = self.compare_tables(sessions, report, progress).await;
         let closed = tokio::join!(
-            sessions.0.query("ROLLBACK", LONG),
-            sessions.1.query("ROLLBACK", LONG)
+            sessions.0.query("ROLLBACK", LONG_TIMEOUT),
+            sessions.1.query("ROLLBACK", LONG_TIMEOUT)
         );
         compared.and(closed.0).and(closed.1).map(drop)
     }
@@ -216,7 +216,7 @@ pub(crate) async fn open_snapshot(
     let sql = format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {import} {PINNED_SETTINGS} SELECT; SAVEPOINT unlocked"
     );
-    session.query(&sql, SHORT).await.map(drop)
+    session.query(&sql, SHORT_TIMEOUT).await.map(drop)
 }
 
 /// The tables to compare, and the names of the other relations with rows. Tables without a key come
@@ -232,10 +232,10 @@ pub(crate) async fn tables(session: &Session) -> Result<(Vec<Table>, Vec<String>
          WHEN c.oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e') \
          THEN 'extension table' END AS skipped \
          FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'm') AND relpersistence <> 't' \
-         AND c.oid >= 16384 AND nspname NOT IN ('{NAME}', 'information_schema')) AS t ORDER BY key IS NULL, bytes DESC, name"
+         AND c.oid >= 16384 AND nspname NOT IN ('{OBJECT_NAME}', 'information_schema')) AS t ORDER BY key IS NULL, bytes DESC, name"
     );
     let (mut tables, mut skipped) = (Vec::new(), Vec::new());
-    for row in session.rows(&sql, LONG).await?.iter() {
+    for row in session.rows(&sql, LONG_TIMEOUT).await?.iter() {
         let name: String = row.required("name")?;
         match row.text("skipped") {
             Some(kind) => skipped.push(format!("{kind} {}", unquote(&name))),
@@ -265,7 +265,7 @@ async fn scan(
          relfilenode = pg_relation_filenode(oid) AS unchanged FROM pg_class WHERE oid = {}",
         table.regclass
     );
-    let size = session.rows(&sql, LONG).await?;
+    let size = session.rows(&sql, LONG_TIMEOUT).await?;
     let (pages, bytes): (u64, u64) = (
         size.one()?.required("pages")?,
         size.one()?.required("bytes")?,
@@ -300,7 +300,7 @@ async fn scan(
         from = to;
     }
     Ok(session
-        .rows(&sql, LONG)
+        .rows(&sql, LONG_TIMEOUT)
         .await?
         .one()?
         .flag("unchanged")
@@ -309,7 +309,7 @@ async fn scan(
 
 /// Runs a [`Table::checksum_query`].
 pub(crate) async fn checksum(session: &Session, sql: &str) -> Result<Checksum, SessionError> {
-    let results = session.query(sql, LONG).await?;
+    let results = session.query(sql, LONG_TIMEOUT).await?;
     let row = results.iter().find_map(|rows| rows.first());
     let row = row.ok_or_else(|| SessionError::unexpected("a checksum without a row"))?;
     Ok(Checksum {

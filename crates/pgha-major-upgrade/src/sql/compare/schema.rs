@@ -1,6 +1,6 @@
 //! Compares the schema of one database on two servers.
 
-use pgha_postgres::session::logical::{LONG, NAME};
+use pgha_postgres::session::logical::{LONG_TIMEOUT, OBJECT_NAME};
 use pgha_postgres::session::response::Row;
 use pgha_postgres::session::{Session, SessionError, SessionOptions};
 use tokio::try_join;
@@ -127,7 +127,7 @@ impl SchemaComparison {
             each.collect::<Vec<_>>().join(", ")
         );
         let rows = session
-            .repeated_rows(("pgha_fingerprints", &sql), LONG)
+            .prepared_rows(("pgha_fingerprints", &sql), LONG_TIMEOUT)
             .await?;
         Ok(rows.first_column())
     }
@@ -138,11 +138,11 @@ async fn objects(session: &Session, query: &CatalogQuery) -> Result<Objects, Ses
         "{PINNED_SETTINGS}{LOCK_TIMEOUT} {} {}",
         query.select, query.from
     );
-    let rows = session.rows(&sql, LONG).await?;
+    let rows = session.rows(&sql, LONG_TIMEOUT).await?;
     let objects = rows.iter().filter_map(|row| {
         // The type is a keyword since PostgreSQL 17, and has no schema there.
         let name = unquote(row.text("object")?).replace("pg_catalog.json", "json");
-        let is_own = |word: &str| word.starts_with(NAME) || word.starts_with("pg_temp");
+        let is_own = |word: &str| word.starts_with(OBJECT_NAME) || word.starts_with("pg_temp");
         let is_own = name.split(' ').any(is_own);
         (!is_own).then(|| (name, object(row)))
     });

@@ -145,7 +145,7 @@ impl Agent {
 
 fn is_init_script_error(error: &anyhow::Error) -> bool {
     let error = error.downcast_ref::<JobError>();
-    matches!(error, Some(JobError::Filling(_)))
+    matches!(error, Some(JobError::PostInit(_)))
 }
 
 /// Log phrases for a job: one while it runs, one after it succeeds.

@@ -15,7 +15,7 @@ use pgha_core::decide::{JobDone, JobKind, SlotCopies};
 use pgha_core::lineage::Position;
 use pgha_core::{ClusterState, Secret};
 use pgha_postgres::job::RestoredCopy;
-use pgha_postgres::{CHECKPOINT_TIMEOUT, Fill, InitdbOptions, initdb};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, InitdbOptions, PostInit, initdb};
 use pgha_runtime::scripts::ScriptHook;
 use tokio_util::sync::CancellationToken;
 
@@ -109,11 +109,11 @@ async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {
         locale: "C.UTF-8".to_owned(),
         epoch: context.state.epoch,
         args: config.postgres.initdb.args.clone(),
-        fill: initial_contents(context),
-        stall_limit: STALL_TIMEOUT,
+        post_init: initial_contents(context),
+        stall_timeout: STALL_TIMEOUT,
         cancel: context.cancel.clone(),
     };
-    if options.fill.is_some() {
+    if options.post_init.is_some() {
         (context.progress)("the new database is filled".to_owned());
     }
     initdb(&server.installation(), &server.layout, &options).await?;
@@ -122,7 +122,7 @@ async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {
     Ok(JobDone::Initialized)
 }
 
-fn initial_contents(context: &JobContext) -> Option<Fill> {
+fn initial_contents(context: &JobContext) -> Option<PostInit> {
     const DEFAULT_DATABASE: &str = "postgres";
     let server = context.worker.server();
     let InitdbConfig {
@@ -133,7 +133,7 @@ fn initial_contents(context: &JobContext) -> Option<Fill> {
     }
     let database = database.as_deref().unwrap_or(DEFAULT_DATABASE);
     let postgres = &server.config.postgres;
-    Some(Fill {
+    Some(PostInit {
         host_auth: postgres.local_trust.then_some(postgres.client_auth),
         database: database.to_owned(),
         scripts: scripts.clone(),

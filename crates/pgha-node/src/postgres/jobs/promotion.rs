@@ -50,7 +50,7 @@ pub(super) async fn detach_and_read_end(context: &JobContext) -> anyhow::Result<
     wait_for_session(&mut exclusive, &data_dir).await?;
     let session = exclusive.session().await?;
     session
-        .cut_receiver(&data_dir, &mut settings, STOP_RECEIVER_TIMEOUT)
+        .stop_receiver(&data_dir, &mut settings, STOP_RECEIVER_TIMEOUT)
         .await?;
     let (position, unreplayed) = read_position(session, &data_dir).await?;
     worker.server().refresh_collations(session, false).await;
@@ -175,7 +175,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         }
     };
     session
-        .ensure_slots_in_place(&wanted, PROMOTE_TIMEOUT)
+        .ensure_slots_evicting_stale(&wanted, PROMOTE_TIMEOUT)
         .await?;
     report_progress();
     let fork_lsn = session

@@ -12,7 +12,7 @@ use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, commits_between, shadow_directory};
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
-use pgha_postgres::shadow_processes::end_processes;
+use pgha_postgres::shadow_processes::kill_processes;
 use tokio::time::timeout;
 
 use super::{JobContext, STALL_TIMEOUT};
@@ -49,8 +49,8 @@ pub(super) async fn clone(
         job: options(server, &context.state, from, epoch)?,
         password: password(&context.state),
         max_rate: Some(context.state.settings.clone_max_rate).filter(|rate| *rate > 0),
-        restored: context.restored.clone(),
-        wal_like: None,
+        restore: context.restored.clone(),
+        wal_location_of: None,
     };
     let lost = lost_range(context, None);
     let commits = count_lost_commits(context, lost).await;
@@ -61,7 +61,7 @@ pub(super) async fn clone(
         // upgrade.
         let asked = timeout(
             QUERY_TIMEOUT,
-            job::ask_major(&options.job, &options.password),
+            job::query_major_version(&options.job, &options.password),
         )
         .await;
         if let Ok(Ok(major)) = asked {
@@ -118,7 +118,7 @@ pub(super) async fn swap_data_directories(context: &JobContext) -> anyhow::Resul
     let (data_dir, wanted) = (&server.layout.data_dir, context.state.system_identifier);
     let _shadow = server.shadow_lock.lock().await;
     // An earlier sidecar may have left the shadow instance running.
-    end_processes(data_dir).await?;
+    kill_processes(data_dir).await?;
     let directory = shadow_directory::directory(data_dir);
     let binaries = shadow_directory::major_version(&directory).map(|major| server.binaries(major));
     let control = binaries
@@ -142,8 +142,8 @@ pub fn local_clone_options(
         job: options(server, state, &server.config.name, state.epoch)?,
         password: password(state),
         max_rate: Some(state.settings.clone_max_rate).filter(|rate| *rate > 0),
-        restored: None,
-        wal_like: None,
+        restore: None,
+        wal_location_of: None,
     })
 }
 
@@ -155,7 +155,7 @@ pub async fn check_clone_source(
 ) -> Result<(), String> {
     let source = options(server, state, from, state.epoch).map_err(|error| format!("{error:#}"))?;
     let password = password(state);
-    match timeout(QUERY_TIMEOUT, job::ask_copied(&source, &password)).await {
+    match timeout(QUERY_TIMEOUT, job::check_clone_source(&source, &password)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err(format!("{}:{} does not answer", source.host, source.port)),
     }
@@ -183,7 +183,7 @@ fn options(
         member: server.config.name.0.clone(),
         epoch,
         require_tls: server.requires_tls(state),
-        stall_limit: STALL_TIMEOUT,
+        stall_timeout: STALL_TIMEOUT,
     };
     // The data of a standby cluster has the roles of its source.
     Ok(match &state.source {

@@ -11,7 +11,7 @@ use crate::session::{Session, SessionError};
 /// A collation in a database, both by OID. A standby can only sort by a collation that exists in
 /// some database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct CollationRef {
     pub(super) database: u32,
     pub(super) collation: u32,
 }
@@ -24,7 +24,7 @@ pub(super) const MISSING: &str = "missing";
 /// Lists the databases with a name for each one's default collation, or NULL if that needs no
 /// library. The columns differ by version, so they are read through JSON. Templates are skipped, as
 /// a session would block copying them.
-pub const OF_DATABASES: &str = "SELECT oid, datname, CASE
+pub const DATABASE_COLLATIONS: &str = "SELECT oid, datname, CASE
         WHEN j->>'datlocprovider' = 'i'
             THEN concat_ws(' ', 'ICU', j->>'daticulocale', j->>'datlocale', hashtext(j->>'daticurules'))
         WHEN coalesce(j->>'datlocprovider', 'c') = 'c' AND datcollate NOT IN ('C', 'POSIX') THEN 'libc ' || datcollate
@@ -32,7 +32,7 @@ pub const OF_DATABASES: &str = "SELECT oid, datname, CASE
     FROM pg_database AS d, to_jsonb(d) AS j WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
 
 /// Lists this database's library-provided collations, with a name for each.
-const OF_COLLATIONS: &str = "SELECT oid, CASE collprovider
+const NAMED_COLLATIONS: &str = "SELECT oid, CASE collprovider
         WHEN 'i' THEN concat_ws(' ', 'ICU', collcollate, j->>'colliculocale', j->>'colllocale', hashtext(j->>'collicurules'))
         ELSE 'libc ' || collcollate
     END || ' ' || getdatabaseencoding() AS name
@@ -66,17 +66,17 @@ impl Session {
     pub(super) async fn collations_in_use(
         &self,
         limit: Duration,
-    ) -> Result<BTreeMap<String, Vec<Place>>, SessionError> {
-        let mut found = BTreeMap::<String, Vec<Place>>::new();
+    ) -> Result<BTreeMap<String, Vec<CollationRef>>, SessionError> {
+        let mut found = BTreeMap::<String, Vec<CollationRef>>::new();
         let databases = self
-            .rows(&format!("{OF_DATABASES} ORDER BY oid"), limit)
+            .rows(&format!("{DATABASE_COLLATIONS} ORDER BY oid"), limit)
             .await?;
         for row in databases.iter() {
             let database = row.required("oid")?;
             let mut add = |name: &str, collation| {
                 // The record is read in databases of any encoding.
                 let name = name.replace(|c: char| !c.is_ascii_graphic() && c != ' ', "?");
-                found.entry(name).or_default().push(Place {
+                found.entry(name).or_default().push(CollationRef {
                     database,
                     collation,
                 });
@@ -84,13 +84,16 @@ impl Session {
             if let Some(name) = row.text("name") {
                 add(name, DEFAULT);
             }
-            let session = match self.visit(&row.required::<String>("datname")?, limit).await {
+            let session = match self
+                .connect_to_database(&row.required::<String>("datname")?, limit)
+                .await
+            {
                 // It was dropped meanwhile, or this host lacks its locale.
-                Err(error) if is_dropped(&error) || is_missing(&error) => continue,
+                Err(error) if is_dropped(&error) || is_locale_missing(&error) => continue,
                 session => session?,
             };
             let used = format!(
-                "{OF_COLLATIONS} AND oid IN (SELECT collid FROM ({INDEX_COLLATIONS}) AS used) ORDER BY oid"
+                "{NAMED_COLLATIONS} AND oid IN (SELECT collid FROM ({INDEX_COLLATIONS}) AS used) ORDER BY oid"
             );
             for row in session.rows(&used, limit).await?.iter() {
                 add(&row.required::<String>("name")?, row.required("oid")?);
@@ -101,34 +104,34 @@ impl Session {
 
     /// Hashes the word list as this host sorts it. Returns `None` if the database or collation was
     /// dropped.
-    pub(super) async fn order_at(
+    pub(super) async fn collation_fingerprint(
         &self,
-        place: Place,
+        collation_ref: CollationRef,
         limit: Duration,
     ) -> Result<Option<String>, SessionError> {
-        let Some(database) = self.database_name(place.database, limit).await? else {
+        let Some(database) = self.database_name(collation_ref.database, limit).await? else {
             return Ok(None);
         };
         let order = match database == self.database {
-            true => self.order_by(place.collation, limit).await,
+            true => self.hash_sorted_words(collation_ref.collation, limit).await,
             false => {
                 async {
-                    self.visit(&database, limit)
+                    self.connect_to_database(&database, limit)
                         .await?
-                        .order_by(place.collation, limit)
+                        .hash_sorted_words(collation_ref.collation, limit)
                         .await
                 }
                 .await
             }
         };
         match order {
-            Err(error) if is_missing(&error) => Ok(Some(MISSING.to_owned())),
+            Err(error) if is_locale_missing(&error) => Ok(Some(MISSING.to_owned())),
             Err(error) if is_dropped(&error) => Ok(None),
             order => order,
         }
     }
 
-    async fn order_by(
+    async fn hash_sorted_words(
         &self,
         collation: u32,
         limit: Duration,
@@ -149,7 +152,7 @@ impl Session {
 }
 
 /// Whether the error means a missing locale, which has no SQLSTATE of its own.
-fn is_missing(error: &SessionError) -> bool {
+fn is_locale_missing(error: &SessionError) -> bool {
     let is_about_locale = error.to_string().to_lowercase().contains("locale");
     (error.is_code(&SqlState::INTERNAL_ERROR) && is_about_locale)
         || error.is_code(&SqlState::INVALID_PARAMETER_VALUE)

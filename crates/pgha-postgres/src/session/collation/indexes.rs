@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
-use super::fingerprint::{INDEX_COLLATIONS, Place};
+use super::fingerprint::{CollationRef, INDEX_COLLATIONS};
 use crate::session::{Session, SessionError};
 
 /// amcheck's time budget per index and in total, while clients wait.
@@ -61,7 +61,7 @@ impl Budget {
 
 /// The `FROM` clause for the indexes that use a collation. Skips partitioned indexes, which have no
 /// files, and temporary ones.
-fn of(collation: u32) -> String {
+fn indexes_sql(collation: u32) -> String {
     format!(
         "FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid
         WHERE indexrelid IN (SELECT indexrelid FROM ({INDEX_COLLATIONS}) AS used WHERE collid = {collation})
@@ -74,23 +74,23 @@ impl Session {
     /// `rebuilt`, which may wrap around.
     pub(super) async fn indexes_at(
         &self,
-        places: &[Place],
+        refs: &[CollationRef],
         rebuilt: Option<(u32, u32)>,
         limit: Duration,
     ) -> Result<Indexes, SessionError> {
         let (after, until) = rebuilt.unwrap_or_default();
         let span = until.wrapping_sub(after);
         let mut found = Indexes::default();
-        for place in places {
-            let Some(database) = self.database_name(place.database, limit).await? else {
+        for collation_ref in refs {
+            let Some(database) = self.database_name(collation_ref.database, limit).await? else {
                 continue;
             };
             let sql = format!(
                 "SELECT indexrelid::regclass {} AND (relfilenode::int8 - {after}) & 4294967295 >= {span}",
-                of(place.collation)
+                indexes_sql(collation_ref.collation)
             );
             let names = self
-                .visit(&database, limit)
+                .connect_to_database(&database, limit)
                 .await?
                 .rows(&sql, limit)
                 .await?;
@@ -103,31 +103,31 @@ impl Session {
 
     /// Returns true if amcheck finds an index that does not match this host's collation. Checks the
     /// largest first. An error means unknown.
-    pub(super) async fn is_misordered(
+    pub(super) async fn has_misordered_index(
         &self,
-        places: &[Place],
+        refs: &[CollationRef],
         budget: Budget,
         limit: Duration,
     ) -> Result<bool, SessionError> {
         let (mut failure, mut has_sample) = (None, false);
         let out_of_time = |failure: Option<SessionError>, has_sample: bool| match failure {
             None if has_sample && !budget.clients_wait => Ok(false),
-            None => Err(SessionError::Silent {
+            None => Err(SessionError::Timeout {
                 waited: budget.per_index,
             }),
             Some(error) => Err(error),
         };
-        for place in places {
+        for collation_ref in refs {
             if Instant::now() >= budget.until {
                 return out_of_time(failure, has_sample);
             }
-            let Some(database) = self.database_name(place.database, limit).await? else {
+            let Some(database) = self.database_name(collation_ref.database, limit).await? else {
                 continue;
             };
-            let session = self.visit(&database, limit).await?;
+            let session = self.connect_to_database(&database, limit).await?;
             let btrees = format!(
                 "SELECT indexrelid {} AND indisvalid AND relam = 403 ORDER BY pg_relation_size(indexrelid) DESC",
-                of(place.collation)
+                indexes_sql(collation_ref.collation)
             );
             let btrees = session.rows(&btrees, limit).await?.first_column();
             if btrees.is_empty() {
@@ -143,7 +143,7 @@ impl Session {
                     format!("SET lock_timeout = '200ms'; SELECT pg_temp.pgha_check({index})");
                 match session.query(&check, budget.per_index).await {
                     Ok(_) => has_sample = true,
-                    Err(SessionError::Silent { .. }) if !budget.clients_wait => has_sample = true,
+                    Err(SessionError::Timeout { .. }) if !budget.clients_wait => has_sample = true,
                     Err(error) if error.is_code(&SqlState::INDEX_CORRUPTED) => return Ok(true),
                     Err(error) => failure = Some(error),
                 }

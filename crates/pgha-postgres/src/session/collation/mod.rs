@@ -16,14 +16,14 @@ use pgha_data::config::quote_literal;
 use serde::{Deserialize, Serialize};
 
 use super::{Session, SessionError};
-pub use fingerprint::OF_DATABASES;
-use fingerprint::{MISSING, Place};
+pub use fingerprint::DATABASE_COLLATIONS;
+use fingerprint::{CollationRef, MISSING};
 use indexes::Budget;
 pub use indexes::Indexes;
 
 /// The collation record is the comment on the tablespace `pg_global`: it is visible in every
 /// database, and is not dumped.
-pub const NOTE: &str = "shobj_description(1664, 'pg_tablespace')";
+pub const COLLATION_RECORD: &str = "shobj_description(1664, 'pg_tablespace')";
 /// The recorded sort order of indexes that were built without pgha and do not match this host's
 /// collation.
 const UNKNOWN: &str = "unknown";
@@ -31,14 +31,14 @@ const UNKNOWN: &str = "unknown";
 /// The stored collation record. Its JSON key includes the version of the word list, since another
 /// list would give other results.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
+struct CollationRecord {
     #[serde(rename = "pgha_sorting_1")]
-    collations: BTreeMap<String, Noted>,
+    collations: BTreeMap<String, RecordedCollation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Noted {
-    place: Place,
+struct RecordedCollation {
+    place: CollationRef,
     /// A hash of the sorted list.
     order: String,
     /// Set while older indexes still have to be rebuilt.
@@ -57,7 +57,7 @@ struct Rebuild {
     after: u32,
 }
 
-impl Note {
+impl CollationRecord {
     fn parse(text: Option<&str>) -> Self {
         let parsed = text.and_then(|text| serde_json::from_str(text).ok());
         parsed.unwrap_or_default()
@@ -66,15 +66,15 @@ impl Note {
 
 /// The result of comparing this host's collations with the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Compared {
-    note: Option<String>,
+pub struct CollationComparison {
+    record: Option<String>,
     /// The collations that differ, such as `libc en_US.utf8 UTF8`.
-    pub differing: Vec<String>,
+    pub mismatched: Vec<String>,
     /// Why a later comparison has no result, so that this one may be outdated.
     pub failure: Option<String>,
 }
 
-/// The result of [`Session::note_sorting`].
+/// The result of [`Session::record_collations`].
 #[derive(Debug, Default)]
 pub struct IndexStatus {
     /// The indexes that are still to be rebuilt.
@@ -85,92 +85,98 @@ pub struct IndexStatus {
 
 /// The primary's situation when it updates the collation record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
+pub enum RecordPhase {
     /// The data was just adopted, and no client has connected yet. For unrecorded collations, the
     /// indexes are the only evidence.
-    MovesIn,
+    Adopting,
     /// Clients are blocked. The recorded sort order stays until the indexes are rebuilt.
-    Waits,
+    ClientsBlocked,
     /// Clients write using this host's collations, which are therefore the data's from now on.
-    Serves,
-    /// Like `Serves`, but a switchover is waiting, so amcheck is left to the next primary.
-    HandsOver,
+    Serving,
+    /// Like `Serving`, but a switchover is waiting, so amcheck is left to the next primary.
+    SwitchingOver,
 }
 
 impl Session {
     /// Compares this host's collations with the record. Reuses `last` if the record is unchanged.
-    pub async fn compare_sorting(
+    pub async fn compare_collations(
         &self,
-        last: Option<Compared>,
+        last: Option<CollationComparison>,
         limit: Duration,
-    ) -> Result<Compared, SessionError> {
-        let note = self.value(&format!("SELECT {NOTE}"), limit).await?;
-        if let Some(last) = last.filter(|last| last.note == note && last.failure.is_none()) {
+    ) -> Result<CollationComparison, SessionError> {
+        let record = self
+            .value(&format!("SELECT {COLLATION_RECORD}"), limit)
+            .await?;
+        if let Some(last) = last.filter(|last| last.record == record && last.failure.is_none()) {
             return Ok(last);
         }
-        let mut differing = Vec::new();
-        for (name, noted) in Note::parse(note.as_deref()).collations {
-            let own = self.order_at(noted.place, limit).await?;
-            differing.extend(own.filter(|own| *own != noted.order).map(|_| name));
+        let mut mismatched = Vec::new();
+        for (name, recorded) in CollationRecord::parse(record.as_deref()).collations {
+            let own = self.collation_fingerprint(recorded.place, limit).await?;
+            mismatched.extend(own.filter(|own| *own != recorded.order).map(|_| name));
         }
-        Ok(Compared {
-            note,
-            differing,
+        Ok(CollationComparison {
+            record,
+            mismatched,
             failure: None,
         })
     }
 
     /// The indexes that sort by these collations.
-    pub async fn indexes_sorted_by(
+    pub async fn indexes_using_collations(
         &self,
         names: &[String],
         limit: Duration,
     ) -> Result<Indexes, SessionError> {
         let mut indexes = Indexes::default();
-        for (name, places) in self.collations_in_use(limit).await? {
+        for (name, refs) in self.collations_in_use(limit).await? {
             if names.contains(&name) {
-                indexes.extend(self.indexes_at(&places, None, limit).await?);
+                indexes.extend(self.indexes_at(&refs, None, limit).await?);
             }
         }
         Ok(indexes)
     }
 
     /// Updates the collation record. Runs on the primary.
-    pub async fn note_sorting(
+    pub async fn record_collations(
         &self,
-        occasion: Occasion,
+        phase: RecordPhase,
         limit: Duration,
     ) -> Result<IndexStatus, SessionError> {
-        let text = self.value(&format!("SELECT {NOTE}"), limit).await?;
-        let before = Note::parse(text.as_deref());
-        let (mut note, mut status) = (Note::default(), IndexStatus::default());
+        let text = self
+            .value(&format!("SELECT {COLLATION_RECORD}"), limit)
+            .await?;
+        let before = CollationRecord::parse(text.as_deref());
+        let (mut record, mut status) = (CollationRecord::default(), IndexStatus::default());
         let in_use = self.collations_in_use(limit).await?;
-        let budget = Budget::new(occasion == Occasion::MovesIn);
+        let budget = Budget::new(phase == RecordPhase::Adopting);
         // Without a record, the check at adoption failed or never ran.
-        let is_adopted = occasion == Occasion::MovesIn || text.is_none();
-        for (name, places) in in_use {
-            let Some(own) = self.order_at(places[0], limit).await? else {
+        let is_adopted = phase == RecordPhase::Adopting || text.is_none();
+        for (name, refs) in in_use {
+            let Some(own) = self.collation_fingerprint(refs[0], limit).await? else {
                 continue;
             };
             let known = before.collations.get(&name).cloned();
             if own == MISSING {
                 // PostgreSQL refuses to sort by it, so the indexes keep their order.
-                note.collations.extend(known.map(|noted| (name, noted)));
+                record
+                    .collations
+                    .extend(known.map(|recorded| (name, recorded)));
                 continue;
             }
             let (mut order, rebuild, mut unverified) = match known {
-                Some(noted) => (noted.order, noted.rebuild, noted.unverified),
+                Some(recorded) => (recorded.order, recorded.rebuild, recorded.unverified),
                 None => (own.clone(), None, is_adopted),
             };
-            if unverified && occasion != Occasion::HandsOver {
-                match self.is_misordered(&places, budget, limit).await {
+            if unverified && phase != RecordPhase::SwitchingOver {
+                match self.has_misordered_index(&refs, budget, limit).await {
                     Ok(true) => (order, unverified) = (UNKNOWN.to_owned(), false),
                     Ok(false) => unverified = false,
                     Err(error) => status.amcheck_error = Some(error),
                 }
             }
-            let mut noted = Noted {
-                place: places[0],
+            let mut recorded = RecordedCollation {
+                place: refs[0],
                 order: own.clone(),
                 rebuild: None,
                 unverified,
@@ -179,19 +185,19 @@ impl Session {
                 let next = self.next_oid(limit).await?;
                 let rebuild = rebuild.filter(|rebuild| rebuild.order == own);
                 let after = rebuild.map_or(next, |rebuild| rebuild.after);
-                let left = self.indexes_at(&places, Some((after, next)), limit).await?;
+                let left = self.indexes_at(&refs, Some((after, next)), limit).await?;
                 if !left.is_empty() {
-                    noted.rebuild = Some(Rebuild { order: own, after });
-                    if matches!(occasion, Occasion::MovesIn | Occasion::Waits) {
-                        noted.order = order;
+                    recorded.rebuild = Some(Rebuild { order: own, after });
+                    if matches!(phase, RecordPhase::Adopting | RecordPhase::ClientsBlocked) {
+                        recorded.order = order;
                     }
                 }
                 status.stale.extend(left);
             }
-            note.collations.insert(name, noted);
+            record.collations.insert(name, recorded);
         }
-        if note != before || text.is_none() {
-            let text = serde_json::to_string(&note).unwrap_or_default();
+        if record != before || text.is_none() {
+            let text = serde_json::to_string(&record).unwrap_or_default();
             let comment = format!(
                 "COMMENT ON TABLESPACE pg_global IS {}",
                 quote_literal(&text)?

@@ -9,24 +9,24 @@ use crate::session::{Session, SessionError};
 use pgha_data::config::quote_identifier;
 
 /// The first PostgreSQL version that records a collation version for each database.
-const NOTED_SINCE: u32 = 15;
+const DATCOLLVERSION_SINCE: u32 = 15;
 
 /// If this library has versions but none was recorded, another library sorted the data: Alpine's
 /// musl has none. PostgreSQL refuses to refresh from no version, but only warns about an unknown
 /// one.
-const NOTE_DATABASES: &str = "UPDATE pg_database SET datcollversion = 'unknown'
+const MARK_UNVERSIONED_DATABASES: &str = "UPDATE pg_database SET datcollversion = 'unknown'
     WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate AND datcollversion IS NULL
     AND pg_database_collation_actual_version(oid) IS NOT NULL";
 
-const NOTE_COLLATIONS: &str = "UPDATE pg_collation SET collversion = 'unknown'
+const MARK_UNVERSIONED_COLLATIONS: &str = "UPDATE pg_collation SET collversion = 'unknown'
     WHERE collprovider = 'c' AND collversion IS NULL AND pg_collation_actual_version(oid) IS NOT NULL";
 
-const DATABASES: &str = "SELECT datname FROM pg_database
+const STALE_DATABASES: &str = "SELECT datname FROM pg_database
     WHERE datallowconn AND datconnlimit <> -2 AND datcollversion <> pg_database_collation_actual_version(oid)";
 
 /// Skips templates, which cannot be copied while a session is connected, and half-dropped databases
 /// (-2), which reject connections.
-const TO_VISIT: &str = "SELECT datname FROM pg_database
+const CONNECTABLE_DATABASES: &str = "SELECT datname FROM pg_database
     WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
 
 /// Before version 15, a database's collation version is taken from the collation named after its
@@ -48,27 +48,32 @@ impl Session {
     /// marked as unknown.
     pub async fn stale_collation_versions(
         &self,
-        writes: bool,
+        is_writable: bool,
         among: Option<&BTreeSet<String>>,
         limit: Duration,
     ) -> Result<BTreeMap<String, Vec<String>>, SessionError> {
-        let is_noted = self.version.major >= NOTED_SINCE;
-        let is_asked = |name: &String| among.is_none_or(|among| among.contains(name));
+        let has_datcollversion = self.version.major >= DATCOLLVERSION_SINCE;
+        let is_selected = |name: &String| among.is_none_or(|among| among.contains(name));
         let mut found = BTreeMap::<String, Vec<String>>::new();
-        if is_noted {
-            if writes {
-                self.query(NOTE_DATABASES, limit).await?;
+        if has_datcollversion {
+            if is_writable {
+                self.query(MARK_UNVERSIONED_DATABASES, limit).await?;
             }
-            let databases = self.rows(DATABASES, limit).await?.first_column();
-            for name in databases.into_iter().filter(is_asked) {
+            let databases = self.rows(STALE_DATABASES, limit).await?.first_column();
+            for name in databases.into_iter().filter(is_selected) {
                 let quoted = quote_identifier(&name)?;
                 let refresh = format!("ALTER DATABASE {quoted} REFRESH COLLATION VERSION");
                 found.insert(name, vec![refresh]);
             }
         }
-        let databases = self.rows(TO_VISIT, limit).await?.first_column();
-        for name in databases.into_iter().filter(is_asked) {
-            let statements = self.refreshed_in(&name, writes, limit).await?;
+        let databases = self
+            .rows(CONNECTABLE_DATABASES, limit)
+            .await?
+            .first_column();
+        for name in databases.into_iter().filter(is_selected) {
+            let statements = self
+                .collation_refresh_statements(&name, is_writable, limit)
+                .await?;
             if !statements.is_empty() {
                 found.entry(name).or_default().extend(statements);
             }
@@ -80,15 +85,15 @@ impl Session {
     }
 
     /// The statements that refresh a database's collation versions once its indexes are rebuilt.
-    async fn refreshed_in(
+    async fn collation_refresh_statements(
         &self,
         database: &str,
-        writes: bool,
+        is_writable: bool,
         limit: Duration,
     ) -> Result<BTreeSet<String>, SessionError> {
-        let session = self.visit(database, limit).await?;
-        if writes {
-            session.query(NOTE_COLLATIONS, limit).await?;
+        let session = self.connect_to_database(database, limit).await?;
+        if is_writable {
+            session.query(MARK_UNVERSIONED_COLLATIONS, limit).await?;
         }
         // The version of an unused collation may not be known on this host.
         let stale = format!(
@@ -98,7 +103,7 @@ impl Session {
         );
         let stale = session.rows(&stale, limit).await?.first_column();
         let mut statements = BTreeSet::from_iter(stale);
-        if self.version.major < NOTED_SINCE {
+        if self.version.major < DATCOLLVERSION_SINCE {
             statements.extend(session.rows(BY_LOCALE, limit).await?.first_column());
         }
         Ok(statements)

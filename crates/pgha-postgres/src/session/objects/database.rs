@@ -3,7 +3,7 @@
 use pgha_data::config::{quote_identifier, quote_literal};
 
 use super::declared::{Database, Extension, Schema};
-use super::step::{LOOK_MAX, Step, Steps, parameters, step};
+use super::step::{DdlStep, DdlSteps, QUERY_TIMEOUT, parameters, step};
 use crate::session::response::Rows;
 use crate::{Session, SessionError};
 
@@ -16,7 +16,7 @@ pub(super) async fn find(
     let name = quote_literal(name)?;
     let sql = format!("SELECT {columns} FROM {catalog} WHERE {column} = {name}");
     match session {
-        Some(session) => session.rows(&sql, LOOK_MAX).await,
+        Some(session) => session.rows(&sql, QUERY_TIMEOUT).await,
         None => Ok(Rows::default()),
     }
 }
@@ -27,7 +27,7 @@ pub(super) async fn row_of(session: &Session, name: &str) -> Result<Rows, Sessio
 }
 
 /// Reports a declared encoding or locale that differs from the database's, which cannot be changed.
-pub(super) fn lasting_difference(found: &Rows, wanted: &Database) -> Option<String> {
+pub(super) fn immutable_difference(found: &Rows, wanted: &Database) -> Option<String> {
     let plain = |text: &str| text.to_lowercase().replace(['-', '_'], "");
     let all = [("encoding", &wanted.encoding), ("locale", &wanted.locale)];
     all.into_iter().find_map(|(key, wanted)| {
@@ -39,7 +39,7 @@ pub(super) fn lasting_difference(found: &Rows, wanted: &Database) -> Option<Stri
 }
 
 /// The changes that create or drop the database, or set its attributes.
-pub(super) async fn attributes(session: &Session, name: &str, wanted: &Database) -> Steps {
+pub(super) async fn attributes(session: &Session, name: &str, wanted: &Database) -> DdlSteps {
     let (found, target) = (
         row_of(session, name).await?,
         format!("DATABASE {}", quote_identifier(name)?),
@@ -77,11 +77,11 @@ pub(super) async fn attributes(session: &Session, name: &str, wanted: &Database)
     let limit = limit.filter(|limit| has("datconnlimit") != Some(limit));
     let limit = limit.map(|limit| format!("connection limit {limit}"));
     steps.extend(limit.map(|text| step(&text, format!("ALTER {target} {text}"))));
-    let is_its = format!(
+    let row_filter = format!(
         "setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = {})",
         quote_literal(name)?
     );
-    steps.extend(parameters(session, (&target, &is_its), &wanted.parameters).await?);
+    steps.extend(parameters(session, (&target, &row_filter), &wanted.parameters).await?);
     Ok(steps)
 }
 
@@ -89,7 +89,7 @@ fn owner(
     target: &str,
     has: Option<&str>,
     wanted: Option<&str>,
-) -> Result<Option<Step>, SessionError> {
+) -> Result<Option<DdlStep>, SessionError> {
     let Some(owner) = wanted.filter(|_| has != wanted) else {
         return Ok(None);
     };
@@ -100,16 +100,16 @@ fn owner(
 /// The changes for one schema. A new schema belongs to the database's owner, unless the file names
 /// another.
 pub(super) async fn schema(
-    there: Option<&Session>,
+    db_session: Option<&Session>,
     (name, wanted): (&str, &Schema),
-    of_database: Option<&str>,
-) -> Steps {
+    database_owner: Option<&str>,
+) -> DdlSteps {
     let catalog = (
         "pg_get_userbyid(nspowner) AS owner",
         "pg_namespace",
         "nspname",
     );
-    let found = find(there, catalog, name).await?;
+    let found = find(db_session, catalog, name).await?;
     let has = found.first().and_then(|row| row.text("owner"));
     let target = format!("SCHEMA {}", quote_identifier(name)?);
     if wanted.absent {
@@ -124,16 +124,20 @@ pub(super) async fn schema(
     let wanted = wanted
         .owner
         .as_deref()
-        .or_else(|| of_database.filter(|_| has.is_none()));
+        .or_else(|| database_owner.filter(|_| has.is_none()));
     Ok(create
         .into_iter()
         .chain(owner(&target, has, wanted)?)
         .collect())
 }
 
-pub(super) async fn extension(there: Option<&Session>, name: &str, wanted: &Extension) -> Steps {
+pub(super) async fn extension(
+    db_session: Option<&Session>,
+    name: &str,
+    wanted: &Extension,
+) -> DdlSteps {
     let columns = "extversion, (SELECT nspname FROM pg_namespace WHERE oid = extnamespace)";
-    let found = find(there, (columns, "pg_extension", "extname"), name).await?;
+    let found = find(db_session, (columns, "pg_extension", "extname"), name).await?;
     let target = format!("EXTENSION {}", quote_identifier(name)?);
     let Some(row) = found.first() else {
         let schema = quote_identifier(wanted.schema.as_deref().unwrap_or("public"))?;

@@ -10,7 +10,7 @@ use crate::session::SIDECAR_ROLE;
 /// PostgreSQL truncates a longer name, so the file and the catalog would always differ.
 const NAME_BYTES_MAX: usize = 63;
 /// Databases that must not be dropped, because pgha and `CREATE DATABASE` need them.
-const KEPT: [&str; 3] = ["postgres", "template0", "template1"];
+const PROTECTED_DATABASES: [&str; 3] = ["postgres", "template0", "template1"];
 
 /// Parameter values by name. `None` resets the parameter.
 pub(super) type Parameters = BTreeMap<String, Option<String>>;
@@ -93,17 +93,18 @@ impl Objects {
                 "{name} is pgha's own role: take it out of the file"
             ));
         }
-        let is_kept =
-            |(name, it): &(&String, &Database)| it.absent && KEPT.contains(&name.as_str());
-        if let Some((name, _)) = objects.databases.iter().find(is_kept) {
+        let is_protected = |(name, it): &(&String, &Database)| {
+            it.absent && PROTECTED_DATABASES.contains(&name.as_str())
+        };
+        if let Some((name, _)) = objects.databases.iter().find(is_protected) {
             return Err(format!("pgha needs the database {name}: take `absent` out"));
         }
         let inside = objects.databases.values().flat_map(|it| it.schemas.keys());
         let names = objects.named_roles().chain(objects.databases.keys());
-        let is_unfit = |name: &&String| {
+        let is_invalid = |name: &&String| {
             !(1..=NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control)
         };
-        if let Some(name) = names.chain(inside).find(is_unfit) {
+        if let Some(name) = names.chain(inside).find(is_invalid) {
             return Err(format!(
                 "{name:?} is no name for PostgreSQL: expected 1 to {NAME_BYTES_MAX} bytes in one line"
             ));
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_its_place() {
+    fn error_names_its_location() {
         let long = format!(r#"{{"databases": {{"{}": {{}}}}}}"#, "x".repeat(64));
         for (json, expected) in [
             (

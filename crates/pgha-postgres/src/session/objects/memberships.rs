@@ -6,7 +6,7 @@
 use pgha_data::config::{quote_identifier, quote_literal};
 
 use super::declared::Role;
-use super::step::{LOOK_MAX, Steps, step};
+use super::step::{DdlSteps, QUERY_TIMEOUT, step};
 use crate::Session;
 
 const OPTIONS_SINCE: u32 = 16;
@@ -25,7 +25,7 @@ const OPTIONS: &str = "inherit_option, set_option, rolcreaterole AND admin_optio
     ) AS regrants";
 const NO_OPTIONS: &str = "true AS inherit_option, true AS set_option, false AS is_creator, NULL AS granted_by, NULL AS regrants";
 
-pub(super) async fn memberships(session: &Session, name: &str, wanted: &Role) -> Steps {
+pub(super) async fn memberships(session: &Session, name: &str, wanted: &Role) -> DdlSteps {
     let role = quote_identifier(name)?;
     let has_options = session.version().major >= OPTIONS_SINCE;
     let sql = format!(
@@ -34,7 +34,7 @@ pub(super) async fn memberships(session: &Session, name: &str, wanted: &Role) ->
         if has_options { OPTIONS } else { NO_OPTIONS },
         quote_literal(name)?
     );
-    let rows = session.rows(&sql, LOOK_MAX).await?;
+    let rows = session.rows(&sql, QUERY_TIMEOUT).await?;
     let (mut steps, mut joined) = (Vec::new(), Vec::new());
     for row in rows.iter() {
         let group: String = row.required("name")?;

@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use pgha_data::config::quote_literal;
 
 use super::declared::Level;
-use super::step::{LOOK_MAX, Steps, step};
+use super::step::{DdlSteps, QUERY_TIMEOUT, step};
 use crate::session::response::Rows;
 use crate::{Session, SessionError};
 
 /// Grants what the level includes, and revokes the role's other direct privileges. The session is
 /// `None` if the database does not exist yet.
-pub(super) async fn grants(there: Option<&Session>, role: &str, level: Level) -> Steps {
+pub(super) async fn grants(db_session: Option<&Session>, role: &str, level: Level) -> DdlSteps {
     let mut text = format!("{level:?}").to_lowercase();
     let has_access = !matches!(level, Level::None);
-    let Some(there) = there else {
+    let Some(db_session) = db_session else {
         return Ok(Vec::from_iter(
             has_access.then(|| step(text, String::new())),
         ));
     };
-    let rows = query(there, role, level, include_str!("grants.sql")).await?;
+    let rows = query(db_session, role, level, include_str!("grants.sql")).await?;
     let extra = rows.iter().filter_map(|row| row.text("extra"));
     let extra: BTreeSet<_> = extra.flat_map(|list| list.split(',')).collect();
     if has_access && !extra.is_empty() {
@@ -31,16 +31,16 @@ pub(super) async fn grants(there: Option<&Session>, role: &str, level: Level) ->
 
 /// Describes the role's effective privileges beyond its level.
 pub(super) async fn excess(
-    there: &Session,
+    db_session: &Session,
     role: &str,
     level: Level,
 ) -> Result<Vec<String>, SessionError> {
-    let rows = query(there, role, level, include_str!("excess.sql")).await?;
+    let rows = query(db_session, role, level, include_str!("excess.sql")).await?;
     Ok(rows.first_column())
 }
 
 async fn query(
-    there: &Session,
+    db_session: &Session,
     role: &str,
     level: Level,
     select: &str,
@@ -51,5 +51,5 @@ async fn query(
         level as u8,
         include_str!("privileges.sql")
     );
-    there.rows(&sql, LOOK_MAX).await
+    db_session.rows(&sql, QUERY_TIMEOUT).await
 }

@@ -4,24 +4,24 @@ use pgha_data::config::{quote_identifier, quote_literal};
 
 use super::declared::Role;
 use super::memberships::memberships;
-use super::step::{LOOK_MAX, Step, Steps, parameters, step};
+use super::step::{DdlStep, DdlSteps, QUERY_TIMEOUT, parameters, step};
 use crate::session::scram::{is_verifier_of, verifier};
 use crate::{Session, SessionError};
 
 /// The changes that create the role or set its attributes.
-pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> Steps {
+pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> DdlSteps {
     let role = quote_identifier(name)?;
     let sql = format!(
         "SELECT * FROM pg_authid WHERE rolname = {}",
         quote_literal(name)?
     );
-    let rows = session.rows(&sql, LOOK_MAX).await?;
+    let rows = session.rows(&sql, QUERY_TIMEOUT).await?;
     let has = |column| rows.first().and_then(|row| row.text(column));
     let is_new = rows.first().is_none();
     let login = wanted
         .login
         .or_else(|| (is_new && wanted.password.is_some()).then_some(true));
-    let mut words = Vec::new();
+    let mut options = Vec::new();
     for (word, column, value) in [
         ("login", "rolcanlogin", login),
         ("superuser", "rolsuper", wanted.superuser),
@@ -32,37 +32,41 @@ pub(super) async fn attributes(session: &Session, name: &str, wanted: &Role) -> 
         ("inherit", "rolinherit", wanted.inherit),
     ] {
         let differs = value.filter(|value| has(column) != Some(if *value { "t" } else { "f" }));
-        words.extend(differs.map(|on| format!("{}{word}", if on { "" } else { "no" })));
+        options.extend(differs.map(|on| format!("{}{word}", if on { "" } else { "no" })));
     }
     let limit = wanted.connection_limit.map(|limit| limit.to_string());
     let limit = limit.filter(|limit| has("rolconnlimit") != Some(limit));
-    words.extend(limit.map(|limit| format!("connection limit {limit}")));
+    options.extend(limit.map(|limit| format!("connection limit {limit}")));
     let verb = if is_new { "CREATE" } else { "ALTER" };
-    let mut sql = format!("{verb} ROLE {role} {}", words.join(" "));
+    let mut sql = format!("{verb} ROLE {role} {}", options.join(" "));
     if let Some(password) = &wanted.password
         && has("rolpassword").and_then(|stored| is_verifier_of(stored, password)) != Some(true)
     {
         sql = format!("{sql} PASSWORD {}", quote_literal(&verifier(password))?);
-        words.push("password".to_owned());
+        options.push("password".to_owned());
     }
-    words.splice(..0, is_new.then(|| "create".to_owned()));
-    let change = (!words.is_empty()).then(|| Step {
+    options.splice(..0, is_new.then(|| "create".to_owned()));
+    let change = (!options.is_empty()).then(|| DdlStep {
         is_secret: wanted.password.is_some(),
-        ..step(words.join(", "), sql)
+        ..step(options.join(", "), sql)
     });
     Ok(change.into_iter().collect())
 }
 
 /// The changes that set the role's memberships and parameters.
-pub(super) async fn relations(session: &Session, name: &str, wanted: &Role) -> Steps {
+pub(super) async fn memberships_and_parameters(
+    session: &Session,
+    name: &str,
+    wanted: &Role,
+) -> DdlSteps {
     let role = quote_identifier(name)?;
     let oid = format!(
         "(SELECT oid FROM pg_roles WHERE rolname = {})",
         quote_literal(name)?
     );
-    let is_its = format!("setrole = {oid} AND setdatabase = 0");
+    let row_filter = format!("setrole = {oid} AND setdatabase = 0");
     let target = format!("ROLE {role}");
-    let mut steps = parameters(session, (&target, &is_its), &wanted.parameters).await?;
+    let mut steps = parameters(session, (&target, &row_filter), &wanted.parameters).await?;
     steps.extend(memberships(session, name, wanted).await?);
     Ok(steps)
 }
@@ -85,7 +89,7 @@ pub(super) async fn databases_with_privileges(
         "SELECT DISTINCT coalesce(datname, current_database()) {}",
         dependencies(name)?
     );
-    Ok(session.rows(&sql, LOOK_MAX).await?.first_column())
+    Ok(session.rows(&sql, QUERY_TIMEOUT).await?.first_column())
 }
 
 /// Revokes all of the role's privileges in one database. Fails if `DROP OWNED` would remove
@@ -109,12 +113,12 @@ pub(super) fn revoke_all(name: &str) -> Result<String, SessionError> {
     ))
 }
 
-pub(super) async fn removal(session: &Session, name: &str) -> Steps {
+pub(super) async fn removal(session: &Session, name: &str) -> DdlSteps {
     let sql = format!(
         "SELECT 1 FROM pg_roles WHERE rolname = {}",
         quote_literal(name)?
     );
     let drop = step("DROP", format!("DROP ROLE {}", quote_identifier(name)?));
-    let found = session.value(&sql, LOOK_MAX).await?;
+    let found = session.value(&sql, QUERY_TIMEOUT).await?;
     Ok(found.map(|_| drop).into_iter().collect())
 }

@@ -1,6 +1,6 @@
 //! Sessions, transactions, locks, and what each database does.
 
-use super::{Family, Metric, Question, counter, gauge, used_databases};
+use super::{Family, Metric, MetricQuery, counter, gauge, used_databases};
 
 const SESSIONS: Family = Family {
     prefix: "pg_stat_activity_",
@@ -72,10 +72,10 @@ const AGE: Family = Family {
 
 /// The activity queries. States and lock modes without a session report 0, so that graphs have no
 /// gaps. Databases beyond the limit share the empty name.
-pub(super) fn questions(major: u32) -> Vec<Question> {
+pub(super) fn queries(major: u32) -> Vec<MetricQuery> {
     let used = used_databases();
     let mut all = vec![
-        Question {
+        MetricQuery {
             family: SESSIONS,
             sql: format!(
                 "WITH {used}
@@ -92,7 +92,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
                 GROUP BY datname, state, wait_event_type"
             ),
         },
-        Question {
+        MetricQuery {
             family: TRANSACTIONS,
             sql: "SELECT count(*) AS transactions, coalesce(extract(epoch FROM
                   max(clock_timestamp() - xact_start)), 0) AS transactions_oldest_timestamp_seconds
@@ -100,7 +100,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
                 WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_backend_pid()"
                 .to_owned(),
         },
-        Question {
+        MetricQuery {
             family: LOCKS,
             sql: format!(
                 "WITH {used}
@@ -115,7 +115,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
                 GROUP BY datname, mode"
             ),
         },
-        Question {
+        MetricQuery {
             family: DATABASES,
             sql: format!(
                 "WITH {used}
@@ -125,7 +125,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
                 FROM pg_stat_database AS s JOIN used ON used.oid = s.datid"
             ),
         },
-        Question {
+        MetricQuery {
             family: AGE,
             sql: format!(
                 "SELECT datname, age(datfrozenxid) AS age_datfrozenxid_seconds,
@@ -137,7 +137,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
         },
     ];
     if major >= 14 {
-        all.push(Question {
+        all.push(MetricQuery {
             family: BUSY,
             sql: format!(
                 "WITH {used}

@@ -4,13 +4,13 @@
 use pgha_data::config::quote_identifier;
 
 use super::{
-    ANSWER_MAX, FAILURES_MAX, Family, LIMITS, Question, Statistics, ask, counter, gauge,
-    used_databases,
+    FAILURES_MAX, Family, MetricQuery, QUERY_TIMEOUT, SESSION_SETTINGS, Statistics, counter, gauge,
+    run_query, used_databases,
 };
-use crate::session::{Session, SessionError, SessionOptions, within};
+use crate::session::{Session, SessionError, SessionOptions, with_timeout};
 
 /// Maximum number of databases whose tables are inspected.
-const VISITS_MAX: u32 = 10;
+const INSPECTED_DATABASES_MAX: u32 = 10;
 const TABLES_MAX: usize = 20;
 const STATEMENTS_MAX: u32 = 20;
 
@@ -50,17 +50,17 @@ const EXTENSION: &str = "SELECT n.nspname FROM pg_extension AS e JOIN pg_namespa
 
 /// Selects the databases to inspect. Skips templates, which cannot be copied while a session is
 /// connected.
-pub(super) fn to_visit() -> String {
+pub(super) fn names_sql() -> String {
     format!(
         "WITH {} SELECT d.datname FROM used JOIN pg_database AS d USING (oid)
-        WHERE d.datallowconn AND d.datconnlimit <> -2 AND NOT d.datistemplate LIMIT {VISITS_MAX}",
+        WHERE d.datallowconn AND d.datconnlimit <> -2 AND NOT d.datistemplate LIMIT {INSPECTED_DATABASES_MAX}",
         used_databases()
     )
 }
 
 /// Replicas do not count dead rows.
-fn tables() -> Question {
-    Question {
+fn tables() -> MetricQuery {
+    MetricQuery {
         family: TABLES,
         sql: format!(
             "SELECT current_database() AS datname, n.nspname AS schemaname, c.relname, c.dead AS n_dead_tup,
@@ -79,8 +79,8 @@ fn tables() -> Question {
 
 /// The top statements, without their texts, which are in a file. Version 1.11 of the extension
 /// renamed the block timing columns.
-fn statements(schema: &str) -> Question {
-    Question {
+fn statements(schema: &str) -> MetricQuery {
+    MetricQuery {
         family: STATEMENTS,
         sql: format!(
             "WITH s AS MATERIALIZED (SELECT * FROM {schema}.pg_stat_statements(false)),
@@ -100,7 +100,7 @@ fn statements(schema: &str) -> Question {
 
 /// Collects from one database at a time. `pg_stat_statements` covers all databases, wherever it is
 /// installed.
-pub(super) async fn visit(
+pub(super) async fn collect(
     options: &SessionOptions,
     role: &str,
     databases: &[String],
@@ -112,37 +112,39 @@ pub(super) async fn visit(
         if all.failures >= FAILURES_MAX {
             break;
         }
-        let Some(session) = all.note(enter(options, role, database).await) else {
+        let Some(session) = all.ok_or_count_failure(connect(options, role, database).await) else {
             continue;
         };
-        let tables = all.note(ask(&session, &tables()).await);
-        worst.extend(tables.map(|tables| tables.lines).unwrap_or_default());
-        if !has_statements && let Some(schema) = all.note(extension(&session).await).flatten() {
+        let tables = all.ok_or_count_failure(run_query(&session, &tables()).await);
+        worst.extend(tables.map(|tables| tables.rows).unwrap_or_default());
+        if !has_statements
+            && let Some(schema) = all.ok_or_count_failure(extension(&session).await).flatten()
+        {
             has_statements = true;
-            all.add(ask(&session, &statements(&schema)).await);
+            all.add(run_query(&session, &statements(&schema)).await);
         }
     }
-    let dead = |line: &super::Line| line.values.first().copied().flatten().unwrap_or(0.0);
+    let dead = |line: &super::SampleRow| line.values.first().copied().flatten().unwrap_or(0.0);
     worst.sort_by(|one, other| dead(other).total_cmp(&dead(one)));
     worst.truncate(TABLES_MAX);
-    all.found.push(super::Found {
+    all.families.push(super::FamilySamples {
         family: TABLES,
-        lines: worst,
+        rows: worst,
     });
 }
 
-async fn enter(
+async fn connect(
     options: &SessionOptions,
     role: &str,
     database: &str,
 ) -> Result<Session, SessionError> {
-    let session = within(ANSWER_MAX, Session::open_in(database, role, options)).await?;
-    session.query(LIMITS, ANSWER_MAX).await?;
+    let session = with_timeout(QUERY_TIMEOUT, Session::open_in(database, role, options)).await?;
+    session.query(SESSION_SETTINGS, QUERY_TIMEOUT).await?;
     Ok(session)
 }
 
 async fn extension(session: &Session) -> Result<Option<String>, SessionError> {
-    let schema = session.value(EXTENSION, ANSWER_MAX).await?;
+    let schema = session.value(EXTENSION, QUERY_TIMEOUT).await?;
     let quoted = schema.map(|schema| quote_identifier(&schema));
     Ok(quoted.transpose()?)
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use super::{Family, Metric, databases, quick, server};
+use super::{Family, Metric, databases, fast_queries, server};
 
 const BEGIN: &str = "<!-- statistics: begin (written by a test) -->\n";
 const END: &str = "<!-- statistics: end -->\n";
@@ -11,12 +11,12 @@ const END: &str = "<!-- statistics: end -->\n";
 /// Each family once, whatever the version.
 fn families() -> Vec<Family> {
     let mut all: Vec<Family> = Vec::new();
-    let slow = server::slow();
+    let slow = server::slow_queries();
     let of_databases = [databases::TABLES, databases::STATEMENTS];
-    let known = slow.iter().map(|question| question.family);
-    let quick = (13..=19).flat_map(quick).map(|question| question.family);
+    let known = slow.iter().map(|query| query.family);
+    let quick = (13..=19).flat_map(fast_queries).map(|query| query.family);
     let all_known = quick.chain(known).chain(of_databases);
-    for family in std::iter::once(server::start().family).chain(all_known) {
+    for family in std::iter::once(server::start_time().family).chain(all_known) {
         let same = |one: &Family| one.prefix == family.prefix && one.help == family.help;
         if !all.iter().any(same) {
             all.push(family);
@@ -50,9 +50,9 @@ fn the_manual_has_all_statistics() {
 fn each_version_has_each_name_once() {
     for major in 13..=19 {
         let mut names = std::collections::BTreeSet::new();
-        let asked = quick(major);
-        let families = asked.iter().map(|question| question.family);
-        let slow = server::slow().map(|question| question.family);
+        let queries = fast_queries(major);
+        let families = queries.iter().map(|query| query.family);
+        let slow = server::slow_queries().map(|query| query.family);
         let of_databases = [databases::TABLES, databases::STATEMENTS];
         for family in families.chain(slow).chain(of_databases) {
             for Metric { name, .. } in family.metrics {

@@ -18,11 +18,11 @@ use crate::session::{Session, SessionError, SessionOptions};
 
 /// Timeout for a statement or a login. Server-side timeouts stop whatever a dead sidecar left
 /// running.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-const LIMITS: &str = "SET application_name = 'pgha metrics'; SET statement_timeout = '2s'; SET lock_timeout = '500ms'; \
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const SESSION_SETTINGS: &str = "SET application_name = 'pgha metrics'; SET statement_timeout = '2s'; SET lock_timeout = '500ms'; \
      SET log_min_messages = fatal; SET pg_stat_statements.track = 'none'";
 /// How often sizes, table statistics and statement statistics are refreshed.
-const SLOW_EVERY: Duration = Duration::from_secs(120);
+const SLOW_INTERVAL: Duration = Duration::from_secs(120);
 /// After this many failed queries the rest are skipped: a hung PostgreSQL answers none.
 const FAILURES_MAX: u32 = 3;
 /// Databases with metrics of their own: those with the most transactions.
@@ -32,7 +32,7 @@ const DATABASES_MAX: u32 = 20;
 #[derive(Debug, Default)]
 pub struct Statistics {
     /// The results of the successful queries.
-    pub found: Vec<Found>,
+    pub families: Vec<FamilySamples>,
     /// The number of failed queries.
     pub failures: u32,
 }
@@ -41,16 +41,16 @@ pub struct Statistics {
 pub struct StatisticsReader {
     options: SessionOptions,
     session: Option<Session>,
-    slow: Option<Slow>,
+    slow: Option<SlowCache>,
 }
 
 /// The cached results of the slow queries.
-struct Slow {
+struct SlowCache {
     at: Instant,
     /// PostgreSQL's start time. A restart invalidates the cache: a former primary that rejoins as a
     /// replica no longer reports dead rows.
-    run: Option<f64>,
-    found: Statistics,
+    started_at: Option<f64>,
+    statistics: Statistics,
 }
 
 impl StatisticsReader {
@@ -74,31 +74,36 @@ impl StatisticsReader {
         let session = self.session.insert(session);
         let major = session.version.major;
         let mut all = Statistics::default();
-        let start = ask(session, &server::start()).await?;
-        let run = start.lines.first().and_then(|line| line.values[0]);
-        all.found.push(start);
-        for question in quick(major) {
+        let start = run_query(session, &server::start_time()).await?;
+        let started_at = start.rows.first().and_then(|line| line.values[0]);
+        all.families.push(start);
+        for query in fast_queries(major) {
             if all.failures >= FAILURES_MAX {
                 break;
             }
-            all.add(ask(session, &question).await);
+            all.add(run_query(session, &query).await);
         }
-        let is_old = |slow: &Slow| slow.at.elapsed() > SLOW_EVERY || slow.run != run;
+        let is_old =
+            |slow: &SlowCache| slow.at.elapsed() > SLOW_INTERVAL || slow.started_at != started_at;
         if all.failures < FAILURES_MAX && self.slow.as_ref().is_none_or(is_old) {
-            let found = self.read_slow().await;
+            let statistics = self.read_slow().await;
             let at = Instant::now();
-            self.slow = Some(Slow { at, run, found });
+            self.slow = Some(SlowCache {
+                at,
+                started_at,
+                statistics,
+            });
         }
-        if let Some(Slow { found, .. }) = &self.slow {
-            all.found.extend(found.found.iter().cloned());
-            all.failures += found.failures;
+        if let Some(SlowCache { statistics, .. }) = &self.slow {
+            all.families.extend(statistics.families.iter().cloned());
+            all.failures += statistics.failures;
         }
         Ok(all)
     }
 
     async fn connect(&self) -> Result<Session, SessionError> {
-        let session = Session::connect(&self.options, ANSWER_MAX).await?;
-        session.query(LIMITS, ANSWER_MAX).await?;
+        let session = Session::connect(&self.options, QUERY_TIMEOUT).await?;
+        session.query(SESSION_SETTINGS, QUERY_TIMEOUT).await?;
         Ok(session)
     }
 
@@ -110,25 +115,28 @@ impl StatisticsReader {
         let Some(session) = self.session.take() else {
             return slow;
         };
-        for question in server::slow() {
-            slow.add(ask(&session, &question).await);
+        for query in server::slow_queries() {
+            slow.add(run_query(&session, &query).await);
         }
-        let names = session.rows(&databases::to_visit(), ANSWER_MAX).await;
-        let names = slow.note(names).unwrap_or_default().first_column();
+        let names = session.rows(&databases::names_sql(), QUERY_TIMEOUT).await;
+        let names = slow
+            .ok_or_count_failure(names)
+            .unwrap_or_default()
+            .first_column();
         let role = session.role.clone();
         drop(session);
-        databases::visit(&self.options, &role, &names, &mut slow).await;
+        databases::collect(&self.options, &role, &names, &mut slow).await;
         slow
     }
 }
 
 impl Statistics {
-    fn add(&mut self, found: Result<Found, SessionError>) {
-        let found = self.note(found);
-        self.found.extend(found);
+    fn add(&mut self, found: Result<FamilySamples, SessionError>) {
+        let found = self.ok_or_count_failure(found);
+        self.families.extend(found);
     }
 
-    fn note<T>(&mut self, answer: Result<T, SessionError>) -> Option<T> {
+    fn ok_or_count_failure<T>(&mut self, answer: Result<T, SessionError>) -> Option<T> {
         answer
             .inspect_err(|error| {
                 tracing::debug!(%error, "some statistics are missing");
@@ -139,10 +147,10 @@ impl Statistics {
 }
 
 /// The queries that run on every read.
-fn quick(major: u32) -> Vec<Question> {
-    let mut all = activity::questions(major);
-    all.extend(replication::questions());
-    all.extend(server::questions(major));
+fn fast_queries(major: u32) -> Vec<MetricQuery> {
+    let mut all = activity::queries(major);
+    all.extend(replication::queries());
+    all.extend(server::queries(major));
     all.push(server::settings());
     all
 }
@@ -179,16 +187,16 @@ pub struct Metric {
 
 /// The result of one query.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct FamilySamples {
     /// The metrics.
     pub family: Family,
     /// Their values.
-    pub lines: Vec<Line>,
+    pub rows: Vec<SampleRow>,
 }
 
 /// One value of each metric.
 #[derive(Clone, Debug)]
-pub struct Line {
+pub struct SampleRow {
     /// Values of the labels, in their order.
     pub labels: Vec<String>,
     /// One value per metric; `None` for NULL.
@@ -196,7 +204,7 @@ pub struct Line {
 }
 
 /// The query for one family. Its columns are named after the labels and metrics.
-struct Question {
+struct MetricQuery {
     family: Family,
     sql: String,
 }
@@ -215,17 +223,17 @@ const fn counter(name: &'static str) -> Metric {
     }
 }
 
-async fn ask(session: &Session, question: &Question) -> Result<Found, SessionError> {
-    let Question { family, sql } = question;
-    let rows = session.rows(sql, ANSWER_MAX).await?;
-    let lines = rows.iter().map(|row| line(family, row));
-    Ok(Found {
+async fn run_query(session: &Session, query: &MetricQuery) -> Result<FamilySamples, SessionError> {
+    let MetricQuery { family, sql } = query;
+    let rows = session.rows(sql, QUERY_TIMEOUT).await?;
+    let lines = rows.iter().map(|row| parse_row(family, row));
+    Ok(FamilySamples {
         family: *family,
-        lines: lines.collect::<Result<_, _>>()?,
+        rows: lines.collect::<Result<_, _>>()?,
     })
 }
 
-fn line(family: &Family, row: &Row) -> Result<Line, SessionError> {
+fn parse_row(family: &Family, row: &Row) -> Result<SampleRow, SessionError> {
     let labels = family.labels.iter();
     // No metric is negative, but a difference can briefly be: positions and clocks are not read
     // atomically.
@@ -233,7 +241,7 @@ fn line(family: &Family, row: &Row) -> Result<Line, SessionError> {
         let value: Option<f64> = row.optional(metric.name)?;
         Ok(value.map(|value| value.max(0.0)))
     };
-    Ok(Line {
+    Ok(SampleRow {
         labels: labels
             .map(|label| row.text(label).unwrap_or_default().to_owned())
             .collect(),

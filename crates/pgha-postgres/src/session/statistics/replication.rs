@@ -1,9 +1,9 @@
 //! Replication as this PostgreSQL sees it, slots, and the archive.
 
-use super::{Family, Question, counter, gauge};
+use super::{Family, MetricQuery, counter, gauge};
 
 /// Maximum number of slots and of receivers reported.
-const MAX: u32 = 50;
+const ROWS_MAX: u32 = 50;
 
 const ROLE: Family = Family {
     prefix: "pg_replication_",
@@ -54,13 +54,13 @@ const ARCHIVER: Family = Family {
 };
 
 /// The end of WAL here.
-const END: &str = "(SELECT CASE WHEN pg_is_in_recovery() \
+const WAL_END: &str = "(SELECT CASE WHEN pg_is_in_recovery() \
      THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) \
      ELSE pg_current_wal_lsn() END AS lsn OFFSET 0) AS here";
 
-pub(super) fn questions() -> Vec<Question> {
+pub(super) fn queries() -> Vec<MetricQuery> {
     vec![
-        Question {
+        MetricQuery {
             family: ROLE,
             sql: "SELECT r::int AS is_replica, age AS last_replay_seconds, CASE
                   WHEN NOT r OR pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0 ELSE age END AS lag_seconds
@@ -68,37 +68,37 @@ pub(super) fn questions() -> Vec<Question> {
                   clock_timestamp() - pg_last_xact_replay_timestamp()) AS age OFFSET 0) AS role"
                 .to_owned(),
         },
-        Question {
+        MetricQuery {
             family: RECEIVERS,
             sql: format!(
                 "SELECT a.application_name, host(a.client_addr) AS client_addr, w.state, s.slot_name,
                  max(here.lsn - '0/0') AS pg_current_wal_lsn_bytes,
                  max(here.lsn - w.replay_lsn) AS pg_wal_lsn_diff
-                FROM {END}, pg_stat_get_wal_senders() AS w
+                FROM {WAL_END}, pg_stat_get_wal_senders() AS w
                 JOIN pg_stat_get_activity(NULL) AS a ON a.pid = w.pid
                 LEFT JOIN pg_get_replication_slots() AS s ON s.active_pid = w.pid
-                GROUP BY 1, 2, 3, 4 ORDER BY 6 DESC NULLS LAST LIMIT {MAX}"
+                GROUP BY 1, 2, 3, 4 ORDER BY 6 DESC NULLS LAST LIMIT {ROWS_MAX}"
             ),
         },
-        Question {
+        MetricQuery {
             family: SLOTS,
             sql: format!(
                 "SELECT s.slot_name, d.datname AS database, s.active::int AS active,
                  here.lsn - s.restart_lsn AS pg_wal_lsn_diff
-                FROM {END}, pg_get_replication_slots() AS s LEFT JOIN pg_database AS d ON d.oid = s.datoid
-                ORDER BY s.restart_lsn, s.slot_name LIMIT {MAX}"
+                FROM {WAL_END}, pg_get_replication_slots() AS s LEFT JOIN pg_database AS d ON d.oid = s.datoid
+                ORDER BY s.restart_lsn, s.slot_name LIMIT {ROWS_MAX}"
             ),
         },
-        Question {
+        MetricQuery {
             family: SLOT_POSITIONS,
             sql: format!(
                 "SELECT slot_name, slot_type, active::int AS slot_is_active, here.lsn - '0/0' AS slot_current_wal_lsn,
                  confirmed_flush_lsn - '0/0' AS slot_confirmed_flush_lsn,
                  safe_wal_size AS safe_wal_size_bytes
-                FROM {END}, pg_get_replication_slots() ORDER BY restart_lsn, slot_name LIMIT {MAX}"
+                FROM {WAL_END}, pg_get_replication_slots() ORDER BY restart_lsn, slot_name LIMIT {ROWS_MAX}"
             ),
         },
-        Question {
+        MetricQuery {
             family: ARCHIVER,
             sql: "SELECT archived_count, failed_count,
                  extract(epoch FROM clock_timestamp() - last_archived_time) AS last_archive_age

@@ -1,6 +1,6 @@
 //! The server as a whole: its start and version, checkpoints, and sizes on the disk.
 
-use super::{Family, Metric, Question, counter, gauge, used_databases};
+use super::{Family, Metric, MetricQuery, counter, gauge, used_databases};
 
 const START: Family = Family {
     prefix: "pg_postmaster_",
@@ -76,23 +76,23 @@ const WAL: Family = Family {
 };
 
 /// The first query. If it fails, the others would too.
-pub(super) fn start() -> Question {
-    Question {
+pub(super) fn start_time() -> MetricQuery {
+    MetricQuery {
         family: START,
         sql: "SELECT extract(epoch FROM pg_postmaster_start_time()) AS start_time_seconds"
             .to_owned(),
     }
 }
 
-pub(super) fn questions(major: u32) -> Vec<Question> {
+pub(super) fn queries(major: u32) -> Vec<MetricQuery> {
     let mut all = vec![
-        Question {
+        MetricQuery {
             family: VERSION,
             sql: "SELECT number / 10000 || '.' || number % 10000 || '.0' AS short_version, version(), 1 AS static
                 FROM (SELECT current_setting('server_version_num')::int AS number) AS version"
                 .to_owned(),
         },
-        Question {
+        MetricQuery {
             family: WRITER,
             sql: "SELECT buffers_clean AS buffers_clean_total, maxwritten_clean AS maxwritten_clean_total,
                  buffers_alloc AS buffers_alloc_total, extract(epoch FROM stats_reset) AS stats_reset_total
@@ -101,7 +101,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
         },
     ];
     all.push(if major < 17 {
-        Question {
+        MetricQuery {
             family: CHECKPOINTS_BEFORE_17,
             sql: "SELECT checkpoints_timed AS checkpoints_timed_total, checkpoints_req AS checkpoints_req_total,
                  checkpoint_write_time AS checkpoint_write_time_total, checkpoint_sync_time AS checkpoint_sync_time_total,
@@ -111,7 +111,7 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
                 .to_owned(),
         }
     } else {
-        Question {
+        MetricQuery {
             family: CHECKPOINTS,
             sql: "SELECT num_timed AS num_timed_total, num_requested AS num_requested_total,
                  restartpoints_timed AS restartpoints_timed_total, restartpoints_req AS restartpoints_req_total,
@@ -126,16 +126,16 @@ pub(super) fn questions(major: u32) -> Vec<Question> {
 }
 
 /// The queries that make PostgreSQL scan its directories.
-pub(super) fn slow() -> [Question; 2] {
+pub(super) fn slow_queries() -> [MetricQuery; 2] {
     [
-        Question {
+        MetricQuery {
             family: SIZES,
             sql: format!(
                 "WITH {} SELECT datname, pg_database_size(oid) AS size_bytes FROM used",
                 used_databases()
             ),
         },
-        Question {
+        MetricQuery {
             family: WAL,
             sql: "SELECT count(*) AS segments, coalesce(sum(size), 0) AS size_bytes
                 FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
@@ -189,14 +189,14 @@ const LIST: [Metric; 34] = [
 ];
 
 /// Reads the server's settings from `reset_val`, because pgha's session overrides their values.
-pub(super) fn settings() -> Question {
+pub(super) fn settings() -> MetricQuery {
     let columns = LIST.iter().map(|Metric { name, .. }| {
         let setting = name.trim_end_matches("_bytes");
         let setting = setting.trim_end_matches("_seconds");
         format!("max(value) FILTER (WHERE name = '{setting}') AS {name}")
     });
     let columns: Vec<_> = columns.collect();
-    Question {
+    MetricQuery {
         family: SETTINGS,
         sql: format!(
             "SELECT {}

@@ -38,8 +38,8 @@ pub(crate) fn initdb_options() -> InitdbOptions {
         locale: "C.UTF-8".into(),
         epoch: Epoch(1),
         args: Vec::new(),
-        fill: None,
-        stall_limit: LIMIT,
+        post_init: None,
+        stall_timeout: LIMIT,
         cancel: CancellationToken::new(),
     }
 }
@@ -116,16 +116,16 @@ fn test_of<Body>() -> &'static str {
 }
 
 /// Re-runs this one test under a wrapper command.
-fn run_alone(mut by: Command, test: &str, how: &str) {
-    let program = std::env::current_exe().unwrap();
-    let listed = Command::new(&program)
+fn run_alone(mut wrapper: Command, test: &str, how: &str) {
+    let binary = std::env::current_exe().unwrap();
+    let listed = Command::new(&binary)
         .args(["--exact", test, "--list"])
         .output()
         .unwrap();
     // An unknown name would run no test, and pass.
     assert!(listed.stdout.starts_with(test.as_bytes()), "no test {test}");
-    let status = by
-        .arg(program)
+    let status = wrapper
+        .arg(binary)
         .args(["--exact", test, "--nocapture"])
         .status()
         .unwrap();

@@ -139,7 +139,7 @@ impl Node {
     /// A clone of `source` that follows it.
     pub(crate) async fn standby(name: &str, source: &Self) -> (Self, Session) {
         let mut node = Self::new(name);
-        node.copy(source).await.unwrap();
+        node.clone_data_from(source).await.unwrap();
         node.settings.upstream = Some(node.upstream(source, None));
         let session = node.start_standby().await;
         (node, session)
@@ -154,7 +154,7 @@ impl Node {
     }
 
     /// Replaces the data with a clone of `source`.
-    pub(crate) async fn copy(&self, source: &Self) -> Result<JobOutcome, JobError> {
+    pub(crate) async fn clone_data_from(&self, source: &Self) -> Result<JobOutcome, JobError> {
         let options = self.clone_options(source.port);
         let mut job = job::clone(installation(), self.layout.clone(), options);
         job.wait().await
@@ -173,8 +173,8 @@ impl Node {
         applied.await.unwrap()
     }
 
-    pub(crate) async fn cut_receiver(&mut self, session: &Session) {
-        let cut = session.cut_receiver(&self.layout.data_dir, &mut self.settings, LIMIT);
+    pub(crate) async fn stop_receiver(&mut self, session: &Session) {
+        let cut = session.stop_receiver(&self.layout.data_dir, &mut self.settings, LIMIT);
         cut.await.unwrap();
     }
 
@@ -187,11 +187,11 @@ impl Node {
 
     pub(crate) fn clone_options(&self, port: u16) -> CloneOptions {
         CloneOptions {
-            wal_like: None,
+            wal_location_of: None,
             job: self.job_options(port, Epoch(1)),
             password: Secret::new(PASSWORD.to_owned()),
             max_rate: None,
-            restored: None,
+            restore: None,
         }
     }
 
@@ -211,7 +211,7 @@ impl Node {
             member: self.name.clone(),
             epoch,
             require_tls: false,
-            stall_limit: LIMIT,
+            stall_timeout: LIMIT,
         }
     }
 
@@ -230,9 +230,9 @@ impl Node {
     }
 
     pub(crate) async fn start_standby(&mut self) -> Session {
-        let floor = self.cluster().control.standby_minimums;
+        let minimums = self.cluster().control.standby_minimums;
         prepare_standby(&self.layout.data_dir).unwrap();
-        self.start(Some(floor));
+        self.start(Some(minimums));
         self.session().await
     }
 

@@ -1,6 +1,6 @@
 //! Which indexes depend on a collation, and what happens if amcheck cannot read them.
 
-use pgha_postgres::session::collation::Occasion;
+use pgha_postgres::session::collation::RecordPhase;
 
 use crate::common::{self, LIMIT, Node, execute};
 
@@ -40,7 +40,7 @@ fn indexes_depend_on_the_collations_inside_their_types_and_expressions() {
             );
             let expected: Vec<String> = common::value(&client, &sql).await;
             let found = session
-                .indexes_sorted_by(&[format!("libc {locale} UTF8")], LIMIT)
+                .indexes_using_collations(&[format!("libc {locale} UTF8")], LIMIT)
                 .await
                 .unwrap();
             assert_eq!(Vec::from_iter(found.0["postgres"].clone()), expected);
@@ -55,20 +55,20 @@ fn an_index_that_amcheck_could_not_read_stays_unknown_until_it_is_read() {
         let client = node.client().await;
         execute(&client, "CREATE TABLE t (j jsonb PRIMARY KEY)").await;
         execute(&client, "BEGIN; LOCK t").await;
-        let error = async |occasion| {
+        let error = async |phase| {
             session
-                .note_sorting(occasion, LIMIT)
+                .record_collations(phase, LIMIT)
                 .await
                 .unwrap()
                 .amcheck_error
         };
-        assert!(error(Occasion::MovesIn).await.is_some());
-        assert!(error(Occasion::Serves).await.is_some());
+        assert!(error(RecordPhase::Adopting).await.is_some());
+        assert!(error(RecordPhase::Serving).await.is_some());
         execute(&client, "COMMIT").await;
-        assert!(error(Occasion::Serves).await.is_none());
+        assert!(error(RecordPhase::Serving).await.is_none());
         execute(&client, "BEGIN; LOCK t").await;
         assert!(
-            error(Occasion::Serves).await.is_none(),
+            error(RecordPhase::Serving).await.is_none(),
             "the result is stored"
         );
     });

@@ -1,6 +1,6 @@
 //! `apply` revokes what exceeds the file, and names what it cannot revoke.
 
-use pgha_postgres::session::objects::{Objects, Run};
+use pgha_postgres::session::objects::{Objects, Reconciler};
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
@@ -10,8 +10,8 @@ use crate::common::{self, Node, REPLICATION, execute, value};
 async fn apply(node: &Node, file: Value) -> Result<String, String> {
     let wanted = Objects::parse(&file.to_string(), REPLICATION)?;
     let session = node.session().await;
-    Run::new(false).apply(&session, &wanted).await?;
-    let mut again = Run::new(true);
+    Reconciler::new(false).apply(&session, &wanted).await?;
+    let mut again = Reconciler::new(true);
     again.apply(&session, &wanted).await?;
     assert_eq!(again.changes, [""; 0], "{file}");
     Ok(again.differences.join("\n"))
