@@ -24,7 +24,7 @@ pub(crate) fn install(args: &CredentialArgs) -> Result {
     };
     let dialer = identity.map(Dialer::person).transpose();
     let dialer = dialer.map_err(|error| CtlError::Usage(error.to_string()))?;
-    pgha_tls::present(dialer.unwrap_or(Dialer::Account));
+    pgha_tls::set_default_dialer(dialer.unwrap_or(Dialer::Account));
     Ok(())
 }
 

@@ -44,12 +44,12 @@ pub(crate) struct Issued {
 
 impl Authority {
     /// The authority for members. Only its certificates identify members.
-    pub(crate) fn of_members(secret: &ClusterSecret) -> Result<Self, SetupError> {
+    pub(crate) fn for_members(secret: &ClusterSecret) -> Result<Self, SetupError> {
         Self::derive(secret, "pgha members")
     }
 
     /// The authority for operators.
-    pub(crate) fn of_people(secret: &ClusterSecret) -> Result<Self, SetupError> {
+    pub(crate) fn for_operators(secret: &ClusterSecret) -> Result<Self, SetupError> {
         Self::derive(secret, "pgha people")
     }
 
@@ -76,12 +76,12 @@ impl Authority {
     pub(crate) fn issue(
         &self,
         caller: &Caller,
-        ends: Option<SystemTime>,
+        expires: Option<SystemTime>,
     ) -> Result<Issued, SetupError> {
         self.issue_for(
             KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?,
             caller,
-            ends,
+            expires,
         )
     }
 
@@ -89,7 +89,7 @@ impl Authority {
         &self,
         key: KeyPair,
         caller: &Caller,
-        ends: Option<SystemTime>,
+        expires: Option<SystemTime>,
     ) -> Result<Issued, SetupError> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "pgha");
@@ -103,8 +103,8 @@ impl Authority {
             let server = ExtendedKeyUsagePurpose::ServerAuth;
             params.extended_key_usages.push(server);
         }
-        if let Some(ends) = ends {
-            params.not_after = ends.into();
+        if let Some(expires) = expires {
+            params.not_after = expires.into();
         }
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Issued { certificate, key })
@@ -175,7 +175,7 @@ pub enum Caller {
         role: Role,
     },
     /// Not authenticated, for this reason.
-    Stranger(&'static str),
+    Unauthenticated(&'static str),
 }
 
 /// Scheme of the name in a certificate: `pgha:member/n1`, `pgha:viewer/dashboards`.
@@ -188,19 +188,19 @@ impl Caller {
         match self {
             Self::Member(name) => format!("{SCHEME}{MEMBER}/{name}"),
             Self::Person { name, role } => format!("{SCHEME}{role}/{name}"),
-            Self::Stranger(_) => String::new(),
+            Self::Unauthenticated(_) => String::new(),
         }
     }
 
     /// Whether the certificate has a `pgha:` URI, valid or not.
-    pub(crate) fn is_named_by(certificate: &CertificateDer<'_>) -> bool {
+    pub(crate) fn has_pgha_uri(certificate: &CertificateDer<'_>) -> bool {
         let certificate = webpki::EndEntityCert::try_from(certificate);
         certificate.is_ok_and(|one| one.valid_uri_names().any(|name| name.starts_with(SCHEME)))
     }
 
     /// The caller that a certificate names. Its issuer has been checked, and decides whether it may
     /// name a member.
-    pub(crate) fn named_by(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
         let mut names = certificate.valid_uri_names();
         let name = names.find_map(|name| name.strip_prefix(SCHEME))?;

@@ -46,9 +46,9 @@ impl CertificateFiles {
         let chain = read_certificates(&self.certificate)?;
         let key = read_key(&self.key)?;
         let key = ring::default_provider().key_provider.load_private_key(key);
-        let key = key.map_err(|_| FileError::new(&self.key, OTHER_KEY))?;
+        let key = key.map_err(|_| FileError::new(&self.key, UNSUPPORTED_KEY))?;
         let certified = CertifiedKey::new(chain, key);
-        match is_of_key(&certified) {
+        match matches_key(&certified) {
             Ok(true) => {}
             Ok(false) => {
                 let what = format!(
@@ -68,7 +68,7 @@ impl CertificateFiles {
 
 /// Whether the first certificate contains the key's public half. The TLS library cannot read X.509
 /// version 1, which `openssl x509 -req` produces without extensions and which clients accept.
-fn is_of_key(certified: &CertifiedKey) -> Result<bool, String> {
+fn matches_key(certified: &CertifiedKey) -> Result<bool, String> {
     let error = match certified.keys_match() {
         Ok(()) => return Ok(true),
         Err(rustls::Error::InconsistentKeys(_)) => return Ok(false),
@@ -93,7 +93,7 @@ pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err(FileError::new(path, NO_CERTIFICATE)),
         Ok(certificates) => Ok(certificates),
-        Err(error) => Err(damaged(path, &error)),
+        Err(error) => Err(corrupt_pem(path, &error)),
     }
 }
 
@@ -105,11 +105,11 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
             "its key has a password: `openssl pkey -in FILE` writes it without",
         ),
         pem::Error::NoItemsFound => FileError::new(path, NO_KEY),
-        error => damaged(path, &error),
+        error => corrupt_pem(path, &error),
     })
 }
 
-const OTHER_KEY: &str = "keys of this kind are not supported: expected RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, \
+const UNSUPPORTED_KEY: &str = "keys of this kind are not supported: expected RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, \
                          or Ed25519";
 const NO_CERTIFICATE: &str = "it has no certificate in PEM (`-----BEGIN CERTIFICATE-----`); \
                               `openssl x509 -inform der -in FILE` writes it from DER";
@@ -127,7 +127,7 @@ fn unreadable(path: &Path, error: &io::Error) -> FileError {
 }
 
 /// The error for malformed PEM. The library's own message would quote lines of a key.
-fn damaged(path: &Path, _error: &pem::Error) -> FileError {
+fn corrupt_pem(path: &Path, _error: &pem::Error) -> FileError {
     FileError::new(
         path,
         "its PEM is cut off or damaged: copy it again as a whole",
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_file_is_refused_with_the_way_out() {
+    fn invalid_file_is_refused_with_a_hint() {
         let directory = tempfile::tempdir().expect("a directory");
         let authority = TestAuthority::new();
         let good = authority.write(directory.path(), "n1");
@@ -238,7 +238,7 @@ mod tests {
 
     /// Uses the commands from PostgreSQL's manual, 18.9.5 "Creating Certificates".
     #[test]
-    fn a_certificate_without_extensions_is_taken() {
+    fn certificate_without_extensions_is_accepted() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = |name: &str| directory.path().join(name);
         let files = CertificateFiles {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_every_user_can_read_is_refused() {
+    fn world_readable_file_is_refused() {
         // Avoid `/tmp`, which may be a tmpfs.
         let file = tempfile::NamedTempFile::new_in(env!("CARGO_MANIFEST_DIR")).expect("a file");
         fs::write(file.path(), "secret").expect("written");

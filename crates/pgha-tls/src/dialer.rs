@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 use crate::authority::{Authority, Caller, Role, any_member};
 use crate::keyring::{Keyring, client_config};
 use crate::secret::ClusterSecret;
-use crate::tcp::reach;
+use crate::tcp::connect_tcp;
 use crate::trust::Trust;
 use crate::{Latest, SetupError};
 
@@ -43,7 +43,7 @@ pub enum Dialer {
         keyring: Arc<Keyring>,
         /// While true, also connects to members without the secret, because the cluster is still
         /// being closed.
-        or_open: Arc<AtomicBool>,
+        allow_plaintext: Arc<AtomicBool>,
     },
     /// As a person with an identity.
     Person(Arc<ClientConfig>),
@@ -77,24 +77,27 @@ impl Dialer {
 
     async fn connect(self, tcp: HttpConnector, uri: Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
         let stream: Box<dyn Stream> = match &self {
-            Self::Open => Box::new(reach(tcp, uri).await?),
+            Self::Open => Box::new(connect_tcp(tcp, uri).await?),
             Self::Account => {
                 let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(0));
                 match connect(host, port).await {
                     Some(stream) => Box::new(stream),
-                    None => Box::new(reach(tcp, uri).await?),
+                    None => Box::new(connect_tcp(tcp, uri).await?),
                 }
             }
-            Self::Member { keyring, or_open } => {
-                match by_tls(keyring.client(), tcp.clone(), uri.clone()).await? {
-                    Ok(stream) => Box::new(stream),
-                    Err(_) if or_open.load(Ordering::Relaxed) => Box::new(reach(tcp, uri).await?),
-                    Err(error) => return Err(explained(error)),
+            Self::Member {
+                keyring,
+                allow_plaintext,
+            } => match connect_tls(keyring.client(), tcp.clone(), uri.clone()).await? {
+                Ok(stream) => Box::new(stream),
+                Err(_) if allow_plaintext.load(Ordering::Relaxed) => {
+                    Box::new(connect_tcp(tcp, uri).await?)
                 }
-            }
+                Err(error) => return Err(explain_handshake_error(error)),
+            },
             Self::Person(config) => {
-                let stream = by_tls(Arc::clone(config), tcp, uri).await?;
-                Box::new(stream.map_err(explained)?)
+                let stream = connect_tls(Arc::clone(config), tcp, uri).await?;
+                Box::new(stream.map_err(explain_handshake_error)?)
             }
         };
         Ok(TokioIo::new(stream))
@@ -102,19 +105,19 @@ impl Dialer {
 }
 
 /// Connects with TLS. The inner error is from the handshake.
-async fn by_tls(
+async fn connect_tls(
     config: Arc<ClientConfig>,
     tcp: HttpConnector,
     uri: Uri,
 ) -> io::Result<io::Result<TlsStream<TcpStream>>> {
-    let stream = reach(tcp, uri).await?;
+    let stream = connect_tcp(tcp, uri).await?;
     Ok(TlsConnector::from(config)
         .connect(any_member(), stream)
         .await)
 }
 
 /// Turns a handshake error into one that an operator can act on.
-fn explained(error: io::Error) -> io::Error {
+fn explain_handshake_error(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let text = match cause {
         Some(rustls::Error::InvalidCertificate(
@@ -148,25 +151,25 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A process acts as one member or person on all its connections.
-static PRESENTED: OnceLock<Dialer> = OnceLock::new();
+static DEFAULT_DIALER: OnceLock<Dialer> = OnceLock::new();
 
 /// Makes this process authenticate with `dialer`. Only the first call has an effect.
-pub fn present(dialer: Dialer) {
-    let _ = PRESENTED.set(dialer);
+pub fn set_default_dialer(dialer: Dialer) {
+    let _ = DEFAULT_DIALER.set(dialer);
 }
 
 /// Calls [`Dialer::open`] on this process's default dialer.
 pub async fn open(endpoint: &Endpoint) -> Result<Channel, Error> {
-    presented().open(endpoint).await
+    default_dialer().open(endpoint).await
 }
 
 /// Calls [`Dialer::open_lazy`] on this process's default dialer.
 pub fn open_lazy(endpoint: &Endpoint) -> Channel {
-    presented().open_lazy(endpoint)
+    default_dialer().open_lazy(endpoint)
 }
 
-fn presented() -> &'static Dialer {
-    PRESENTED.get().unwrap_or(&Dialer::Open)
+fn default_dialer() -> &'static Dialer {
+    DEFAULT_DIALER.get().unwrap_or(&Dialer::Open)
 }
 
 /// Certificate, key, and the authority by which members are recognised.
@@ -201,14 +204,14 @@ impl Identity {
         secret: &ClusterSecret,
         name: &str,
         role: Role,
-        ends: Option<SystemTime>,
+        expires: Option<SystemTime>,
     ) -> Result<Zeroizing<String>, SetupError> {
-        let members = Authority::of_members(secret)?;
+        let members = Authority::for_members(secret)?;
         let person = Caller::Person {
             name: name.to_owned(),
             role,
         };
-        let issued = Authority::of_people(secret)?.issue(&person, ends)?;
+        let issued = Authority::for_operators(secret)?.issue(&person, expires)?;
         let key = Zeroizing::new(issued.key.serialize_pem());
         let parts = [&issued.certificate.pem(), &*key, &members.certificate.pem()];
         Ok(Zeroizing::new(parts.map(String::as_str).concat()))
@@ -254,7 +257,7 @@ pub struct LocalCaller {
 /// leaves no file behind when the process exits, and is scoped to the network namespace, like a
 /// port.
 pub fn listen_locally(listen: SocketAddr) -> io::Result<UnixListener> {
-    UnixListener::bind(name(listen))
+    UnixListener::bind(socket_name(listen))
 }
 
 /// Connects to the member at `host:port` if that is this host and the member listens there.
@@ -268,7 +271,7 @@ pub(crate) async fn connect(host: &str, port: u16) -> Option<UnixStream> {
     }
     let any = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     for address in [asked].into_iter().chain(any) {
-        if let Ok(stream) = UnixStream::connect(name((address, port).into())).await {
+        if let Ok(stream) = UnixStream::connect(socket_name((address, port).into())).await {
             return Some(stream);
         }
     }
@@ -276,7 +279,7 @@ pub(crate) async fn connect(host: &str, port: u16) -> Option<UnixStream> {
 }
 
 /// The socket's name. The leading zero byte puts it in the abstract namespace.
-fn name(listen: SocketAddr) -> String {
+fn socket_name(listen: SocketAddr) -> String {
     format!("\0pgha/{listen}")
 }
 

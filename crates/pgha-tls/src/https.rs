@@ -25,7 +25,7 @@ pub struct Https(Arc<ServerConfig>);
 
 /// An accepted connection, with or without TLS.
 #[derive(Debug)]
-pub enum Answered {
+pub enum MaybeTls {
     /// The client speaks without TLS.
     Plain(TcpStream),
     /// The handshake is done.
@@ -34,7 +34,7 @@ pub enum Answered {
 
 impl Https {
     /// Serves a certificate that can be replaced at run time.
-    pub fn showing(certificate: Arc<impl ResolvesServerCert + 'static>) -> Self {
+    pub fn with_certificate(certificate: Arc<impl ResolvesServerCert + 'static>) -> Self {
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             // Health checks of load balancers may not support TLS 1.3.
             .with_protocol_versions(&[&TLS13, &TLS12])
@@ -51,18 +51,20 @@ impl Https {
         let chain = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(unusable)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(unusable)?;
         let certified = CertifiedKey::from_der(vec![chain], key, &ring::default_provider())?;
-        Ok(Self::showing(Arc::new(SingleCertAndKey::from(certified))))
+        Ok(Self::with_certificate(Arc::new(SingleCertAndKey::from(
+            certified,
+        ))))
     }
 
     /// Accepts a new connection, with TLS if the client starts a handshake. The caller must apply a
     /// timeout.
-    pub async fn answer(&self, stream: TcpStream) -> io::Result<Answered> {
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<MaybeTls> {
         if !begins_with_tls(&stream).await? {
-            return Ok(Answered::Plain(stream));
+            return Ok(MaybeTls::Plain(stream));
         }
         let acceptor = TlsAcceptor::from(Arc::clone(&self.0));
         let stream = acceptor.accept(stream).await?;
-        Ok(Answered::Tls(Box::new(stream)))
+        Ok(MaybeTls::Tls(Box::new(stream)))
     }
 }
 
@@ -81,7 +83,7 @@ impl ServerCertificate {
     }
 
     /// Reloads the files for new connections. If they are invalid, the previous certificate stays.
-    pub fn change(&self) -> Result<(), FileError> {
+    pub fn reload(&self) -> Result<(), FileError> {
         self.accepted.set(self.files.read()?);
         Ok(())
     }
@@ -108,7 +110,7 @@ mod tests {
     use crate::test_authority::TestAuthority;
 
     /// Whether a client that trusts the authority's root accepts the server as `name`.
-    async fn is_taken_for(https: &Https, authority: &TestAuthority, name: &str) -> bool {
+    async fn is_valid_for(https: &Https, authority: &TestAuthority, name: &str) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let mut roots = RootCertStore::empty();
@@ -126,14 +128,14 @@ mod tests {
         };
         let answers = async {
             let (stream, _) = listener.accept().await.expect("accepted");
-            https.answer(stream).await.is_ok()
+            https.accept(stream).await.is_ok()
         };
         let (is_taken, is_answered) = tokio::join!(connects, answers);
         is_taken && is_answered
     }
 
     #[tokio::test]
-    async fn a_renewed_certificate_is_shown_without_a_restart() {
+    async fn renewed_certificate_is_served_without_a_restart() {
         let directory = tempfile::tempdir().expect("a directory");
         let authority = TestAuthority::new();
         let before = authority.write(directory.path(), "before.example");
@@ -149,26 +151,26 @@ mod tests {
         renew(&before.certificate, &before.key);
         let certificate = ServerCertificate::read(served.clone()).expect("read");
         let certificate = Arc::new(certificate);
-        let https = Https::showing(Arc::clone(&certificate));
-        assert!(is_taken_for(&https, &authority, "before.example").await);
+        let https = Https::with_certificate(Arc::clone(&certificate));
+        assert!(is_valid_for(&https, &authority, "before.example").await);
         renew(&after.certificate, &before.key);
-        certificate.change().expect_err("they do not fit");
-        assert!(is_taken_for(&https, &authority, "before.example").await);
+        certificate.reload().expect_err("they do not fit");
+        assert!(is_valid_for(&https, &authority, "before.example").await);
         renew(&after.certificate, &after.key);
-        certificate.change().expect("they fit");
-        assert!(is_taken_for(&https, &authority, "after.example").await);
-        assert!(!is_taken_for(&https, &authority, "before.example").await);
+        certificate.reload().expect("they fit");
+        assert!(is_valid_for(&https, &authority, "after.example").await);
+        assert!(!is_valid_for(&https, &authority, "before.example").await);
     }
 
     #[tokio::test]
-    async fn a_client_without_tls_is_known_by_its_first_byte() {
+    async fn plaintext_client_is_detected_by_its_first_byte() {
         let https = Https::self_signed("10.0.0.1").expect("made");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let mut client = TcpStream::connect(address).await.expect("connected");
         client.write_all(b"GET / HTTP/1.1").await.expect("written");
         let (stream, _) = listener.accept().await.expect("accepted");
-        let answered = https.answer(stream).await.expect("answered");
-        assert!(matches!(answered, Answered::Plain(_)), "{answered:?}");
+        let answered = https.accept(stream).await.expect("answered");
+        assert!(matches!(answered, MaybeTls::Plain(_)), "{answered:?}");
     }
 }

@@ -20,7 +20,7 @@ use crate::authority::{Authority, Caller};
 use crate::secret::{ClusterSecret, Secrets};
 use crate::trust::{Trusted, roots};
 use crate::user_ca::{MemberByAuthority, OwnCertificate};
-use crate::verify::{ALWAYS, AnyCaller, AnyMember};
+use crate::verify::{AnyCaller, AnyMember, FIXED_VERIFICATION_TIME};
 use crate::{Latest, SetupError};
 
 /// The first byte of a TLS connection. gRPC and HTTP without TLS begin with a letter.
@@ -39,24 +39,24 @@ pub struct Keyring {
 struct Keys {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    accepted: Vec<Accepted>,
-    by_authority: Option<Arc<OwnCertificate>>,
+    accepted: Vec<AcceptedSecret>,
+    own_certificate: Option<Arc<OwnCertificate>>,
     /// False once other keys have replaced these.
-    stands: Arc<AtomicBool>,
+    is_valid: Arc<AtomicBool>,
 }
 
 /// The authorities derived from one secret.
 #[derive(Debug)]
-struct Accepted {
-    mark: String,
+struct AcceptedSecret {
+    fingerprint: String,
     members: Arc<dyn ClientCertVerifier>,
-    people: Arc<dyn ClientCertVerifier>,
-    stands: Arc<AtomicBool>,
+    operators: Arc<dyn ClientCertVerifier>,
+    is_valid: Arc<AtomicBool>,
 }
 
 /// An accepted connection and, with TLS, its caller.
 #[derive(Debug)]
-pub enum Greeted {
+pub enum AcceptedStream {
     /// Without TLS.
     Open(TcpStream),
     /// With TLS.
@@ -67,7 +67,7 @@ pub enum Greeted {
         caller: Caller,
         /// False once the secret that authenticated the caller is no longer accepted; for an
         /// unauthenticated caller, once the secrets change.
-        stands: Arc<AtomicBool>,
+        is_valid: Arc<AtomicBool>,
     },
 }
 
@@ -77,9 +77,9 @@ impl Keyring {
     pub fn of(
         secrets: Option<&Secrets>,
         name: &str,
-        by_authority: Option<Arc<OwnCertificate>>,
+        own_certificate: Option<Arc<OwnCertificate>>,
     ) -> Result<Self, SetupError> {
-        let keys = Keys::of(secrets, name, by_authority, &[])?;
+        let keys = Keys::of(secrets, name, own_certificate, &[])?;
         Ok(Self {
             name: name.to_owned(),
             keys: Latest::new(keys),
@@ -88,25 +88,31 @@ impl Keyring {
 
     /// Replaces the secrets. A caller whose secret is dropped loses its connection: a removed host
     /// would otherwise keep it for as long as it likes.
-    pub fn change(&self, secrets: &Secrets) -> Result<(), SetupError> {
+    pub fn set_secrets(&self, secrets: &Secrets) -> Result<(), SetupError> {
         let before = self.keys.get();
-        let by_authority = before.by_authority.clone();
-        let now = Keys::of(Some(secrets), &self.name, by_authority, &before.accepted)?;
+        let own_certificate = before.own_certificate.clone();
+        let now = Keys::of(Some(secrets), &self.name, own_certificate, &before.accepted)?;
         let now = Arc::new(now);
         self.keys.set(Arc::clone(&now));
-        before.stands.store(false, Ordering::Relaxed);
+        before.is_valid.store(false, Ordering::Relaxed);
         for dropped in &before.accepted {
-            let stays = now.accepted.iter().any(|kept| kept.mark == dropped.mark);
-            dropped.stands.store(stays, Ordering::Relaxed);
+            let stays = now
+                .accepted
+                .iter()
+                .any(|kept| kept.fingerprint == dropped.fingerprint);
+            dropped.is_valid.store(stays, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Fingerprints that identify the accepted secrets to operators, this member's own first.
-    pub fn marks(&self) -> Vec<String> {
+    pub fn fingerprints(&self) -> Vec<String> {
         let keys = self.keys.get();
-        let marks = keys.accepted.iter().map(|secret| secret.mark.clone());
-        marks.collect()
+        let fingerprints = keys
+            .accepted
+            .iter()
+            .map(|secret| secret.fingerprint.clone());
+        fingerprints.collect()
     }
 
     /// How this member connects to others.
@@ -116,18 +122,18 @@ impl Keyring {
 
     /// Accepts a new connection, with TLS if the client starts a handshake. The caller must apply a
     /// timeout.
-    pub async fn greet(&self, stream: TcpStream) -> io::Result<Greeted> {
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<AcceptedStream> {
         if !begins_with_tls(&stream).await? {
-            return Ok(Greeted::Open(stream));
+            return Ok(AcceptedStream::Open(stream));
         }
         let keys = self.keys.get();
         let acceptor = TlsAcceptor::from(Arc::clone(&keys.server));
         let stream = Box::new(acceptor.accept(stream).await?);
-        let (caller, stands) = keys.caller(stream.get_ref().1.peer_certificates());
-        Ok(Greeted::Tls {
+        let (caller, is_valid) = keys.authenticate(stream.get_ref().1.peer_certificates());
+        Ok(AcceptedStream::Tls {
             stream,
             caller,
-            stands,
+            is_valid,
         })
     }
 }
@@ -137,8 +143,8 @@ impl Keys {
     fn of(
         secrets: Option<&Secrets>,
         name: &str,
-        by_authority: Option<Arc<OwnCertificate>>,
-        before: &[Accepted],
+        own_certificate: Option<Arc<OwnCertificate>>,
+        before: &[AcceptedSecret],
     ) -> Result<Self, SetupError> {
         let provider = Arc::new(ring::default_provider());
         let verifier = |authority: &Authority| -> Result<_, SetupError> {
@@ -148,21 +154,21 @@ impl Keys {
         };
         let (mut accepted, mut members) = (Vec::new(), Vec::new());
         for secret in secrets.into_iter().flat_map(Secrets::all) {
-            let mark = secret.mark();
-            let known = before.iter().find(|known| known.mark == mark);
-            let stands = known.map(|known| Arc::clone(&known.stands));
-            let authority = Authority::of_members(secret)?;
+            let fingerprint = secret.fingerprint();
+            let known = before.iter().find(|known| known.fingerprint == fingerprint);
+            let is_valid = known.map(|known| Arc::clone(&known.is_valid));
+            let authority = Authority::for_members(secret)?;
             members.push(authority.certificate.der().clone());
-            accepted.push(Accepted {
-                mark,
+            accepted.push(AcceptedSecret {
+                fingerprint,
                 members: verifier(&authority)?,
-                people: verifier(&Authority::of_people(secret)?)?,
-                stands: stands.unwrap_or_else(|| Arc::new(AtomicBool::new(true))),
+                operators: verifier(&Authority::for_operators(secret)?)?,
+                is_valid: is_valid.unwrap_or_else(|| Arc::new(AtomicBool::new(true))),
             });
         }
         // Without a secret, use a throwaway one, whose signatures no member accepts.
-        let own = secrets.map_or_else(ClusterSecret::draw, |secrets| secrets.own.clone());
-        let authority = Authority::of_members(&own)?;
+        let own = secrets.map_or_else(ClusterSecret::generate, |secrets| secrets.own.clone());
+        let authority = Authority::for_members(&own)?;
         if members.is_empty() {
             members.push(authority.certificate.der().clone());
         }
@@ -170,7 +176,7 @@ impl Keys {
         let certificate = own.certificate.der().clone();
         let key = || PrivateKeyDer::try_from(own.key.serialize_der());
         let key = || key().map_err(|error| SetupError(error.to_owned()));
-        let trusted = by_authority.as_ref().map(|own| own.trusted().clone());
+        let trusted = own_certificate.as_ref().map(|own| own.trusted().clone());
         let callers = Arc::new(AnyCaller {
             signatures: verifier(&authority)?,
             trusted: trusted.clone(),
@@ -185,49 +191,49 @@ impl Keys {
         // are accepted too.
         server.alpn_protocols = vec![b"h2".to_vec()];
         let mut client = client_config(members, vec![certificate], key()?, trusted)?;
-        if let Some(certificate) = &by_authority {
-            certificate.show(&mut server, &mut client, secrets.is_some());
+        if let Some(certificate) = &own_certificate {
+            certificate.install(&mut server, &mut client, secrets.is_some());
         }
         Ok(Self {
             server: Arc::new(server),
             client: Arc::new(client),
             accepted,
-            by_authority,
-            stands: Arc::new(AtomicBool::new(true)),
+            own_certificate,
+            is_valid: Arc::new(AtomicBool::new(true)),
         })
     }
 
     /// Determines the caller from its certificate, and returns a flag that is true while that stays
     /// valid. The handshake has already proven possession of the key.
-    fn caller(&self, chain: Option<&[CertificateDer<'_>]>) -> (Caller, Arc<AtomicBool>) {
+    fn authenticate(&self, chain: Option<&[CertificateDer<'_>]>) -> (Caller, Arc<AtomicBool>) {
         // Make unauthenticated callers reconnect when the secret changes: the next one may
         // authenticate them, and members keep a responsive connection.
-        let stranger = |why| (Caller::Stranger(why), Arc::clone(&self.stands));
+        let unauthenticated = |why| (Caller::Unauthenticated(why), Arc::clone(&self.is_valid));
         let Some([certificate, rest @ ..]) = chain else {
-            return stranger("no identity was given");
+            return unauthenticated("no identity was given");
         };
         let check = |verifier: &Arc<dyn ClientCertVerifier>, now| {
             verifier.verify_client_cert(certificate, rest, now)
         };
-        let by_authority = self.by_authority.as_ref();
-        if let Some(caller) = by_authority.and_then(|own| own.caller(chain?)) {
+        let own_certificate = self.own_certificate.as_ref();
+        if let Some(caller) = own_certificate.and_then(|own| own.authenticate(chain?)) {
             return (caller, Arc::new(AtomicBool::new(true)));
         }
-        let named = Caller::named_by(certificate);
+        let named = Caller::from_certificate(certificate);
         let mut why = "the identity is of another secret or authority than this cluster's";
         for secret in &self.accepted {
-            let stands = Arc::clone(&secret.stands);
-            if check(&secret.members, ALWAYS).is_ok() {
+            let is_valid = Arc::clone(&secret.is_valid);
+            if check(&secret.members, FIXED_VERIFICATION_TIME).is_ok() {
                 return match named {
-                    Some(member @ Caller::Member(_)) => (member, stands),
-                    _ => stranger("the certificate names no member"),
+                    Some(member @ Caller::Member(_)) => (member, is_valid),
+                    _ => unauthenticated("the certificate names no member"),
                 };
             }
-            match check(&secret.people, UnixTime::now()) {
+            match check(&secret.operators, UnixTime::now()) {
                 Ok(_) => {
                     return match named {
-                        Some(person @ Caller::Person { .. }) => (person, stands),
-                        _ => stranger("the certificate names no person"),
+                        Some(person @ Caller::Person { .. }) => (person, is_valid),
+                        _ => unauthenticated("the certificate names no person"),
                     };
                 }
                 Err(error) if has_expired(&error) => {
@@ -236,7 +242,7 @@ impl Keys {
                 Err(_) => {}
             }
         }
-        stranger(why)
+        unauthenticated(why)
     }
 }
 

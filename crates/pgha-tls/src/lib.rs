@@ -22,14 +22,14 @@ pub use authority::{Caller, Role, server_certificate};
 pub use certificate::{CertificateFiles, FileError, read_private};
 pub use dialer::{
     Dialer, Identity, IdentityError, LocalCaller, check_name, listen_locally, open, open_lazy,
-    present,
+    set_default_dialer,
 };
-pub use https::{Answered, Https, ServerCertificate};
-pub use keyring::{Greeted, Keyring};
+pub use https::{Https, MaybeTls, ServerCertificate};
+pub use keyring::{AcceptedStream, Keyring};
 pub use secret::{ClusterSecret, SecretError, Secrets};
 pub use trust::ProvenNames;
 pub use user_ca::{OwnCertificate, OwnFiles, issuer_and_names, validity};
-pub use verify::to_any_server;
+pub use verify::unverified_client_config;
 
 /// A value that can be replaced while in use. Readers keep the version that they have.
 #[derive(Debug)]

@@ -42,7 +42,7 @@ pub enum SecretError {
 
 impl ClusterSecret {
     /// Generates a random secret.
-    pub fn draw() -> Self {
+    pub fn generate() -> Self {
         let mut bytes = Zeroizing::new([0; BYTES]);
         SystemRandom::new()
             .fill(&mut *bytes)
@@ -52,7 +52,7 @@ impl ClusterSecret {
 
     /// Derives a secret from a password. The result must be the same on every member, and so in
     /// every later version.
-    pub fn of_password(password: &str) -> Self {
+    pub fn from_password(password: &str) -> Self {
         /// The number of hashes that each guess costs an attacker.
         const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("more than none");
         const SALT: &[u8] = b"pgha: the secret of a cluster";
@@ -75,7 +75,7 @@ impl ClusterSecret {
     }
 
     /// A short fingerprint that distinguishes secrets and reveals nothing else about them.
-    pub fn mark(&self) -> String {
+    pub fn fingerprint(&self) -> String {
         let bytes = self.derive("mark");
         bytes[..4]
             .iter()
@@ -164,8 +164,8 @@ impl Secrets {
     }
 
     /// Fingerprints that identify the secrets to operators, the member's own first.
-    pub fn marks(&self) -> Vec<String> {
-        self.all().map(ClusterSecret::mark).collect()
+    pub fn fingerprints(&self) -> Vec<String> {
+        self.all().map(ClusterSecret::fingerprint).collect()
     }
 
     /// All secrets, the member's own first.
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_secret_is_read_as_it_was_printed() {
-        let secret = ClusterSecret::draw();
+        let secret = ClusterSecret::generate();
         let text = secret.text();
         assert_eq!(text.len(), CHARS);
         for saved in [
@@ -220,22 +220,22 @@ mod tests {
                 "{saved:?}"
             );
         }
-        assert_ne!(ClusterSecret::draw(), secret);
+        assert_ne!(ClusterSecret::generate(), secret);
     }
 
     /// The expected digits come from Python's `hashlib.pbkdf2_hmac`. If they changed, a new member
     /// could not join its cluster.
     #[test]
-    fn a_password_gives_the_same_secret_for_ever() {
-        let secret = ClusterSecret::of_password("replication_pass");
+    fn secret_derived_from_a_password_is_stable() {
+        let secret = ClusterSecret::from_password("replication_pass");
         let expected = "pgha1-d94a0846f7e2439d2d972ee3f98df8e767d6e01087b646dd3bb0c48af02fc9f2";
         assert_eq!(&secret.text()[..expected.len()], expected);
-        assert_ne!(ClusterSecret::of_password("another"), secret);
+        assert_ne!(ClusterSecret::from_password("another"), secret);
     }
 
     #[test]
-    fn what_was_copied_badly_is_refused_with_its_reason() {
-        let text = ClusterSecret::draw().text();
+    fn malformed_secret_is_refused_with_a_reason() {
+        let text = ClusterSecret::generate().text();
         let refused = |text: &str| text.parse::<Secrets>().expect_err("refused");
         assert_eq!(refused(" \n"), SecretError::Empty);
         assert_eq!(refused("correct horse"), SecretError::Foreign);
@@ -250,8 +250,8 @@ mod tests {
     }
 
     #[test]
-    fn each_purpose_has_bytes_of_its_own() {
-        let secret = ClusterSecret::draw();
+    fn each_purpose_derives_different_bytes() {
+        let secret = ClusterSecret::generate();
         assert_eq!(secret.derive("a"), secret.derive("a"));
         assert_ne!(secret.derive("a"), secret.derive("b"));
         assert_eq!(format!("{secret:?}"), "<secret>");

@@ -11,10 +11,10 @@ use tonic::transport::Uri;
 use tower::Service;
 
 /// Delay before the next attempt. Earlier attempts continue, so a longer round trip succeeds too.
-const STAGGER: Duration = Duration::from_millis(250);
+const STAGGER_DELAY: Duration = Duration::from_millis(250);
 const ATTEMPTS_MAX: usize = 12;
 
-pub(crate) async fn reach(mut tcp: HttpConnector, uri: Uri) -> io::Result<TcpStream> {
+pub(crate) async fn connect_tcp(mut tcp: HttpConnector, uri: Uri) -> io::Result<TcpStream> {
     let stream = staggered(|| tcp.call(uri.clone())).await?;
     // Only the underlying cause distinguishes a refusal from a silent host.
     let stream = stream.map_err(|error| {
@@ -38,7 +38,7 @@ where
         if attempts.len() < ATTEMPTS_MAX {
             attempts.spawn(attempt());
         }
-        if let Ok(Some(ended)) = tokio::time::timeout(STAGGER, attempts.join_next()).await {
+        if let Ok(Some(ended)) = tokio::time::timeout(STAGGER_DELAY, attempts.join_next()).await {
             return ended.map_err(io::Error::other);
         }
     }
@@ -55,7 +55,7 @@ mod tests {
             number += 1;
             async move {
                 match number {
-                    2 => tokio::time::sleep(STAGGER * 2).await,
+                    2 => tokio::time::sleep(STAGGER_DELAY * 2).await,
                     _ => std::future::pending().await,
                 }
                 number

@@ -77,7 +77,7 @@ impl Trust {
 }
 
 /// The period, in Unix time, during which all certificates of `chain` are valid.
-pub(crate) fn valid(chain: &[CertificateDer<'_>]) -> Range<Duration> {
+pub(crate) fn validity_period(chain: &[CertificateDer<'_>]) -> Range<Duration> {
     let parsed = chain.iter().filter_map(parsed);
     let dates = parsed.map(|one| one.tbs_certificate.validity);
     let dates = dates.map(|dates| {
@@ -94,8 +94,8 @@ pub(crate) fn valid(chain: &[CertificateDer<'_>]) -> Range<Duration> {
 
 /// The start of the chain's validity. Members are verified as of this time, so that a certificate
 /// expiring overnight cannot cost a lease.
-pub(crate) fn beginning(chain: &[CertificateDer<'_>]) -> UnixTime {
-    UnixTime::since_unix_epoch(valid(chain).start)
+pub(crate) fn not_before(chain: &[CertificateDer<'_>]) -> UnixTime {
+    UnixTime::since_unix_epoch(validity_period(chain).start)
 }
 
 /// Whether a certificate name identifies `member`. CAs issue fully qualified names, while members
@@ -164,7 +164,7 @@ impl ProvenNames {
         let chain = stream.get_ref().1.peer_certificates();
         // A certificate derived from the secret identifies its owner by a URI.
         let own = chain.and_then(<[_]>::first);
-        let own = own.filter(|certificate| !Caller::is_named_by(certificate));
+        let own = own.filter(|certificate| !Caller::has_pgha_uri(certificate));
         own.map_or_else(Self::default, |own| names(own).into())
     }
 
@@ -174,7 +174,7 @@ impl ProvenNames {
     }
 
     /// Whether the names match any of `members`.
-    pub fn fit_one_of<'a>(&self, mut members: impl Iterator<Item = &'a str>) -> bool {
+    pub fn matches_any<'a>(&self, mut members: impl Iterator<Item = &'a str>) -> bool {
         self.0.is_none() || members.any(|member| self.check(member).is_ok())
     }
 
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_that_of_the_members_it_names() {
+    fn certificate_matches_the_members_it_names() {
         let names = ProvenNames::from(vec!["n1.db.example".to_owned(), "x".to_owned()]);
         for name in ["N1", "n1.db.example", "x"] {
             assert!(names.check(name).is_ok(), "{name}");
@@ -206,8 +206,8 @@ mod tests {
         assert!(names.check("n1.db").is_err());
         let refusal = names.check("n2").expect_err("another member");
         assert!(refusal.message().contains("calls itself n2"), "{refusal}");
-        assert!(names.fit_one_of(["n0", "n1"].into_iter()));
-        assert!(!names.fit_one_of(["n0", "n2"].into_iter()));
+        assert!(names.matches_any(["n0", "n1"].into_iter()));
+        assert!(!names.matches_any(["n0", "n2"].into_iter()));
         assert!(ProvenNames::default().check("n2").is_ok());
     }
 }

@@ -45,7 +45,8 @@ pub(crate) use signatures_by;
 
 /// The time as of which members verify each other's certificates. It is fixed, because a wall-clock
 /// jump could otherwise cost a lease.
-pub(crate) const ALWAYS: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+pub(crate) const FIXED_VERIFICATION_TIME: UnixTime =
+    UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
 
 /// Accepts any server that is a member of the cluster, regardless of its address and the wall
 /// clock.
@@ -62,8 +63,13 @@ impl ServerCertVerifier for AnyMember {
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let name = any_member();
-        self.0
-            .verify_server_cert(certificate, intermediates, &name, ocsp_response, ALWAYS)
+        self.0.verify_server_cert(
+            certificate,
+            intermediates,
+            &name,
+            ocsp_response,
+            FIXED_VERIFICATION_TIME,
+        )
     }
 
     signatures_by!(0);
@@ -101,19 +107,19 @@ impl ClientCertVerifier for AnyCaller {
 
 /// A client configuration that does not verify certificates, for requests that any server may
 /// answer.
-pub fn to_any_server() -> ClientConfig {
+pub fn unverified_client_config() -> ClientConfig {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider has them")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Unseen))
+        .with_custom_certificate_verifier(Arc::new(NoVerification))
         .with_no_client_auth()
 }
 
 #[derive(Debug)]
-struct Unseen;
+struct NoVerification;
 
-impl ServerCertVerifier for Unseen {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _certificate: &CertificateDer<'_>,

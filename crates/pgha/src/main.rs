@@ -157,7 +157,7 @@ fn main() -> ExitCode {
         Command::Secret {
             command: SecretCommand::New,
         } => {
-            println!("{}", *pgha_tls::ClusterSecret::draw().text());
+            println!("{}", *pgha_tls::ClusterSecret::generate().text());
             ExitCode::SUCCESS
         }
         Command::Completions { shell } => {

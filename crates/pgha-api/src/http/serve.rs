@@ -14,7 +14,7 @@ use hyper_util::service::TowerToHyperService;
 use pgha_config::HttpConfig;
 use pgha_node::context::Context;
 use pgha_runtime::watched_files::WatchedFiles;
-use pgha_tls::{Answered, Https, ServerCertificate};
+use pgha_tls::{Https, MaybeTls, ServerCertificate};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -76,9 +76,9 @@ impl Port {
         let Some(https) = &self.https else {
             return self.answer(stream).await;
         };
-        match timeout(self.question_max, https.answer(stream)).await?? {
-            Answered::Tls(stream) => self.answer(stream).await,
-            Answered::Plain(stream) => {
+        match timeout(self.question_max, https.accept(stream)).await?? {
+            MaybeTls::Tls(stream) => self.answer(stream).await,
+            MaybeTls::Plain(stream) => {
                 let refuse = async || (StatusCode::BAD_REQUEST, TLS_ONLY);
                 let router = Router::new().fallback(refuse);
                 Self { router, ..self }.answer(stream).await
@@ -134,15 +134,15 @@ fn https(context: &Context) -> anyhow::Result<Option<Https>> {
     }
     let Some(files) = config.http.certificate.clone() else {
         return Ok(Some(match context.node.access.certificate() {
-            Some(certificate) => Https::showing(Arc::clone(certificate)),
+            Some(certificate) => Https::with_certificate(Arc::clone(certificate)),
             None => Https::self_signed(config.advertised.http.host())?,
         }));
     };
     let watched = WatchedFiles::new(vec![files.certificate.clone(), files.key.clone()]);
     let certificate = Arc::new(ServerCertificate::read(files)?);
     let changed = Arc::clone(&certificate);
-    watched.watch(move || changed.change().map_err(|error| error.to_string()))?;
-    Ok(Some(Https::showing(certificate)))
+    watched.watch(move || changed.reload().map_err(|error| error.to_string()))?;
+    Ok(Some(Https::with_certificate(certificate)))
 }
 
 #[cfg(test)]

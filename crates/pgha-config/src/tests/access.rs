@@ -15,7 +15,7 @@ http: {listen: '127.0.0.1:8008'}
 postgres: {hba: [host all postgres all reject], parameters: [\"search_path = 'a, b'\"]}
 initial: {lease_ms: 2000}
 secret: ";
-    let file = file.to_owned() + &pgha_tls::ClusterSecret::draw().text();
+    let file = file.to_owned() + &pgha_tls::ClusterSecret::generate().text();
     let config = load(&flags, &[], &file).unwrap();
     assert!(config.authenticates_members() && config.listeners.http.ip().is_loopback());
     assert_eq!(config.cluster, "orders");

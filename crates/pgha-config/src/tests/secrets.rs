@@ -38,7 +38,7 @@ fn the_password_comes_from_one_place_and_is_never_shown() {
 fn a_secret_that_others_can_read_is_warned_of() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let path = file.path().display();
-    let secret = pgha_tls::ClusterSecret::draw().text();
+    let secret = pgha_tls::ClusterSecret::generate().text();
     for (text, flag) in [
         ("s3cret".to_owned(), "--pg-superuser-password-file"),
         (format!("secret: {}", *secret), "--config"),
@@ -64,7 +64,7 @@ fn a_secret_that_others_can_read_is_warned_of() {
 /// Each of these is a common mistake, and its error ends up in a log.
 #[test]
 fn a_secret_in_the_wrong_place_is_refused_without_being_shown() {
-    let secret = pgha_tls::ClusterSecret::draw().text();
+    let secret = pgha_tls::ClusterSecret::generate().text();
     let begin = &secret[..40];
     for given in [&secret, begin] {
         let text = refusal(flags(&format!("--advertise a:1 --secret-file {given}")));

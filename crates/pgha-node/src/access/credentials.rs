@@ -30,11 +30,11 @@ pub(super) fn watch(files: &OwnFiles, name: &MemberName) -> anyhow::Result<Arc<O
     let watched = WatchedFiles::new(all.map(Clone::clone).into());
     let own = Arc::new(OwnCertificate::read(files.clone(), name.as_str())?);
     let changed = Arc::clone(&own);
-    watched.watch(move || changed.change().map_err(|error| error.to_string()))?;
+    watched.watch(move || changed.reload().map_err(|error| error.to_string()))?;
     let shown = Arc::clone(&own);
     tokio::spawn(async move {
         loop {
-            if let Some(finding) = expiry_warning(&shown.valid(), now()) {
+            if let Some(finding) = expiry_warning(&shown.validity_period(), now()) {
                 tracing::warn!("{finding}");
             }
             tokio::time::sleep(DAY).await;
@@ -64,7 +64,7 @@ impl Access {
     /// certificate without a role URI would grant admin rights.
     pub(super) fn check_names(&self, names: &ProvenNames) -> Result<(), Status> {
         let members = self.members.lock();
-        if names.fit_one_of(members.iter().map(MemberName::as_str)) {
+        if names.matches_any(members.iter().map(MemberName::as_str)) {
             return Ok(());
         }
         Err(Status::unauthenticated(
@@ -74,7 +74,7 @@ impl Access {
 
     /// A warning if this member's certificate has expired or expires soon.
     pub fn certificate_warning(&self) -> Option<String> {
-        expiry_warning(&self.own_certificate.as_ref()?.valid(), now())
+        expiry_warning(&self.own_certificate.as_ref()?.validity_period(), now())
     }
 
     /// Switches to these secrets.
@@ -83,13 +83,13 @@ impl Access {
             .keyring
             .as_ref()
             .ok_or("this member began without a secret")?;
-        if keyring.marks() == secrets.marks() {
+        if keyring.fingerprints() == secrets.fingerprints() {
             return Ok(());
         }
-        let changed = keyring.change(secrets);
+        let changed = keyring.set_secrets(secrets);
         changed.map_err(|error| error.to_string())?;
         tracing::info!(
-            accepts = secrets.marks().join(", "),
+            accepts = secrets.fingerprints().join(", "),
             "the secret has changed"
         );
         Ok(())
@@ -193,7 +193,7 @@ mod tests {
         let kept = directory.path().join("kept");
         let file = SecretFile(directory.path().join("secret"));
         std::os::unix::fs::symlink("kept", file.path()).expect("linked");
-        let [old, new] = [ClusterSecret::draw(), ClusterSecret::draw()].map(Secrets::from);
+        let [old, new] = [ClusterSecret::generate(), ClusterSecret::generate()].map(Secrets::from);
         let keyring = Keyring::of(Some(&old), "n1", None).expect("a keyring");
         let access = Access {
             keyring: Some(Arc::new(keyring)),
@@ -209,7 +209,7 @@ mod tests {
         );
         let read = file.read().expect("as it was written");
         access.use_secrets(&read).expect("a keyring");
-        assert_eq!(access.fingerprints(), new.marks());
+        assert_eq!(access.fingerprints(), new.fingerprints());
         fs::write(&kept, &old.text().as_bytes()[..40]).expect("written");
         assert!(file.read().is_err());
     }

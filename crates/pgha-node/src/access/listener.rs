@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use nix::unistd::{Uid, User, geteuid};
 use parking_lot::Mutex;
-use pgha_tls::{Caller, Greeted, LocalCaller, ProvenNames, Role, listen_locally};
+use pgha_tls::{AcceptedStream, Caller, LocalCaller, ProvenNames, Role, listen_locally};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -24,7 +24,7 @@ use super::{Access, Sender};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failed accept, which means that the process or system is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-const NO_IDENTITY: Caller = Caller::Stranger("none was given");
+const NO_IDENTITY: Caller = Caller::Unauthenticated("none was given");
 /// Connection limit across all hosts.
 const MAX_CONNECTIONS: usize = 512;
 /// Connection limit per host: enough for 25 members starting together on one host, plus operators.
@@ -78,7 +78,7 @@ pub async fn accept_connections(
 impl Access {
     /// Builds the sender for a connection. `address` is `None` for a local connection.
     fn sender(&self, caller: Caller, address: Option<SocketAddr>) -> Sender {
-        let is_unauthenticated = matches!(caller, Caller::Stranger(_));
+        let is_unauthenticated = matches!(caller, Caller::Unauthenticated(_));
         let address = address.map(|address| address.ip().to_canonical().to_string());
         Sender {
             caller,
@@ -97,35 +97,35 @@ impl Access {
     ) -> io::Result<(IncomingConnection, bool)> {
         let keyring = self.keyring.as_ref();
         let accepted = match keyring {
-            Some(keyring) => keyring.greet(stream).await?,
-            None => Greeted::Open(stream),
+            Some(keyring) => keyring.accept(stream).await?,
+            None => AcceptedStream::Open(stream),
         };
-        let (stream, sender, may_be_member, stands): (Box<dyn Stream>, _, _, _) = match accepted {
-            Greeted::Open(stream) => {
+        let (stream, sender, may_be_member, is_valid): (Box<dyn Stream>, _, _, _) = match accepted {
+            AcceptedStream::Open(stream) => {
                 let sender = self.sender(NO_IDENTITY, Some(address));
                 // Members keep connections for days. Those opened before the cluster was closed
                 // must not continue without TLS.
-                let stands = sender.is_unrestricted.then(|| Arc::clone(&self.is_open));
+                let is_valid = sender.is_unrestricted.then(|| Arc::clone(&self.is_open));
                 let may_be_member = sender.is_unrestricted;
-                (Box::new(stream), sender, may_be_member, stands)
+                (Box::new(stream), sender, may_be_member, is_valid)
             }
-            Greeted::Tls {
+            AcceptedStream::Tls {
                 stream,
                 caller,
-                stands,
+                is_valid,
             } => {
                 let is_member = matches!(caller, Caller::Member(_));
                 let sender = Sender {
                     names: ProvenNames::of_caller(&stream),
                     ..self.sender(caller, Some(address))
                 };
-                (Box::new(stream), sender, is_member, Some(stands))
+                (Box::new(stream), sender, is_member, Some(is_valid))
             }
         };
         let link = IncomingConnection {
             stream,
             sender,
-            is_valid: stands,
+            is_valid,
             _permit: (!may_be_member).then_some(permit),
         };
         Ok((link, may_be_member))
@@ -160,7 +160,7 @@ pub async fn accept_local_connections(
                 name: user_name(uid),
                 role: Role::Admin,
             },
-            _ => Caller::Stranger("this account is neither root nor the one that runs pgha"),
+            _ => Caller::Unauthenticated("this account is neither root nor the one that runs pgha"),
         };
         let sender = access.sender(caller, None);
         let _ = queue

@@ -53,9 +53,9 @@ impl Access {
         let keyring = Arc::new(keyring);
         let is_open = is_member && !require_secret::is_closed(&config.data_dir);
         let is_open = Arc::new(AtomicBool::new(is_open));
-        pgha_tls::present(Dialer::Member {
+        pgha_tls::set_default_dialer(Dialer::Member {
             keyring: Arc::clone(&keyring),
-            or_open: Arc::clone(&is_open),
+            allow_plaintext: Arc::clone(&is_open),
         });
         Ok(Self {
             keyring: Some(keyring),
@@ -81,14 +81,14 @@ impl Access {
     /// Fingerprints of the secrets that this member accepts, its own first.
     pub fn fingerprints(&self) -> Vec<String> {
         let keyring = self.keyring.as_ref();
-        keyring.map_or_else(Vec::new, |keyring| keyring.marks())
+        keyring.map_or_else(Vec::new, |keyring| keyring.fingerprints())
     }
 
     /// A dialer that connects only to members that have the secret.
     pub fn strict_dialer(&self) -> Option<Dialer> {
         Some(Dialer::Member {
             keyring: Arc::clone(self.keyring.as_ref()?),
-            or_open: Arc::default(),
+            allow_plaintext: Arc::default(),
         })
     }
 
@@ -116,7 +116,7 @@ impl Access {
             Some(Requirement::Member) => match &from.caller {
                 Caller::Member(_) => Ok(()),
                 Caller::Person { .. } => Err(Status::permission_denied("only members call this")),
-                Caller::Stranger(why) => Err(Status::unauthenticated(format!(
+                Caller::Unauthenticated(why) => Err(Status::unauthenticated(format!(
                     "this cluster asks for its secret or a certificate, and {why}: give every member the same secret_file, or a tls.cert_file"
                 ))),
             },
@@ -145,7 +145,7 @@ impl Sender {
         let sender = request.extensions().get::<Self>().cloned();
         // Every request arrives over a `IncomingConnection`. Treat any other as unauthenticated.
         sender.unwrap_or_else(|| Self {
-            caller: Caller::Stranger("it is not known who sent this"),
+            caller: Caller::Unauthenticated("it is not known who sent this"),
             address: String::new(),
             is_unrestricted: false,
             names: ProvenNames::default(),
@@ -161,7 +161,7 @@ impl Sender {
             Caller::Person { name, role: has } => Err(Status::permission_denied(format!(
                 "{name} has the role {has}, and this needs the role {role}"
             ))),
-            Caller::Stranger(why) => Err(unauthenticated(why)),
+            Caller::Unauthenticated(why) => Err(unauthenticated(why)),
         }
     }
 
@@ -169,7 +169,7 @@ impl Sender {
     /// superuser rights.
     pub fn require_authenticated(&self) -> Result<(), Status> {
         match self.caller {
-            Caller::Stranger(_) => Err(Status::permission_denied(
+            Caller::Unauthenticated(_) => Err(Status::permission_denied(
                 "roles and databases are applied only by the cluster's secret or an identity: see \"Close an open cluster\" in docs/security.md",
             )),
             Caller::Member(_) | Caller::Person { .. } => Ok(()),
@@ -207,7 +207,7 @@ impl Sender {
         match &self.caller {
             Caller::Person { name, role } if self.address.is_empty() => format!("{name} ({role})"),
             Caller::Person { name, role } => format!("{name} ({role}) at {}", self.address),
-            Caller::Member(_) | Caller::Stranger(_) => claimed.to_owned(),
+            Caller::Member(_) | Caller::Unauthenticated(_) => claimed.to_owned(),
         }
     }
 }

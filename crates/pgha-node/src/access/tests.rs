@@ -67,7 +67,7 @@ fn each_call_is_in_the_table_once() {
 fn callers_are_authorized_by_role() {
     let access = Access::default();
     let code = |call: &str, from: &Sender| code(&access, call, from);
-    let stranger = sender(Caller::Stranger("none was given"));
+    let stranger = sender(Caller::Unauthenticated("none was given"));
     for call in all_calls() {
         let is_release = call == "Member/Release";
         let expected = if is_release {

@@ -16,14 +16,17 @@ fn member(secrets: &Secrets, name: &str) -> Keyring {
     Keyring::of(Some(secrets), name, None).expect("a keyring")
 }
 
-fn identity(secret: &ClusterSecret, role: Role, ends: Option<SystemTime>) -> Arc<ClientConfig> {
-    let text = Identity::issue(secret, "dashboards", role, ends).expect("an identity");
+fn identity(secret: &ClusterSecret, role: Role, expires: Option<SystemTime>) -> Arc<ClientConfig> {
+    let text = Identity::issue(secret, "dashboards", role, expires).expect("an identity");
     let identity = Identity::parse(&text).expect("as it was written");
     identity.client().expect("a configuration")
 }
 
 /// Performs a handshake. Returns the caller that `server` sees, or the client's error.
-pub(crate) async fn seen(server: &Keyring, client: Arc<ClientConfig>) -> Result<Caller, String> {
+pub(crate) async fn handshake(
+    server: &Keyring,
+    client: Arc<ClientConfig>,
+) -> Result<Caller, String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
     let calls = async {
@@ -38,65 +41,67 @@ pub(crate) async fn seen(server: &Keyring, client: Arc<ClientConfig>) -> Result<
     };
     let greets = async {
         let (stream, _) = listener.accept().await.expect("accepted");
-        match server.greet(stream).await {
-            Ok(Greeted::Tls {
+        match server.accept(stream).await {
+            Ok(AcceptedStream::Tls {
                 mut stream, caller, ..
             }) => {
                 stream.write_all(b"y").await.expect("written");
                 Some(caller)
             }
-            Ok(Greeted::Open(_)) => panic!("it is no plain connection"),
+            Ok(AcceptedStream::Open(_)) => panic!("it is no plain connection"),
             Err(_) => None,
         }
     };
-    let (said, caller) = tokio::join!(calls, greets);
-    said.map(|_| caller.expect("greeted"))
+    let (outcome, caller) = tokio::join!(calls, greets);
+    outcome.map(|_| caller.expect("greeted"))
 }
 
 #[tokio::test]
-async fn members_know_each_other_by_the_secret_alone() {
-    let secrets = Secrets::from(ClusterSecret::draw());
+async fn members_authenticate_with_the_secret_alone() {
+    let secrets = Secrets::from(ClusterSecret::generate());
     let (n1, n2) = (member(&secrets, "n1"), member(&secrets, "n2"));
-    let caller = seen(&n1, n2.client()).await;
+    let caller = handshake(&n1, n2.client()).await;
     assert_eq!(caller, Ok(Caller::Member("n2".to_owned())));
 
-    let elsewhere = member(&ClusterSecret::draw().into(), "n2");
-    let refused = seen(&n1, elsewhere.client()).await.expect_err("refused");
+    let elsewhere = member(&ClusterSecret::generate().into(), "n2");
+    let refused = handshake(&n1, elsewhere.client())
+        .await
+        .expect_err("refused");
     assert!(refused.contains("BadSignature"), "{refused}");
 }
 
 #[tokio::test]
-async fn an_identity_is_a_person_until_it_ends() {
-    let secret = ClusterSecret::draw();
+async fn identity_is_accepted_until_it_expires() {
+    let secret = ClusterSecret::generate();
     let n1 = member(&secret.clone().into(), "n1");
     let now = SystemTime::now();
     for role in Role::ALL {
-        for ends in [None, Some(now + HOUR)] {
+        for expires in [None, Some(now + HOUR)] {
             let name = "dashboards".to_owned();
-            let caller = seen(&n1, identity(&secret, role, ends)).await;
+            let caller = handshake(&n1, identity(&secret, role, expires)).await;
             assert_eq!(caller, Ok(Caller::Person { name, role }));
         }
     }
-    let over = seen(&n1, identity(&secret, Role::Admin, Some(now - HOUR))).await;
-    let Ok(Caller::Stranger(why)) = over else {
-        panic!("{over:?}");
+    let expired = handshake(&n1, identity(&secret, Role::Admin, Some(now - HOUR))).await;
+    let Ok(Caller::Unauthenticated(why)) = expired else {
+        panic!("{expired:?}");
     };
     assert!(why.contains("expired"), "{why}");
 }
 
 /// Releases up to 0.2.0 issued identities with Ed25519, which few TLS libraries offer.
 #[tokio::test]
-async fn an_identity_with_an_older_key_goes_on_working() {
-    let secret = ClusterSecret::draw();
+async fn ed25519_identity_still_works() {
+    let secret = ClusterSecret::generate();
     let n1 = member(&secret.clone().into(), "n1");
     let person = Caller::Person {
         name: "ann".to_owned(),
         role: Role::Viewer,
     };
     let key = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
-    let people = Authority::of_people(&secret).expect("an authority");
-    let issued = people.issue_for(key, &person, None).expect("issued");
-    let members = Authority::of_members(&secret).expect("an authority");
+    let operators = Authority::for_operators(&secret).expect("an authority");
+    let issued = operators.issue_for(key, &person, None).expect("issued");
+    let members = Authority::for_members(&secret).expect("an authority");
     let parts = [
         issued.certificate.pem(),
         issued.key.serialize_pem(),
@@ -104,18 +109,18 @@ async fn an_identity_with_an_older_key_goes_on_working() {
     ];
     let identity = Identity::parse(&parts.concat()).expect("as it was written");
     let client = identity.client().expect("a configuration");
-    assert_eq!(seen(&n1, client).await, Ok(person));
+    assert_eq!(handshake(&n1, client).await, Ok(person));
 }
 
 /// Connects as gRPC libraries do: they accept neither Ed25519 nor a server that does not negotiate
 /// HTTP/2.
 #[tokio::test]
-async fn programs_of_others_agree_on_http2() {
-    let secret = ClusterSecret::draw();
+async fn third_party_clients_negotiate_http2() {
+    let secret = ClusterSecret::generate();
     let n1 = member(&secret.clone().into(), "n1");
     let mut client = (*identity(&secret, Role::Viewer, None)).clone();
     client.alpn_protocols = vec![b"grpc-exp".to_vec(), b"h2".to_vec()];
-    let caller = seen(&n1, Arc::new(client)).await;
+    let caller = handshake(&n1, Arc::new(client)).await;
     assert!(matches!(caller, Ok(Caller::Person { .. })), "{caller:?}");
 
     let text = Identity::issue(&secret, "program", Role::Viewer, None).expect("an identity");
@@ -133,12 +138,12 @@ async fn programs_of_others_agree_on_http2() {
 /// same secret.
 #[tokio::test]
 async fn a_person_cannot_pass_for_a_member() {
-    let secret = ClusterSecret::draw();
+    let secret = ClusterSecret::generate();
     let n1 = member(&secret.clone().into(), "n1");
-    let people = Authority::of_people(&secret).expect("an authority");
-    let forged = people.issue(&Caller::Member("n2".to_owned()), None);
+    let operators = Authority::for_operators(&secret).expect("an authority");
+    let forged = operators.issue(&Caller::Member("n2".to_owned()), None);
     let forged = forged.expect("issued");
-    let members = Authority::of_members(&secret).expect("an authority");
+    let members = Authority::for_members(&secret).expect("an authority");
     let key = PrivateKeyDer::try_from(forged.key.serialize_der()).expect("a key");
     let client = client_config(
         vec![members.certificate.der().clone()],
@@ -147,8 +152,11 @@ async fn a_person_cannot_pass_for_a_member() {
         None,
     );
     let client = Arc::new(client.expect("a configuration"));
-    let caller = seen(&n1, client).await;
-    assert!(matches!(caller, Ok(Caller::Stranger(_))), "{caller:?}");
+    let caller = handshake(&n1, client).await;
+    assert!(
+        matches!(caller, Ok(Caller::Unauthenticated(_))),
+        "{caller:?}"
+    );
 
     // Nor does a member accept such a certificate from a server.
     let (n2, mut n3) = (
@@ -167,14 +175,14 @@ async fn a_person_cannot_pass_for_a_member() {
         .with_single_cert(vec![forged.certificate.der().clone()], key);
     let keys = Arc::get_mut(n3.keys.0.get_mut()).expect("the only one");
     keys.server = Arc::new(server.expect("a configuration"));
-    assert!(seen(&n3, n2.client()).await.is_err());
+    assert!(handshake(&n3, n2.client()).await.is_err());
 }
 
 /// Both members first accept both secrets, then switch to the new one in turn, and finally drop the
 /// old one.
 #[tokio::test]
-async fn a_secret_takes_the_place_of_another_without_a_gap() {
-    let (old, new) = (ClusterSecret::draw(), ClusterSecret::draw());
+async fn secret_rotates_without_downtime() {
+    let (old, new) = (ClusterSecret::generate(), ClusterSecret::generate());
     let both = |own: &ClusterSecret, other: &ClusterSecret| Secrets {
         own: own.clone(),
         other: Some(other.clone()),
@@ -188,52 +196,52 @@ async fn a_secret_takes_the_place_of_another_without_a_gap() {
     let (n1, n2) = (member(&steps[0], "n1"), member(&steps[0], "n2"));
     for step in &steps[1..] {
         for changed in [&n1, &n2] {
-            changed.change(step).expect("a keyring");
-            assert_eq!(changed.marks(), step.marks());
+            changed.set_secrets(step).expect("a keyring");
+            assert_eq!(changed.fingerprints(), step.fingerprints());
             let named = |name: &str| Ok(Caller::Member(name.to_owned()));
-            assert_eq!(seen(&n1, n2.client()).await, named("n2"));
-            assert_eq!(seen(&n2, n1.client()).await, named("n1"));
+            assert_eq!(handshake(&n1, n2.client()).await, named("n2"));
+            assert_eq!(handshake(&n2, n1.client()).await, named("n1"));
         }
     }
     let left_behind = member(&steps[0], "n3");
-    assert!(seen(&n1, left_behind.client()).await.is_err());
+    assert!(handshake(&n1, left_behind.client()).await.is_err());
 }
 
 /// A host that was removed must not keep the connections that it has.
 #[test]
-fn a_connection_stands_for_as_long_as_its_secret_is_accepted() {
-    let [old, new] = [ClusterSecret::draw(), ClusterSecret::draw()];
+fn connection_is_valid_while_its_secret_is_accepted() {
+    let [old, new] = [ClusterSecret::generate(), ClusterSecret::generate()];
     let n1 = member(&old.clone().into(), "n1");
     let proves = |secret: &ClusterSecret| {
-        let authority = Authority::of_members(secret).expect("an authority");
+        let authority = Authority::for_members(secret).expect("an authority");
         let issued = authority.issue(&Caller::Member("n2".to_owned()), None);
         let certificate = issued.expect("issued").certificate.der().clone();
-        let (caller, stands) = n1.keys.get().caller(Some(&[certificate]));
+        let (caller, is_valid) = n1.keys.get().authenticate(Some(&[certificate]));
         assert_eq!(caller, Caller::Member("n2".to_owned()));
-        stands
+        is_valid
     };
     let by_old = proves(&old);
     let both = Secrets {
         own: new.clone(),
         other: Some(old),
     };
-    n1.change(&both).expect("a keyring");
+    n1.set_secrets(&both).expect("a keyring");
     let by_new = proves(&new);
     assert!(by_old.load(Ordering::Relaxed));
-    n1.change(&new.into()).expect("a keyring");
+    n1.set_secrets(&new.into()).expect("a keyring");
     assert!(!by_old.load(Ordering::Relaxed) && by_new.load(Ordering::Relaxed));
 }
 
 #[tokio::test]
-async fn one_port_takes_both_forms_and_says_which() {
-    let n1 = member(&ClusterSecret::draw().into(), "n1");
+async fn tls_port_also_accepts_plaintext() {
+    let n1 = member(&ClusterSecret::generate().into(), "n1");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
     let mut client = TcpStream::connect(address).await.expect("connected");
     client.write_all(b"PRI * HTTP/2.0").await.expect("written");
     let (stream, _) = listener.accept().await.expect("accepted");
-    let greeted = n1.greet(stream).await.expect("greeted");
-    let Greeted::Open(mut stream) = greeted else {
+    let greeted = n1.accept(stream).await.expect("greeted");
+    let AcceptedStream::Open(mut stream) = greeted else {
         panic!("{greeted:?}");
     };
     assert_eq!(stream.read_u8().await.expect("still there"), b'P');
@@ -241,11 +249,11 @@ async fn one_port_takes_both_forms_and_says_which() {
 
 /// The Raft leader may have called while this member still had the old secret.
 #[test]
-fn a_stranger_has_to_call_again_after_a_change_of_the_secret() {
-    let keyring = member(&Secrets::from(ClusterSecret::draw()), "n1");
-    let (_, stands) = keyring.keys.get().caller(None);
-    assert!(stands.load(Ordering::Relaxed));
-    let changed = keyring.change(&Secrets::from(ClusterSecret::draw()));
+fn unauthenticated_caller_must_reconnect_after_a_secret_change() {
+    let keyring = member(&Secrets::from(ClusterSecret::generate()), "n1");
+    let (_, is_valid) = keyring.keys.get().authenticate(None);
+    assert!(is_valid.load(Ordering::Relaxed));
+    let changed = keyring.set_secrets(&Secrets::from(ClusterSecret::generate()));
     changed.expect("changed");
-    assert!(!stands.load(Ordering::Relaxed));
+    assert!(!is_valid.load(Ordering::Relaxed));
 }

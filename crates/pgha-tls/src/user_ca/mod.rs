@@ -39,12 +39,12 @@ pub struct OwnFiles {
 pub struct OwnCertificate {
     files: OwnFiles,
     member: String,
-    accepted: Latest<Accepted>,
+    accepted: Latest<LoadedCertificate>,
     trusted: Trusted,
 }
 
 #[derive(Debug)]
-pub(crate) struct Accepted {
+pub(crate) struct LoadedCertificate {
     certified: Arc<CertifiedKey>,
     issuers: Vec<Vec<u8>>,
     valid: Range<Duration>,
@@ -64,7 +64,7 @@ impl OwnCertificate {
 
     /// Reloads the files for new connections. If they are invalid, the previous contents stay in
     /// use. Open connections are unaffected.
-    pub fn change(&self) -> Result<(), FileError> {
+    pub fn reload(&self) -> Result<(), FileError> {
         let (accepted, trust) = read(&self.files, &self.member)?;
         self.trusted.set(trust);
         self.accepted.set(accepted);
@@ -72,7 +72,7 @@ impl OwnCertificate {
     }
 
     /// The certificate's validity period, in Unix time.
-    pub fn valid(&self) -> Range<Duration> {
+    pub fn validity_period(&self) -> Range<Duration> {
         self.accepted.get().valid.clone()
     }
 
@@ -81,21 +81,21 @@ impl OwnCertificate {
     }
 
     /// The caller that `chain` authenticates, if this authority has signed it.
-    pub(crate) fn caller(&self, chain: &[CertificateDer<'_>]) -> Option<Caller> {
+    pub(crate) fn authenticate(&self, chain: &[CertificateDer<'_>]) -> Option<Caller> {
         let trust = self.trusted.get();
         let check = |at| trust.check(chain, KeyUsage::client_auth(), at);
-        check(trust::beginning(chain)).ok()?;
+        check(trust::not_before(chain)).ok()?;
         let first = chain.first()?;
-        Some(match Caller::named_by(first) {
+        Some(match Caller::from_certificate(first) {
             Some(person @ Caller::Person { .. }) if check(UnixTime::now()).is_ok() => person,
-            Some(Caller::Person { .. }) => Caller::Stranger("the certificate has expired"),
+            Some(Caller::Person { .. }) => Caller::Unauthenticated("the certificate has expired"),
             // A misspelt role must not authenticate the caller as a member.
-            _ if Caller::is_named_by(first) => Caller::Stranger(
+            _ if Caller::has_pgha_uri(first) => Caller::Unauthenticated(
                 "the URI in the certificate is none such as `pgha:viewer/ann` (viewer, operator or admin)",
             ),
             _ => match trust::names(first).into_iter().next() {
                 Some(name) => Caller::Member(name),
-                None => Caller::Stranger("the certificate names no member"),
+                None => Caller::Unauthenticated("the certificate names no member"),
             },
         })
     }
@@ -103,7 +103,7 @@ impl OwnCertificate {
 
 /// The period, in Unix time, during which all certificates in a file are valid.
 pub fn validity(path: &Path) -> Result<Range<Duration>, FileError> {
-    Ok(trust::valid(&read_certificates(path)?))
+    Ok(trust::validity_period(&read_certificates(path)?))
 }
 
 /// The issuer and the host names of the first certificate in a file. `None` if it cannot be read or
@@ -112,18 +112,18 @@ pub fn issuer_and_names(path: &Path, now: Duration) -> Option<(String, Vec<Strin
     let chain = read_certificates(path).ok()?;
     let first = chain
         .first()
-        .filter(|_| trust::valid(&chain[..1]).contains(&now))?;
+        .filter(|_| trust::validity_period(&chain[..1]).contains(&now))?;
     Some((trust::issuer(first)?, trust::names(first)))
 }
 
-impl Accepted {
+impl LoadedCertificate {
     fn is_issued_by(&self, authority: &[u8]) -> bool {
         self.issuers.iter().any(|issuer| issuer == authority)
     }
 }
 
 /// Reads the files, and refuses a certificate that other members would not accept for `member`.
-fn read(files: &OwnFiles, member: &str) -> Result<(Accepted, Trust), FileError> {
+fn read(files: &OwnFiles, member: &str) -> Result<(LoadedCertificate, Trust), FileError> {
     let refused = |what: String| FileError::new(&files.member.certificate, what);
     let trust = Trust::of(read_certificates(&files.authority)?);
     let trust = trust.map_err(|error| FileError::new(&files.authority, error))?;
@@ -131,7 +131,7 @@ fn read(files: &OwnFiles, member: &str) -> Result<(Accepted, Trust), FileError> 
     let chain = &certified.cert;
     let first = certified.end_entity_cert();
     let first = first.map_err(|error| refused(error.to_string()))?;
-    if Caller::is_named_by(first) {
+    if Caller::has_pgha_uri(first) {
         let what = "it has a URI that begins with `pgha:`, as only certificates of people have";
         return Err(refused(what.to_owned()));
     }
@@ -143,19 +143,19 @@ fn read(files: &OwnFiles, member: &str) -> Result<(Accepted, Trust), FileError> 
         )));
     }
     for usage in [KeyUsage::client_auth(), KeyUsage::server_auth()] {
-        let checked = trust.check(chain, usage, trust::beginning(chain));
-        checked.map_err(|error| refused(unusable(&error, files)))?;
+        let checked = trust.check(chain, usage, trust::not_before(chain));
+        checked.map_err(|error| refused(rejection_reason(&error, files)))?;
     }
-    let accepted = Accepted {
+    let accepted = LoadedCertificate {
         issuers: trust::issuers(chain),
-        valid: trust::valid(chain),
+        valid: trust::validity_period(chain),
         certified,
     };
     Ok((accepted, trust))
 }
 
 /// Why members would refuse a certificate.
-fn unusable(error: &webpki::Error, files: &OwnFiles) -> String {
+fn rejection_reason(error: &webpki::Error, files: &OwnFiles) -> String {
     match error {
         webpki::Error::UnknownIssuer => format!(
             "the authority in {:?} has not signed it; if another one is between them, its certificate has to follow in this file",
@@ -183,12 +183,12 @@ mod tests;
 /// Selects the certificate that a member presents as server or client. `by_secret` is `None` if it
 /// has no secret.
 #[derive(Debug)]
-struct Shown<R: ?Sized> {
+struct CertificateSelector<R: ?Sized> {
     own: Arc<OwnCertificate>,
     by_secret: Option<Arc<R>>,
 }
 
-impl<R: ?Sized> Shown<R> {
+impl<R: ?Sized> CertificateSelector<R> {
     /// The user's own certificate, unless the other end trusts the secret alone.
     fn choose<'a>(
         &self,
@@ -210,7 +210,7 @@ impl ResolvesServerCert for OwnCertificate {
     }
 }
 
-impl ResolvesServerCert for Shown<dyn ResolvesServerCert> {
+impl ResolvesServerCert for CertificateSelector<dyn ResolvesServerCert> {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let trusted = hello.certificate_authorities().unwrap_or_default();
         self.choose(trusted.iter().map(AsRef::as_ref), |other| {
@@ -219,7 +219,7 @@ impl ResolvesServerCert for Shown<dyn ResolvesServerCert> {
     }
 }
 
-impl ResolvesClientCert for Shown<dyn ResolvesClientCert> {
+impl ResolvesClientCert for CertificateSelector<dyn ResolvesClientCert> {
     fn resolve(&self, trusted: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.choose(trusted.iter().copied(), |other| {
             other.resolve(trusted, schemes)
@@ -234,17 +234,17 @@ impl ResolvesClientCert for Shown<dyn ResolvesClientCert> {
 impl OwnCertificate {
     /// Makes the member's server and client present this certificate to peers that trust it, or to
     /// all peers if there is no secret.
-    pub(crate) fn show(
+    pub(crate) fn install(
         self: &Arc<Self>,
         server: &mut ServerConfig,
         client: &mut ClientConfig,
         has_secret: bool,
     ) {
-        server.cert_resolver = Arc::new(Shown {
+        server.cert_resolver = Arc::new(CertificateSelector {
             own: Arc::clone(self),
             by_secret: has_secret.then(|| Arc::clone(&server.cert_resolver)),
         });
-        client.client_auth_cert_resolver = Arc::new(Shown {
+        client.client_auth_cert_resolver = Arc::new(CertificateSelector {
             own: Arc::clone(self),
             by_secret: has_secret.then(|| Arc::clone(&client.client_auth_cert_resolver)),
         });
@@ -272,11 +272,14 @@ impl ServerCertVerifier for MemberByAuthority {
             .chain(intermediates)
             .cloned()
             .collect();
-        let is_person = matches!(Caller::named_by(certificate), Some(Caller::Person { .. }));
+        let is_person = matches!(
+            Caller::from_certificate(certificate),
+            Some(Caller::Person { .. })
+        );
         let checked =
             self.trust
                 .get()
-                .check(&chain, KeyUsage::server_auth(), trust::beginning(&chain));
+                .check(&chain, KeyUsage::server_auth(), trust::not_before(&chain));
         if checked.is_ok() && !is_person {
             return Ok(ServerCertVerified::assertion());
         }

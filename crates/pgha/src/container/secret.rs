@@ -37,7 +37,7 @@ pub(super) fn find_or_create(
                      all nodes the same one"
                 );
             }
-            write(&file, &ClusterSecret::of_password(password))?;
+            write(&file, &ClusterSecret::from_password(password))?;
         }
         return Ok(Some(file));
     }
@@ -47,7 +47,7 @@ pub(super) fn find_or_create(
     let lock = File::create(file.with_extension("lock")).context("pgha: cannot lock the secret")?;
     let _held = Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
     if !file.exists() {
-        write(&file, &ClusterSecret::draw())?;
+        write(&file, &ClusterSecret::generate())?;
     }
     Ok(Some(file))
 }
@@ -109,7 +109,7 @@ mod tests {
             .zip(DEFAULT_SECRETS)
         {
             assert_eq!(
-                ClusterSecret::of_password(password).mark(),
+                ClusterSecret::from_password(password).fingerprint(),
                 fingerprint,
                 "{password}"
             );

@@ -71,7 +71,7 @@ impl Members {
             running: Vec::new(),
         };
         members.write_private(PASSWORD, &members.password)?;
-        members.write_private(SECRET, &pgha_tls::ClusterSecret::draw().text())?;
+        members.write_private(SECRET, &pgha_tls::ClusterSecret::generate().text())?;
         Ok(members)
     }
 

@@ -72,8 +72,9 @@ impl Prober {
         let (status, health) = if self.tls {
             // The certificate is not verified: an impostor here could do no more than one on the
             // application port.
-            static TLS: LazyLock<TlsConnector> =
-                LazyLock::new(|| TlsConnector::from(Arc::new(pgha_tls::to_any_server())));
+            static TLS: LazyLock<TlsConnector> = LazyLock::new(|| {
+                TlsConnector::from(Arc::new(pgha_tls::unverified_client_config()))
+            });
             let stream = TLS.connect(port.ip().into(), stream).await;
             // The member may have been reconfigured.
             self.tls = stream.is_ok();
@@ -125,7 +126,7 @@ mod tests {
     use hyper::server::conn::http1;
     use hyper_util::rt::TokioIo;
     use hyper_util::service::TowerToHyperService;
-    use pgha_tls::{Answered, Https};
+    use pgha_tls::{Https, MaybeTls};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -147,12 +148,12 @@ mod tests {
                 let service = TowerToHyperService::new(replica());
                 http.serve_connection(TokioIo::new(stream), service).await
             }
-            Some(https) => match https.answer(stream).await.expect("a client") {
-                Answered::Plain(stream) => {
+            Some(https) => match https.accept(stream).await.expect("a client") {
+                MaybeTls::Plain(stream) => {
                     let service = TowerToHyperService::new(refusal);
                     http.serve_connection(TokioIo::new(stream), service).await
                 }
-                Answered::Tls(stream) => {
+                MaybeTls::Tls(stream) => {
                     let service = TowerToHyperService::new(replica());
                     http.serve_connection(TokioIo::new(stream), service).await
                 }

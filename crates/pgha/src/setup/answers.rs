@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn three_answers_make_a_member() {
-        let secrets = Secrets::from(ClusterSecret::draw());
+        let secrets = Secrets::from(ClusterSecret::generate());
         let (mut config, secret) = answer_with(&format!(
             "db1\ndb1=10.0.0.1, db2=db2:7500,db3=fd00::3\n{}",
             *secrets.text()

@@ -119,7 +119,7 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
             config.get("join").is_none(),
             "the secret of the cluster is missing: give `--secret-file FILE`, as on its other members"
         );
-        secrets = Some(Secrets::from(ClusterSecret::draw()));
+        secrets = Some(Secrets::from(ClusterSecret::generate()));
     }
     let checked = check::check(&config, secrets.as_ref(), &account)?;
     let running = (!is_given && secrets.is_some())

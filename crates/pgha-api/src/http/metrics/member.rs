@@ -38,7 +38,7 @@ pub(super) fn of_the_member(http: &HttpState) -> Vec<MetricFamily> {
         gauge("pgha_replay_lag_bytes", help, lag)
     }));
     if let Some(own) = http.node.access.certificate() {
-        let valid = own.valid();
+        let valid = own.validity_period();
         families.extend([
             gauge(
                 "pgha_certificate_start_timestamp_seconds",

@@ -58,8 +58,8 @@ pub(super) async fn rotate(
     let file = SecretFile::of(&context.node.config).map_err(refused)?;
     let secrets = file.read().map_err(refused)?;
     let new = match found.stage(state.next_secret.as_ref()) {
-        Stage::Settled => ClusterSecret::draw(),
-        Stage::Begun(mark) => match secrets.all().find(|secret| secret.mark() == mark) {
+        Stage::Settled => ClusterSecret::generate(),
+        Stage::Begun(mark) => match secrets.all().find(|secret| secret.fingerprint() == mark) {
             Some(new) => new.clone(),
             None => return pass_on(joined, &found, &mark, request).await,
         },
@@ -77,10 +77,10 @@ pub(super) async fn rotate(
         send_outcome(&sender, Kind::Done, text, None).await;
         return Ok(progress_response(receiver));
     }
-    if state.next_secret.as_ref() != Some(&new.mark()) {
+    if state.next_secret.as_ref() != Some(&new.fingerprint()) {
         let order = v1::OrderRequest {
             by: request.by,
-            change: Some(Change::RotateSecret(new.mark())),
+            change: Some(Change::RotateSecret(new.fingerprint())),
             ..v1::OrderRequest::default()
         };
         with_leader(|| super::order_by_leader(node, order.clone())).await?;
@@ -140,7 +140,7 @@ impl Rotation {
         let joined = node.require_joined();
         let joined = joined.map_err(|refusal| refusal.message().to_owned())?;
         let me = &self.service.context.node.config.name;
-        let mark = self.new.mark();
+        let mark = self.new.fingerprint();
         for step in Step::ALL {
             let state = joined.raft.state().borrow().state.clone();
             let mut found = survey(&self.service, joined, &state, &self.without)?;

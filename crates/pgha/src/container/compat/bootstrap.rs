@@ -44,8 +44,11 @@ fn find_join_addresses(
 ) -> anyhow::Result<Vec<String>> {
     let secrets: Secrets = read_text(secret, SECRET_BYTES_MAX)?.parse()?;
     let keyring = Arc::new(Keyring::of(Some(&secrets), "new-node", None)?);
-    let or_open = Arc::default();
-    pgha_tls::present(Dialer::Member { keyring, or_open });
+    let allow_plaintext = Arc::default();
+    pgha_tls::set_default_dialer(Dialer::Member {
+        keyring,
+        allow_plaintext,
+    });
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build()?;
     let found = runtime.block_on(discover_cluster(listen, &partners))?;

@@ -155,11 +155,11 @@ mod tests {
 
     #[test]
     fn a_step_is_done_by_what_a_member_accepts() {
-        let [old, new] = [ClusterSecret::draw(), ClusterSecret::draw()];
+        let [old, new] = [ClusterSecret::generate(), ClusterSecret::generate()];
         for (at, step) in Step::ALL.into_iter().enumerate() {
-            let marks = step.secrets(&old, &new).marks();
+            let marks = step.secrets(&old, &new).fingerprints();
             for (other, judged) in Step::ALL.into_iter().enumerate() {
-                let is_done = judged.is_done(&marks, &new.mark());
+                let is_done = judged.is_done(&marks, &new.fingerprint());
                 assert_eq!(is_done, other <= at, "{step:?} {judged:?}");
             }
         }
