@@ -15,8 +15,8 @@ use nix::sys::socket::{
 use crate::Error;
 use crate::kernel::Link;
 
-const EVERY_HOST: [u8; 6] = [0xff; 6];
-const EVERY_IPV6_HOST: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+const BROADCAST_MAC: [u8; 6] = [0xff; 6];
+const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// Receivers accept neighbour discovery only with this hop limit, which shows that no router
 /// forwarded it.
@@ -62,7 +62,7 @@ fn arp(ip: Ipv4Addr, mac: [u8; 6]) -> io::Result<Vec<u8>> {
     );
     let packet = packet.map_err(io::Error::other)?;
     let mut frame = Vec::new();
-    let builder = PacketBuilder::ethernet2(mac, EVERY_HOST).arp(packet);
+    let builder = PacketBuilder::ethernet2(mac, BROADCAST_MAC).arp(packet);
     builder.write(&mut frame).map_err(io::Error::other)?;
     Ok(frame)
 }
@@ -75,7 +75,7 @@ fn advertisement(ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Vec<u8>> {
     });
     let content = [ip.octets().as_slice(), &LINK_ADDRESS, &mac].concat();
     let mut frame = Vec::new();
-    PacketBuilder::ethernet2(mac, EVERY_IPV6_HOST)
+    PacketBuilder::ethernet2(mac, ALL_NODES_MAC)
         .ipv6(ip.octets(), ALL_NODES.octets(), HOP_LIMIT)
         .icmpv6(kind)
         .write(&mut frame, &content)
@@ -85,7 +85,7 @@ fn advertisement(ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Vec<u8>> {
 
 /// When to announce an address after acquiring it. A frozen host's kernel answers for the address
 /// until it expires, and could override a single announcement.
-const AFTER_MS: [u64; 6] = [0, 500, 1000, 2000, 4000, 8000];
+const ANNOUNCE_DELAYS_MS: [u64; 6] = [0, 500, 1000, 2000, 4000, 8000];
 
 /// The announcements of one address since it was taken.
 pub(crate) struct Schedule {
@@ -94,7 +94,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    pub(crate) const fn beginning(began: Instant) -> Self {
+    pub(crate) const fn starting_at(began: Instant) -> Self {
         Self { began, done: 0 }
     }
 
@@ -102,7 +102,7 @@ impl Schedule {
     pub(crate) fn is_due(&mut self, now: Instant) -> bool {
         let passed = now.saturating_duration_since(self.began);
         let is_due = |after: &&u64| Duration::from_millis(**after) <= passed;
-        let due = AFTER_MS.iter().take_while(is_due).count();
+        let due = ANNOUNCE_DELAYS_MS.iter().take_while(is_due).count();
         std::mem::replace(&mut self.done, due) < due
     }
 }
@@ -114,15 +114,15 @@ mod tests {
     #[test]
     fn an_address_is_announced_six_times() {
         let began = Instant::now();
-        let mut schedule = Schedule::beginning(began);
+        let mut schedule = Schedule::starting_at(began);
         let mut due = Vec::new();
         for ms in (0..60_000).step_by(100) {
             if schedule.is_due(began + Duration::from_millis(ms)) {
                 due.push(ms);
             }
         }
-        assert_eq!(due, AFTER_MS);
-        let mut late = Schedule::beginning(began);
+        assert_eq!(due, ANNOUNCE_DELAYS_MS);
+        let mut late = Schedule::starting_at(began);
         let after = |seconds| began + Duration::from_secs(seconds);
         assert!(late.is_due(after(3)));
         assert!(!late.is_due(after(3)));

@@ -31,7 +31,7 @@ pub(crate) struct Addresses {
     links: Vec<(String, LinkAddr)>,
 }
 
-fn refused(what: &'static str) -> impl FnOnce(rtnetlink::Error) -> Error {
+fn kernel_error(what: &'static str) -> impl FnOnce(rtnetlink::Error) -> Error {
     move |error| {
         let error = match error {
             rtnetlink::Error::NetlinkError(message) => message.to_io(),
@@ -41,11 +41,11 @@ fn refused(what: &'static str) -> impl FnOnce(rtnetlink::Error) -> Error {
     }
 }
 
-const fn alone(ip: IpAddr) -> u8 {
+const fn host_prefix_len(ip: IpAddr) -> u8 {
     if ip.is_ipv4() { 32 } else { 128 }
 }
 
-fn seconds() -> u32 {
+fn lifetime_seconds() -> u32 {
     u32::try_from(LIFETIME.as_secs()).unwrap_or(u32::MAX)
 }
 
@@ -63,7 +63,7 @@ impl Kernel {
     pub(crate) async fn addresses(&self) -> Result<Addresses, Error> {
         let what = "the addresses of this host cannot be read";
         let listed = self.0.address().get().execute().try_collect();
-        let messages = listed.await.map_err(refused(what))?;
+        let messages = listed.await.map_err(kernel_error(what))?;
         let interfaces = getifaddrs().map_err(|errno| Error::Kernel {
             what,
             error: errno.into(),
@@ -84,16 +84,20 @@ impl Kernel {
     /// deprecated from the start, because outgoing connections would otherwise use it as their
     /// source and break when it moves.
     pub(crate) async fn set(&self, ip: IpAddr, link: &Link) -> Result<(), Error> {
-        let mut request = self.0.address().add(link.index, ip, alone(ip)).replace();
+        let mut request = self
+            .0
+            .address()
+            .add(link.index, ip, host_prefix_len(ip))
+            .replace();
         let mut lifetime = CacheInfo::default();
-        lifetime.ifa_valid = seconds();
+        lifetime.ifa_valid = lifetime_seconds();
         let attributes = &mut request.message_mut().attributes;
         attributes.push(AddressAttribute::CacheInfo(lifetime));
         attributes.push(AddressAttribute::Flags(
             AddressFlags::Nodad | AddressFlags::Noprefixroute,
         ));
         let what = "the address cannot be put on the interface";
-        request.execute().await.map_err(refused(what))
+        request.execute().await.map_err(kernel_error(what))
     }
 
     /// Removes the address wherever pgha put it.
@@ -105,7 +109,7 @@ impl Kernel {
                 // The address has already expired.
                 Err(rtnetlink::Error::NetlinkError(error))
                     if error.raw_code().abs() == libc::EADDRNOTAVAIL => {}
-                outcome => outcome.map_err(refused("the address cannot be removed"))?,
+                outcome => outcome.map_err(kernel_error("the address cannot be removed"))?,
             }
         }
         Ok(())
@@ -129,7 +133,7 @@ fn address(message: &AddressMessage) -> Option<IpAddr> {
 /// the maximum.
 fn is_own(message: &AddressMessage) -> bool {
     message.attributes.iter().any(|attribute| {
-        matches!(attribute, AddressAttribute::CacheInfo(life) if life.ifa_valid <= seconds())
+        matches!(attribute, AddressAttribute::CacheInfo(life) if life.ifa_valid <= lifetime_seconds())
     })
 }
 

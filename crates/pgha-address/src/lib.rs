@@ -21,7 +21,7 @@ use kernel::Kernel;
 /// frozen.
 pub const LIFETIME: Duration = Duration::from_secs(3);
 /// How often the holder renews an address.
-const EXTENDED_EVERY: Duration = Duration::from_secs(1);
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why an address cannot be held.
 #[derive(Debug, thiserror::Error)]
@@ -55,14 +55,14 @@ pub enum Error {
     },
 }
 
-/// What a call to [`VirtualAddress::hold`] or [`VirtualAddress::give_back`] has changed.
+/// What a call to [`VirtualAddress::hold`] or [`VirtualAddress::release`] has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum AddressChange {
     None,
     /// The address is on this interface from now on.
-    Taken(String),
+    Acquired(String),
     /// The address is not on this host any more.
-    GivenBack,
+    Released,
 }
 
 /// A virtual address that this process may hold.
@@ -75,7 +75,7 @@ pub struct VirtualAddress {
 
 struct Held {
     link: kernel::Link,
-    extended: Instant,
+    renewed_at: Instant,
     announcements: Schedule,
 }
 
@@ -94,11 +94,11 @@ impl VirtualAddress {
     /// Acquires or renews the address, and announces it when due. Call this several times per
     /// second while this host should hold it. After a failure to acquire or announce it, the next
     /// call tries again.
-    pub async fn hold(&mut self) -> Result<Change, Error> {
-        let due = |held: &Held| held.extended.elapsed() >= EXTENDED_EVERY;
+    pub async fn hold(&mut self) -> Result<AddressChange, Error> {
+        let due = |held: &Held| held.renewed_at.elapsed() >= RENEW_INTERVAL;
         let change = match &self.held {
-            Some(held) if !due(held) => Change::None,
-            _ => self.extend().await?,
+            Some(held) if !due(held) => AddressChange::None,
+            _ => self.renew().await?,
         };
         if let Some(held) = &mut self.held
             && held.announcements.is_due(Instant::now())
@@ -108,7 +108,7 @@ impl VirtualAddress {
         Ok(change)
     }
 
-    async fn extend(&mut self) -> Result<Change, Error> {
+    async fn renew(&mut self) -> Result<AddressChange, Error> {
         let began = Instant::now();
         let ip = self.address.addr();
         let all = self.kernel.addresses().await?;
@@ -126,8 +126,8 @@ impl VirtualAddress {
         self.kernel.set(ip, &link).await?;
         match &mut self.held {
             Some(held) if was_there && held.link == link => {
-                held.extended = began;
-                Ok(Change::None)
+                held.renewed_at = began;
+                Ok(AddressChange::None)
             }
             held => {
                 // The address is new, or the kernel dropped it while this process was stalled.
@@ -135,23 +135,23 @@ impl VirtualAddress {
                 let interface = link.name.clone();
                 *held = Some(Held {
                     link,
-                    extended: began,
-                    announcements: Schedule::beginning(began),
+                    renewed_at: began,
+                    announcements: Schedule::starting_at(began),
                 });
-                Ok(Change::Taken(interface))
+                Ok(AddressChange::Acquired(interface))
             }
         }
     }
 
     /// Removes the address from this host, if pgha added it. If that fails, the kernel drops it
     /// after [`LIFETIME`].
-    pub async fn give_back(&mut self) -> Result<Change, Error> {
+    pub async fn release(&mut self) -> Result<AddressChange, Error> {
         if self.held.is_none() {
-            return Ok(Change::None);
+            return Ok(AddressChange::None);
         }
         self.kernel.remove(self.address.addr()).await?;
         self.held = None;
-        Ok(Change::GivenBack)
+        Ok(AddressChange::Released)
     }
 }
 
@@ -164,14 +164,14 @@ pub mod rights {
     const NEEDED: [Capability; 2] = [Capability::CAP_NET_ADMIN, Capability::CAP_NET_RAW];
 
     /// Whether this thread has the capabilities.
-    pub fn are_there() -> bool {
+    pub fn has_capabilities() -> bool {
         let has = |capability| caps::has_cap(None, CapSet::Effective, capability);
         NEEDED.into_iter().all(|one| has(one).unwrap_or(false))
     }
 
     /// Keeps processes started by this thread, or by threads that it spawns, from inheriting the
     /// capabilities. The threads themselves keep them.
-    pub fn keep() -> Result<(), caps::errors::CapsError> {
+    pub fn disable_inheritance() -> Result<(), caps::errors::CapsError> {
         for capability in NEEDED {
             // The kernel drops it from the ambient set as well.
             caps::drop(None, CapSet::Inheritable, capability)?;
@@ -181,7 +181,7 @@ pub mod rights {
 
     /// Lets the binary that this process executes next inherit those of the capabilities that this
     /// thread has.
-    pub fn pass_on() -> Result<(), caps::errors::CapsError> {
+    pub fn enable_inheritance() -> Result<(), caps::errors::CapsError> {
         let permitted: CapsHashSet = caps::read(None, CapSet::Permitted)?;
         for capability in NEEDED.into_iter().filter(|one| permitted.contains(one)) {
             caps::raise(None, CapSet::Inheritable, capability)?;

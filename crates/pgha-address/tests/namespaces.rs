@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use nix::sched::{CloneFlags, unshare};
-use pgha_address::{Change, Error, LIFETIME, VirtualAddress, rights};
+use pgha_address::{AddressChange, Error, LIFETIME, VirtualAddress, rights};
 
-const PAUSE: Duration = Duration::from_millis(20);
-const WRONG: &str = "02:00:00:00:00:01";
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const STALE_MAC: &str = "02:00:00:00:00:01";
 
 /// Another host on the link. Its namespace lives as long as its process, which exits with this one.
 struct Neighbour(Child);
@@ -45,14 +45,14 @@ fn run(line: &str) -> anyhow::Result<String> {
     let output = Command::new(words.next().unwrap_or_default())
         .args(words)
         .output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`{line}`: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`{line}`: {stderr}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs a test on a thread with a network of its own, which has `eth0` with a neighbour. Needs
 /// root.
-fn alone(
+fn in_network_namespace(
     test: &str,
     body: impl AsyncFnOnce(&Neighbour) -> anyhow::Result<()> + Send + 'static,
 ) -> anyhow::Result<()> {
@@ -92,26 +92,32 @@ fn is_here(ip: &str) -> anyhow::Result<bool> {
     Ok(run("ip addr show dev eth0")?.contains(&format!(" {ip}/")))
 }
 
-async fn until(what: &str, condition: impl Fn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+async fn wait_until(
+    what: &str,
+    condition: impl Fn() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
     let began = Instant::now();
     while !condition()? {
         ensure!(began.elapsed() < Duration::from_secs(10), "{what}");
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 #[test]
 fn neighbours_learn_where_an_address_is() -> anyhow::Result<()> {
-    alone("neighbours_learn_where_an_address_is", async |neighbour| {
+    in_network_namespace("neighbours_learn_where_an_address_is", async |neighbour| {
         let link = run("ip -brief link show dev eth0")?;
         let mac = link.split_whitespace().nth(2).context("a MAC address")?;
         for (text, ip) in [("10.9.0.9/24", "10.9.0.9"), ("fd00::9/64", "fd00::9")] {
             neighbour.ip(&format!(
-                "neigh replace {ip} lladdr {WRONG} dev eth0 nud stale"
+                "neigh replace {ip} lladdr {STALE_MAC} dev eth0 nud stale"
             ))?;
             let mut held = address(text, None)?;
-            assert_eq!(held.hold().await?, Change::Taken("eth0".to_owned()));
+            assert_eq!(
+                held.hold().await?,
+                AddressChange::Acquired("eth0".to_owned())
+            );
             // Duplicate address detection would keep it silent for a second.
             let shown = run(&format!("ip addr show dev eth0 to {ip}"))?;
             assert!(!shown.contains("tentative"), "{shown}");
@@ -124,12 +130,12 @@ fn neighbours_learn_where_an_address_is() -> anyhow::Result<()> {
                     "{}",
                     neighbour.ip("neigh show")?
                 );
-                assert_eq!(held.hold().await?, Change::None);
-                tokio::time::sleep(PAUSE).await;
+                assert_eq!(held.hold().await?, AddressChange::None);
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            assert_eq!(held.give_back().await?, Change::GivenBack);
+            assert_eq!(held.release().await?, AddressChange::Released);
             assert!(!is_here(ip)?);
-            assert_eq!(held.give_back().await?, Change::None);
+            assert_eq!(held.release().await?, AddressChange::None);
         }
         Ok(())
     })
@@ -137,7 +143,7 @@ fn neighbours_learn_where_an_address_is() -> anyhow::Result<()> {
 
 #[test]
 fn the_kernel_drops_what_is_not_extended() -> anyhow::Result<()> {
-    alone("the_kernel_drops_what_is_not_extended", async |_| {
+    in_network_namespace("the_kernel_drops_what_is_not_extended", async |_| {
         let mut both = [address("10.9.0.9/24", None)?, address("fd00::9/64", None)?];
         let began = Instant::now();
         // Renew beyond the lifetime set by the first call.
@@ -145,11 +151,11 @@ fn the_kernel_drops_what_is_not_extended() -> anyhow::Result<()> {
             for held in &mut both {
                 held.hold().await?;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let left = Instant::now();
         assert!(is_here("10.9.0.9")? && is_here("fd00::9")?);
-        until("the kernel drops both", || {
+        wait_until("the kernel drops both", || {
             Ok(!is_here("10.9.0.9")? && !is_here("fd00::9")?)
         })
         .await?;
@@ -159,14 +165,17 @@ fn the_kernel_drops_what_is_not_extended() -> anyhow::Result<()> {
         assert!(run("ip route")?.contains("10.9.0.0/24"));
         assert!(run("ip -6 route")?.contains("fd00::/64 dev eth0 proto kernel metric 256 pref"));
         // A holder that was stalled has to announce the address again.
-        assert_eq!(both[0].hold().await?, Change::Taken("eth0".to_owned()));
+        assert_eq!(
+            both[0].hold().await?,
+            AddressChange::Acquired("eth0".to_owned())
+        );
         Ok(())
     })
 }
 
 #[test]
 fn an_address_of_the_administrator_stays() -> anyhow::Result<()> {
-    alone("an_address_of_the_administrator_stays", async |_| {
+    in_network_namespace("an_address_of_the_administrator_stays", async |_| {
         for (text, ip) in [("10.9.0.9/24", "10.9.0.9"), ("fd00::9/64", "fd00::9")] {
             let mut held = address(text, None)?;
             held.hold().await?;
@@ -176,13 +185,13 @@ fn an_address_of_the_administrator_stays() -> anyhow::Result<()> {
             let began = Instant::now();
             let refusal = loop {
                 match held.hold().await {
-                    Ok(_) => tokio::time::sleep(PAUSE).await,
+                    Ok(_) => tokio::time::sleep(POLL_INTERVAL).await,
                     Err(refusal) => break refusal,
                 }
                 ensure!(began.elapsed() < LIFETIME, "{ip} is still extended");
             };
             assert!(matches!(refusal, Error::Foreign { .. }), "{refusal:?}");
-            held.give_back().await?;
+            held.release().await?;
             let shown = run(&format!("ip addr show dev eth0 to {ip}"))?;
             assert!(shown.contains("valid_lft forever"), "{shown}");
         }
@@ -193,11 +202,14 @@ fn an_address_of_the_administrator_stays() -> anyhow::Result<()> {
 #[test]
 fn the_interface_is_found_by_its_network_or_its_name() -> anyhow::Result<()> {
     let test = "the_interface_is_found_by_its_network_or_its_name";
-    alone(test, async |_| {
+    in_network_namespace(test, async |_| {
         let elsewhere = address("10.8.0.9/24", None)?.hold().await;
         assert!(matches!(elsewhere, Err(Error::NoInterface(_))));
         let mut named = address("10.8.0.9/24", Some("eth0"))?;
-        assert_eq!(named.hold().await?, Change::Taken("eth0".to_owned()));
+        assert_eq!(
+            named.hold().await?,
+            AddressChange::Acquired("eth0".to_owned())
+        );
         let unknown = address("10.9.0.9/24", Some("eth7"))?.hold().await;
         assert!(matches!(unknown, Err(Error::UnknownInterface(_))));
         let loopback = address("10.9.0.9/24", Some("lo"))?.hold().await;
@@ -215,19 +227,19 @@ fn the_interface_is_found_by_its_network_or_its_name() -> anyhow::Result<()> {
 #[test]
 fn programs_inherit_the_rights_only_when_they_are_passed_on() -> anyhow::Result<()> {
     let test = "programs_inherit_the_rights_only_when_they_are_passed_on";
-    alone(test, async |_| {
+    in_network_namespace(test, async |_| {
         let inherited = || {
             let status = run("cat /proc/self/status")?;
             let line = status.lines().find_map(|line| line.strip_prefix("CapAmb:"));
             anyhow::Ok(u64::from_str_radix(line.context("no CapAmb")?.trim(), 16)?)
         };
-        assert!(rights::are_there());
-        rights::pass_on()?;
+        assert!(rights::has_capabilities());
+        rights::enable_inheritance()?;
         // CAP_NET_ADMIN and CAP_NET_RAW.
         assert_eq!(inherited()?, 1 << 12 | 1 << 13);
-        rights::keep()?;
+        rights::disable_inheritance()?;
         assert_eq!(inherited()?, 0);
-        assert!(rights::are_there());
+        assert!(rights::has_capabilities());
         Ok(())
     })
 }

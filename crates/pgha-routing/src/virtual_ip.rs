@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::Routing;
 use anyhow::Context as _;
 use ipnet::IpNet;
-use pgha_address::{Change, VirtualAddress, rights};
+use pgha_address::{AddressChange, VirtualAddress, rights};
 use pgha_config::{Config, Warning};
 use pgha_core::MemberName;
 use pgha_core::report::{MemberReport, ReadStatus, Role};
@@ -21,8 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Keeps child processes from inheriting the capabilities needed for virtual addresses, and warns
 /// if the sidecar lacks them. Call this before a second thread does anything.
 pub fn restrict_capabilities(mut config: Config) -> Config {
-    let has_capabilities = rights::are_there();
-    if let Err(error) = rights::keep()
+    let has_capabilities = rights::has_capabilities();
+    if let Err(error) = rights::disable_inheritance()
         && has_capabilities
     {
         tracing::warn!(%error, "PostgreSQL and scripts inherit CAP_NET_ADMIN and CAP_NET_RAW");
@@ -50,7 +50,7 @@ impl Drop for VirtualIpThread {
 /// Manages the configured addresses, if any, on a dedicated thread, because the kernel drops an
 /// address that is not renewed in time.
 pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<VirtualIpThread>> {
-    if !routing.node.config.virtual_ip.is_given() || !rights::are_there() {
+    if !routing.node.config.virtual_ip.is_given() || !rights::has_capabilities() {
         return Ok(None);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -119,18 +119,20 @@ impl ManagedAddress {
     async fn reconcile(&mut self, holds: bool) {
         let change = match holds {
             true => self.held.hold().await,
-            false => self.held.give_back().await,
+            false => self.held.release().await,
         };
         let address = self.address.addr();
         match change {
             Ok(change) => {
                 self.failure = None;
                 match change {
-                    Change::None => {}
-                    Change::Taken(interface) => {
+                    AddressChange::None => {}
+                    AddressChange::Acquired(interface) => {
                         tracing::info!("virtual address {address}: taken, on {interface}");
                     }
-                    Change::GivenBack => tracing::info!("virtual address {address}: given back"),
+                    AddressChange::Released => {
+                        tracing::info!("virtual address {address}: given back")
+                    }
                 }
             }
             Err(error) => {

@@ -27,7 +27,7 @@ pub fn reexec() -> ! {
     // If this fails, PostgreSQL leaves no core dumps either.
     let _ = pgha_guard::restore_core_dumps();
     // If this fails, the new sidecar reports that it runs without the virtual address.
-    let _ = pgha_address::rights::pass_on();
+    let _ = pgha_address::rights::enable_inheritance();
     let name = started_as();
     // Fall back to the running binary if that file is gone: quorum recovery must not depend on the
     // installation.

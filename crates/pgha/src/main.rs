@@ -212,7 +212,7 @@ fn print(text: &str) {
 
 fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
     // The check of `postgres.parameters` starts PostgreSQL. If this fails, the daemon warns.
-    let _ = pgha_address::rights::keep();
+    let _ = pgha_address::rights::disable_inheritance();
     let user = pgha_data::effective_user_name();
     pgha_config::refuse_root(nix::unistd::geteuid())?;
     let config = load(args)?;
