@@ -123,7 +123,7 @@ prop_compose! {
 type Edit = (prop::sample::Index, u8, u8);
 
 /// Applies edits, each of which changes, removes or inserts a byte, or truncates the message.
-fn damage(bytes: &mut Vec<u8>, edits: Vec<Edit>) {
+fn corrupt(bytes: &mut Vec<u8>, edits: Vec<Edit>) {
     for (at, kind, byte) in edits {
         let at = at.index(bytes.len() + 1);
         match kind % 4 {
@@ -147,7 +147,7 @@ proptest! {
     }
 
     #[test]
-    fn who_speaks_to_whom_comes_back_as_it_was(parties in parties(), edits in edits()) {
+    fn identities_round_trip(parties in parties(), edits in edits()) {
         let wire = v1::Identity::from(&parties);
         prop_assert_eq!(Parties::try_from(&wire), Ok(parties));
         let renewal = v1::RenewRequest {
@@ -158,28 +158,28 @@ proptest! {
             ..v1::RenewRequest::default()
         };
         for mut bytes in [wire.encode_to_vec(), renewal.encode_to_vec()] {
-            damage(&mut bytes, edits.clone());
+            corrupt(&mut bytes, edits.clone());
             decode_as_everything(&bytes);
         }
     }
 
     #[test]
-    fn addresses_come_back_as_they_were(wire in addresses(), edits in edits()) {
+    fn addresses_round_trip(wire in addresses(), edits in edits()) {
         let checked = Addresses::try_from(&wire);
         prop_assert_eq!(checked.map(|checked| v1::Addresses::from(&checked)), Ok(wire.clone()));
         let mut bytes = wire.encode_to_vec();
-        damage(&mut bytes, edits);
+        corrupt(&mut bytes, edits);
         decode_as_everything(&bytes);
     }
 
     #[test]
-    fn a_form_is_taken_whole_and_no_damaged_one_harms(wire in form(), edits in edits()) {
+    fn form_requests_are_validated_and_corruption_causes_no_panic(wire in form(), edits in edits()) {
         prop_assert_eq!(check_form(&wire), Ok(()));
         let mut twice = wire.clone();
         twice.members.extend(wire.members.first().cloned());
         prop_assert_eq!(check_form(&twice).is_ok(), wire.members.is_empty());
         let mut bytes = wire.encode_to_vec();
-        damage(&mut bytes, edits);
+        corrupt(&mut bytes, edits);
         decode_as_everything(&bytes);
     }
 

@@ -8,7 +8,7 @@ use pgha_core::sync::Method;
 use pgha_core::{ClusterState, Lsn, Member, MemberName};
 use pgha_node::lag::{lag_of, primary_wal_end};
 use pgha_node::status::standby_leader;
-use pgha_proto::json::patroni::{self, Behind, Cluster, Planned};
+use pgha_proto::json::patroni::{self, Cluster, ReplicaLag, ScheduledSwitchover};
 
 use super::HttpState;
 use super::history::offset;
@@ -37,11 +37,15 @@ pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
         members: members(&view.state, primary.as_ref(), report_of, scheme),
         pause: view.state.paused,
         scope,
-        scheduled_switchover: view.state.scheduled.as_ref().map(|plan| Planned {
-            at: moment(plan.at),
-            from: primary.map(|name| name.0),
-            to: plan.to.as_ref().map(|name| name.0.clone()),
-        }),
+        scheduled_switchover: view
+            .state
+            .scheduled
+            .as_ref()
+            .map(|plan| ScheduledSwitchover {
+                at: moment(plan.at),
+                from: primary.map(|name| name.0),
+                to: plan.to.as_ref().map(|name| name.0.clone()),
+            }),
     })
 }
 
@@ -128,13 +132,13 @@ pub(super) fn postgres_state(role: Role, state: MemberState) -> &'static str {
     }
 }
 
-fn behind(report: &MemberReport, end: Option<Lsn>) -> Behind {
+fn behind(report: &MemberReport, end: Option<Lsn>) -> ReplicaLag {
     let replay_lag = lag_of(report, end);
     // The reports of the leader and the replica are from different instants. Cap the lag by the
     // replay lag, which is measured at a single instant.
     let lag = |lsn: Option<Lsn>| Some(lsn?.bytes_behind(end?).min(replay_lag?));
     let lsn = report.received.max(report.replayed);
-    Behind {
+    ReplicaLag {
         receive_lsn: report.received,
         receive_lag: lag(report.received),
         replay_lsn: report.replayed,

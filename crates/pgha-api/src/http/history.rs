@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use pgha_core::ClusterState;
-use pgha_proto::json::patroni::LeftTimeline;
+use pgha_proto::json::patroni::TimelineSwitch;
 
 use super::HttpState;
 
@@ -11,7 +11,7 @@ use super::HttpState;
 /// has the cause.
 const PROMOTED: &str = "no recovery target specified";
 
-pub(super) async fn history(State(http): State<HttpState>) -> Json<Vec<LeftTimeline>> {
+pub(super) async fn history(State(http): State<HttpState>) -> Json<Vec<TimelineSwitch>> {
     let joined = http.node.joined();
     let left = joined.map(|joined| left(&joined.raft.state().borrow().state));
     Json(left.unwrap_or_default())
@@ -19,14 +19,14 @@ pub(super) async fn history(State(http): State<HttpState>) -> Json<Vec<LeftTimel
 
 /// The past timelines in the cluster's history, oldest first. A primary restarted in place keeps
 /// its timeline, so not every change of primary appears.
-fn left(state: &ClusterState) -> Vec<LeftTimeline> {
+fn left(state: &ClusterState) -> Vec<TimelineSwitch> {
     let line = state.lineage.path_to(state.lineage.head);
     let line = line.unwrap_or_default();
     let next = line.iter().skip(1).map(|(timeline, _)| timeline);
     let left = line.iter().zip(next).filter_map(|((timeline, end), next)| {
         let fork = state.lineage.forks.get(next)?;
         let entry = state.journal.iter().find(|entry| entry.epoch == fork.epoch);
-        Some(LeftTimeline {
+        Some(TimelineSwitch {
             timeline: timeline.0,
             lsn: (*end)?,
             reason: entry

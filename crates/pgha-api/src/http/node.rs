@@ -7,14 +7,14 @@ use axum::extract::State;
 use pgha_core::report::{MemberReport, MemberState, Role};
 use pgha_core::sync::Method;
 use pgha_node::status::{stale_ms, standby_leader};
-use pgha_proto::json::patroni::{Node, Program, Tags, VERSION, Xlog};
+use pgha_proto::json::patroni::{Node, PatroniInfo, Tags, VERSION, Xlog};
 
 use super::HttpState;
 use super::cluster::postgres_state;
 
 pub(super) async fn node(State(http): State<HttpState>) -> Json<Node> {
     let config = &http.node.config;
-    let program = Program {
+    let program = PatroniInfo {
         version: VERSION,
         scope: config.cluster.clone(),
         name: config.name.0.clone(),
@@ -45,7 +45,7 @@ pub(super) async fn node(State(http): State<HttpState>) -> Json<Node> {
 }
 
 /// The fields that come from the member's own report, which it lacks until it has joined.
-fn told(report: Option<&MemberReport>, program: Program) -> Node {
+fn told(report: Option<&MemberReport>, program: PatroniInfo) -> Node {
     let (role, state) = report.map_or((Role::None, MemberState::Starting), |report| {
         (report.role, report.state)
     });
@@ -111,7 +111,7 @@ mod tests {
     }
 
     fn json_of(report: &MemberReport) -> Value {
-        let program = Program {
+        let program = PatroniInfo {
             version: VERSION,
             scope: "main".to_owned(),
             name: "n1".to_owned(),

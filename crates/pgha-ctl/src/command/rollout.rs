@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-use pgha_proto::json::outcome::{Rollout, Runs};
+use pgha_proto::json::outcome::{MemberVersion, Rollout};
 use pgha_proto::json::status::Status;
 use semver::Version;
 
@@ -43,12 +43,12 @@ async fn fetch_status(session: &Session) -> Result<Status> {
 }
 
 fn plan_rollout(status: &Status, own: &str) -> Rollout {
-    let members = status.members.iter().map(|member| Runs {
+    let members = status.members.iter().map(|member| MemberVersion {
         name: member.name.clone(),
         role: member.role.clone(),
         version: is_reachable(member).then(|| version(member).to_owned()),
     });
-    let members: Vec<Runs> = members.collect();
+    let members: Vec<MemberVersion> = members.collect();
     let known = members
         .iter()
         .filter_map(|member| member.version.as_deref());
@@ -57,10 +57,10 @@ fn plan_rollout(status: &Status, own: &str) -> Rollout {
         .max_by(|left, right| compare_versions(left, right));
     let target = target.unwrap_or(own).to_owned();
     let is_behind = |version: &str| compare_versions(version, &target) == Ordering::Less;
-    let is_old = |member: &&Runs| member.version.as_deref().is_some_and(is_behind);
+    let is_old = |member: &&MemberVersion| member.version.as_deref().is_some_and(is_behind);
     // Replacing the Raft leader costs an election, and replacing the primary a handover, so both
     // come last.
-    let cost = |member: &&Runs| {
+    let cost = |member: &&MemberVersion| {
         let is = |name: &Option<String>| name.as_ref() == Some(&member.name);
         (is(&status.primary), is(&status.raft.leader))
     };
@@ -68,7 +68,7 @@ fn plan_rollout(status: &Status, own: &str) -> Rollout {
     let obstacles = obstacles(status);
     let next = next.filter(|_| obstacles.is_empty());
     let next = next.map(|next| next.name.clone());
-    let is_new = |member: &Runs| member.version.as_deref().is_some_and(|v| !is_behind(v));
+    let is_new = |member: &MemberVersion| member.version.as_deref().is_some_and(|v| !is_behind(v));
     Rollout {
         feature_level: status.feature_level.unwrap_or(1),
         done: members.iter().all(is_new),
@@ -131,7 +131,7 @@ fn replacement_hints(status: &Status) -> String {
 }
 
 fn text(rollout: &Rollout) -> String {
-    let row = |member: &Runs| {
+    let row = |member: &MemberVersion| {
         let version = output::cell(member.version.as_ref());
         [member.name.clone(), member.role.clone(), version]
     };

@@ -168,12 +168,12 @@ pub struct Rollout {
     /// Whether the next member is the primary, which hands over before its sidecar exits.
     pub next_is_primary: bool,
     /// All members, by name.
-    pub members: Vec<Runs>,
+    pub members: Vec<MemberVersion>,
 }
 
 /// The pgha version that a member runs.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Runs {
+pub struct MemberVersion {
     /// Its name.
     pub name: String,
     /// `primary`, `replica`, `witness` or `none`.

@@ -22,12 +22,12 @@ pub struct Cluster {
     pub scope: String,
     /// The switchover that is planned.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub scheduled_switchover: Option<Planned>,
+    pub scheduled_switchover: Option<ScheduledSwitchover>,
 }
 
 /// A switchover that is planned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Planned {
+pub struct ScheduledSwitchover {
     /// When.
     pub at: String,
     /// The current primary.
@@ -135,12 +135,12 @@ pub struct Member {
     pub tags: Tags,
     /// The replica's lag; absent for the leader.
     #[serde(flatten)]
-    pub behind: Option<Behind>,
+    pub behind: Option<ReplicaLag>,
 }
 
 /// A replica's WAL positions, and its lag behind the leader in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Behind {
+pub struct ReplicaLag {
     /// WAL on its disk.
     #[serde(serialize_with = "position")]
     pub receive_lsn: Option<Lsn>,
@@ -163,7 +163,7 @@ pub struct Behind {
 
 /// One element of `GET /history`: a timeline switch. Serialized as an array.
 #[derive(Clone, Debug, PartialEq)]
-pub struct LeftTimeline {
+pub struct TimelineSwitch {
     /// The old timeline.
     pub timeline: u32,
     /// The switch point.
@@ -174,7 +174,7 @@ pub struct LeftTimeline {
     pub next: Option<(String, String)>,
 }
 
-impl Serialize for LeftTimeline {
+impl Serialize for TimelineSwitch {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (timeline, lsn, reason) = (self.timeline, self.lsn.0, &self.reason);
         match &self.next {
@@ -224,7 +224,7 @@ pub struct Node {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: Tags,
     /// The version, cluster name and member name.
-    pub patroni: Program,
+    pub patroni: PatroniInfo,
 }
 
 /// Positions in the WAL, as numbers.
@@ -247,7 +247,7 @@ pub enum Xlog {
 
 /// The `patroni` object, which identifies the answering member.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Program {
+pub struct PatroniInfo {
     /// [`VERSION`].
     pub version: &'static str,
     /// The name of the cluster.
@@ -287,13 +287,13 @@ mod tests {
             let shown = BTreeMap::from([(name.to_owned(), value.to_owned())]);
             tags(&shown).pop_first()
         };
-        let told = |name: &str, value| Some((name.to_owned(), value));
-        assert_eq!(tag("priority", "0"), told("nofailover", Tag::Flag(true)));
-        let priority = told("failover_priority", Tag::Number(7));
+        let entry = |name: &str, value| Some((name.to_owned(), value));
+        assert_eq!(tag("priority", "0"), entry("nofailover", Tag::Flag(true)));
+        let priority = entry("failover_priority", Tag::Number(7));
         assert_eq!(tag("priority", "7"), priority);
-        let balance = told("noloadbalance", Tag::Flag(true));
+        let balance = entry("noloadbalance", Tag::Flag(true));
         assert_eq!(tag("no_load_balance", "true"), balance);
-        assert_eq!(tag("site", "a"), told("site", Tag::Text("a".to_owned())));
-        assert_eq!(tag("drained", "true"), told("drained", Tag::Flag(true)));
+        assert_eq!(tag("site", "a"), entry("site", Tag::Text("a".to_owned())));
+        assert_eq!(tag("drained", "true"), entry("drained", Tag::Flag(true)));
     }
 }

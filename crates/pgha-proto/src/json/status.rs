@@ -300,7 +300,7 @@ impl From<v1::QuorumReply> for Quorum {
             known_loss_bytes: if itself {
                 Some(0)
             } else {
-                loss.map(|(told, has)| Lsn(has).bytes_behind(Lsn(told)))
+                loss.map(|(flushed, has)| Lsn(has).bytes_behind(Lsn(flushed)))
             },
             left_line_at: reply.left_line_at.map(Lsn),
             stale_ms: (reply.stale_ms < NEVER_MS).then_some(reply.stale_ms),
