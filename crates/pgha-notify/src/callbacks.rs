@@ -25,18 +25,18 @@ impl Callbacks {
         let all = [&scripts.on_start, &scripts.on_stop, &scripts.on_role_change];
         all.iter().any(|command| !command.0.is_empty()).then(|| {
             let (end, ended) = watch::channel(());
-            Self(end, tokio::spawn(follow(Arc::clone(node), ended)))
+            Self(end, tokio::spawn(watch_roles(Arc::clone(node), ended)))
         })
     }
 
     /// Returns once `on_stop` has run for a PostgreSQL that stopped together with its sidecar.
-    pub async fn end(self) {
+    pub async fn stop(self) {
         drop(self.0);
         let _ended = self.1.await;
     }
 }
 
-async fn follow(node: Arc<Node>, mut ended: watch::Receiver<()>) {
+async fn watch_roles(node: Arc<Node>, mut ended: watch::Receiver<()>) {
     let Some(joined) = node.joined() else {
         return;
     };
@@ -96,7 +96,7 @@ enum Role {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Roles {
-    serves: Option<Role>,
+    serving: Option<Role>,
     /// The role last passed to `on_role_change`.
     announced: Option<Role>,
 }
@@ -104,21 +104,21 @@ struct Roles {
 impl Roles {
     /// A former primary counts as a replica once another member is primary, even if it never serves
     /// again, because its script has to release the address.
-    fn next(self, serves: Option<Role>, is_replaced: bool) -> Self {
+    fn next(self, serving: Option<Role>, is_replaced: bool) -> Self {
         let demoted = self
             .announced
             .filter(|_| is_replaced)
             .map(|_| Role::Replica);
-        let announced = serves.or(demoted).or(self.announced);
-        Self { serves, announced }
+        let announced = serving.or(demoted).or(self.announced);
+        Self { serving, announced }
     }
 
     /// The scripts to run for the transition to `now`, each with its role.
     fn actions(self, now: Self) -> impl Iterator<Item = (&'static str, Role)> {
         let changed = now.announced.filter(|_| now.announced != self.announced);
         let all = [
-            ("on_stop", self.serves.filter(|_| now.serves.is_none())),
-            ("on_start", now.serves.filter(|_| self.serves.is_none())),
+            ("on_stop", self.serving.filter(|_| now.serving.is_none())),
+            ("on_start", now.serving.filter(|_| self.serving.is_none())),
             ("on_role_change", changed),
         ];
         all.into_iter()
@@ -129,19 +129,19 @@ impl Roles {
 /// Returns the current roles. A standby keeps its role until its promotion is over.
 fn observe(node: &Node, joined: &Joined, before: Roles) -> Roles {
     let name = &node.config.name;
-    let (view, seen) = (
+    let (view, reports) = (
         joined.raft.state().borrow().clone(),
         joined.latest_reports(),
     );
-    let leads = standby_leader(&view.state, |name| seen.report(name)) == Some(name);
-    let serves = seen
+    let is_standby_leader = standby_leader(&view.state, |name| reports.report(name)) == Some(name);
+    let serves = reports
         .report(name)
         .and_then(|own| match (own.role, own.state) {
             _ if own.gate_open.is_some() => Some(Role::Primary),
-            _ if leads => Some(Role::StandbyLeader),
+            _ if is_standby_leader => Some(Role::StandbyLeader),
             (report::Role::Replica, _) => Some(Role::Replica),
             (_, MemberState::Promoting | MemberState::Starting) => {
-                before.serves.filter(|it| *it != Role::Primary)
+                before.serving.filter(|it| *it != Role::Primary)
             }
             _ => None,
         });
@@ -168,22 +168,26 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
     if !is_new_primary {
         node.findings.set(NAME, None);
     }
-    let word = match role {
+    let role_name = match role {
         Role::Primary => &scripts.primary_role,
         Role::StandbyLeader => "standby_leader",
         Role::Replica => "replica",
     };
     match scripts
-        .run_callback(command(node, action), [action, word, cluster], superseded)
+        .run_callback(
+            command(node, action),
+            [action, role_name, cluster],
+            superseded,
+        )
         .await
     {
         // An address may still point to another host.
         Err(error) if is_new_primary => {
-            let trouble = Finding {
+            let finding = Finding {
                 text: format!("it is the primary, and its script has failed: {error:#}"),
                 hint: "do the script's work by hand, and mend it; this ends with the next change of role".to_owned(),
             };
-            node.findings.set(NAME, Some(trouble));
+            node.findings.set(NAME, Some(finding));
         }
         // Scripts often fail when releasing an address that the host does not have.
         Err(error) => tracing::warn!(error = format!("{error:#}"), "a script has failed"),

@@ -45,17 +45,17 @@ pub trait ProblemSource: Send + Sync + 'static {
 }
 
 /// Records the outcome of the last message to a target, for `status` and `doctor`.
-fn note(node: &Node, target: &str, failure: Option<String>) {
-    let trouble = failure.map(|text| Finding {
+fn record_delivery(node: &Node, target: &str, failure: Option<String>) {
+    let finding = failure.map(|text| Finding {
         text,
         hint: "mend the target in the file of notify_file, then `pgha-ctl notify test`".to_owned(),
     });
     let name = format!("notifications to {target}");
-    node.findings.set(&name, trouble);
+    node.findings.set(&name, finding);
 }
 
 /// Reads the targets file, and clears the delivery failures of the previous targets.
-fn read(
+fn load_targets(
     node: &Node,
     current: &watch::Sender<Targets>,
     path: &Path,
@@ -63,16 +63,16 @@ fn read(
 ) -> Result<(), String> {
     let read = pgha_notify_targets::read(path, host);
     let read = read.map_err(|error| format!("notify_file = {}: {error}", path.display()));
-    let trouble = read.as_ref().err().map(|text| Finding {
+    let finding = read.as_ref().err().map(|text| Finding {
         text: text.clone(),
         hint: "mend the file: it is read again within ten seconds".to_owned(),
     });
-    node.findings.set("notify_file", trouble);
+    node.findings.set("notify_file", finding);
     let targets = read?;
     let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
     tracing::info!("notifications go to {}", names.join(", "));
     for target in current.borrow().clone().iter() {
-        note(node, &target.name, None);
+        record_delivery(node, &target.name, None);
     }
     current.send_replace(Arc::new(targets));
     Ok(())
@@ -91,9 +91,9 @@ pub fn start(
     let files = WatchedFiles::new(vec![path.clone()]);
     let name = node.config.host_name();
     // Errors are shown by `status` and `doctor`.
-    let _ = read(node, &targets, &path, &name);
+    let _ = load_targets(node, &targets, &path, &name);
     let (shared, changes) = (Arc::clone(node), targets.subscribe());
-    files.watch(move || read(&shared, &targets, &path, &name))?;
+    files.watch(move || load_targets(&shared, &targets, &path, &name))?;
     tokio::spawn(recorder::run(Arc::clone(node), problems));
     tokio::spawn(run(Arc::clone(node), changes));
     Ok(())
@@ -116,11 +116,11 @@ async fn run(node: Arc<Node>, mut changes: watch::Receiver<Targets>) {
 }
 
 /// The cluster state, if this member is the Raft leader and all members support notifications.
-fn leading(joined: &Joined) -> Option<Arc<pgha_raft::StateView>> {
+fn leader_view(joined: &Joined) -> Option<Arc<pgha_raft::StateView>> {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();
-    let knows = |state: &ClusterState| state.level >= Level::SECOND;
-    (role.is_leader && role.quorum_fresh && knows(&view.state)).then_some(view)
+    let is_supported = |state: &ClusterState| state.level >= Level::SECOND;
+    (role.is_leader && role.quorum_fresh && is_supported(&view.state)).then_some(view)
 }
 
 /// Sends as many messages as the target accepts at once, and returns their number.
@@ -132,8 +132,8 @@ async fn send(target: &Target, messages: &[Message]) -> Result<usize, SendError>
         Channel::Hook(hook) => blocking(move || hook.send(&messages)).await,
         Channel::Script(path) => {
             let json = serde_json::to_vec(&messages.first()).unwrap_or_default();
-            let within = pgha_notify_targets::ANSWERS_WITHIN;
-            let run = scripts::run_with_input(&path, json, within).await;
+            let timeout = pgha_notify_targets::ANSWERS_WITHIN;
+            let run = scripts::run_with_input(&path, json, timeout).await;
             run.map_err(|error| SendError::Failed(format!("{}: {error:#}", path.display())))
         }
     };

@@ -15,27 +15,27 @@ use pgha_node::operations::describe;
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
-use crate::{ProblemSource, Problems, leading};
+use crate::{ProblemSource, Problems, leader_view};
 
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Long because every member does a trial start of PostgreSQL.
-const EXAMINE: Duration = Duration::from_secs(600);
+const EXAMINE_INTERVAL: Duration = Duration::from_secs(600);
 /// A change of primary or a restart finishes within this time.
-const LASTS: Duration = Duration::from_secs(30);
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(30);
 /// Longer texts are truncated, because every Raft snapshot contains them.
 const TEXT_MAX: usize = 1000;
 
 pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
-    let mut seen = ProblemTimers::default();
+    let mut timers = ProblemTimers::default();
     let mut examined: Option<(Instant, Problems)> = None;
     loop {
-        tick::next(LOOK).await;
+        tick::next(POLL_INTERVAL).await;
         let Some(joined) = node.joined() else {
             continue;
         };
-        let view = leading(joined).filter(|view| !view.state.notifications.sent.is_empty());
+        let view = leader_view(joined).filter(|view| !view.state.notifications.sent.is_empty());
         let Some(view) = view else {
-            seen = ProblemTimers::default();
+            timers = ProblemTimers::default();
             continue;
         };
         let is_due = |(due, _): &(Instant, Problems)| Instant::now() >= *due;
@@ -49,109 +49,122 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
             // A new obstacle may only be a member that is starting, so check again before it would
             // be reported.
             let pause = if found.keys().all(is_known) {
-                EXAMINE
+                EXAMINE_INTERVAL
             } else {
-                LASTS / 2
+                DEBOUNCE_DELAY / 2
             };
             examined = Some((Instant::now() + pause, found));
         }
         let mut found = problems.reported();
         found.extend(examined.iter().flat_map(|(_, found)| found.clone()));
-        let mut news = of_the_journal(&view.state);
-        news.extend(seen.look(&view.state.notifications, found, Instant::now()));
-        for (about, text, way_out) in news {
-            note(joined, about, &text, way_out).await;
+        let mut pending = journal_notifications(&view.state);
+        pending.extend(timers.update(&view.state.notifications, found, Instant::now()));
+        for (about, text, hint) in pending {
+            record(joined, about, &text, hint).await;
         }
     }
 }
 
-async fn note(joined: &Joined, about: Topic, text: &str, hint: String) {
-    let notice = Notification {
+async fn record(joined: &Joined, about: Topic, text: &str, hint: String) {
+    let notification = Notification {
         about,
         at: jiff::Timestamp::now().to_string(),
         text: text.chars().take(TEXT_MAX).collect(),
         hint,
     };
     // If this fails, the next poll finds the event again, here or on the next leader.
-    let noted = joined
+    let recorded = joined
         .raft
-        .propose(Command::Notification(notice), PROPOSE_TIMEOUT)
+        .propose(Command::Notification(notification), PROPOSE_TIMEOUT)
         .await;
-    if let Err(error) = noted {
+    if let Err(error) = recorded {
         tracing::debug!(%error, "a notice is not noted yet");
     }
 }
 
-type News = (Topic, String, String);
+type PendingNotification = (Topic, String, String);
 
-fn of_the_journal(state: &ClusterState) -> Vec<News> {
-    let notices = &state.notifications;
-    let changes = notices.unnotified_changes(&state.journal).map(|entry| {
-        let (text, way_out) = change(entry);
-        (Topic::Primary(entry.epoch), text, way_out)
-    });
+fn journal_notifications(state: &ClusterState) -> Vec<PendingNotification> {
+    let notifications = &state.notifications;
+    let changes = notifications
+        .unnotified_changes(&state.journal)
+        .map(|entry| {
+            let (text, hint) = describe_change(entry);
+            (Topic::Primary(entry.epoch), text, hint)
+        });
     let losses = state.journal.iter().filter_map(|entry| {
         let about = Topic::Loss(entry.epoch);
-        let text = loss(entry)?;
-        let known =
-            |(_, notice): &(u64, Notification)| notice.about == about && notice.text == text;
+        let text = describe_loss(entry)?;
+        let known = |(_, notification): &(u64, Notification)| {
+            notification.about == about && notification.text == text
+        };
         // Skip the loss if its change of primary predates the first target or has been pruned.
-        let mut kept = notices.kept.iter();
-        let is_news = kept.any(|(_, notice)| notice.about == Topic::Primary(entry.epoch));
-        (is_news && !notices.kept.iter().any(known)).then(|| (about, text, LOSS_WAY_OUT.to_owned()))
+        let mut kept = notifications.kept.iter();
+        let is_relevant =
+            kept.any(|(_, notification)| notification.about == Topic::Primary(entry.epoch));
+        (is_relevant && !notifications.kept.iter().any(known))
+            .then(|| (about, text, LOSS_HINT.to_owned()))
     });
-    let orders = notices.unnotified_operations(&state.events).map(|event| {
-        let text = describe::change(&event.operation.change);
-        let text = format!("{}: {text}", event.operation.by);
-        (Topic::Operation(event.index), text, String::new())
-    });
-    changes.chain(losses).chain(orders).collect()
+    let operations = notifications
+        .unnotified_operations(&state.events)
+        .map(|event| {
+            let text = describe::change(&event.operation.change);
+            let text = format!("{}: {text}", event.operation.by);
+            (Topic::Operation(event.index), text, String::new())
+        });
+    changes.chain(losses).chain(operations).collect()
 }
 
 /// Since when each problem has been present or absent.
 #[derive(Default)]
 struct ProblemTimers {
-    there: BTreeMap<String, Instant>,
-    gone: BTreeMap<String, Instant>,
+    present_since: BTreeMap<String, Instant>,
+    absent_since: BTreeMap<String, Instant>,
 }
 
 impl ProblemTimers {
     /// Returns the problems that have lasted long enough to be recorded, and those that have been
     /// resolved for as long.
-    fn look(&mut self, notices: &Notifications, found: Problems, now: Instant) -> Vec<News> {
-        let open: BTreeMap<&str, &Notification> = notices.problems().collect();
-        self.there.retain(|name, _| found.contains_key(name));
-        self.gone
+    fn update(
+        &mut self,
+        notifications: &Notifications,
+        found: Problems,
+        now: Instant,
+    ) -> Vec<PendingNotification> {
+        let open: BTreeMap<&str, &Notification> = notifications.problems().collect();
+        self.present_since
+            .retain(|name, _| found.contains_key(name));
+        self.absent_since
             .retain(|name, _| !found.contains_key(name) && open.contains_key(name.as_str()));
-        let mut news = Vec::new();
+        let mut pending = Vec::new();
         for (name, Finding { text, hint }) in found {
-            let since = *self.there.entry(name.clone()).or_insert(now);
+            let since = *self.present_since.entry(name.clone()).or_insert(now);
             // pgha repairs corrupt pages sooner than the delay, but the disk still needs an
             // operator's attention.
             let is_urgent = name.starts_with(&format!("{CORRUPT_PAGES} on "));
-            if (is_urgent || now - since >= LASTS) && !open.contains_key(name.as_str()) {
-                news.push((Topic::Problem(name), text, hint));
+            if (is_urgent || now - since >= DEBOUNCE_DELAY) && !open.contains_key(name.as_str()) {
+                pending.push((Topic::Problem(name), text, hint));
             }
         }
         let over = open
             .iter()
-            .filter(|(name, _)| !self.there.contains_key(**name));
-        for (name, notice) in over {
-            let since = *self.gone.entry((*name).to_owned()).or_insert(now);
-            if now - since >= LASTS {
+            .filter(|(name, _)| !self.present_since.contains_key(**name));
+        for (name, notification) in over {
+            let since = *self.absent_since.entry((*name).to_owned()).or_insert(now);
+            if now - since >= DEBOUNCE_DELAY {
                 let about = Topic::Solved((*name).to_owned());
-                news.push((about, notice.text.clone(), String::new()));
+                pending.push((about, notification.text.clone(), String::new()));
             }
         }
-        news
+        pending
     }
 }
 
-pub(crate) const LOSS_WAY_OUT: &str =
+pub(crate) const LOSS_HINT: &str =
     "`pgha-ctl history` has the range, and docs/replication.md how to lose nothing";
 
 /// The text and hint for a change of primary.
-pub(crate) fn change(entry: &JournalEntry) -> (String, String) {
+pub(crate) fn describe_change(entry: &JournalEntry) -> (String, String) {
     let primary = entry.primary.as_ref();
     let previous = entry
         .previous_primary
@@ -171,15 +184,15 @@ pub(crate) fn change(entry: &JournalEntry) -> (String, String) {
         text.push_str(&format!(" ({by})"));
     }
     let is_expected = entry.cause.is_manual() || entry.kind == Some(StartKind::Initial);
-    let way_out = match is_expected {
+    let hint = match is_expected {
         true => String::new(),
         false => "`pgha-ctl explain` has the details".to_owned(),
     };
-    (text, way_out)
+    (text, hint)
 }
 
 /// Describes the commits lost with an earlier primary, once its data has been read.
-pub(crate) fn loss(entry: &JournalEntry) -> Option<String> {
+pub(crate) fn describe_loss(entry: &JournalEntry) -> Option<String> {
     let lost = entry
         .lost
         .filter(|lost| lost.is_final && lost.bytes() > 0)?;
@@ -207,11 +220,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_that_comes_and_goes_is_noted_once() {
-        let mut seen = ProblemTimers::default();
+    fn a_flapping_problem_is_recorded_once() {
+        let mut timers = ProblemTimers::default();
         let mut state = ClusterState::default();
         let began = Instant::now();
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         // Present from 10 s to 100 s, with one short interruption.
         for second in (0..200).step_by(10) {
             let is_there = (10..100).contains(&second) && second != 60;
@@ -221,23 +234,23 @@ mod tests {
             };
             let found = is_there.then(|| ("member n3".to_owned(), text));
             let now = began + Duration::from_secs(second);
-            let news = seen.look(&state.notifications, found.into_iter().collect(), now);
-            for (about, text, hint) in news {
-                told.push((second, about.clone()));
-                let notice = Notification {
+            let pending = timers.update(&state.notifications, found.into_iter().collect(), now);
+            for (about, text, hint) in pending {
+                reported.push((second, about.clone()));
+                let notification = Notification {
                     about,
                     at: String::new(),
                     text,
                     hint,
                 };
                 state
-                    .apply(second, &Command::Notification(notice))
+                    .apply(second, &Command::Notification(notification))
                     .expect("new");
             }
         }
         let name = "member n3".to_owned();
         let solved = Topic::Solved(name.clone());
-        assert_eq!(told, [(40, Topic::Problem(name)), (130, solved)]);
+        assert_eq!(reported, [(40, Topic::Problem(name)), (130, solved)]);
     }
 
     #[test]
@@ -256,19 +269,22 @@ mod tests {
             ..JournalEntry::new(Epoch(3), cause, "2026-12-24T18:00:00Z".to_owned())
         };
         assert_eq!(
-            change(&entry).0,
+            describe_change(&entry).0,
             "n2 is primary in the place of n1 after 1.4 s: the holder released its lease: postmaster_exited"
         );
-        assert_eq!(loss(&entry), None);
+        assert_eq!(describe_loss(&entry), None);
         entry.lost = Some(LostRange {
             from: Lsn(8),
             to: Lsn(24),
             is_final: true,
         });
         entry.lost_commits = Some(0);
-        assert_eq!(loss(&entry), None, "no commit was lost");
+        assert_eq!(describe_loss(&entry), None, "no commit was lost");
         entry.lost_commits = Some(2);
-        let told = loss(&entry).unwrap_or_default();
-        assert!(told.starts_with("2 commits of n1 are lost"), "{told}");
+        let reported = describe_loss(&entry).unwrap_or_default();
+        assert!(
+            reported.starts_with("2 commits of n1 are lost"),
+            "{reported}"
+        );
     }
 }

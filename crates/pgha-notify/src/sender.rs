@@ -13,45 +13,45 @@ use pgha_runtime::tick;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::{Targets, leading, note, send};
+use crate::{Targets, leader_view, record_delivery, send};
 
-const LOOK: Duration = Duration::from_secs(1);
-const AGAIN_FIRST: Duration = Duration::from_secs(5);
-const AGAIN_MAX: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
 
 /// Sends to the target until the targets file changes.
 pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receiver<Targets>) {
     let mut outage = Outage::default();
-    let mut pause = AGAIN_FIRST;
+    let mut pause = RETRY_DELAY_MIN;
     let mut next = Instant::now();
     // The target's delivery position when it last refused a message.
     let mut refused_at = None;
     while !changes.has_changed().unwrap_or(true) {
-        tick::next(LOOK).await;
+        tick::next(POLL_INTERVAL).await;
         if Instant::now() < next {
             continue;
         }
         let sent = match outage.message(&node, &target) {
             Some(message) => {
                 let sent = send(&target, &[message]).await;
-                sent.map(|_| outage.told()).map_err(Unsent::from)
+                sent.map(|_| outage.mark_sent()).map_err(Unsent::from)
             }
-            None => news(&node, &target).await,
+            None => send_pending(&node, &target).await,
         };
         match sent {
-            Ok(()) => pause = AGAIN_FIRST,
+            Ok(()) => pause = RETRY_DELAY_MIN,
             Err(Unsent::Nothing) => {
                 // Another leader is sending now, and reports its own failures.
-                if refused_at.is_some_and(|at| is_passed_on(&node, &target, at)) {
+                if refused_at.is_some_and(|at| was_sent_by_another_member(&node, &target, at)) {
                     refused_at = None;
-                    note(&node, &target.name, None);
+                    record_delivery(&node, &target.name, None);
                 }
                 continue;
             }
             Err(Unsent::Refused(error)) => {
                 let failure = format!("{} refuses notifications: {error}", target.name);
-                note(&node, &target.name, Some(failure));
-                refused_at = position(&node, &target);
+                record_delivery(&node, &target.name, Some(failure));
+                refused_at = delivery_position(&node, &target);
                 next = Instant::now() + target.pause;
                 continue;
             }
@@ -61,30 +61,30 @@ pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receive
                     "a notification was not sent, and is tried again: {error}"
                 );
                 let failure = format!("{} gets no notifications: {error}", target.name);
-                note(&node, &target.name, Some(failure));
-                refused_at = position(&node, &target);
+                record_delivery(&node, &target.name, Some(failure));
+                refused_at = delivery_position(&node, &target);
                 next = Instant::now() + pause;
-                pause = (pause * 2).min(AGAIN_MAX);
+                pause = (pause * 2).min(RETRY_DELAY_MAX);
                 continue;
             }
         }
         refused_at = None;
-        note(&node, &target.name, None);
+        record_delivery(&node, &target.name, None);
         next = Instant::now() + target.pause;
     }
 }
 
 /// The target's delivery position in the replicated state.
-fn position(node: &Node, target: &Target) -> Option<u64> {
+fn delivery_position(node: &Node, target: &Target) -> Option<u64> {
     let view = node.joined()?.raft.state().borrow().clone();
     view.state.notifications.sent.get(&target.name).copied()
 }
 
 /// Whether another member has sent to the target since it was at `at`.
-fn is_passed_on(node: &Node, target: &Target, at: u64) -> bool {
+fn was_sent_by_another_member(node: &Node, target: &Target, at: u64) -> bool {
     let joined = node.joined();
-    let leads = joined.is_none_or(|joined| leading(joined).is_some());
-    !leads && position(node, target).is_some_and(|now| now > at)
+    let is_leader = joined.is_none_or(|joined| leader_view(joined).is_some());
+    !is_leader && delivery_position(node, target).is_some_and(|now| now > at)
 }
 
 enum Unsent {
@@ -103,14 +103,14 @@ impl From<SendError> for Unsent {
 }
 
 /// Sends the next notifications that the target subscribes to.
-async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
+async fn send_pending(node: &Node, target: &Target) -> Result<(), Unsent> {
     let joined = node.joined().ok_or(Unsent::Nothing)?;
-    let view = leading(joined).ok_or(Unsent::Nothing)?;
-    let notices = &view.state.notifications;
+    let view = leader_view(joined).ok_or(Unsent::Nothing)?;
+    let notifications = &view.state.notifications;
     let mut refusal = None;
-    let (upto, sent) = if notices.sent.contains_key(&target.name) {
+    let (upto, sent) = if notifications.sent.contains_key(&target.name) {
         let (cluster, id) = (&node.config.cluster, view.state.cluster_id.as_str());
-        let due = due(notices, target, cluster, id);
+        let due = pending_messages(notifications, target, cluster, id);
         if due.is_empty() {
             return Err(Unsent::Nothing);
         }
@@ -129,17 +129,20 @@ async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
             Err(error) => return Err(error.into()),
         }
     } else {
-        (notices.kept.last().map_or(0, |(index, _)| *index), false)
+        (
+            notifications.kept.last().map_or(0, |(index, _)| *index),
+            false,
+        )
     };
     let notified = Command::Notified {
         target: target.name.clone(),
         upto,
     };
-    let noted = joined.raft.propose(notified, PROPOSE_TIMEOUT).await;
+    let recorded = joined.raft.propose(notified, PROPOSE_TIMEOUT).await;
     if let Some(why) = refusal {
         return Err(Unsent::Refused(why));
     }
-    match noted {
+    match recorded {
         Ok(_) if sent => Ok(()),
         Ok(_) => Err(Unsent::Nothing),
         Err(error) => {
@@ -149,11 +152,17 @@ async fn news(node: &Node, target: &Target) -> Result<(), Unsent> {
     }
 }
 
-fn due(notices: &Notifications, target: &Target, cluster: &str, id: &str) -> Vec<(u64, Message)> {
-    let unsent = notices.unsent(&target.name);
-    let wanted = unsent.filter(|(_, notice)| target.events.contains(&notice.about.kind()));
-    let messages = wanted.map(|(index, notice)| {
-        let message = Message::new(cluster, format!("{id}/{index}"), notice);
+fn pending_messages(
+    notifications: &Notifications,
+    target: &Target,
+    cluster: &str,
+    id: &str,
+) -> Vec<(u64, Message)> {
+    let unsent = notifications.unsent(&target.name);
+    let wanted =
+        unsent.filter(|(_, notification)| target.events.contains(&notification.about.kind()));
+    let messages = wanted.map(|(index, notification)| {
+        let message = Message::new(cluster, format!("{id}/{index}"), notification);
         (*index, message)
     });
     messages.collect()
@@ -166,7 +175,7 @@ pub async fn test(node: &Node, targets: Targets) -> Vec<(String, Result<(), Stri
         let result = result.map_err(|error| error.to_string());
         let failure = result.as_ref().err();
         let failure = failure.map(|why| format!("{} refuses notifications: {why}", target.name));
-        note(node, &target.name, failure);
+        record_delivery(node, &target.name, failure);
         (target.name.clone(), result)
     });
     join_all(tests).await
@@ -194,13 +203,13 @@ async fn test_one(node: &Node, target: &Target) -> Result<(), SendError> {
 }
 
 /// A shorter outage is an election or a host reboot.
-const LASTS: Duration = Duration::from_secs(60);
+const OUTAGE_REPORT_DELAY: Duration = Duration::from_secs(60);
 
 /// A loss of quorum as seen by this process, and whether it was reported to one target.
 #[derive(Default)]
 struct Outage {
     since: Option<(Instant, String)>,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Outage {
@@ -209,20 +218,23 @@ impl Outage {
         let is_wanted = target.events.contains(&NotificationKind::Problem);
         let joined = node.joined().filter(|_| is_wanted)?;
         let has_quorum = joined.raft.role().borrow().quorum_fresh;
-        if has_quorum && !self.is_told {
+        if has_quorum && !self.is_reported {
             self.since = None;
             return None;
         }
         let now = || (Instant::now(), jiff::Timestamp::now().to_string());
         let (since, at) = self.since.get_or_insert_with(now);
-        let due = has_quorum || (!self.is_told && since.elapsed() >= LASTS && speaks(node, joined));
-        due.then(|| outage(node, at, has_quorum))
+        let due = has_quorum
+            || (!self.is_reported
+                && since.elapsed() >= OUTAGE_REPORT_DELAY
+                && is_outage_reporter(node, joined));
+        due.then(|| outage_message(node, at, has_quorum))
     }
 
     /// Records that the message was delivered.
-    fn told(&mut self) {
-        self.is_told = !self.is_told;
-        if !self.is_told {
+    fn mark_sent(&mut self) {
+        self.is_reported = !self.is_reported;
+        if !self.is_reported {
             self.since = None;
         }
     }
@@ -230,16 +242,16 @@ impl Outage {
 
 /// Whether this member reports the outage: it is the first by name of the members that reach each
 /// other.
-fn speaks(node: &Node, joined: &Joined) -> bool {
+fn is_outage_reporter(node: &Node, joined: &Joined) -> bool {
     let now = pgha_guard::clock::now();
-    let heard = joined.peers.reports();
-    let others = heard.iter();
-    let mut others = others.filter(|(_, heard)| heard.is_alive(now));
+    let peers = joined.peers.reports();
+    let others = peers.iter();
+    let mut others = others.filter(|(_, peers)| peers.is_alive(now));
     others.all(|(name, _)| *name > node.config.name)
 }
 
-fn outage(node: &Node, since: &str, is_over: bool) -> Message {
-    let (stage, text, way_out) = match is_over {
+fn outage_message(node: &Node, since: &str, is_over: bool) -> Message {
+    let (stage, text, hint) = match is_over {
         true => (Stage::Ended, "a quorum of members answers again", ""),
         false => {
             let text = "no quorum of members answers: no member takes writes";
@@ -254,6 +266,6 @@ fn outage(node: &Node, since: &str, is_over: bool) -> Message {
         stage,
         at: jiff::Timestamp::now().to_string(),
         text: format!("{text}, says {}", node.config.name),
-        way_out: way_out.to_owned(),
+        way_out: hint.to_owned(),
     }
 }

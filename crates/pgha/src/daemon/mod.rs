@@ -202,7 +202,7 @@ async fn run_member(
     let end = shutdown::run_until_exit(raft, agent, &context.gate, shutdown, mismatch).await;
     frontend.clients.shut_down().await;
     if let Some(callbacks) = callbacks {
-        callbacks.end().await;
+        callbacks.stop().await;
     }
     end
 }
