@@ -33,11 +33,11 @@ use tonic::transport::Server;
 
 use crate::Features;
 use crate::services::{
-    AdminService, MemberService, ObjectsService, OperateService, order_by_leader,
+    AdminService, MemberService, ObjectsService, OperateService, execute_on_leader,
 };
 
 /// Only used to close the connections of dead hosts; nothing waits for that.
-const KEEPALIVE: Duration = Duration::from_secs(20);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Everything but snapshots is small, and those come in pieces.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const STREAMS_MAX: u32 = 256;
@@ -58,8 +58,8 @@ pub fn start(
         .build()?;
     let thread = std::thread::Builder::new().name("lease-grantor".to_owned());
     let routes = routes(context, features, raft, lease, &main);
-    let (others, people) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(serve(routes.clone(), people));
+    let (others, operators) = mpsc::channel(WAITING_MAX);
+    tokio::spawn(serve(routes.clone(), operators));
     tokio::spawn(access::accept_local_connections(
         context.node.config.listeners.grpc,
         Arc::clone(&context.node.access),
@@ -108,7 +108,7 @@ fn routes(
     });
     let upgrade = UpgradeServer::new(UpgradeService {
         node: Arc::clone(&context.node),
-        submit: |node, request| Box::pin(order_by_leader(node, request)),
+        submit: |node, request| Box::pin(execute_on_leader(node, request)),
     });
     let readiness = ReadinessServer::new(ReadinessService(Arc::clone(&features.health)));
     let objects = ObjectsServer::new(ObjectsService(Arc::clone(context)));
@@ -146,7 +146,7 @@ async fn serve(
     connections: mpsc::Receiver<std::io::Result<IncomingConnection>>,
 ) -> Result<(), tonic::transport::Error> {
     Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .max_concurrent_streams(STREAMS_MAX)
         .add_routes(routes)
         .serve_with_incoming(ReceiverStream::new(connections))

@@ -42,7 +42,7 @@ impl Features {
 
 /// For tests: the initial report of a data member.
 #[cfg(test)]
-fn begun(name: &str) -> pgha_core::report::MemberReport {
+fn initial_report(name: &str) -> pgha_core::report::MemberReport {
     use pgha_core::{Addresses, Member, MemberKind, Nonce, RaftId};
     let addresses = Addresses::default();
     let member = Member::new(MemberKind::Data, RaftId(1), "s1".into(), addresses);

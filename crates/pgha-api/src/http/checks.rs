@@ -12,24 +12,24 @@ use pgha_core::sync::Method;
 use pgha_guard::clock;
 
 use super::HttpState;
-use super::query::Asked;
+use super::query::CheckQuery;
 
 /// Whether a check succeeds.
-type Good = fn(&Question<'_>) -> bool;
+type Predicate = fn(&CheckRequest<'_>) -> bool;
 
 /// The checks that ignore the query, by path.
-const PLAIN: [(&[&str], Good); 4] = [
+const PLAIN_CHECKS: [(&[&str], Predicate); 4] = [
     (&["/", "/primary", "/read-write"], |it| it.is_primary),
-    (&["/leader"], |it| it.is_primary || it.leads_standbys()),
-    (&["/standby-leader"], |it| it.leads_standbys()),
+    (&["/leader"], |it| it.is_primary || it.is_standby_leader()),
+    (&["/standby-leader"], |it| it.is_standby_leader()),
     // Succeeds while the agent's loop runs, and before there is an agent.
     (&["/liveness"], |it| {
-        it.node.joined().is_none() || !it.stands_still()
+        it.node.joined().is_none() || !it.is_stalled()
     }),
 ];
 
 /// The checks that take query parameters, by path.
-const ASKING: [(&[&str], Good); 9] = [
+const QUERY_CHECKS: [(&[&str], Predicate); 9] = [
     (&["/replica"], |it| it.is_replica()),
     (&["/read-only"], |it| {
         it.is_tagged_primary() || it.is_replica()
@@ -39,30 +39,32 @@ const ASKING: [(&[&str], Good); 9] = [
     (&["/health"], |it| it.is_healthy() && it.has_tags()),
     (&["/readiness"], |it| it.is_ready()),
     (&["/asynchronous", "/async"], |it| {
-        it.awaited().is_none() && it.is_replica()
+        it.sync_method().is_none() && it.is_replica()
     }),
-    (&["/synchronous", "/sync"], |it| it.is_awaited()),
+    (&["/synchronous", "/sync"], |it| it.is_sync_standby()),
     // This replica is one of the quorum standbys.
-    (&["/quorum"], |it| it.is_of_quorum()),
+    (&["/quorum"], |it| it.is_quorum_standby()),
     (&["/read-only-sync", "/read-only-synchronous"], |it| {
-        it.is_tagged_primary() || it.is_awaited()
+        it.is_tagged_primary() || it.is_sync_standby()
     }),
     (&["/read-only-quorum"], |it| {
-        it.is_tagged_primary() || it.is_of_quorum()
+        it.is_tagged_primary() || it.is_quorum_standby()
     }),
 ];
 
 /// The routes of all health checks. Only these need no token, because load balancers have none.
 pub(super) fn routes() -> Router<HttpState> {
     let mut router = Router::new();
-    for (paths, good) in PLAIN {
-        let handler =
-            async move |State(http): State<HttpState>| answer(&http, good, &Asked::default());
+    for (paths, predicate) in PLAIN_CHECKS {
+        let handler = async move |State(http): State<HttpState>| {
+            respond(&http, predicate, &CheckQuery::default())
+        };
         router = add(router, paths, handler);
     }
-    for (paths, good) in ASKING {
-        let handler =
-            async move |State(http): State<HttpState>, asked: Asked| answer(&http, good, &asked);
+    for (paths, predicate) in QUERY_CHECKS {
+        let handler = async move |State(http): State<HttpState>, query: CheckQuery| {
+            respond(&http, predicate, &query)
+        };
         router = add(router, paths, handler);
     }
     router
@@ -80,29 +82,29 @@ fn add<T: 'static>(
     paths.iter().fold(router, add)
 }
 
-fn answer(http: &HttpState, good: Good, asked: &Asked) -> Response {
+fn respond(http: &HttpState, predicate: Predicate, query: &CheckQuery) -> Response {
     // Read the gate once, so that the status and the body agree.
     let open = http.gate.open_epoch();
-    let question = Question {
+    let request = CheckRequest {
         http,
         is_primary: open.is_some(),
-        asked,
+        query,
     };
-    let code = match good(&question) {
+    let code = match predicate(&request) {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     };
     (code, Json(http.body(open))).into_response()
 }
 
-struct Question<'a> {
+struct CheckRequest<'a> {
     http: &'a HttpState,
     /// Whether the gate is open, as read from the gate itself.
     is_primary: bool,
-    asked: &'a Asked,
+    query: &'a CheckQuery,
 }
 
-impl Deref for Question<'_> {
+impl Deref for CheckRequest<'_> {
     type Target = HttpState;
 
     fn deref(&self) -> &HttpState {
@@ -110,9 +112,9 @@ impl Deref for Question<'_> {
     }
 }
 
-impl Question<'_> {
+impl CheckRequest<'_> {
     fn has_tags(&self) -> bool {
-        self.asked.fits_tags(&self.tags())
+        self.query.matches_tags(&self.tags())
     }
 
     /// The primary, for callers that would take a replica as well.
@@ -124,10 +126,10 @@ impl Question<'_> {
     /// no replica does during a failover.
     fn is_replica(&self) -> bool {
         let is_welcoming = self.admission.is_welcoming(clock::now());
-        is_welcoming && !self.is_kept_from_readers() && self.fits()
+        is_welcoming && !self.is_excluded_from_reads() && self.matches_query()
     }
 
-    fn is_kept_from_readers(&self) -> bool {
+    fn is_excluded_from_reads(&self) -> bool {
         let Some(joined) = self.node.joined() else {
             return true;
         };
@@ -136,12 +138,12 @@ impl Question<'_> {
         member.is_some_and(|member| member.tags.no_load_balance || member.tags.drained)
     }
 
-    fn is_awaited(&self) -> bool {
-        self.awaited().is_some() && self.fits()
+    fn is_sync_standby(&self) -> bool {
+        self.sync_method().is_some() && self.matches_query()
     }
 
-    fn is_of_quorum(&self) -> bool {
-        self.awaited() == Some(Method::Quorum) && self.fits()
+    fn is_quorum_standby(&self) -> bool {
+        self.sync_method() == Some(Method::Quorum) && self.matches_query()
     }
 
     /// A replica is ready only if its lag is known to be within the request's limit, by default
@@ -151,18 +153,18 @@ impl Question<'_> {
             let view = joined.raft.state().borrow().clone();
             view.state.settings.max_lag_on_failover
         });
-        self.is_primary || (self.streams() && self.is_within(self.asked.lag.or(usual)))
+        self.is_primary || (self.is_streaming() && self.is_within_lag(self.query.lag.or(usual)))
     }
 
     /// Whether this replica matches the caller's query.
-    fn fits(&self) -> bool {
+    fn matches_query(&self) -> bool {
         let state = self.role().1;
-        self.has_tags() && self.asked.fits_state(state) && self.is_within(self.asked.lag)
+        self.has_tags() && self.query.matches_state(state) && self.is_within_lag(self.query.lag)
     }
 
     /// Whether the replica's lag is known to be at most `max`.
-    fn is_within(&self, max: Option<u64>) -> bool {
-        let lag = || self.lag(self.asked.counts_received);
+    fn is_within_lag(&self, max: Option<u64>) -> bool {
+        let lag = || self.lag(self.query.counts_received);
         max.is_none_or(|max| lag().is_some_and(|lag| lag <= max))
     }
 }

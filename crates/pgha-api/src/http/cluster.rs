@@ -11,7 +11,7 @@ use pgha_node::status::standby_leader;
 use pgha_proto::json::patroni::{self, Cluster, ReplicaLag, ScheduledSwitchover};
 
 use super::HttpState;
-use super::history::offset;
+use super::history::with_utc_offset;
 
 pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
     let scope = http.node.config.cluster.clone();
@@ -24,15 +24,15 @@ pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
         });
     };
     let view = joined.raft.state().borrow().clone();
-    let seen = joined.latest_reports();
-    let primary = seen.primary(&view);
+    let reports = joined.latest_reports();
+    let primary = reports.primary(&view);
     // Assume that all members use the same scheme, as none knows the others' HTTP configuration.
     let scheme = if http.node.config.http.tls {
         "https"
     } else {
         "http"
     };
-    let report_of = |name: &MemberName| seen.report(name);
+    let report_of = |name: &MemberName| reports.report(name);
     Json(Cluster {
         members: members(&view.state, primary.as_ref(), report_of, scheme),
         pause: view.state.paused,
@@ -42,7 +42,7 @@ pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
             .scheduled
             .as_ref()
             .map(|plan| ScheduledSwitchover {
-                at: moment(plan.at),
+                at: format_time(plan.at),
                 from: primary.map(|name| name.0),
                 to: plan.to.as_ref().map(|name| name.0.clone()),
             }),
@@ -50,10 +50,10 @@ pub(super) async fn cluster(State(http): State<HttpState>) -> Json<Cluster> {
 }
 
 /// Formats a Unix time with its UTC offset.
-fn moment(seconds: u64) -> String {
+fn format_time(seconds: u64) -> String {
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
     let at = Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
-    offset(&at.to_string())
+    with_utc_offset(&at.to_string())
 }
 
 /// The members that Patroni would list: a witness has no PostgreSQL, and a member that does not
@@ -65,30 +65,30 @@ fn members<'a>(
     scheme: &str,
 ) -> Vec<patroni::Member> {
     let standby_leader = standby_leader(state, &report_of).cloned();
-    let heard = state.data_members();
-    let heard = heard.filter_map(|(name, member)| Some((member, report_of(name)?)));
-    let heard: Vec<_> = heard.collect();
-    let end = primary_wal_end(state, heard.iter().map(|(_, report)| *report));
-    let told = heard.into_iter().map(|(member, report)| {
-        let role = match awaited(state, &report.name) {
+    let reporting = state.data_members();
+    let reporting = reporting.filter_map(|(name, member)| Some((member, report_of(name)?)));
+    let reporting: Vec<_> = reporting.collect();
+    let end = primary_wal_end(state, reporting.iter().map(|(_, report)| *report));
+    let listed = reporting.into_iter().map(|(member, report)| {
+        let role = match sync_method(state, &report.name) {
             _ if leader == Some(&report.name) => "leader",
             _ if standby_leader.as_ref() == Some(&report.name) => "standby_leader",
             Some(Method::Quorum) => "quorum_standby",
             Some(Method::Priority) => "sync_standby",
             None => "replica",
         };
-        shown(member, report, role, end, scheme)
+        to_patroni_member(member, report, role, end, scheme)
     });
-    told.collect()
+    listed.collect()
 }
 
 /// How commits wait for this member, if they do.
-pub(super) fn awaited(state: &ClusterState, name: &MemberName) -> Option<Method> {
+pub(super) fn sync_method(state: &ClusterState, name: &MemberName) -> Option<Method> {
     let set = state.sync_set();
     (set.count() > 0 && set.lists(name)).then(|| set.method())
 }
 
-fn shown(
+fn to_patroni_member(
     member: &Member,
     report: &MemberReport,
     role: &'static str,
@@ -110,7 +110,7 @@ fn shown(
         timeline: report.timeline.map(|timeline| timeline.0),
         pending_restart: !report.restart_pending.is_empty(),
         tags: patroni::tags(&member.shown_tags()),
-        behind: (role != "leader").then(|| behind(report, end)),
+        behind: (role != "leader").then(|| lag_fields(report, end)),
     }
 }
 
@@ -132,7 +132,7 @@ pub(super) fn postgres_state(role: Role, state: MemberState) -> &'static str {
     }
 }
 
-fn behind(report: &MemberReport, end: Option<Lsn>) -> ReplicaLag {
+fn lag_fields(report: &MemberReport, end: Option<Lsn>) -> ReplicaLag {
     let replay_lag = lag_of(report, end);
     // The reports of the leader and the replica are from different instants. Cap the lag by the
     // replay lag, which is measured at a single instant.
@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    fn known(number: u64, kind: MemberKind) -> Member {
+    fn test_member(number: u64, kind: MemberKind) -> Member {
         let addresses = Addresses {
             postgres: format!("[2001:db8::{number}]:5433"),
             http: format!("[2001:db8::{number}]:8008"),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_told_as_patroni_tells_them() {
+    fn members_match_patroni_format() {
         let kinds = [
             ("n1", MemberKind::Data),
             ("n2", MemberKind::Data),
@@ -183,7 +183,7 @@ mod tests {
         ];
         let mut state = ClusterState::default();
         for (number, (name, kind)) in (1..).zip(kinds) {
-            state.members.insert(name.into(), known(number, kind));
+            state.members.insert(name.into(), test_member(number, kind));
         }
         let of = |name: &str, state_now| report(name, &state.members[&name.into()], state_now);
         let leader = MemberReport {
@@ -199,13 +199,13 @@ mod tests {
             restart_pending: vec!["max_connections".to_owned()],
             ..of("n2", MemberState::Streaming)
         };
-        let copying = MemberReport {
+        let cloning = MemberReport {
             timeline: None,
             ..of("n3", MemberState::Cloning)
         };
-        let reports = [leader, replica, copying, of("w", MemberState::Running)];
+        let reports = [leader, replica, cloning, of("w", MemberState::Running)];
         let report_of = |name: &MemberName| reports.iter().find(|report| report.name == *name);
-        let told = members(&state, Some(&"n1".into()), report_of, "http");
+        let listed = members(&state, Some(&"n1".into()), report_of, "http");
         let expected = json!([
             {
                 "name": "n1", "role": "leader", "state": "running",
@@ -229,23 +229,23 @@ mod tests {
                 "lsn": "unknown", "lag": "unknown",
             },
         ]);
-        assert_eq!(serde_json::to_value(told).expect("written"), expected);
+        assert_eq!(serde_json::to_value(listed).expect("written"), expected);
     }
 
     #[test]
     fn a_planned_time_has_an_offset() {
-        assert_eq!(moment(1_798_686_000), "2026-12-31T03:00:00+00:00");
+        assert_eq!(format_time(1_798_686_000), "2026-12-31T03:00:00+00:00");
     }
 
     #[test]
     fn what_the_leader_wrote_since_a_replica_answered_is_no_lag() {
-        let member = known(2, MemberKind::Data);
+        let member = test_member(2, MemberKind::Data);
         let replica = MemberReport {
             received: Some(Lsn(0x3000)),
             replayed: Some(Lsn(0x3000)),
             lag: Some(0),
             ..report("n2", &member, MemberState::Streaming)
         };
-        assert_eq!(behind(&replica, Some(Lsn(0x5000))).lag, Some(0));
+        assert_eq!(lag_fields(&replica, Some(Lsn(0x5000))).lag, Some(0));
     }
 }

@@ -13,17 +13,17 @@ const PROMOTED: &str = "no recovery target specified";
 
 pub(super) async fn history(State(http): State<HttpState>) -> Json<Vec<TimelineSwitch>> {
     let joined = http.node.joined();
-    let left = joined.map(|joined| left(&joined.raft.state().borrow().state));
+    let left = joined.map(|joined| past_timelines(&joined.raft.state().borrow().state));
     Json(left.unwrap_or_default())
 }
 
 /// The past timelines in the cluster's history, oldest first. A primary restarted in place keeps
 /// its timeline, so not every change of primary appears.
-fn left(state: &ClusterState) -> Vec<TimelineSwitch> {
-    let line = state.lineage.path_to(state.lineage.head);
-    let line = line.unwrap_or_default();
-    let next = line.iter().skip(1).map(|(timeline, _)| timeline);
-    let left = line.iter().zip(next).filter_map(|((timeline, end), next)| {
+fn past_timelines(state: &ClusterState) -> Vec<TimelineSwitch> {
+    let path = state.lineage.path_to(state.lineage.head);
+    let path = path.unwrap_or_default();
+    let next = path.iter().skip(1).map(|(timeline, _)| timeline);
+    let left = path.iter().zip(next).filter_map(|((timeline, end), next)| {
         let fork = state.lineage.forks.get(next)?;
         let entry = state.journal.iter().find(|entry| entry.epoch == fork.epoch);
         Some(TimelineSwitch {
@@ -32,15 +32,19 @@ fn left(state: &ClusterState) -> Vec<TimelineSwitch> {
             reason: entry
                 .map_or(PROMOTED, |entry| entry.cause.code())
                 .to_owned(),
-            next: entry
-                .and_then(|entry| Some((offset(&entry.at), entry.primary.as_ref()?.0.clone()))),
+            next: entry.and_then(|entry| {
+                Some((
+                    with_utc_offset(&entry.at),
+                    entry.primary.as_ref()?.0.clone(),
+                ))
+            }),
         })
     });
     left.collect()
 }
 
 /// Writes the UTC offset as Patroni does, because older versions of Python cannot parse a `Z`.
-pub(super) fn offset(at: &str) -> String {
+pub(super) fn with_utc_offset(at: &str) -> String {
     match at.strip_suffix('Z') {
         Some(at) => format!("{at}+00:00"),
         None => at.to_owned(),
@@ -68,11 +72,11 @@ mod tests {
     }
 
     #[test]
-    fn timelines_are_told_as_patroni_tells_them() {
+    fn timelines_match_patroni_format() {
         let mut state = ClusterState::default();
-        assert_eq!(left(&state), []);
+        assert_eq!(past_timelines(&state), []);
         state.lineage = Lineage::new(TimelineId(1));
-        assert_eq!(left(&state), []);
+        assert_eq!(past_timelines(&state), []);
         state.lineage.forks.extend([
             (TimelineId(2), fork(2, 1, 0x3000)),
             // Its primary did not open.
@@ -95,7 +99,7 @@ mod tests {
                 "n2"
             ],
         ]);
-        let told = serde_json::to_value(left(&state)).expect("written");
-        assert_eq!(told, expected);
+        let actual = serde_json::to_value(past_timelines(&state)).expect("written");
+        assert_eq!(actual, expected);
     }
 }

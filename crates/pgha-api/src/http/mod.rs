@@ -30,7 +30,7 @@ use pgha_proto::json::patroni::{Tags, tags};
 use pgha_proto::json::status::Check;
 
 use crate::Features;
-use cluster::{awaited, cluster};
+use cluster::{cluster, sync_method};
 use history::history;
 use metrics::{PostgresStatistics, statistics};
 use node::node;
@@ -49,7 +49,7 @@ struct HttpState {
 }
 
 impl HttpState {
-    fn of(context: &Arc<Context>, features: &Features) -> Self {
+    fn new(context: &Arc<Context>, features: &Features) -> Self {
         let server = context.node.server.as_ref();
         let server = server.map(|server| server.session_options());
         let statistics = statistics(&context.node.config, server);
@@ -71,24 +71,26 @@ impl Deref for HttpState {
 
 /// The routes. All but the health checks require a token if one is configured.
 fn router(http: HttpState, tokens: Option<Arc<Tokens>>) -> Router {
-    let closed = Router::new()
+    let protected = Router::new()
         .route("/metrics", get(metrics::metrics))
         .route("/cluster", get(cluster))
         .route("/history", get(history))
         .route("/patroni", get(node))
         .route("/config", get(settings));
-    let closed = match tokens {
-        Some(tokens) => closed.layer(middleware::from_fn_with_state(tokens, token::ask)),
-        None => closed,
+    let protected = match tokens {
+        Some(tokens) => {
+            protected.layer(middleware::from_fn_with_state(tokens, token::require_token))
+        }
+        None => protected,
     };
-    checks::routes().merge(closed).with_state(http)
+    checks::routes().merge(protected).with_state(http)
 }
 
 /// Also serves every path of `router` under its Patroni aliases. Paths have to be rewritten before
 /// routing, hence the outer router.
-fn as_patroni(router: Router) -> Router {
+fn with_patroni_paths(router: Router) -> Router {
     let outer = Router::new().fallback_service(router);
-    outer.layer(middleware::map_request(paths::find))
+    outer.layer(middleware::map_request(paths::rewrite))
 }
 
 impl HttpState {
@@ -103,12 +105,12 @@ impl HttpState {
 
     /// This replica's current lag in bytes: the receive lag if the flag is set, otherwise the
     /// replay lag.
-    fn lag(&self, counts: bool) -> Option<u64> {
+    fn lag(&self, counts_received: bool) -> Option<u64> {
         let joined = self.node.joined()?;
         let own = joined.published.borrow().report.clone();
         let own = own.filter(|own| own.role == Role::Replica)?;
         let end = current_wal_end(joined, &own);
-        match counts {
+        match counts_received {
             true => Some(own.received?.bytes_behind(end?)),
             false => lag_of(&own, end),
         }
@@ -130,30 +132,30 @@ impl HttpState {
     }
 
     /// Whether the agent's loop is stuck, which makes its published state stale.
-    fn stands_still(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         let age = self.holder.agent_age(clock::now());
         age >= self.node.config.stall_timeout()
     }
 
     fn is_healthy(&self) -> bool {
-        self.role().0 != Role::None && !self.stands_still()
+        self.role().0 != Role::None && !self.is_stalled()
     }
 
     /// How commits wait for this replica, if they do.
-    fn awaited(&self) -> Option<Method> {
+    fn sync_method(&self) -> Option<Method> {
         let view = self.node.joined()?.raft.state().borrow().clone();
-        awaited(&view.state, &self.node.config.name).filter(|_| self.streams())
+        sync_method(&view.state, &self.node.config.name).filter(|_| self.is_streaming())
     }
 
     /// Whether this member is the standby leader: the first by name of those that stream from a
     /// standby cluster's source.
-    fn leads_standbys(&self) -> bool {
+    fn is_standby_leader(&self) -> bool {
         let Some(joined) = self.node.joined() else {
             return false;
         };
         let view = joined.raft.state().borrow().clone();
-        let seen = joined.latest_reports();
-        let leader = pgha_node::status::standby_leader(&view.state, |name| seen.report(name));
+        let reports = joined.latest_reports();
+        let leader = pgha_node::status::standby_leader(&view.state, |name| reports.report(name));
         leader == Some(&self.node.config.name)
     }
 
@@ -168,7 +170,7 @@ impl HttpState {
         member.map_or_else(Tags::new, |member| tags(&member.shown_tags()))
     }
 
-    fn streams(&self) -> bool {
+    fn is_streaming(&self) -> bool {
         let (role, state, _) = self.role();
         role == Role::Replica && state == MemberState::Streaming
     }

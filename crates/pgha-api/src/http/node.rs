@@ -20,32 +20,32 @@ pub(super) async fn node(State(http): State<HttpState>) -> Json<Node> {
         name: config.name.0.clone(),
     };
     let Some(joined) = http.node.joined() else {
-        return Json(told(None, program));
+        return Json(from_report(None, program));
     };
     let view = joined.raft.state().borrow().clone();
     let age = stale_ms(joined, &joined.raft.role().borrow());
     let report = joined.published.borrow().report.clone();
-    let seen = joined.latest_reports();
-    let leader = standby_leader(&view.state, |name| seen.report(name));
-    let awaited = http.awaited();
-    let told = told(report.as_ref(), program);
+    let reports = joined.latest_reports();
+    let leader = standby_leader(&view.state, |name| reports.report(name));
+    let method = http.sync_method();
+    let base = from_report(report.as_ref(), program);
     Json(Node {
         role: match leader == Some(&config.name) {
             true => "standby_leader",
-            false => told.role,
+            false => base.role,
         },
-        sync_standby: awaited == Some(Method::Priority),
-        quorum_standby: awaited == Some(Method::Quorum),
+        sync_standby: method == Some(Method::Priority),
+        quorum_standby: method == Some(Method::Quorum),
         pause: view.state.paused,
-        cluster_unlocked: seen.primary(&view).is_none() && leader.is_none(),
+        cluster_unlocked: reports.primary(&view).is_none() && leader.is_none(),
         dcs_last_seen: seconds_before(Duration::from_millis(age)),
         tags: http.tags(),
-        ..told
+        ..base
     })
 }
 
 /// The fields that come from the member's own report, which it lacks until it has joined.
-fn told(report: Option<&MemberReport>, program: PatroniInfo) -> Node {
+fn from_report(report: Option<&MemberReport>, program: PatroniInfo) -> Node {
     let (role, state) = report.map_or((Role::None, MemberState::Starting), |report| {
         (report.role, report.state)
     });
@@ -99,14 +99,14 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::begun;
+    use crate::initial_report;
 
     fn report(role: Role, state: MemberState) -> MemberReport {
         MemberReport {
             role,
             state,
             system_identifier: Some(SystemIdentifier(7_268_616_322_854_375_442)),
-            ..begun("n1")
+            ..initial_report("n1")
         }
     }
 
@@ -116,11 +116,11 @@ mod tests {
             scope: "main".to_owned(),
             name: "n1".to_owned(),
         };
-        serde_json::to_value(told(Some(report), program)).expect("written")
+        serde_json::to_value(from_report(Some(report), program)).expect("written")
     }
 
     #[test]
-    fn a_replica_is_told_as_patroni_tells_it() {
+    fn a_replica_matches_patroni_format() {
         let replica = MemberReport {
             timeline: Some(TimelineId(3)),
             received: Some(Lsn(0x5000)),

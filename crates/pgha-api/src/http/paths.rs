@@ -16,7 +16,7 @@ const DOCUMENTS: [&str; 7] = [
     "/readiness",
 ];
 /// Keywords and their health checks, in matching order.
-const WORDS: [(&str, &str); 9] = [
+const KEYWORDS: [(&str, &str); 9] = [
     ("standby_leader", "/standby-leader"),
     ("standby-leader", "/standby-leader"),
     ("leader", "/leader"),
@@ -29,7 +29,7 @@ const WORDS: [(&str, &str); 9] = [
 ];
 
 /// The router's path for a requested path.
-fn meant(path: &str) -> &str {
+fn canonical_path(path: &str) -> &str {
     let first = path.trim_start_matches('/').split('/').next();
     let is_first = |known: &&&str| first == Some(&known[1..]);
     if let Some(document) = DOCUMENTS.iter().find(is_first) {
@@ -43,7 +43,7 @@ fn meant(path: &str) -> &str {
         // `option httpchk GET` of HAProxy takes GET for the path.
         "" => "/",
         _ => {
-            let mut words = WORDS.iter();
+            let mut words = KEYWORDS.iter();
             let found = words.find(|(word, _)| path.contains(word));
             found.map_or(path, |(_, check)| *check)
         }
@@ -51,9 +51,9 @@ fn meant(path: &str) -> &str {
 }
 
 /// Rewrites the request's path to its canonical form.
-pub(super) async fn find(mut request: Request) -> Request {
+pub(super) async fn rewrite(mut request: Request) -> Request {
     let uri = request.uri();
-    let path = meant(uri.path());
+    let path = canonical_path(uri.path());
     if path != uri.path() {
         let query = uri.query().map(|query| format!("?{query}"));
         let path = format!("{path}{}", query.unwrap_or_default());
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_lead_where_patroni_leads_them() {
+    fn paths_resolve_as_in_patroni() {
         for (path, expected) in [
             ("", "/"),
             ("/", "/"),
@@ -93,7 +93,7 @@ mod tests {
             ("/ui/primary", "/ui/primary"),
             ("/later", "/later"),
         ] {
-            assert_eq!(meant(path), expected, "{path}");
+            assert_eq!(canonical_path(path), expected, "{path}");
         }
     }
 }

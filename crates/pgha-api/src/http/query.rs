@@ -8,12 +8,12 @@ use axum::http::request::Parts;
 use pgha_core::report::MemberState;
 use pgha_proto::json::patroni::Tags;
 
-const LAG: &str = "lag: expected a number of bytes, or one with a unit, as in 16MB";
+const INVALID_LAG: &str = "lag: expected a number of bytes, or one with a unit, as in 16MB";
 
 /// What a caller requires of a replica besides its role. Other parameters are ignored, as in
 /// Patroni.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Asked {
+pub(super) struct CheckQuery {
     /// The maximum lag in bytes.
     pub(super) lag: Option<u64>,
     /// Whether to use the receive lag instead of the replay lag.
@@ -22,37 +22,37 @@ pub(super) struct Asked {
     tags: BTreeMap<String, String>,
 }
 
-impl Asked {
-    fn of(query: Vec<(String, String)>) -> Result<Self, &'static str> {
-        let mut asked = Self::default();
+impl CheckQuery {
+    fn parse(query: Vec<(String, String)>) -> Result<Self, &'static str> {
+        let mut wanted = Self::default();
         let given = query.into_iter().filter(|(_, value)| !value.is_empty());
         // The first occurrence of a parameter wins.
         for (name, value) in given.rev() {
             match (name.as_str(), name.strip_prefix("tag_")) {
-                ("lag", _) => asked.lag = Some(bytes(&value).ok_or(LAG)?),
-                ("mode", _) => asked.counts_received = value == "write",
-                ("replication_state", _) => asked.replication_state = Some(value),
-                (_, Some(tag)) => _ = asked.tags.insert(tag.to_owned(), value),
+                ("lag", _) => wanted.lag = Some(parse_size(&value).ok_or(INVALID_LAG)?),
+                ("mode", _) => wanted.counts_received = value == "write",
+                ("replication_state", _) => wanted.replication_state = Some(value),
+                (_, Some(tag)) => _ = wanted.tags.insert(tag.to_owned(), value),
                 (_, None) => {}
             }
         }
-        Ok(asked)
+        Ok(wanted)
     }
 
     /// Whether the member has every requested tag with the requested value, in Patroni's spelling.
-    pub(super) fn fits_tags(&self, tags: &Tags) -> bool {
-        let mut asked = self.tags.iter();
-        asked.all(|(name, value)| tags.get(name).is_some_and(|tag| tag.to_string() == *value))
+    pub(super) fn matches_tags(&self, tags: &Tags) -> bool {
+        let mut wanted = self.tags.iter();
+        wanted.all(|(name, value)| tags.get(name).is_some_and(|tag| tag.to_string() == *value))
     }
 
-    pub(super) fn fits_state(&self, state: MemberState) -> bool {
-        let is_it = |asked: &String| asked == "streaming" && state == MemberState::Streaming;
+    pub(super) fn matches_state(&self, state: MemberState) -> bool {
+        let is_it = |wanted: &String| wanted == "streaming" && state == MemberState::Streaming;
         self.replication_state.as_ref().is_none_or(is_it)
     }
 }
 
 /// Parses a size with a lenient unit. Load balancer configurations contain both `10mb` and `1M`.
-fn bytes(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
     let (number, unit) = text.split_at(end.unwrap_or(text.len()));
@@ -68,13 +68,13 @@ fn bytes(text: &str) -> Option<u64> {
     Some((number * (1_u64 << factor) as f64) as u64)
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Asked {
+impl<S: Send + Sync> FromRequestParts<S> for CheckQuery {
     type Rejection = (StatusCode, &'static str);
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Self::Rejection> {
         let query = Query::<Vec<(String, String)>>::from_request_parts(parts, state).await;
         let query = query.map_or_else(|_| Vec::new(), |Query(query)| query);
-        Self::of(query).map_err(|why| (StatusCode::BAD_REQUEST, why))
+        Self::parse(query).map_err(|why| (StatusCode::BAD_REQUEST, why))
     }
 }
 
@@ -84,14 +84,14 @@ mod tests {
 
     use super::*;
 
-    fn asked(query: &str) -> Result<Asked, &'static str> {
+    fn parse_query(query: &str) -> Result<CheckQuery, &'static str> {
         let uri = format!("http://member/replica?{query}");
         let query = Query::try_from_uri(&uri.parse().expect("a URI")).expect("pairs");
-        Asked::of(query.0)
+        CheckQuery::parse(query.0)
     }
 
     #[test]
-    fn tags_are_asked_for_by_the_names_of_patroni() {
+    fn tag_filters_use_patroni_names() {
         let shown = [
             ("site", "east"),
             ("no_load_balance", "true"),
@@ -111,13 +111,13 @@ mod tests {
             ("tag_site=", true),
             ("tag_site=west&tag_site=east", false),
         ] {
-            let asked = asked(query).expect(query);
-            assert_eq!(asked.fits_tags(&tags), fits, "{query}");
+            let wanted = parse_query(query).expect(query);
+            assert_eq!(wanted.matches_tags(&tags), fits, "{query}");
         }
     }
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn sizes_accept_common_unit_spellings() {
         for (text, expected) in [
             ("16777216", 16 << 20),
             ("16MB", 16 << 20),
@@ -129,18 +129,22 @@ mod tests {
             ("1.5GB", 3 << 29),
             ("100b", 100),
         ] {
-            let asked = asked(&format!("lag={text}")).expect(text);
-            assert_eq!(asked.lag, Some(expected), "{text}");
+            let wanted = parse_query(&format!("lag={text}")).expect(text);
+            assert_eq!(wanted.lag, Some(expected), "{text}");
         }
         for wrong in ["much", "-1", "1XB", "MB", "."] {
-            assert_eq!(asked(&format!("lag={wrong}")), Err(LAG), "{wrong}");
+            assert_eq!(
+                parse_query(&format!("lag={wrong}")),
+                Err(INVALID_LAG),
+                "{wrong}"
+            );
         }
-        assert_eq!(asked("lag="), Ok(Asked::default()));
+        assert_eq!(parse_query("lag="), Ok(CheckQuery::default()));
     }
 
     #[test]
-    fn a_state_of_replication_is_asked_for_by_patronis_word() {
-        let fits = |query, state| asked(query).expect("fine").fits_state(state);
+    fn the_replication_state_filter_uses_patroni_values() {
+        let fits = |query, state| parse_query(query).expect("fine").matches_state(state);
         assert!(fits("", MemberState::Fenced));
         assert!(fits("replication_state=streaming", MemberState::Streaming));
         assert!(!fits("replication_state=streaming", MemberState::Starting));

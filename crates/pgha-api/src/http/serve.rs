@@ -20,16 +20,16 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::{HttpState, Tokens, as_patroni, router, ui};
+use super::{HttpState, Tokens, router, ui, with_patroni_paths};
 use crate::Features;
 
 /// Maximum concurrent clients. Further ones wait to be accepted.
 const CLIENTS_MAX: usize = 128;
 /// Limit for the handshake, and for the next request of a connection, the first one included.
-const QUESTION_MAX: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const TLS_ONLY: &str = "this port speaks TLS: ask by https://\n";
 /// Delay after a failed accept: without free file descriptors, the next one would fail too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves `router` until the process exits. With `https`, only over TLS.
 fn serve(listener: TcpListener, router: Router, https: Option<Https>) -> anyhow::Result<()> {
@@ -37,7 +37,7 @@ fn serve(listener: TcpListener, router: Router, https: Option<Https>) -> anyhow:
     let port = Port {
         router,
         https,
-        question_max: QUESTION_MAX,
+        request_timeout: REQUEST_TIMEOUT,
     };
     tokio::spawn(port.accept(listener, CLIENTS_MAX));
     Ok(())
@@ -47,53 +47,53 @@ fn serve(listener: TcpListener, router: Router, https: Option<Https>) -> anyhow:
 struct Port {
     router: Router,
     https: Option<Https>,
-    question_max: Duration,
+    request_timeout: Duration,
 }
 
 impl Port {
     async fn accept(self, listener: tokio::net::TcpListener, clients_max: usize) {
-        let room = Arc::new(Semaphore::new(clients_max));
-        while let Ok(place) = Arc::clone(&room).acquire_owned().await {
+        let permits = Arc::new(Semaphore::new(clients_max));
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::debug!(%error, "a client of the HTTP port was not accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
             let port = self.clone();
             tokio::spawn(async move {
-                if let Err(error) = port.greet(stream).await {
+                if let Err(error) = port.handshake(stream).await {
                     tracing::debug!("a client of the HTTP port: {error:#}");
                 }
-                drop(place);
+                drop(permit);
             });
         }
     }
 
-    async fn greet(self, stream: TcpStream) -> anyhow::Result<()> {
+    async fn handshake(self, stream: TcpStream) -> anyhow::Result<()> {
         let Some(https) = &self.https else {
-            return self.answer(stream).await;
+            return self.serve_connection(stream).await;
         };
-        match timeout(self.question_max, https.accept(stream)).await?? {
-            MaybeTls::Tls(stream) => self.answer(stream).await,
+        match timeout(self.request_timeout, https.accept(stream)).await?? {
+            MaybeTls::Tls(stream) => self.serve_connection(stream).await,
             MaybeTls::Plain(stream) => {
                 let refuse = async || (StatusCode::BAD_REQUEST, TLS_ONLY);
                 let router = Router::new().fallback(refuse);
-                Self { router, ..self }.answer(stream).await
+                Self { router, ..self }.serve_connection(stream).await
             }
         }
     }
 
-    async fn answer(
+    async fn serve_connection(
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
     ) -> anyhow::Result<()> {
         let service = TowerToHyperService::new(self.router);
         let answers = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(self.question_max)
+            .header_read_timeout(self.request_timeout)
             .serve_connection(TokioIo::new(stream), service);
         Ok(answers.await?)
     }
@@ -106,10 +106,10 @@ pub fn start(
     features: &Arc<Features>,
 ) -> anyhow::Result<()> {
     let tokens = tokens(&context.node.config.http)?;
-    let page = ui::open(context, features, tokens.clone());
+    let web_ui = ui::open(context, features, tokens.clone());
     // Merged the other way round, unknown paths would be answered without a token.
-    let router = page.merge(router(HttpState::of(context, features), tokens));
-    serve(listener, as_patroni(router), https(context)?)
+    let router = web_ui.merge(router(HttpState::new(context, features), tokens));
+    serve(listener, with_patroni_paths(router), https(context)?)
 }
 
 fn tokens(config: &HttpConfig) -> anyhow::Result<Option<Arc<Tokens>>> {
@@ -121,7 +121,7 @@ fn tokens(config: &HttpConfig) -> anyhow::Result<Option<Arc<Tokens>>> {
     let tokens = Arc::new(tokens);
     let changed = Arc::clone(&tokens);
     watched.watch(move || {
-        let read = changed.change(&path);
+        let read = changed.reload(&path);
         read.map_err(|error| format!("http.token_file {path:?}: {error}"))
     })?;
     Ok(Some(tokens))
@@ -153,17 +153,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn clients_that_say_nothing_make_room() {
+    async fn idle_clients_are_disconnected() {
         let https = Https::self_signed("n1").expect("made");
         for (https, code) in [(None, "404"), (Some(https), "400")] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
             let listener = listener.expect("a free port");
             let at = listener.local_addr().expect("bound");
-            let question_max = Duration::from_millis(200);
+            let request_timeout = Duration::from_millis(200);
             let port = Port {
                 router: Router::new(),
                 https,
-                question_max,
+                request_timeout,
             };
             tokio::spawn(port.accept(listener, 2));
             let mut silent = Vec::new();
@@ -171,11 +171,11 @@ mod tests {
                 silent.push(TcpStream::connect(at).await.expect("room"));
             }
             let mut client = TcpStream::connect(at).await.expect("the backlog");
-            let question = b"GET / HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n";
-            client.write_all(question).await.expect("sent");
+            let request = b"GET / HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n";
+            client.write_all(request).await.expect("sent");
             let mut answer = String::new();
             let answered = client.read_to_string(&mut answer);
-            let answered = timeout(question_max * 20, answered).await;
+            let answered = timeout(request_timeout * 20, answered).await;
             answered.expect("in time").expect("an answer");
             assert!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{answer}");
         }

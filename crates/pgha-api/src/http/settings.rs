@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_settings_are_told_by_patronis_names() {
+    fn settings_use_patroni_names() {
         let mut state = ClusterState::default();
         let parameters = &mut state.settings.postgres_parameters;
         parameters.insert("work_mem".to_owned(), "64MB".to_owned());
@@ -75,8 +75,8 @@ mod tests {
                 "use_pg_rewind": true, "use_slots": true, "parameters": {"archive_command": "<redacted>", "work_mem": "64MB"},
             },
         });
-        let told = serde_json::to_value(configuration(&state)).expect("written");
-        assert_eq!(told, expected);
+        let actual = serde_json::to_value(configuration(&state)).expect("written");
+        assert_eq!(actual, expected);
     }
 
     #[test]

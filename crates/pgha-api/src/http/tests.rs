@@ -20,13 +20,13 @@ use pgha_raft::Store;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{HttpState, Tokens, as_patroni, router};
+use super::{HttpState, Tokens, router, with_patroni_paths};
 use crate::Features;
 
 fn member(dir: &TempDir, tokens: Option<Arc<Tokens>>) -> Router {
     let context = context(dir);
-    as_patroni(router(
-        HttpState::of(&context, &Features::new(&context)),
+    with_patroni_paths(router(
+        HttpState::new(&context, &Features::new(&context)),
         tokens,
     ))
 }
@@ -34,8 +34,8 @@ fn member(dir: &TempDir, tokens: Option<Arc<Tokens>>) -> Router {
 /// A member that waits for others.
 pub(super) fn context(dir: &TempDir) -> Arc<Context> {
     let address = ("PGHA_ADVERTISE".into(), "127.0.0.1:1".into());
-    let around = ProcessEnv::new([address], Some("n1".to_owned())).expect("text");
-    let config = Config::load(&ConfigArgs::default(), &around).expect("the defaults");
+    let environment = ProcessEnv::new([address], Some("n1".to_owned())).expect("text");
+    let config = Config::load(&ConfigArgs::default(), &environment).expect("the defaults");
     let config = Arc::new(config);
     let store = Store::open(&dir.path().join("raft")).expect("a store");
     let formation = Formation::new(
@@ -62,7 +62,7 @@ pub(super) fn context(dir: &TempDir) -> Arc<Context> {
 }
 
 /// The answer, with its body as text.
-pub(super) async fn ask(router: &Router, request: request::Builder) -> (Parts, String) {
+pub(super) async fn send_request(router: &Router, request: request::Builder) -> (Parts, String) {
     let request = request.body(Body::empty()).expect("a request");
     let answer = TowerToHyperService::new(router.clone()).call(request).await;
     let (head, body) = answer.expect("an answer").into_parts();
@@ -71,7 +71,7 @@ pub(super) async fn ask(router: &Router, request: request::Builder) -> (Parts, S
 }
 
 #[tokio::test]
-async fn a_member_without_a_cluster_lists_nothing_and_leads_nothing() {
+async fn a_member_without_a_cluster_lists_nothing_and_fails_role_checks() {
     let dir = tempfile::tempdir().expect("a directory");
     let member = member(&dir, None);
     let cluster = json!({"members": [], "scope": "main"});
@@ -85,9 +85,9 @@ async fn a_member_without_a_cluster_lists_nothing_and_leads_nothing() {
         ("/patroni", node),
     ];
     for (path, body) in documents {
-        let (head, told) = ask(&member, Request::get(path)).await;
-        let told: Value = serde_json::from_str(&told).expect("JSON");
-        assert_eq!((head.status, told), (StatusCode::OK, body), "{path}");
+        let (head, actual) = send_request(&member, Request::get(path)).await;
+        let actual: Value = serde_json::from_str(&actual).expect("JSON");
+        assert_eq!((head.status, actual), (StatusCode::OK, body), "{path}");
     }
     for path in [
         "/async",
@@ -104,7 +104,7 @@ async fn a_member_without_a_cluster_lists_nothing_and_leads_nothing() {
     ] {
         for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
             let request = Request::builder().method(method.clone()).uri(path);
-            let (head, _) = ask(&member, request).await;
+            let (head, _) = send_request(&member, request).await;
             assert_eq!(
                 head.status,
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -115,7 +115,7 @@ async fn a_member_without_a_cluster_lists_nothing_and_leads_nothing() {
 }
 
 #[tokio::test]
-async fn all_but_health_checks_ask_for_a_token() {
+async fn all_but_health_checks_require_a_token() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("token");
     let write = |text: &str| {
@@ -127,20 +127,20 @@ async fn all_but_health_checks_ask_for_a_token() {
     let tokens = Arc::new(Tokens::read(&file).expect("two tokens"));
     let member = member(&dir, Some(Arc::clone(&tokens)));
     for path in ["/", "/primary", "/replica?lag=1MB", "/liveness", "/health"] {
-        let (head, _) = ask(&member, Request::get(path)).await;
+        let (head, _) = send_request(&member, Request::get(path)).await;
         assert_ne!(head.status, StatusCode::UNAUTHORIZED, "{path}");
     }
     for path in [
         "/metrics", "/cluster", "/history", "/patroni", "/config", "/later",
     ] {
-        let (head, body) = ask(&member, Request::get(path)).await;
+        let (head, body) = send_request(&member, Request::get(path)).await;
         assert_eq!(head.status, StatusCode::UNAUTHORIZED, "{path}");
         assert_eq!(head.headers["www-authenticate"], "Bearer");
         assert!(body.contains("Authorization: Bearer TOKEN"), "{body}");
     }
     let status = async |header: String| {
         let request = Request::get("/metrics").header("authorization", header);
-        ask(&member, request).await.0.status
+        send_request(&member, request).await.0.status
     };
     // The last one is `tool:0123456789abcdef`.
     for good in [
@@ -156,14 +156,14 @@ async fn all_but_health_checks_ask_for_a_token() {
         format!("Bearer {old}0"),
         format!("Bearer {}", &old[1..]),
     ] {
-        let told = status(bad.clone()).await;
-        assert_eq!(told, StatusCode::UNAUTHORIZED, "{bad}");
+        let actual = status(bad.clone()).await;
+        assert_eq!(actual, StatusCode::UNAUTHORIZED, "{bad}");
     }
     write(new);
-    tokens.change(&file).expect("accepted");
+    tokens.reload(&file).expect("accepted");
     let gone = status(format!("Bearer {old}")).await;
     assert_eq!(gone, StatusCode::UNAUTHORIZED);
     write("short");
-    assert!(tokens.change(&file).is_err());
+    assert!(tokens.reload(&file).is_err());
     assert_eq!(status(format!("Bearer {new}")).await, StatusCode::OK);
 }

@@ -25,13 +25,13 @@ impl Tokens {
     }
 
     /// Rereads the token file. If it is invalid, the previous tokens stay in effect.
-    pub(super) fn change(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn reload(&self, path: &Path) -> io::Result<()> {
         let tokens = read_tokens(path)?;
         *self.0.write() = tokens;
         Ok(())
     }
 
-    fn judge(&self, headers: &HeaderMap) -> Result<(), &'static str> {
+    fn check(&self, headers: &HeaderMap) -> Result<(), &'static str> {
         let header = headers.get(header::AUTHORIZATION);
         let token = header.and_then(|header| token_in(header.as_bytes()));
         let token = token.ok_or("this path asks for the header `Authorization: Bearer TOKEN`")?;
@@ -63,12 +63,12 @@ fn token_in(header: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Middleware that rejects requests without a valid token.
-pub(super) async fn ask(
+pub(super) async fn require_token(
     State(tokens): State<Arc<Tokens>>,
     request: Request,
     next: Next,
 ) -> Response {
-    match tokens.judge(request.headers()) {
+    match tokens.check(request.headers()) {
         Ok(()) => next.run(request).await,
         Err(why) => {
             let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];

@@ -25,17 +25,17 @@ use crate::Features;
 
 /// How many reports a member sends per lease while nothing changes. A report counts for half a
 /// lease.
-const BEATS_PER_LEASE: u32 = 4;
+const REPORTS_PER_LEASE: u32 = 4;
 /// The longest interval between reports, however long the lease is. A member that is silent for 1.5
 /// s is shown as unreachable, and asked again.
-const BEAT_MAX: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const REPORTS_MAX: usize = 8;
-const CONFIRM_MAX: Duration = Duration::from_millis(400);
-const RELAY_MAX: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(400);
+const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The error returned instead of a report while the agent is stalled. A stale report would make
 /// other members give this one the Raft leadership, or wait for its answer.
-fn stands_still(age: Duration, stall: Duration) -> Option<Status> {
+fn stalled_error(age: Duration, stall: Duration) -> Option<Status> {
     let text = || format!("its agent has stood still for {} s", age.as_secs());
     (age > stall).then(|| Status::unavailable(text()))
 }
@@ -58,18 +58,18 @@ impl MemberService {
 
     /// Whether the cluster has a live quorum: confirmed within this call on the leader, or by
     /// recent contact with the leader elsewhere.
-    async fn confirmed(&self) -> bool {
+    async fn confirm_quorum(&self) -> bool {
         let Some(joined) = self.context.node.joined() else {
             return false;
         };
         let role = joined.raft.role().borrow().clone();
         if role.is_leader {
-            return joined.raft.confirm_quorum(CONFIRM_MAX).await.is_ok();
+            return joined.raft.confirm_quorum(CONFIRM_TIMEOUT).await.is_ok();
         }
         role.quorum_fresh && role.leader.is_some()
     }
 
-    fn relay(&self, request: &v1::ReleaseRequest) {
+    fn relay_release(&self, request: &v1::ReleaseRequest) {
         let Some(joined) = self.context.node.joined() else {
             return;
         };
@@ -84,7 +84,7 @@ impl MemberService {
             };
             tokio::spawn(async move {
                 let send = release::send_once(&member.addresses.raft, request);
-                let _ = tokio::time::timeout(RELAY_MAX, send).await;
+                let _ = tokio::time::timeout(RELAY_TIMEOUT, send).await;
             });
         }
     }
@@ -106,7 +106,7 @@ impl Member for MemberService {
 
     async fn hello(&self, request: Request<v1::HelloRequest>) -> RpcResult<v1::HelloReply> {
         ProvenNames::of(&request).check(&request.get_ref().from_name)?;
-        let confirmed = self.confirmed().await;
+        let confirmed = self.confirm_quorum().await;
         let mut reply = self.context.formation.hello_reply(confirmed);
         let request = request.into_inner();
         if let Some(range) = request.compare {
@@ -125,9 +125,9 @@ impl Member for MemberService {
             let role = joined.raft.role().borrow().clone();
             let removed = removed.filter(|r| may_leave(&view.state, r.raft_id, role.voter_sets()));
             reply.your_removed_raft_id = removed.map(|r| r.raft_id.0).unwrap_or_default();
-            let asker = StoreId(request.from_store_id);
+            let caller_store = StoreId(request.from_store_id);
             reply.your_store_sequence =
-                store_rollback::to_wire(joined.peers.store_sequence(&asker).as_ref()).0;
+                store_rollback::to_wire(joined.peers.store_sequence(&caller_store).as_ref()).0;
         }
         reply.detail = self.context.node.waiting.borrow().1.clone();
         Ok(Response::new(reply))
@@ -156,11 +156,11 @@ impl Member for MemberService {
             &ProvenNames::of(&request),
             request.get_ref().identity.as_ref(),
         )?;
-        let asked = request.get_ref();
-        let told_by = Nonce(asked.your_nonce);
+        let watch_request = request.get_ref();
+        let reported_nonce = Nonce(watch_request.your_nonce);
         joined
             .rollback_detector
-            .check_peer_sequence(asked.your_store_sequence, told_by);
+            .check_peer_sequence(watch_request.your_store_sequence, reported_nonce);
         let (your_store_sequence, your_nonce) =
             store_rollback::to_wire(joined.peers.store_sequence(&parties.from_store).as_ref());
         let from_store = Some(parties.from_store);
@@ -173,21 +173,21 @@ impl Member for MemberService {
         let state = joined.raft.state();
         let (reports, receiver) = mpsc::channel(REPORTS_MAX);
         tokio::spawn(async move {
-            let mut told = 0;
+            let mut sent_sequence = 0;
             loop {
-                if let Some(refusal) = stands_still(holder.agent_age(clock::now()), stall) {
+                if let Some(refusal) = stalled_error(holder.agent_age(clock::now()), stall) {
                     let _ = reports.send(Err(refusal)).await;
                     return;
                 }
                 let current = Arc::clone(&published.borrow_and_update());
                 let json = match current.report.clone() {
-                    Some(report) if current.sequence != told => {
+                    Some(report) if current.sequence != sent_sequence => {
                         let level = state.borrow().state.level;
                         serde_json::to_vec(&report.readable_at(level)).unwrap_or_default()
                     }
                     _ => Vec::new(),
                 };
-                told = current.sequence;
+                sent_sequence = current.sequence;
                 let report = v1::Report {
                     identity: Some(identity.clone()),
                     sequence: current.sequence,
@@ -205,7 +205,7 @@ impl Member for MemberService {
                     return;
                 }
                 let lease = state.borrow().state.settings.lease().lease();
-                let rest = tick::until_next((lease / BEATS_PER_LEASE).min(BEAT_MAX));
+                let rest = tick::until_next((lease / REPORTS_PER_LEASE).min(REPORT_INTERVAL_MAX));
                 let changed = tokio::time::timeout(rest, published.changed()).await;
                 if matches!(changed, Ok(Err(_))) {
                     return;
@@ -228,7 +228,7 @@ impl Member for MemberService {
             tracing::info!(epoch = epoch.0, holder, "an epoch was released");
             Self::note_dead_leader(joined, &request);
             if !request.relayed {
-                self.relay(&request);
+                self.relay_release(&request);
             }
         }
         let accepted = release.is_valid();
@@ -286,10 +286,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_that_stands_still_gives_no_sign_of_life() {
+    fn a_stalled_agent_sends_no_reports() {
         let second = Duration::from_secs(1);
-        assert!(stands_still(second, second * 3).is_none());
-        let refusal = stands_still(second * 4, second * 3).expect("it is too old");
+        assert!(stalled_error(second, second * 3).is_none());
+        let refusal = stalled_error(second * 4, second * 3).expect("it is too old");
         assert_eq!(refusal.message(), "its agent has stood still for 4 s");
     }
 }

@@ -9,5 +9,5 @@ pub use admin::AdminService;
 
 pub use member::MemberService;
 pub use objects::ObjectsService;
-pub(crate) use operate::order_by_leader;
-pub use operate::{OperateService, tell_what_cannot_be_copied};
+pub(crate) use operate::execute_on_leader;
+pub use operate::{OperateService, report_reclone_obstacle};

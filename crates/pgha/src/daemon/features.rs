@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use pgha_api::Features;
-use pgha_api::services::tell_what_cannot_be_copied;
+use pgha_api::services::report_reclone_obstacle;
 use pgha_health::{HealthMonitor, doctor, failover_drill};
 use pgha_node::context::Context;
 use pgha_node::operations::local_operations;
@@ -26,7 +26,7 @@ pub(super) fn start(
         routes: context.routes.subscribe(),
         pools_paused: context.pools_paused.subscribe(),
     });
-    tell_what_cannot_be_copied(context);
+    report_reclone_obstacle(context);
     pgha_notify::start(
         node,
         features.notify_targets.clone(),

@@ -35,7 +35,7 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use pgha_api::http::metrics::ports_answer;
+use pgha_api::http::metrics::proxy_metrics_response;
 use pgha_proxy::{Gate, Limits, Ports, ReadOnlyAdmission, Route, Routes, Stats, Wiring};
 use pgha_runtime::logging::{self, LogConfig, LogFormat};
 use sd_notify::NotifyState;
@@ -163,7 +163,10 @@ async fn start_http(
     let listener =
         listener.with_context(|| format!("cannot listen on --http {address}: change it"))?;
     let router = Router::new()
-        .route("/metrics", get(async move || ports_answer(&stats)))
+        .route(
+            "/metrics",
+            get(async move || proxy_metrics_response(&stats)),
+        )
         .route("/health", get(health).with_state(routes));
     tokio::spawn(serve_http(listener, router));
     Ok(())

@@ -11,16 +11,16 @@ use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{Sample, gauge, labelled};
 
-pub(super) fn of_the_cluster(joined: &Joined) -> Vec<MetricFamily> {
+pub(super) fn cluster_metrics(joined: &Joined) -> Vec<MetricFamily> {
     let view = joined.raft.state().borrow().clone();
-    let seen = joined.latest_reports();
+    let reports = joined.latest_reports();
     let members = view.state.data_members();
     let members: Vec<_> = members
-        .map(|(name, _)| (name.as_str(), seen.report(name)))
+        .map(|(name, _)| (name.as_str(), reports.report(name)))
         .collect();
     let mut families = replication(&view.state, &members);
     families.extend(last_change(&view.state.journal));
-    families.extend(last_rehearsal(joined.last_drill().as_ref()));
+    families.extend(last_drill(joined.last_drill().as_ref()));
     families.push(gauge(
         "pgha_commits_wait_for",
         "How many replicas have to confirm a commit.",
@@ -51,7 +51,7 @@ fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily>
         })
     });
     let replicas: Vec<_> = replicas.collect();
-    let of_each = |name, help, value: &dyn Fn(&MemberReport) -> Option<u64>| {
+    let per_replica = |name, help, value: &dyn Fn(&MemberReport) -> Option<u64>| {
         let samples = replicas.iter().filter_map(|(name, report)| {
             let value = report.and_then(value)?;
             Some((vec![(*name).to_owned()], value as f64))
@@ -80,12 +80,12 @@ fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily>
             &["member"],
             streaming,
         ),
-        of_each(
+        per_replica(
             "pgha_member_received_lag_bytes",
             "WAL of the primary that this replica has not received.",
             &received,
         ),
-        of_each(
+        per_replica(
             "pgha_member_replayed_lag_bytes",
             "WAL of the primary that this replica has not replayed.",
             &replayed,
@@ -105,9 +105,9 @@ fn sample(member: &str, value: u64) -> Sample {
     (vec![member.to_owned()], value as f64)
 }
 
-fn last_rehearsal(last: Option<&DrillReport>) -> [MetricFamily; 3] {
+fn last_drill(last: Option<&DrillReport>) -> [MetricFamily; 3] {
     let last = last.filter(|last| last.runs_in.is_none());
-    let of_it = |name, help, value: Option<f64>| {
+    let metric = |name, help, value: Option<f64>| {
         labelled(
             name,
             help,
@@ -117,17 +117,17 @@ fn last_rehearsal(last: Option<&DrillReport>) -> [MetricFamily; 3] {
         )
     };
     [
-        of_it(
+        metric(
             "pgha_rehearsal_timestamp_seconds",
             "When the last rehearsal of the failover began, in seconds since 1970.",
             last.map(|last| last.at as f64),
         ),
-        of_it(
+        metric(
             "pgha_rehearsal_faults",
             "How many members and programs failed in it.",
             last.map(|last| last.faults().len() as f64),
         ),
-        of_it(
+        metric(
             "pgha_rehearsal_gap_seconds",
             "Its longest time without writes.",
             last.and_then(DrillReport::longest_gap_ms)
@@ -144,7 +144,7 @@ fn last_change(journal: &[JournalEntry]) -> Vec<MetricFamily> {
     let Some(change) = change else {
         return Vec::new();
     };
-    let of_it = |name, help, value: Option<f64>| {
+    let metric = |name, help, value: Option<f64>| {
         let labels = vec![change.cause.code().to_owned()];
         let samples = value.map(|value| (labels, value));
         labelled(name, help, MetricType::GAUGE, &["cause"], samples)
@@ -153,22 +153,22 @@ fn last_change(journal: &[JournalEntry]) -> Vec<MetricFamily> {
     let took = change.steps.iter().map(|step| step.ms).max();
     let lost = change.lost.map_or(0, |lost| lost.bytes());
     vec![
-        of_it(
+        metric(
             "pgha_last_change_timestamp_seconds",
             "When the primary last changed, in seconds since 1970.",
             at.map(|at| at.as_second() as f64),
         ),
-        of_it(
+        metric(
             "pgha_last_change_duration_seconds",
             "From the fault or order until the new primary took writes.",
             took.map(|ms| ms as f64 / 1000.0),
         ),
-        of_it(
+        metric(
             "pgha_last_change_lost_bytes",
             "WAL that is known to be lost by it.",
             Some(lost as f64),
         ),
-        of_it(
+        metric(
             "pgha_last_change_lost_commits",
             "How many commits that were.",
             change.lost_commits.map(|commits| commits as f64),
@@ -183,7 +183,7 @@ mod tests {
     use prometheus::TextEncoder;
 
     use super::*;
-    use crate::begun;
+    use crate::initial_report;
 
     /// The samples, as scrapers read them.
     fn samples(mut families: Vec<MetricFamily>) -> Vec<String> {
@@ -199,7 +199,7 @@ mod tests {
             state: MemberState::Streaming,
             received: Some(Lsn(received)),
             replayed: Some(Lsn(replayed)),
-            ..begun(name)
+            ..initial_report(name)
         }
     }
 

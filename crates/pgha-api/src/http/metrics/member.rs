@@ -9,7 +9,7 @@ use prometheus::proto::{MetricFamily, MetricType};
 use super::{family, gauge, labelled};
 use crate::http::HttpState;
 
-pub(super) fn of_the_member(http: &HttpState) -> Vec<MetricFamily> {
+pub(super) fn member_metrics(http: &HttpState) -> Vec<MetricFamily> {
     let (role, _, lag) = http.role();
     let mut families = vec![
         gauge(
@@ -105,7 +105,7 @@ pub(super) fn of_the_member(http: &HttpState) -> Vec<MetricFamily> {
 const CLIENTS_MAX: usize = 10;
 
 /// The clients with the most sessions on this member's PostgreSQL.
-pub(super) fn of_the_clients(http: &HttpState) -> MetricFamily {
+pub(super) fn client_metrics(http: &HttpState) -> MetricFamily {
     let busiest = http
         .client_sessions
         .get()
@@ -122,7 +122,7 @@ pub(super) fn of_the_clients(http: &HttpState) -> MetricFamily {
 }
 
 /// The pooler metrics. Empty if no pooler runs.
-pub(super) fn of_the_pools(http: &HttpState) -> Vec<MetricFamily> {
+pub(super) fn pool_metrics(http: &HttpState) -> Vec<MetricFamily> {
     let report = http
         .node
         .joined()
@@ -159,7 +159,7 @@ pub(super) fn of_the_pools(http: &HttpState) -> Vec<MetricFamily> {
 }
 
 /// The disk metrics. Empty during a sidecar's first seconds.
-pub(super) fn of_the_disks(http: &HttpState) -> Vec<MetricFamily> {
+pub(super) fn disk_metrics(http: &HttpState) -> Vec<MetricFamily> {
     let published = http
         .node
         .joined()
@@ -193,7 +193,7 @@ pub(super) fn of_the_disks(http: &HttpState) -> Vec<MetricFamily> {
     all.into_iter().flatten().collect()
 }
 
-pub(super) fn of_the_ports(stats: &Stats) -> impl Iterator<Item = MetricFamily> {
+pub(super) fn proxy_metrics(stats: &Stats) -> impl Iterator<Item = MetricFamily> {
     let bytes = [
         ("bytes_to_server_total", stats.bytes_to_server_total()),
         ("bytes_to_client_total", stats.bytes_to_client_total()),
@@ -210,7 +210,7 @@ pub(super) fn of_the_ports(stats: &Stats) -> impl Iterator<Item = MetricFamily> 
 }
 
 /// The backup metrics. Empty without a repository.
-pub(super) fn of_the_backups(http: &Context) -> Vec<MetricFamily> {
+pub(super) fn backup_metrics(http: &Context) -> Vec<MetricFamily> {
     let report = http
         .node
         .joined()
@@ -230,18 +230,18 @@ pub(super) fn of_the_backups(http: &Context) -> Vec<MetricFamily> {
         "When the newest WAL file was seen in the repository.",
         report.archived_at,
     );
-    if let Some(proof) = &report.restore_test {
-        let (at, seconds) = (proof.at, proof.seconds);
-        let proven = proof.failed.is_none();
+    if let Some(restore_test) = &report.restore_test {
+        let (at, seconds) = (restore_test.at, restore_test.seconds);
+        let passed = restore_test.failed.is_none();
         add(
             "pgha_backup_proof_timestamp_seconds",
             "When this member last restored a backup.",
-            proven.then_some(at),
+            passed.then_some(at),
         );
         add(
             "pgha_backup_proof_duration_seconds",
             "How long that took.",
-            proven.then_some(seconds.max(1)),
+            passed.then_some(seconds.max(1)),
         );
     }
     let own = http.node.config.backup.as_ref();

@@ -14,32 +14,32 @@ use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricT
 use prometheus::{TEXT_FORMAT, TextEncoder};
 
 use super::HttpState;
-use cluster::of_the_cluster;
+use cluster::cluster_metrics;
 use member::{
-    of_the_backups, of_the_clients, of_the_disks, of_the_member, of_the_pools, of_the_ports,
+    backup_metrics, client_metrics, disk_metrics, member_metrics, pool_metrics, proxy_metrics,
 };
-use postgres::of_postgresql;
+use postgres::postgres_metrics;
 
 pub(super) use postgres::{PostgresStatistics, statistics};
 
 pub(super) async fn metrics(State(http): State<HttpState>) -> Response {
     let postgresql = match &http.statistics {
-        Some(statistics) => of_postgresql(statistics).await,
+        Some(statistics) => postgres_metrics(statistics).await,
         None => Vec::new(),
     };
     let mut families = families(&http);
     families.extend(postgresql);
     // The library refuses a metric that has no value now.
     families.retain(|family| !family.get_metric().is_empty());
-    answer(&families)
+    encode_response(&families)
 }
 
 /// A response with only the proxy's counters, for a standalone proxy.
-pub fn ports_answer(stats: &Stats) -> Response {
-    answer(&of_the_ports(stats).collect::<Vec<_>>())
+pub fn proxy_metrics_response(stats: &Stats) -> Response {
+    encode_response(&proxy_metrics(stats).collect::<Vec<_>>())
 }
 
-fn answer(families: &[MetricFamily]) -> Response {
+fn encode_response(families: &[MetricFamily]) -> Response {
     match TextEncoder::new().encode_to_string(families) {
         Ok(text) => ([(header::CONTENT_TYPE, TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
@@ -47,11 +47,11 @@ fn answer(families: &[MetricFamily]) -> Response {
 }
 
 fn families(http: &HttpState) -> Vec<MetricFamily> {
-    let mut families = of_the_member(http);
-    families.extend(http.node.joined().into_iter().flat_map(of_the_cluster));
-    families.push(of_the_clients(http));
-    families.extend(of_the_pools(http));
-    families.extend(of_the_disks(http));
+    let mut families = member_metrics(http);
+    families.extend(http.node.joined().into_iter().flat_map(cluster_metrics));
+    families.push(client_metrics(http));
+    families.extend(pool_metrics(http));
+    families.extend(disk_metrics(http));
     families.extend(
         pgha_health::metrics::read(&http.monitor)
             .iter()
@@ -63,8 +63,8 @@ fn families(http: &HttpState) -> Vec<MetricFamily> {
                 family(metric.name, metric.help, kind, metric.value)
             }),
     );
-    families.extend(of_the_backups(http));
-    families.extend(of_the_ports(&http.stats));
+    families.extend(backup_metrics(http));
+    families.extend(proxy_metrics(&http.stats));
     families.extend(http.holder.renewal_times.collect());
     families.extend(http.holder.gap_times.collect());
     families
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_users_named_stays_in_its_label() {
+    fn label_values_are_escaped() {
         let name = "a\"b<c>\\d\ne,f=\"1\"} 7".to_owned();
         let labels = ["datname"];
         let samples = [(vec![name], 7.0)];

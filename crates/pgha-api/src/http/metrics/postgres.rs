@@ -8,14 +8,14 @@ use pgha_postgres::session::{
 };
 use prometheus::proto::{MetricFamily, MetricType};
 
-use super::cached::{Cached, Source, Times};
+use super::cached::{CachePolicy, Cached, Source};
 use super::{gauge, labelled};
 
 /// Scrapers that come every few minutes still get an answer where PostgreSQL is slow.
-const TIMES: Times = Times {
-    fresh: Duration::from_secs(10),
-    wait_max: Duration::from_millis(700),
-    kept: Duration::from_secs(300),
+const CACHE_POLICY: CachePolicy = CachePolicy {
+    fresh_for: Duration::from_secs(10),
+    wait_timeout: Duration::from_millis(700),
+    max_age: Duration::from_secs(300),
 };
 
 /// The cached statistics of PostgreSQL.
@@ -23,9 +23,9 @@ pub(crate) type PostgresStatistics = Cached<StatisticsReader>;
 
 impl Source for StatisticsReader {
     /// None where PostgreSQL does not answer.
-    type Answer = Option<Statistics>;
+    type Value = Option<Statistics>;
 
-    async fn answer(&mut self) -> Self::Answer {
+    async fn fetch(&mut self) -> Self::Value {
         let read = self.read().await;
         read.inspect_err(|error| tracing::debug!(%error, "PostgreSQL has no statistics"))
             .ok()
@@ -38,10 +38,10 @@ pub(crate) fn statistics(
     server: Option<SessionOptions>,
 ) -> Option<PostgresStatistics> {
     let server = server.filter(|_| config.http.postgres_metrics)?;
-    Some(Cached::new(StatisticsReader::new(server), TIMES))
+    Some(Cached::new(StatisticsReader::new(server), CACHE_POLICY))
 }
 
-pub(super) async fn of_postgresql(statistics: &PostgresStatistics) -> Vec<MetricFamily> {
+pub(super) async fn postgres_metrics(statistics: &PostgresStatistics) -> Vec<MetricFamily> {
     let answer = statistics.read().await;
     let answer = answer.as_deref().and_then(Option::as_ref);
     let failed = answer.is_none_or(|answer| answer.failures > 0);
@@ -62,13 +62,13 @@ pub(super) async fn of_postgresql(statistics: &PostgresStatistics) -> Vec<Metric
 
 fn metrics(found: &FamilySamples) -> impl Iterator<Item = MetricFamily> + '_ {
     let family = &found.family;
-    family.metrics.iter().enumerate().map(|(place, metric)| {
+    family.metrics.iter().enumerate().map(|(index, metric)| {
         let name = format!("{}{}", family.prefix, metric.name);
         let kind = match metric.is_counter {
             true => MetricType::COUNTER,
             false => MetricType::GAUGE,
         };
-        let sample = |line: &SampleRow| Some((line.labels.clone(), line.values[place]?));
+        let sample = |line: &SampleRow| Some((line.labels.clone(), line.values[index]?));
         let samples = found.rows.iter().filter_map(sample);
         labelled(&name, family.help, kind, family.labels, samples)
     })
@@ -89,14 +89,14 @@ mod tests {
             postgres: "/nonexistent".into(),
             ..SessionOptions::default()
         };
-        for (value, are_there) in [("true", true), ("false", false)] {
+        for (value, enabled) in [("true", true), ("false", false)] {
             let variables = [
                 ("PGHA_ADVERTISE".into(), "127.0.0.1:1".into()),
                 ("PGHA_HTTP_POSTGRES_METRICS".into(), value.into()),
             ];
-            let around = ProcessEnv::new(variables, Some("n1".to_owned())).unwrap();
-            let config = Config::load(&ConfigArgs::default(), &around).unwrap();
-            assert_eq!(statistics(&config, Some(server())).is_some(), are_there);
+            let environment = ProcessEnv::new(variables, Some("n1".to_owned())).unwrap();
+            let config = Config::load(&ConfigArgs::default(), &environment).unwrap();
+            assert_eq!(statistics(&config, Some(server())).is_some(), enabled);
             assert!(statistics(&config, None).is_none());
         }
     }

@@ -8,14 +8,14 @@ use pgha_health::{HealthMonitor, doctor};
 use pgha_proto::v1::Finding;
 use serde::Serialize;
 
-use crate::http::metrics::cached::{Cached, Source, Times};
+use crate::http::metrics::cached::{CachePolicy, Cached, Source};
 
-const TIMES: Times = Times {
-    fresh: Duration::from_secs(60),
+const CACHE_POLICY: CachePolicy = CachePolicy {
+    fresh_for: Duration::from_secs(60),
     // The web UI polls again shortly.
-    wait_max: Duration::ZERO,
+    wait_timeout: Duration::ZERO,
     // If the web UI has not been open for a while, old findings may no longer apply.
-    kept: Duration::from_secs(120),
+    max_age: Duration::from_secs(120),
 };
 
 /// Runs the checks.
@@ -23,23 +23,23 @@ pub(super) struct Checks(Arc<HealthMonitor>);
 
 impl Source for Checks {
     /// When they were run, and what they found.
-    type Answer = (Instant, Vec<Finding>);
+    type Value = (Instant, Vec<Finding>);
 
-    async fn answer(&mut self) -> Self::Answer {
+    async fn fetch(&mut self) -> Self::Value {
         let found = doctor::doctor(&self.0).await.findings;
         (Instant::now(), found)
     }
 }
 
 impl Checks {
-    pub(super) fn of(monitor: &Arc<HealthMonitor>) -> Cached<Self> {
-        Cached::new(Self(Arc::clone(monitor)), TIMES)
+    pub(super) fn cached(monitor: &Arc<HealthMonitor>) -> Cached<Self> {
+        Cached::new(Self(Arc::clone(monitor)), CACHE_POLICY)
     }
 }
 
 /// What the last run found.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Checked {
+pub(super) struct CheckSummary {
     /// Seconds since that run.
     pub(super) age_s: u64,
     /// How many checks passed.
@@ -48,7 +48,7 @@ pub(super) struct Checked {
     pub(super) findings: Vec<Finding>,
 }
 
-impl Checked {
+impl CheckSummary {
     /// The last run's result, or `None` if it has expired. Starts a new run if the result is stale.
     pub(super) async fn latest(checks: &Cached<Checks>) -> Option<Self> {
         let last = checks.read().await?;
@@ -60,13 +60,16 @@ impl Checked {
         Self {
             age_s: age.as_secs(),
             fine: findings.len() - wrong.clone().count(),
-            findings: wrong.filter(|found| !is_live(found)).cloned().collect(),
+            findings: wrong
+                .filter(|found| !is_shown_live(found))
+                .cloned()
+                .collect(),
         }
     }
 }
 
 /// Whether the web UI already shows this finding from live data.
-fn is_live(finding: &Finding) -> bool {
+fn is_shown_live(finding: &Finding) -> bool {
     let check = finding.check.as_str();
     // For example `pooler on n1`. Members report their findings themselves, but backup problems
     // only to `doctor`.
@@ -81,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_page_shows_all_the_time_is_left_out() {
+    fn findings_that_the_web_ui_shows_live_are_omitted() {
         let found = |level: &str, check: &str| Finding {
             level: level.to_owned(),
             check: check.to_owned(),
@@ -97,7 +100,7 @@ mod tests {
             found("warning", "voters"),
             found("problem", "backup wal on n1"),
         ];
-        let expected = Checked {
+        let expected = CheckSummary {
             age_s: 7,
             fine: 2,
             findings: vec![
@@ -105,6 +108,9 @@ mod tests {
                 found("problem", "backup wal on n1"),
             ],
         };
-        assert_eq!(Checked::of(Duration::from_secs(7), &findings), expected);
+        assert_eq!(
+            CheckSummary::of(Duration::from_secs(7), &findings),
+            expected
+        );
     }
 }

@@ -12,10 +12,10 @@ use pgha_proto::v1::{HistoryEntry, SettingsReply};
 use serde::Serialize;
 use tonic::{Request, Response};
 
-use super::Page;
-use super::checks::Checked;
-use super::findings::{Trouble, meaning, troubles};
-use super::lag::Steps;
+use super::WebUi;
+use super::checks::CheckSummary;
+use super::findings::{UiFinding, collect_findings, meaning};
+use super::lag::LagHistory;
 use crate::http::settings::redact;
 
 /// The newest changes of primary; `pgha-ctl history` has all.
@@ -27,29 +27,31 @@ pub(super) struct Data {
     /// What the reasons in `status` mean, in a few words.
     reasons: BTreeMap<String, String>,
     /// The worst first.
-    troubles: Vec<Trouble>,
+    #[serde(rename = "troubles")]
+    findings: Vec<UiFinding>,
     /// Null until the first run since the web UI was opened has finished.
-    checks: Option<Checked>,
-    lag: Steps,
+    checks: Option<CheckSummary>,
+    lag: LagHistory,
     /// The newest first.
-    changes: Vec<Change>,
+    changes: Vec<HistoryRow>,
     /// Null before there is a cluster.
     settings: Option<SettingsReply>,
     /// Null where no member has a repository.
     backups: Option<Backups>,
     /// The start time and result of the last failover drill.
-    rehearsal: Option<(u64, String)>,
+    #[serde(rename = "rehearsal")]
+    drill: Option<(u64, String)>,
 }
 
 #[derive(Debug, Serialize)]
-struct Change {
+struct HistoryRow {
     #[serde(flatten)]
     entry: HistoryEntry,
     /// The cause in words.
     why: String,
 }
 
-impl Page {
+impl WebUi {
     pub(super) async fn status(&self) -> Status {
         let reply = self.service.status(Request::new(v1::StatusRequest {}));
         let reply = reply.await.map(Response::into_inner);
@@ -69,7 +71,7 @@ impl Page {
         Some(settings)
     }
 
-    async fn changes(&self) -> Vec<Change> {
+    async fn changes(&self) -> Vec<HistoryRow> {
         let reply = self.service.history(Request::new(v1::HistoryRequest {}));
         let (Ok(reply), Some(joined)) = (reply.await, self.context.node.joined()) else {
             return Vec::new();
@@ -81,7 +83,7 @@ impl Page {
             entry.map_or_else(String::new, |entry| entry.cause.to_string())
         };
         let newest = reply.into_inner().entries.into_iter().rev();
-        let changes = newest.take(CHANGES_MAX).map(|entry| Change {
+        let changes = newest.take(CHANGES_MAX).map(|entry| HistoryRow {
             why: why(entry.epoch),
             entry,
         });
@@ -90,21 +92,21 @@ impl Page {
 }
 
 impl Data {
-    pub(super) async fn of(page: &Page) -> Self {
-        let status = page.status().await;
-        let checks = Checked::latest(&page.checks).await;
-        let lag = page.lag().clone();
+    pub(super) async fn of(web_ui: &WebUi) -> Self {
+        let status = web_ui.status().await;
+        let checks = CheckSummary::latest(&web_ui.checks).await;
+        let lag = web_ui.lag().clone();
         let of_members = status.members.iter().map(|member| &member.reason);
         let codes = of_members.chain([&status.reason]).flatten();
         Self {
             reasons: codes.map(|code| (code.clone(), meaning(code).0)).collect(),
-            troubles: troubles(&status, checks.as_ref()),
+            findings: collect_findings(&status, checks.as_ref()),
             checks,
             lag,
-            changes: page.changes().await,
-            settings: page.settings().await,
-            backups: Backups::of(&page.context),
-            rehearsal: page.context.node.joined().and_then(|joined| {
+            changes: web_ui.changes().await,
+            settings: web_ui.settings().await,
+            backups: Backups::of(&web_ui.context),
+            drill: web_ui.context.node.joined().and_then(|joined| {
                 let last = joined.last_drill()?;
                 Some((last.at, last.summary()))
             }),
@@ -121,7 +123,8 @@ struct Backups {
     /// When the newest WAL file arrived in the repository, in seconds since 1970.
     archived_at: Option<u64>,
     /// The latest restore test.
-    proof: Option<RestoreTest>,
+    #[serde(rename = "proof")]
+    restore_test: Option<RestoreTest>,
     /// Descriptions of the running jobs.
     runs: Vec<String>,
 }
@@ -130,23 +133,23 @@ impl Backups {
     /// None where no member has a repository.
     fn of(context: &Context) -> Option<Self> {
         let joined = context.node.joined()?;
-        let (seen, view) = (
+        let (latest, view) = (
             joined.latest_reports(),
             joined.raft.state().borrow().clone(),
         );
         let members = view.state.members.keys();
-        let reports = members.filter_map(|name| seen.report(name)?.backup.as_ref());
-        Self::told(&reports.collect::<Vec<_>>())
+        let reports = members.filter_map(|name| latest.report(name)?.backup.as_ref());
+        Self::from_reports(&reports.collect::<Vec<_>>())
     }
 
-    fn told(reports: &[&BackupReport]) -> Option<Self> {
-        let proofs = reports
+    fn from_reports(reports: &[&BackupReport]) -> Option<Self> {
+        let restore_tests = reports
             .iter()
             .filter_map(|report| report.restore_test.clone());
         (!reports.is_empty()).then(|| Self {
             kept: reports.iter().find_map(|report| report.kept.clone()),
             archived_at: reports.iter().filter_map(|report| report.archived_at).max(),
-            proof: proofs.max_by_key(|proof| proof.at),
+            restore_test: restore_tests.max_by_key(|restore_test| restore_test.at),
             runs: reports.iter().filter_map(|r| r.runs.clone()).collect(),
         })
     }
@@ -158,28 +161,28 @@ mod tests {
 
     #[test]
     fn the_newest_of_what_the_members_know_is_shown() {
-        assert_eq!(Backups::told(&[]), None);
-        let proof = |at| RestoreTest {
+        assert_eq!(Backups::from_reports(&[]), None);
+        let restore_test = |at| RestoreTest {
             at,
             ..RestoreTest::default()
         };
         let replica = BackupReport {
             archived_at: Some(5),
-            restore_test: Some(proof(9)),
+            restore_test: Some(restore_test(9)),
             ..BackupReport::default()
         };
         let primary = BackupReport {
             archived_at: Some(7),
             kept: Some(BackupSummary::default()),
-            restore_test: Some(proof(3)),
+            restore_test: Some(restore_test(3)),
             ..BackupReport::default()
         };
         let expected = Backups {
             kept: primary.kept.clone(),
             archived_at: Some(7),
-            proof: Some(proof(9)),
+            restore_test: Some(restore_test(9)),
             runs: Vec::new(),
         };
-        assert_eq!(Backups::told(&[&replica, &primary]), Some(expected));
+        assert_eq!(Backups::from_reports(&[&replica, &primary]), Some(expected));
     }
 }

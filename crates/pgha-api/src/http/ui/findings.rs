@@ -4,17 +4,18 @@ use pgha_core::{Reason, Severity};
 use pgha_proto::json::status::{Member, SLOW_DISKS, Status};
 use serde::Serialize;
 
-use super::checks::Checked;
+use super::checks::CheckSummary;
 
 /// Something that an operator should know.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Trouble {
+pub(super) struct UiFinding {
     level: Level,
     /// The affected members; empty if the finding is about the whole cluster.
     members: Vec<String>,
     what: String,
     /// Commands are between backquotes, ready to paste.
-    way_out: String,
+    #[serde(rename = "way_out")]
+    hint: String,
     /// Further detail, as given by other tools or by operators.
     detail: String,
 }
@@ -23,7 +24,8 @@ pub(super) struct Trouble {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Level {
-    Trouble,
+    #[serde(rename = "trouble")]
+    Problem,
     Notice,
     Step,
 }
@@ -33,12 +35,12 @@ impl From<Severity> for Level {
         match severity {
             Severity::Normal => Self::Step,
             Severity::Notice => Self::Notice,
-            Severity::Problem => Self::Trouble,
+            Severity::Problem => Self::Problem,
         }
     }
 }
 
-fn find(code: &str) -> Option<Reason> {
+fn reason_by_code(code: &str) -> Option<Reason> {
     let mut all = Reason::ALL.iter().copied();
     all.find(|reason| reason.code() == code)
 }
@@ -46,18 +48,18 @@ fn find(code: &str) -> Option<Reason> {
 /// The meaning of a reason code, and its hint. A newer member may report a code that this binary
 /// does not know.
 pub(super) fn meaning(code: &str) -> (String, String) {
-    let sentence = find(code).map_or(code, |reason| reason.sentence());
-    let (what, way_out) = sentence.split_once(": ").unwrap_or((sentence, ""));
-    (what.to_owned(), way_out.to_owned())
+    let sentence = reason_by_code(code).map_or(code, |reason| reason.sentence());
+    let (what, hint) = sentence.split_once(": ").unwrap_or((sentence, ""));
+    (what.to_owned(), hint.to_owned())
 }
 
 /// All findings, worst first. A finding shared by several members appears once.
-pub(super) fn troubles(status: &Status, checks: Option<&Checked>) -> Vec<Trouble> {
+pub(super) fn collect_findings(status: &Status, checks: Option<&CheckSummary>) -> Vec<UiFinding> {
     let mut all = Vec::new();
     let of_cluster = status.reason.as_deref();
-    all.extend(of_cluster.map(|code| Trouble {
+    all.extend(of_cluster.map(|code| UiFinding {
         members: Vec::new(),
-        ..reasoned(code, status.detail.as_ref(), &status.answered_by)
+        ..from_reason(code, status.detail.as_ref(), &status.answered_by)
     }));
     if status.paused {
         let what = "the cluster is paused: no primary changes by itself";
@@ -69,56 +71,56 @@ pub(super) fn troubles(status: &Status, checks: Option<&Checked>) -> Vec<Trouble
         let is_known = member.reason.as_deref() == of_cluster
             || no_quorum && member.reason.as_deref() == Some(Reason::Unreachable.code());
         if !(is_known && (member.detail.is_none() || member.detail == status.detail)) {
-            all.extend(of_member(member));
+            all.extend(member_finding(member));
         }
-        all.extend(restart(member));
-        all.extend(member.troubles.iter().map(|trouble| Trouble {
-            level: Level::Trouble,
-            ..notice(&[&member.name], &trouble.text, &trouble.way_out)
+        all.extend(pending_restart(member));
+        all.extend(member.troubles.iter().map(|finding| UiFinding {
+            level: Level::Problem,
+            ..notice(&[&member.name], &finding.text, &finding.way_out)
         }));
     }
     all.extend(status.notices.iter().map(|text| notice(&[], text, "")));
     let found = checks.into_iter().flat_map(|checks| &checks.findings);
     let problems = found.filter(|found| found.level == "problem");
-    all.extend(problems.map(|found| Trouble {
-        level: Level::Trouble,
+    all.extend(problems.map(|found| UiFinding {
+        level: Level::Problem,
         members: Vec::new(),
         what: found.check.clone(),
-        way_out: found.way_out.clone(),
+        hint: found.way_out.clone(),
         detail: found.text.clone(),
     }));
-    all.sort_by_key(|trouble| trouble.level);
-    once(all)
+    all.sort_by_key(|finding| finding.level);
+    merge_duplicates(all)
 }
 
-fn reasoned(code: &str, detail: Option<&String>, name: &str) -> Trouble {
-    let (what, mut way_out) = meaning(code);
+fn from_reason(code: &str, detail: Option<&String>, name: &str) -> UiFinding {
+    let (what, mut hint) = meaning(code);
     if detail.is_some_and(|detail| detail.starts_with(SLOW_DISKS)) {
-        way_out.clear();
+        hint.clear();
     }
-    Trouble {
-        level: find(code).map_or(Level::Notice, |reason| reason.severity().into()),
+    UiFinding {
+        level: reason_by_code(code).map_or(Level::Notice, |reason| reason.severity().into()),
         members: vec![name.to_owned()],
         detail: detail
             .filter(|detail| **detail != what)
             .cloned()
             .unwrap_or_default(),
         what,
-        way_out: way_out.replace("NAME", name),
+        hint: hint.replace("NAME", name),
     }
 }
 
 /// A member's finding, if any. Transient steps are shown in the member table instead.
-fn of_member(member: &Member) -> Option<Trouble> {
+fn member_finding(member: &Member) -> Option<UiFinding> {
     let Some(code) = &member.reason else {
         let detail = member.detail.as_ref()?;
         return Some(notice(&[&member.name], detail, ""));
     };
-    let trouble = reasoned(code, member.detail.as_ref(), &member.name);
-    (trouble.level != Level::Step).then_some(trouble)
+    let finding = from_reason(code, member.detail.as_ref(), &member.name);
+    (finding.level != Level::Step).then_some(finding)
 }
 
-fn restart(member: &Member) -> Option<Trouble> {
+fn pending_restart(member: &Member) -> Option<UiFinding> {
     let values = member
         .restart_pending
         .iter()
@@ -127,39 +129,39 @@ fn restart(member: &Member) -> Option<Trouble> {
             None => name.clone(),
         });
     let detail = values.collect::<Vec<_>>().join(", ");
-    let way_out = "when it suits, `pgha-ctl restart --pending`";
+    let hint = "when it suits, `pgha-ctl restart --pending`";
     let what = "settings wait for a restart of PostgreSQL";
-    (!detail.is_empty()).then(|| Trouble {
+    (!detail.is_empty()).then(|| UiFinding {
         detail,
-        ..notice(&[&member.name], what, way_out)
+        ..notice(&[&member.name], what, hint)
     })
 }
 
-fn notice(members: &[&str], what: &str, way_out: &str) -> Trouble {
-    Trouble {
+fn notice(members: &[&str], what: &str, hint: &str) -> UiFinding {
+    UiFinding {
         level: Level::Notice,
         members: members.iter().map(|name| (*name).to_owned()).collect(),
         what: what.to_owned(),
-        way_out: way_out.to_owned(),
+        hint: hint.to_owned(),
         detail: String::new(),
     }
 }
 
 /// Merges findings that differ only in the member.
-fn once(all: Vec<Trouble>) -> Vec<Trouble> {
-    let mut joined: Vec<Trouble> = Vec::new();
-    for trouble in all {
-        let is_same = |known: &&mut Trouble| {
+fn merge_duplicates(all: Vec<UiFinding>) -> Vec<UiFinding> {
+    let mut joined: Vec<UiFinding> = Vec::new();
+    for finding in all {
+        let is_same = |known: &&mut UiFinding| {
             let members = known.members.clone();
-            let of_them = Trouble {
+            let of_them = UiFinding {
                 members,
-                ..trouble.clone()
+                ..finding.clone()
             };
             !known.members.is_empty() && **known == of_them
         };
         match joined.iter_mut().find(is_same) {
-            Some(known) if !trouble.members.is_empty() => known.members.extend(trouble.members),
-            _ => joined.push(trouble),
+            Some(known) if !finding.members.is_empty() => known.members.extend(finding.members),
+            _ => joined.push(finding),
         }
     }
     joined
@@ -179,22 +181,22 @@ mod tests {
         }
     }
 
-    fn found(members: Vec<v1::MemberStatus>, reason: Option<Reason>) -> Vec<Trouble> {
+    fn found(members: Vec<v1::MemberStatus>, reason: Option<Reason>) -> Vec<UiFinding> {
         let reply = v1::StatusReply {
             members,
             reason: reason.map(|reason| reason.code().to_owned()),
             ..v1::StatusReply::default()
         };
-        troubles(&reply.into(), None)
+        collect_findings(&reply.into(), None)
     }
 
     #[test]
-    fn the_same_is_said_once() {
+    fn identical_findings_are_merged() {
         let away = |name| member(name, Some(Reason::Unreachable));
         let fenced = member("n1", Some(Reason::NoQuorum));
         let lost = found(vec![fenced, away("n2"), away("n3")], Some(Reason::NoQuorum));
         assert_eq!(lost.len(), 1, "{lost:?}");
-        assert!(lost[0].way_out.contains("`pgha-ctl quorum recover`"));
+        assert!(lost[0].hint.contains("`pgha-ctl quorum recover`"));
 
         let two = found(vec![member("n1", None), away("n2"), away("n3")], None);
         assert_eq!(two.len(), 1, "{two:?}");
@@ -210,8 +212,8 @@ mod tests {
             member("n3", Some(Reason::StartFailed)),
         ];
         let all = found(members, None);
-        let names: Vec<_> = all.iter().map(|trouble| &trouble.members[0]).collect();
+        let names: Vec<_> = all.iter().map(|finding| &finding.members[0]).collect();
         assert_eq!(names, ["n3", "n2"], "a copy ends by itself");
-        assert!(all[1].way_out.contains("`pgha-ctl start n2`"), "{all:?}");
+        assert!(all[1].hint.contains("`pgha-ctl start n2`"), "{all:?}");
     }
 }

@@ -10,15 +10,15 @@ use pgha_proto::json::status::{Member, Status};
 use pgha_runtime::tick;
 use serde::Serialize;
 
-use super::Page;
+use super::WebUi;
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_secs(10);
 const STEPS_MAX: usize = 360;
 
 /// The lag of each member in equal steps of time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(super) struct Steps {
+pub(super) struct LagHistory {
     /// The number of the newest step, counted from the clock's zero.
     #[serde(skip)]
     newest: u64,
@@ -28,16 +28,16 @@ pub(super) struct Steps {
 }
 
 /// Records the members' lag until the process exits.
-pub(super) async fn follow(page: Arc<Page>) {
+pub(super) async fn record_continuously(web_ui: Arc<WebUi>) {
     loop {
-        let status = page.status().await;
-        page.lag().note(clock::now(), &status);
-        tick::next(LOOK_EVERY).await;
+        let status = web_ui.status().await;
+        web_ui.lag().record(clock::now(), &status);
+        tick::next(POLL_INTERVAL).await;
     }
 }
 
-impl Steps {
-    fn note(&mut self, now: Mono, status: &Status) {
+impl LagHistory {
+    fn record(&mut self, now: Mono, status: &Status) {
         let step = now.since(Mono::ZERO).as_secs() / STEP.as_secs();
         let passed = usize::try_from(step.saturating_sub(self.newest)).unwrap_or(STEPS_MAX);
         self.newest = step;
@@ -71,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    fn seen(members: &[(&str, &str, Option<u64>)]) -> Status {
+    fn status_of(members: &[(&str, &str, Option<u64>)]) -> Status {
         let members = members.iter().map(|(name, role, lag)| v1::MemberStatus {
             name: (*name).to_owned(),
             role: (*role).to_owned(),
@@ -85,40 +85,40 @@ mod tests {
         .into()
     }
 
-    fn noted(steps: &Steps, name: &str) -> Vec<Option<u64>> {
+    fn recorded(steps: &LagHistory, name: &str) -> Vec<Option<u64>> {
         let lags = steps.members.get(name);
         lags.map_or_else(Vec::new, |lags| lags.iter().copied().collect())
     }
 
     #[test]
-    fn a_step_has_the_highest_lag_and_time_without_a_look_is_a_gap() {
-        let mut steps = Steps::default();
+    fn a_step_has_the_highest_lag_and_time_without_a_poll_is_a_gap() {
+        let mut steps = LagHistory::default();
         let at = |second: u64| Mono::from_millis(1000 * second);
-        let replica = |lag| seen(&[("n1", "primary", Some(0)), ("n2", "replica", lag)]);
+        let replica = |lag| status_of(&[("n1", "primary", Some(0)), ("n2", "replica", lag)]);
         for (second, lag) in [(100, 5), (102, 9), (104, 1), (110, 2), (141, 3)] {
-            steps.note(at(second), &replica(Some(lag)));
+            steps.record(at(second), &replica(Some(lag)));
         }
         let expected = [Some(9), Some(2), None, None, Some(3)];
-        let lags = noted(&steps, "n2");
+        let lags = recorded(&steps, "n2");
         assert_eq!(lags[lags.len() - 5..], expected);
-        assert_eq!(noted(&steps, "n1"), [], "the primary has no line");
+        assert_eq!(recorded(&steps, "n1"), [], "the primary has no line");
     }
 
     #[test]
     fn an_hour_is_kept_and_no_more() {
-        let mut steps = Steps::default();
+        let mut steps = LagHistory::default();
         for step in 0..1000 {
             let now = Mono::from_millis(10_000 * step);
-            steps.note(now, &seen(&[("n2", "replica", Some(step))]));
+            steps.record(now, &status_of(&[("n2", "replica", Some(step))]));
         }
-        let lags = noted(&steps, "n2");
+        let lags = recorded(&steps, "n2");
         assert_eq!(lags.len(), STEPS_MAX);
         assert_eq!(lags.last(), Some(&Some(999)));
         // It left the cluster, or this host slept.
-        steps.note(Mono::from_millis(10_000_000_000), &seen(&[]));
-        let none = Steps {
+        steps.record(Mono::from_millis(10_000_000_000), &status_of(&[]));
+        let none = LagHistory {
             newest: 1_000_000,
-            ..Steps::default()
+            ..LagHistory::default()
         };
         assert_eq!(steps, none);
     }

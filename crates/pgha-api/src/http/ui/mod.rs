@@ -25,7 +25,7 @@ use crate::Features;
 use crate::services::AdminService;
 use checks::Checks;
 use data::Data;
-use lag::Steps;
+use lag::LagHistory;
 
 /// Each file by its path.
 const FILES: [(&str, &str, &str); 8] = [
@@ -40,23 +40,23 @@ const FILES: [(&str, &str, &str); 8] = [
 ];
 /// The browser runs nothing but the files above, and text never becomes markup, not even by a
 /// mistake in them.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 /// Browsers ask for a password by this scheme only.
-const PASSWORD: &str =
+const BASIC_AUTH_CHALLENGE: &str =
     "Basic realm=\"pgha: the token of http.token_file is the password\", charset=\"UTF-8\"";
 
 /// The state shared by the web UI's handlers.
-struct Page {
+struct WebUi {
     context: Arc<Context>,
     /// The same service that answers `pgha-ctl`.
     service: AdminService,
-    lag: Mutex<Steps>,
+    lag: Mutex<LagHistory>,
     checks: Cached<Checks>,
 }
 
-impl Page {
-    fn lag(&self) -> MutexGuard<'_, Steps> {
+impl WebUi {
+    fn lag(&self) -> MutexGuard<'_, LagHistory> {
         self.lag.lock()
     }
 }
@@ -68,16 +68,16 @@ pub(super) fn open(
     features: &Arc<Features>,
     tokens: Option<Arc<Tokens>>,
 ) -> Router {
-    let page = Arc::new(Page {
+    let web_ui = Arc::new(WebUi {
         context: Arc::clone(context),
         service: AdminService {
             context: Arc::clone(context),
             features: Arc::clone(features),
         },
         lag: Mutex::default(),
-        checks: Checks::of(&features.health),
+        checks: Checks::cached(&features.health),
     });
-    tokio::spawn(lag::follow(Arc::clone(&page)));
+    tokio::spawn(lag::record_continuously(Arc::clone(&web_ui)));
     let mut router = Router::new()
         .route("/ui/data", get(data))
         .route("/ui/", get(async || Redirect::permanent("../ui")));
@@ -86,32 +86,32 @@ pub(super) fn open(
         router = router.route(path, get(file));
     }
     if let Some(tokens) = tokens {
-        router = router.route_layer(middleware::from_fn_with_state(tokens, token::ask));
+        router = router.route_layer(middleware::from_fn_with_state(tokens, token::require_token));
     }
     router
-        .route_layer(middleware::from_fn(guard))
-        .with_state(page)
+        .route_layer(middleware::from_fn(add_security_headers))
+        .with_state(web_ui)
 }
 
-async fn data(State(page): State<Arc<Page>>) -> Json<Data> {
-    Json(Data::of(&page).await)
+async fn data(State(web_ui): State<Arc<WebUi>>) -> Json<Data> {
+    Json(Data::of(&web_ui).await)
 }
 
 /// Adds security headers, and makes the browser prompt for a missing token.
-async fn guard(request: Request, next: Next) -> Response {
-    let mut answer = next.run(request).await.into_response();
-    let asks = answer.status() == StatusCode::UNAUTHORIZED;
-    let headers = answer.headers_mut();
+async fn add_security_headers(request: Request, next: Next) -> Response {
+    let mut response = next.run(request).await.into_response();
+    let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
+    let headers = response.headers_mut();
     let all = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         // The files have to match each other after a rollout, and the data has to be current.
         (header::CACHE_CONTROL, "no-store"),
     ];
-    let password = asks.then_some((header::WWW_AUTHENTICATE, PASSWORD));
+    let password = is_unauthorized.then_some((header::WWW_AUTHENTICATE, BASIC_AUTH_CHALLENGE));
     for (name, value) in all.into_iter().chain(password) {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }

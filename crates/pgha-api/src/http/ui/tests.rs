@@ -11,10 +11,10 @@ use serde_json::Value;
 use super::{FILES, open};
 use crate::Features;
 use crate::http::Tokens;
-use crate::http::tests::{ask, context};
+use crate::http::tests::{context, send_request};
 
 async fn get(router: &Router, path: &str, authorization: &str) -> (Parts, String) {
-    ask(
+    send_request(
         router,
         Request::get(path).header("authorization", authorization),
     )
@@ -45,7 +45,7 @@ async fn a_browser_asks_for_the_token_as_a_password() {
 }
 
 #[tokio::test]
-async fn a_member_without_a_cluster_tells_what_it_waits_for() {
+async fn a_member_without_a_cluster_reports_what_it_waits_for() {
     let dir = tempfile::tempdir().expect("a directory");
     let context = context(&dir);
     let router = open(&context, &Features::new(&context), None);

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 use crate::Features;
 
 /// How long a member that forwarded a change waits until it has applied the change locally.
-const APPLY_MAX: Duration = Duration::from_secs(1);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves `Admin`.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ impl AdminService {
             let mut state = joined.raft.state();
             let version = reply.get_ref().version;
             let applied = state.wait_for(|view| view.state.settings.version >= version);
-            let _ = tokio::time::timeout(APPLY_MAX, applied).await;
+            let _ = tokio::time::timeout(APPLY_TIMEOUT, applied).await;
             return Ok(reply);
         }
         let state = settings::current(joined, request.expected_version).await?;
@@ -58,14 +58,14 @@ impl AdminService {
             settings::try_on_members(&self.features.health, &state.settings, &changed).await?;
         let command = settings::command(&state, &changed, &request.by)?;
         // The trial takes a while, in which another member may have become the Raft leader.
-        let leads = joined.raft.role().borrow().is_leader;
-        if !leads || !settings::propose(&joined.raft, command, !request.no_wait).await? {
+        let is_leader = joined.raft.role().borrow().is_leader;
+        if !is_leader || !settings::propose(&joined.raft, command, !request.no_wait).await? {
             return Err(Status::unavailable(
                 "nothing is changed: the Raft lead moved each time; try again in a moment",
             ));
         }
         if !request.no_wait {
-            settings::wait_until_shown(joined, &restarts).await;
+            settings::wait_for_pending_restarts(joined, &restarts).await;
         }
         Ok(Response::new(settings::settings(joined)))
     }
@@ -96,7 +96,7 @@ impl Admin for AdminService {
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::ExplainReply> {
         let joined = self.context.node.require_joined()?;
-        let (view, seen) = (
+        let (view, reports) = (
             joined.raft.state().borrow().clone(),
             joined.latest_reports(),
         );
@@ -108,7 +108,7 @@ impl Admin for AdminService {
             Status::not_found(format!("the journal has no change of primary{what}"))
         })?;
         let previous = entry.previous_primary.as_ref();
-        let report = previous.and_then(|name| seen.report(name));
+        let report = previous.and_then(|name| reports.report(name));
         let hiccups = report.map_or(&[][..], |report| &report.facts.hiccups);
         Ok(Response::new(v1::ExplainReply {
             entry: Some(explain::entry(entry)),
@@ -159,7 +159,9 @@ impl Admin for AdminService {
             settings::resolve(self.context.node.server.as_deref(), &state, &request).await?;
         let restarts =
             settings::try_on_members(&self.features.health, &state.settings, &changed).await?;
-        let restarts = settings::all_of(&restarts).into_iter().collect();
+        let restarts = settings::restart_parameters(&restarts)
+            .into_iter()
+            .collect();
         Ok(Response::new(v1::TrySettingsReply { restarts }))
     }
 

@@ -100,7 +100,7 @@ pub(super) async fn try_on_members(
     let restarts = restarts.map(|(name, found)| (name.clone(), found.restarts.clone()));
     let restarts: Restarts = restarts.collect();
     // Such a parameter would require a restart of PostgreSQL at every change of role.
-    let of_roles = &changed.changed_role_parameters(current) & &all_of(&restarts);
+    let of_roles = &changed.changed_role_parameters(current) & &restart_parameters(&restarts);
     if !of_roles.is_empty() {
         let names = of_roles.into_iter().collect::<Vec<_>>().join(", ");
         let text = format!(
@@ -113,38 +113,38 @@ pub(super) async fn try_on_members(
     if obstacles.is_empty() {
         return Ok(restarts);
     }
-    Err(refused(would_not_start(obstacles)))
+    Err(refused(start_failure_message(obstacles)))
 }
 
 /// Parameters that take effect when PostgreSQL starts the next time, by member.
 pub(super) type Restarts = BTreeMap<MemberName, Vec<String>>;
 
-pub(super) fn all_of(restarts: &Restarts) -> BTreeSet<String> {
+pub(super) fn restart_parameters(restarts: &Restarts) -> BTreeSet<String> {
     restarts.values().flatten().cloned().collect()
 }
 
 /// Waits until the members report the pending restarts, so that `restart --pending` finds them
 /// right after a change.
-pub(super) async fn wait_until_shown(joined: &Joined, restarts: &Restarts) {
-    let is_shown = |seen: &LatestReports| {
+pub(super) async fn wait_for_pending_restarts(joined: &Joined, restarts: &Restarts) {
+    let is_shown = |latest: &LatestReports| {
         restarts.iter().all(|(name, parameters)| {
-            let report = seen.report(name);
+            let report = latest.report(name);
             let waits = |parameter| report.is_some_and(|r| r.restart_pending.contains(parameter));
             parameters.iter().all(waits)
         })
     };
-    let end = clock::now() + SHOWN_MAX;
+    let end = clock::now() + PENDING_RESTART_TIMEOUT;
     while clock::now() < end && !is_shown(&joined.latest_reports()) {
-        tokio::time::sleep(SHOWN_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The report may never come: PostgreSQL may already run with the value, or be stopped.
-const SHOWN_MAX: Duration = Duration::from_secs(2);
-const SHOWN_PAUSE: Duration = Duration::from_millis(50);
+const PENDING_RESTART_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Describes why PostgreSQL would not start, grouping members with the same reason.
-fn would_not_start(obstacles: Vec<(MemberName, String)>) -> String {
+fn start_failure_message(obstacles: Vec<(MemberName, String)>) -> String {
     let mut by_reason = BTreeMap::<String, Vec<String>>::new();
     for (name, why) in obstacles {
         by_reason.entry(why).or_default().push(name.to_string());
@@ -163,11 +163,11 @@ pub(super) async fn propose(
     wait: bool,
 ) -> Result<bool, Status> {
     if wait {
-        return proposed(raft, command).await;
+        return propose_and_wait(raft, command).await;
     }
     let raft = Arc::clone(raft);
     tokio::spawn(async move {
-        let why = match proposed(&raft, command).await {
+        let why = match propose_and_wait(&raft, command).await {
             Ok(true) => return,
             Ok(false) => "this member has just lost the Raft lead".to_owned(),
             Err(status) => status.message().to_owned(),
@@ -178,7 +178,7 @@ pub(super) async fn propose(
     Ok(true)
 }
 
-async fn proposed(raft: &RaftNode, command: Command) -> Result<bool, Status> {
+async fn propose_and_wait(raft: &RaftNode, command: Command) -> Result<bool, Status> {
     match raft.propose(command, PROPOSE_TIMEOUT).await {
         Ok(Ok(())) => Ok(true),
         Err(ProposeError::NotLeader { .. }) => Ok(false),
@@ -215,8 +215,8 @@ pub(super) fn settings(joined: &Joined) -> v1::SettingsReply {
 
 /// The parameters that reachable members set in their own configuration.
 fn own_parameters(joined: &Joined, state: &ClusterState) -> Vec<v1::OwnParameters> {
-    let seen = joined.latest_reports();
-    let reports = state.members.keys().filter_map(|name| seen.report(name));
+    let latest = joined.latest_reports();
+    let reports = state.members.keys().filter_map(|name| latest.report(name));
     let reports = reports.filter(|report| !report.own_parameters.is_empty());
     let own = reports.map(|report| v1::OwnParameters {
         member: report.name.to_string(),
@@ -237,7 +237,7 @@ mod tests {
 
     /// This also applies if the client does not wait for the outcome.
     #[test]
-    fn a_change_of_other_settings_than_those_that_were_shown_is_refused_at_once() {
+    fn a_change_based_on_another_settings_version_is_refused_at_once() {
         let current = Settings {
             version: 4,
             ..Settings::default()

@@ -16,13 +16,10 @@ use pgha_proto::v1::order_request::Change as Wanted;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{known, standby_cluster};
+use super::{known_member, standby_cluster};
 
 /// Runs the operation and describes its effect.
-pub(super) async fn carry_out(
-    joined: &Joined,
-    request: v1::OrderRequest,
-) -> Result<String, Status> {
+pub(super) async fn execute(joined: &Joined, request: v1::OrderRequest) -> Result<String, Status> {
     let view = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
     let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
     let wanted = request.change;
@@ -42,7 +39,7 @@ pub(super) async fn carry_out(
             (change, text)
         }
     };
-    keeps_standbys(&view.state, &change).map_err(Refused::from)?;
+    ensure_enough_standbys(&view.state, &change).map_err(Refused::from)?;
     if request.dry_run {
         return Ok(text);
     }
@@ -55,11 +52,11 @@ pub(super) async fn carry_out(
         )));
     }
     let removed = removed.map(|(name, id)| (name.clone(), id));
-    let order = Command::Operation(new_operation(&request.by, change));
-    match joined.raft.propose(order, PROPOSE_TIMEOUT).await {
+    let command = Command::Operation(new_operation(&request.by, change));
+    match joined.raft.propose(command, PROPOSE_TIMEOUT).await {
         Ok(Ok(())) | Ok(Err(Refusal::Unchanged)) => {
             if let Some((name, id)) = removed {
-                await_vote(joined, &name, id).await?;
+                wait_for_vote_removal(joined, &name, id).await?;
             }
             Ok(text)
         }
@@ -73,15 +70,15 @@ pub(super) async fn carry_out(
 
 /// In strict synchronous mode, refuses a change that would leave too few standbys and so block all
 /// writes.
-fn keeps_standbys(state: &ClusterState, change: &Change) -> Result<(), String> {
-    let takes_none = match change {
+fn ensure_enough_standbys(state: &ClusterState, change: &Change) -> Result<(), String> {
+    let is_exempt = match change {
         Change::Stop(names) => state.primary().is_some_and(|p| names.contains(&p.node)),
         // After all members were stopped, the first one to start has no standby.
         Change::Start(_) => true,
         _ => false,
     };
     if state.settings.sync_mode != SyncMode::Strict
-        || takes_none
+        || is_exempt
         || state.standby_shortage().is_some()
     {
         return Ok(());
@@ -144,9 +141,9 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
             let to = plan.to.map(|name| data_member(state, name)).transpose()?;
             Ok(Change::Schedule(Scheduled { at: plan.at, to }))
         }
-        Wanted::RevokeIdentity(name) => Ok(Change::RevokeIdentity(identity(name)?)),
+        Wanted::RevokeIdentity(name) => Ok(Change::RevokeIdentity(check_identity_name(name)?)),
         Wanted::RestoreIdentity(name) => {
-            let name = identity(name)?;
+            let name = check_identity_name(name)?;
             if state.revoked_identities.contains(&name) {
                 return Ok(Change::RestoreIdentity(name));
             }
@@ -155,7 +152,9 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
         Wanted::UpgradePostgres(wanted) => {
             Ok(Change::Upgrade(operation::resolve(joined, state, wanted)?))
         }
-        Wanted::RotateSecret(to) => Ok(Change::RotateSecret { to: identity(to)? }),
+        Wanted::RotateSecret(to) => Ok(Change::RotateSecret {
+            to: check_identity_name(to)?,
+        }),
         Wanted::DemoteCluster(_) | Wanted::PromoteCluster(_) => {
             Err("this order is checked elsewhere".into())
         }
@@ -170,7 +169,7 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
 }
 
 /// Validates a name as `pgha-ctl identity new` does. Revoked names are stored in every snapshot.
-fn identity(name: String) -> Result<String, String> {
+fn check_identity_name(name: String) -> Result<String, String> {
     pgha_tls::check_name(&name).map(|()| name)
 }
 
@@ -187,7 +186,7 @@ fn retag(
     name: String,
     set: impl FnOnce(&mut Member) -> Result<(), String>,
 ) -> Result<Change, Refused> {
-    let name = known(state, name)?;
+    let name = known_member(state, name)?;
     let mut member = state.members.get(&name).cloned().ok_or("unknown")?;
     set(&mut member)?;
     if member.tags.no_sync && !state.supports_synchronous() {
@@ -218,7 +217,7 @@ fn refuse_primary(state: &ClusterState, name: &str, what: &str) -> Result<(), Re
 }
 
 fn data_member(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
-    let name = known(state, name)?;
+    let name = known_member(state, name)?;
     if state.members.get(&name).is_some_and(Member::has_data) {
         return Ok(name);
     }
@@ -240,7 +239,7 @@ fn seconds_now() -> u64 {
 }
 
 /// A removed member normally loses its vote within a second.
-const VOTE_MAX: Duration = Duration::from_secs(5);
+const VOTE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The member that a change removes, unless it was only admitted and never joined.
 fn removed_by(change: &Change) -> Option<(&MemberName, RaftId)> {
@@ -252,10 +251,14 @@ fn removed_by(change: &Change) -> Option<(&MemberName, RaftId)> {
 
 /// Waits until a removed member has lost its vote. Its host is turned off next, and the others may
 /// need that vote to complete the removal.
-async fn await_vote(joined: &Joined, name: &MemberName, id: RaftId) -> Result<(), Status> {
+async fn wait_for_vote_removal(
+    joined: &Joined,
+    name: &MemberName,
+    id: RaftId,
+) -> Result<(), Status> {
     let mut role = joined.raft.role();
     let gone = role.wait_for(|role| !role.voter_sets().any(|voters| voters.contains(&id)));
-    match timeout(VOTE_MAX, gone).await {
+    match timeout(VOTE_REMOVAL_TIMEOUT, gone).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(Status::deadline_exceeded(format!(
             "{name} is taken out, and the others still count on its vote: leave it running until `pgha-ctl status --output json` has it in \
@@ -274,7 +277,7 @@ fn remove(joined: &Joined, state: &ClusterState, name: &MemberName) -> Result<Ch
     if state.admitted.contains(name) {
         return Ok(change(RaftId(0)));
     }
-    let name = &known(state, name.to_string())?;
+    let name = &known_member(state, name.to_string())?;
     let member = state.members.get(name).ok_or("unknown")?;
     match state.primary() {
         Some(record) if record.node == *name => {
@@ -284,12 +287,12 @@ fn remove(joined: &Joined, state: &ClusterState, name: &MemberName) -> Result<Ch
         _ => return Err("there is no primary now, and the member's data may be the best that there is: wait for one".into()),
     }
     let role = joined.raft.role().borrow().clone();
-    let seen = joined.latest_reports();
+    let reports = joined.latest_reports();
     let left = role.voters.iter().filter(|id| **id != member.raft_id);
     let left: BTreeSet<RaftId> = left.copied().collect();
     let answers = |id: &&RaftId| {
         let peer = role.members.get(id);
-        peer.is_some_and(|peer| seen.report(&peer.name).is_some())
+        peer.is_some_and(|peer| reports.report(&peer.name).is_some())
     };
     let alive = left.iter().filter(answers).count();
     if left.is_empty() || alive * 2 <= left.len() {

@@ -28,25 +28,25 @@ use super::preflight;
 
 const PROGRESS_MAX: usize = 32;
 /// PostgreSQL reads its files within this, if it can.
-const RELOAD_MAX: Duration = Duration::from_secs(10);
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the wait for replay, because a replica may be delayed on purpose.
-const REPLAY_MAX: Duration = Duration::from_secs(10);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a `pgha-ctl start` that was just committed may take to reach this member.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The outcome of an operation.
-type Ended = (Kind, String);
+type OperationOutcome = (Kind, String);
 /// A running operation.
-type Work = Pin<Box<dyn Future<Output = Ended> + Send>>;
+type OperationFuture = Pin<Box<dyn Future<Output = OperationOutcome> + Send>>;
 
-fn done(text: String) -> Ended {
+fn done(text: String) -> OperationOutcome {
     (Kind::Done, text)
 }
 
 /// Runs the operation on this member's own PostgreSQL.
-pub(super) async fn own(
+pub(super) async fn run_local(
     context: &Arc<Context>,
     monitor: &Arc<HealthMonitor>,
     joined: &Joined,
@@ -68,9 +68,9 @@ pub(super) async fn own(
     }
     let view = joined.raft.state().borrow().clone();
     let within_ms = timeout_or_default_ms(request.timeout_ms);
-    let within = Duration::from_millis(within_ms);
+    let time_limit = Duration::from_millis(within_ms);
     let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
-    let here = Here {
+    let local = LocalMember {
         context: Arc::clone(context),
         monitor: Arc::clone(monitor),
         server: Arc::clone(server),
@@ -79,23 +79,23 @@ pub(super) async fn own(
     };
     let record = view.state.primary().filter(|record| record.node == *name);
     // Each operation's description for `pgha-ctl events`, and its implementation.
-    let (does, work): (_, Work) = match (request.what(), record) {
+    let (description, work): (_, OperationFuture) = match (request.what(), record) {
         (What::Reload, _) => (
             "reads its configuration again",
-            Box::pin(here.reload(view.state.clone())),
+            Box::pin(local.reload(view.state.clone())),
         ),
         (What::Checkpoint, _) => (
             "writes everything to disk",
-            Box::pin(here.checkpoint(within)),
+            Box::pin(local.checkpoint(time_limit)),
         ),
-        (What::Verify, _) => ("has its pages checked", Box::pin(here.verify())),
+        (What::Verify, _) => ("has its pages checked", Box::pin(local.verify())),
         (What::AcceptSorting, _) => (
             "may become primary although it sorts text differently",
             Box::pin(
-                async move { done(checks::accept_collation(&here.monitor, &here.server).await) },
+                async move { done(checks::accept_collation(&local.monitor, &local.server).await) },
             ),
         ),
-        (What::Restart, Some(_)) if view.state.paused && !serves(joined) => {
+        (What::Restart, Some(_)) if view.state.paused && !runs_as_primary(joined) => {
             return refused(format!(
                 "PostgreSQL of {name} is not running: `pgha-ctl failover --to {name}` starts it"
             ));
@@ -105,7 +105,7 @@ pub(super) async fn own(
                 "{name} is the primary: `pgha-ctl switchover` first, or restart it with --in-place, which interrupts writes"
             ));
         }
-        (What::Restart, _) => ("restarts", Box::pin(here.maintain(Maintenance::Restart))),
+        (What::Restart, _) => ("restarts", Box::pin(local.maintain(Maintenance::Restart))),
         (What::Reinit, Some(_)) => {
             return is_primary(format!(
                 "{name} is the primary, and the others copy from it: name a replica"
@@ -113,7 +113,7 @@ pub(super) async fn own(
         }
         (What::Reinit, None) if view.state.primary().is_some_and(|record| record.opened) => (
             "gets a new copy of the data",
-            Box::pin(here.maintain(Maintenance::Reinit)),
+            Box::pin(local.maintain(Maintenance::Reinit)),
         ),
         (What::Reinit, None) => return refused("there is no primary to copy from".to_owned()),
         (What::Unspecified, _) => {
@@ -131,17 +131,17 @@ pub(super) async fn own(
     if context.node.agent().is_none() {
         return Err(Status::unavailable("the agent is starting"));
     }
-    let order = LocalOperation {
+    let operation = LocalOperation {
         index: view.applied_index(),
         at: wall_clock(),
         by: sanitize_requester(&request.by),
-        kind: word(request.what()),
-        text: format!("PostgreSQL of {name} {does}"),
+        kind: event_kind(request.what()),
+        text: format!("PostgreSQL of {name} {description}"),
     };
-    tracing::info!(by = order.by, "an operator ordered: {}", order.text);
-    local_operations::record_operation(&context.node, order).await;
+    tracing::info!(by = operation.by, "an operator ordered: {}", operation.text);
+    local_operations::record_operation(&context.node, operation).await;
     tokio::spawn(async move {
-        let ended = timeout(within, work).await;
+        let ended = timeout(time_limit, work).await;
         let (kind, text) = ended.unwrap_or_else(|_| {
             let text =
                 format!("no outcome within {within_ms} ms; it goes on: see `pgha-ctl status`");
@@ -153,7 +153,7 @@ pub(super) async fn own(
 }
 
 /// The operation's machine-readable kind in `pgha-ctl events`.
-fn word(what: What) -> String {
+fn event_kind(what: What) -> String {
     let name = what.as_str_name().trim_start_matches("WHAT_");
     name.to_lowercase()
 }
@@ -174,12 +174,12 @@ fn stopped_text(name: &MemberName) -> String {
     format!("an operator has stopped PostgreSQL of {name}: run `pgha-ctl start {name}`")
 }
 
-fn serves(joined: &Joined) -> bool {
+fn runs_as_primary(joined: &Joined) -> bool {
     joined.published.borrow().why.role == Role::Primary
 }
 
 /// This member, and the progress channel to the operation's requester.
-struct Here {
+struct LocalMember {
     context: Arc<Context>,
     monitor: Arc<HealthMonitor>,
     server: Arc<LocalPostgres>,
@@ -187,13 +187,13 @@ struct Here {
     sender: ProgressSender,
 }
 
-impl Here {
+impl LocalMember {
     fn name(&self) -> &MemberName {
         &self.context.node.config.name
     }
 
     /// Sends an operation to the agent. Returns how many it had received before.
-    fn order(&self, event: Event) -> u64 {
+    fn send_to_agent(&self, event: Event) -> u64 {
         let before = self.published.borrow().operations_accepted;
         if let Some(agent) = self.context.node.agent() {
             let _ = agent.send(event);
@@ -202,18 +202,18 @@ impl Here {
     }
 
     /// Waits until PostgreSQL has read its files.
-    async fn reload(mut self, state: ClusterState) -> Ended {
-        let before = self.order(Event::Reload);
+    async fn reload(mut self, state: ClusterState) -> OperationOutcome {
+        let before = self.send_to_agent(Event::Reload);
         let is_read = |now: &Arc<Published>| {
             let is_busy = now.report.as_ref().is_some_and(|report| report.is_busy);
             now.operations_accepted > before && !is_busy
         };
-        let read = timeout(RELOAD_MAX, self.published.wait_for(is_read)).await;
+        let read = timeout(RELOAD_TIMEOUT, self.published.wait_for(is_read)).await;
         let state_now = read.ok().and_then(|now| Some(now.ok()?.why.state));
         let postgres = format!("PostgreSQL of {}", self.name());
         match state_now {
             Some(MemberState::Running | MemberState::Streaming) => {
-                match self.refuses(&state).await {
+                match self.config_errors(&state).await {
                     Some(why) => (Kind::Failed, why),
                     None => done(format!("{postgres} has read its configuration again")),
                 }
@@ -230,15 +230,15 @@ impl Here {
 
     /// The errors in PostgreSQL's configuration files. A reload does not return them, and
     /// PostgreSQL keeps its previous configuration.
-    async fn refuses(&self, state: &ClusterState) -> Option<String> {
+    async fn config_errors(&self, state: &ClusterState) -> Option<String> {
         if let Some(Finding { text, hint }) = tasks::refused_lines(&self.server).await {
             return Some(format!("{}: {text}; {hint}", self.name()));
         }
         // HBA rules and certificates are checked by a trial start.
-        preflight::would_not_start(&self.server, &self.server.parameters(state)).await
+        preflight::start_obstacle(&self.server, &self.server.parameters(state)).await
     }
 
-    async fn checkpoint(self, within: Duration) -> Ended {
+    async fn checkpoint(self, time_limit: Duration) -> OperationOutcome {
         let postgres = format!("PostgreSQL of {}", self.name());
         // Acknowledge the request, so that a caller that does not wait can disconnect.
         send_progress(
@@ -246,7 +246,7 @@ impl Here {
             format!("{postgres} writes everything to disk"),
         )
         .await;
-        match write_all(&self.server, within).await {
+        match replay_and_checkpoint(&self.server, time_limit).await {
             Ok(()) => done(format!("{postgres} has written everything to disk")),
             Err(error) => {
                 let text = format!("{postgres} has not written everything: {error}");
@@ -255,14 +255,14 @@ impl Here {
         }
     }
 
-    async fn verify(self) -> Ended {
+    async fn verify(self) -> OperationOutcome {
         let name = self.name();
         // Acknowledge the request, so that a caller that does not wait can disconnect.
         send_progress(&self.sender, format!("{name} reads its pages")).await;
-        let (listener, mut heard) = mpsc::channel(PROGRESS_MAX);
+        let (listener, mut updates) = mpsc::channel(PROGRESS_MAX);
         self.monitor.verify(listener).await;
-        while let Some(news) = heard.recv().await {
-            match news {
+        while let Some(update) = updates.recv().await {
+            match update {
                 ScrubUpdate::Progress(text) => {
                     send_progress(&self.sender, format!("{name} {text}")).await
                 }
@@ -277,10 +277,10 @@ impl Here {
     }
 
     /// Reports this member's progress until the operation is complete and PostgreSQL serves again.
-    async fn maintain(mut self, order: Maintenance) -> Ended {
-        let before = self.order(Event::Maintain(order));
+    async fn maintain(mut self, operation: Maintenance) -> OperationOutcome {
+        let before = self.send_to_agent(Event::Maintain(operation));
         let name = self.name().clone();
-        let (mut told, mut stopped) = (String::new(), false);
+        let (mut last_progress, mut stopped) = (String::new(), false);
         loop {
             let now = Arc::clone(&self.published.borrow_and_update());
             let serves = match now.why.role {
@@ -307,9 +307,9 @@ impl Here {
             let detail = now.why.detail.as_deref();
             let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
             let text = format!("{name} is {}{detail}", now.why.state);
-            if text != told && stopped {
+            if text != last_progress && stopped {
                 send_progress(&self.sender, text.clone()).await;
-                told = text;
+                last_progress = text;
             }
             if self.published.changed().await.is_err() {
                 return (Kind::TimedOut, format!("the sidecar of {name} has ended"));
@@ -320,14 +320,17 @@ impl Here {
 
 /// Runs a checkpoint. A replica flushes only up to the last replayed checkpoint, so it first
 /// replays the WAL that it has received.
-async fn write_all(server: &LocalPostgres, within: Duration) -> Result<(), SessionError> {
-    let mut session = Session::connect(&server.session_options(), ANSWER_MAX).await?;
-    let received = session.probe(ANSWER_MAX).await?.receive;
-    let until = Instant::now() + REPLAY_MAX;
-    while session.probe(ANSWER_MAX).await?.replay < received && Instant::now() < until {
-        sleep(LOOK).await;
+async fn replay_and_checkpoint(
+    server: &LocalPostgres,
+    time_limit: Duration,
+) -> Result<(), SessionError> {
+    let mut session = Session::connect(&server.session_options(), QUERY_TIMEOUT).await?;
+    let received = session.probe(QUERY_TIMEOUT).await?.receive;
+    let until = Instant::now() + REPLAY_TIMEOUT;
+    while session.probe(QUERY_TIMEOUT).await?.replay < received && Instant::now() < until {
+        sleep(POLL_INTERVAL).await;
     }
-    session.checkpoint(within).await
+    session.checkpoint(time_limit).await
 }
 
 #[cfg(test)]
@@ -335,8 +338,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_has_the_name_of_its_command() {
+    fn an_operation_has_the_name_of_its_command() {
         let all = [What::Reload, What::Restart, What::Reinit, What::Checkpoint];
-        assert_eq!(all.map(word), ["reload", "restart", "reinit", "checkpoint"]);
+        assert_eq!(
+            all.map(event_kind),
+            ["reload", "restart", "reinit", "checkpoint"]
+        );
     }
 }

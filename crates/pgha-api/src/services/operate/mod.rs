@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use crate::Features;
 
-pub use preflight::tell_what_cannot_be_copied;
+pub use preflight::report_reclone_obstacle;
 
 /// Serves `Operate`.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ pub struct OperateService {
 
 impl OperateService {
     /// Sends the test notification from the current Raft leader, like all other notifications.
-    async fn notify_by_leader(&self) -> RpcResult<v1::TestNotifyReply> {
+    async fn test_notify_on_leader(&self) -> RpcResult<v1::TestNotifyReply> {
         if let Some(leader) = self.context.node.leader().await? {
             return leader.forward(v1::TestNotifyRequest::default()).await;
         }
@@ -56,7 +56,7 @@ impl OperateService {
 }
 
 /// Runs the operation on the current Raft leader.
-pub(crate) async fn order_by_leader(
+pub(crate) async fn execute_on_leader(
     node: &Node,
     request: v1::OrderRequest,
 ) -> RpcResult<v1::OrderReply> {
@@ -65,7 +65,7 @@ pub(crate) async fn order_by_leader(
     }
     let joined = node.require_joined()?;
     check_level(joined)?;
-    let text = cluster::carry_out(joined, request).await?;
+    let text = cluster::execute(joined, request).await?;
     Ok(Response::new(v1::OrderReply { text }))
 }
 
@@ -82,7 +82,7 @@ fn check_level(joined: &Joined) -> Result<(), Status> {
     Err(Refused::because(RefusalCode::VersionTooOld, text).into())
 }
 
-fn known(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
+fn known_member(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
     let name = MemberName(name);
     if state.members.contains_key(&name) {
         return Ok(name);
@@ -97,18 +97,18 @@ fn known(state: &ClusterState, name: String) -> Result<MemberName, Refused> {
 }
 
 /// The events for the operations on one member's PostgreSQL.
-fn own_orders(report: MemberReport) -> impl Iterator<Item = v1::Event> {
+fn local_operation_events(report: MemberReport) -> impl Iterator<Item = v1::Event> {
     let name = report.name;
     report
         .local_operations
         .into_iter()
-        .map(move |order| v1::Event {
-            index: order.index,
-            at: order.at,
-            by: order.by,
-            text: order.text,
+        .map(move |operation| v1::Event {
+            index: operation.index,
+            at: operation.at,
+            by: operation.by,
+            text: operation.text,
             settings: None,
-            kind: order.kind,
+            kind: operation.kind,
             member: Some(name.to_string()),
         })
 }
@@ -124,7 +124,7 @@ impl Operate for OperateService {
             sender.require_role(access::required_role(change))?;
         }
         request.by = sender.audit_name(&request.by);
-        with_leader(|| order_by_leader(&self.context.node, request.clone())).await
+        with_leader(|| execute_on_leader(&self.context.node, request.clone())).await
     }
 
     async fn maintain(&self, request: Request<v1::MaintainRequest>) -> RpcResult<ProgressStream> {
@@ -133,9 +133,10 @@ impl Operate for OperateService {
         let joined = self.context.node.require_joined()?;
         let name = MemberName(request.name.clone());
         if name == self.context.node.config.name {
-            return maintain::own(&self.context, &self.features.health, joined, &request).await;
+            return maintain::run_local(&self.context, &self.features.health, joined, &request)
+                .await;
         }
-        let name = known(&joined.raft.state().borrow().state, name.0)?;
+        let name = known_member(&joined.raft.state().borrow().state, name.0)?;
         joined.relay(&name, request).await
     }
 
@@ -154,7 +155,7 @@ impl Operate for OperateService {
         request: Request<v1::TestNotifyRequest>,
     ) -> RpcResult<v1::TestNotifyReply> {
         self.context.node.accept(request)?;
-        with_leader(|| self.notify_by_leader()).await
+        with_leader(|| self.test_notify_on_leader()).await
     }
 
     async fn settled(&self, request: Request<v1::SettledRequest>) -> RpcResult<v1::SettledReply> {
@@ -175,13 +176,15 @@ impl Operate for OperateService {
             member: describe::member(&event.operation.change).map(ToString::to_string),
         });
         // Include members that are unreachable now.
-        let heard = joined
+        let received = joined
             .peers
             .reports()
             .into_values()
-            .map(|heard| heard.report);
-        let reports = heard.chain(joined.published.borrow().report.clone());
-        let mut events: Vec<_> = events.chain(reports.flat_map(own_orders)).collect();
+            .map(|received| received.report);
+        let reports = received.chain(joined.published.borrow().report.clone());
+        let mut events: Vec<_> = events
+            .chain(reports.flat_map(local_operation_events))
+            .collect();
         // A local operation has the index of the preceding Raft entry.
         events.sort_by(|one, other| (one.index, &one.at).cmp(&(other.index, &other.at)));
         Ok(Response::new(v1::EventsReply { events }))
@@ -203,7 +206,7 @@ async fn settled(
             let joined = node.require_joined()?;
             let view = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
             let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
-            awaited(joined, &view)
+            pending_work(joined, &view)
         }
         Err(_) => Vec::new(),
     };
@@ -213,7 +216,7 @@ async fn settled(
     }))
 }
 
-fn awaited(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
+fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
     let state = &view.state;
     let of_cluster = |text: String| v1::Awaited { member: None, text };
     let handover = state.handover.as_ref();
@@ -222,11 +225,11 @@ fn awaited(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
     let leaving = state.removed.iter();
     let leaving = leaving.filter(|removed| voters.contains(&removed.raft_id));
     let leaving = leaving.map(|removed| of_cluster(format!("{} has a vote still", removed.name)));
-    let ordered = state.events.last().map_or(0, |event| event.index);
-    let seen = joined.latest_reports();
-    let reports = state.members.keys().filter_map(|name| seen.report(name));
+    let last_operation_index = state.events.last().map_or(0, |event| event.index);
+    let latest = joined.latest_reports();
+    let reports = state.members.keys().filter_map(|name| latest.report(name));
     let members = reports.filter_map(|report| {
-        let text = match report.applied_index < ordered {
+        let text = match report.applied_index < last_operation_index {
             true => "has not heard of the last order yet",
             false if report.is_busy => "carries out what was ordered",
             false => return None,

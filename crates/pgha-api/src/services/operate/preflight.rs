@@ -11,9 +11,9 @@ use pgha_node::postgres::{LocalPostgres, check_clone_source, free_space};
 use pgha_postgres::Session;
 use pgha_proto::v1::maintain_request::What;
 
-const ASK_MAX: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The name of the finding that the data directory cannot be replaced.
-pub(super) const COPY: &str = "copy";
+pub(super) const RECLONE_FINDING: &str = "copy";
 
 /// The obstacle to the operation with a hint, if there is one.
 pub(super) async fn obstacle(
@@ -22,8 +22,8 @@ pub(super) async fn obstacle(
     what: What,
 ) -> Option<String> {
     match what {
-        What::Restart => would_not_start(server, &server.parameters(state)).await,
-        What::Reinit => cannot_copy(server, state).await,
+        What::Restart => start_obstacle(server, &server.parameters(state)).await,
+        What::Reinit => reclone_obstacle(server, state).await,
         What::AcceptSorting if server.differing_collations().is_empty() => Some(format!(
             "{} sorts text as the indexes have it: there is nothing to accept",
             server.config.name
@@ -36,7 +36,7 @@ pub(super) async fn obstacle(
     }
 }
 
-pub(super) async fn would_not_start(
+pub(super) async fn start_obstacle(
     server: &LocalPostgres,
     wanted: &UserParameters,
 ) -> Option<String> {
@@ -57,28 +57,28 @@ pub(super) async fn would_not_start(
     ))
 }
 
-async fn cannot_copy(server: &LocalPostgres, state: &ClusterState) -> Option<String> {
+async fn reclone_obstacle(server: &LocalPostgres, state: &ClusterState) -> Option<String> {
     let name = &server.config.name;
     let data_dir = &server.layout.data_dir;
     if let Err(error) = check_replaceable(data_dir) {
         return Some(error.to_string());
     }
     let staging = staging_dir(data_dir);
-    let around = staging.ancestors().find(|around| around.exists())?;
-    let has = async {
-        let session = Session::connect(&server.session_options(), ASK_MAX).await;
-        session.ok()?.data_bytes(ASK_MAX).await.ok()
+    let parent = staging.ancestors().find(|parent| parent.exists())?;
+    let data_bytes = async {
+        let session = Session::connect(&server.session_options(), QUERY_TIMEOUT).await;
+        session.ok()?.data_bytes(QUERY_TIMEOUT).await.ok()
     };
-    if let Some((has, left)) = has
+    if let Some((data_bytes, left)) = data_bytes
         .await
-        .zip(free_space(around))
-        .filter(|(has, left)| has > left)
+        .zip(free_space(parent))
+        .filter(|(data_bytes, left)| data_bytes > left)
     {
         return Some(format!(
             "{name} keeps its data until the copy is complete, and there is no room for both: {} MiB are free in {}, the data has {}",
             left >> 20,
-            around.display(),
-            has >> 20
+            parent.display(),
+            data_bytes >> 20
         ));
     }
     let primary = &state.primary()?.node;
@@ -88,16 +88,16 @@ async fn cannot_copy(server: &LocalPostgres, state: &ClusterState) -> Option<Str
 }
 
 /// Warns operators in advance if this member could not be re-cloned.
-pub fn tell_what_cannot_be_copied(context: &Context) {
+pub fn report_reclone_obstacle(context: &Context) {
     let Some(server) = &context.node.server else {
         return;
     };
     let checked = check_replaceable(&server.layout.data_dir);
-    let trouble = checked.err().map(|error| Finding {
+    let finding = checked.err().map(|error| Finding {
         text: format!(
             "its data could not be replaced by a copy, which it may need after a failover: {error}"
         ),
         hint: "make that link, and restart the sidecar".to_owned(),
     });
-    context.node.findings.set(COPY, trouble);
+    context.node.findings.set(RECLONE_FINDING, finding);
 }

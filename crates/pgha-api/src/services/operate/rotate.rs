@@ -22,14 +22,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{OperateService, known};
-use probe::{Stage, Step, Survey, survey};
+use super::{OperateService, known_member};
+use probe::{MemberSecrets, RotationStage, RotationStep, probe_secrets};
 
 const PROGRESS_MAX: usize = 32;
 /// Limit for one member to write the file.
-const TAKE_MAX: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the outcome to reach the operator.
-const READ_WITHIN: Duration = Duration::from_millis(500);
+const OUTCOME_DELIVERY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn rotate(
     service: &OperateService,
@@ -46,7 +46,7 @@ pub(super) async fn rotate(
     }
     let without: BTreeSet<MemberName> = request.without.iter().cloned().map(MemberName).collect();
     for name in &without {
-        known(&state, name.to_string())?;
+        known_member(&state, name.to_string())?;
     }
     if without.contains(&context.node.config.name) {
         let me = &context.node.config.name;
@@ -54,16 +54,18 @@ pub(super) async fn rotate(
             "{me} answers this call: ask another member"
         )));
     }
-    let found = survey(service, joined, &state, &without).map_err(refused)?;
+    let found = probe_secrets(service, joined, &state, &without).map_err(refused)?;
     let file = SecretFile::of(&context.node.config).map_err(refused)?;
     let secrets = file.read().map_err(refused)?;
     let new = match found.stage(state.next_secret.as_ref()) {
-        Stage::Settled => ClusterSecret::generate(),
-        Stage::Begun(mark) => match secrets.all().find(|secret| secret.fingerprint() == mark) {
-            Some(new) => new.clone(),
-            None => return pass_on(joined, &found, &mark, request).await,
-        },
-        Stage::ByHand(name) => {
+        RotationStage::Settled => ClusterSecret::generate(),
+        RotationStage::InProgress(mark) => {
+            match secrets.all().find(|secret| secret.fingerprint() == mark) {
+                Some(new) => new.clone(),
+                None => return forward(joined, &found, &mark, request).await,
+            }
+        }
+        RotationStage::Manual(name) => {
             return Err(refused(format!(
                 "{name} has other secrets than the rest, from a change by hand: finish that first, see `pgha-ctl secret status`"
             )));
@@ -78,12 +80,12 @@ pub(super) async fn rotate(
         return Ok(progress_response(receiver));
     }
     if state.next_secret.as_ref() != Some(&new.fingerprint()) {
-        let order = v1::OrderRequest {
+        let operation = v1::OrderRequest {
             by: request.by,
             change: Some(Change::RotateSecret(new.fingerprint())),
             ..v1::OrderRequest::default()
         };
-        with_leader(|| super::order_by_leader(node, order.clone())).await?;
+        with_leader(|| super::execute_on_leader(node, operation.clone())).await?;
     }
     // If this member has only the new secret, no member needs the old one any more.
     let old = secrets.all().find(|secret| **secret != new);
@@ -102,16 +104,16 @@ pub(super) async fn rotate(
         };
         send_outcome(&sender, kind, text, None).await;
         // The connection that carries the progress may have been authenticated with the old secret.
-        tokio::time::sleep(READ_WITHIN).await;
-        rotation.use_file();
+        tokio::time::sleep(OUTCOME_DELIVERY_DELAY).await;
+        rotation.reload_secrets();
     });
     Ok(progress_response(receiver))
 }
 
 /// Forwards the request to a member that has the new secret, to resume the rotation.
-async fn pass_on(
+async fn forward(
     joined: &Joined,
-    found: &Survey,
+    found: &MemberSecrets,
     mark: &String,
     request: v1::RotateSecretRequest,
 ) -> RpcResult<ProgressStream> {
@@ -129,7 +131,7 @@ struct Rotation {
 }
 
 impl Rotation {
-    fn use_file(&self) {
+    fn reload_secrets(&self) {
         let secrets = self.file.read();
         let used = secrets.and_then(|secrets| self.service.context.node.use_secrets(&secrets));
         used.unwrap_or_else(|why| tracing::warn!("the secret before stays in use: {why}"));
@@ -141,10 +143,10 @@ impl Rotation {
         let joined = joined.map_err(|refusal| refusal.message().to_owned())?;
         let me = &self.service.context.node.config.name;
         let mark = self.new.fingerprint();
-        for step in Step::ALL {
+        for step in RotationStep::ALL {
             let state = joined.raft.state().borrow().state.clone();
-            let mut found = survey(&self.service, joined, &state, &self.without)?;
-            if step == Step::Drop {
+            let mut found = probe_secrets(&self.service, joined, &state, &self.without)?;
+            if step == RotationStep::Drop {
                 // This member keeps accepting the old secret until the outcome is delivered.
                 found.members.rotate_left(1);
             }
@@ -155,14 +157,14 @@ impl Rotation {
                 let secrets = step.secrets(&self.old, &self.new);
                 if name == *me {
                     self.file.save(&secrets)?;
-                    if step != Step::Drop {
+                    if step != RotationStep::Drop {
                         self.service.context.node.use_secrets(&secrets)?;
                     }
                 } else {
-                    let given = self.give(joined, &state, &name, &secrets).await;
-                    given.map_err(|why| self.by_hand(step, &name, &why))?;
+                    let given = self.send_secrets(joined, &state, &name, &secrets).await;
+                    given.map_err(|why| self.manual_hint(step, &name, &why))?;
                 }
-                send_progress(sender, format!("{name} {}", step.done())).await;
+                send_progress(sender, format!("{name} {}", step.describe())).await;
             }
         }
         let left_out: Vec<&str> = self.without.iter().map(MemberName::as_str).collect();
@@ -179,7 +181,7 @@ impl Rotation {
         ))
     }
 
-    async fn give(
+    async fn send_secrets(
         &self,
         joined: &Joined,
         state: &ClusterState,
@@ -206,20 +208,22 @@ impl Rotation {
                 .map_err(|refusal| refusal.message().to_owned())
                 .map(drop)
         };
-        let taken = timeout(TAKE_MAX, takes).await;
+        let taken = timeout(SEND_TIMEOUT, takes).await;
         taken.unwrap_or_else(|_| Err("it does not answer".to_owned()))
     }
 
     /// What an operator can do where a member cannot write its file.
-    fn by_hand(&self, step: Step, name: &MemberName, why: &str) -> String {
+    fn manual_hint(&self, step: RotationStep, name: &MemberName, why: &str) -> String {
         let (me, file) = (
             &self.service.context.node.config.name,
             self.file.path().display(),
         );
-        let do_so = match step {
-            Step::Accept | Step::Use => format!("put what {file} of {me} has into its secret file"),
-            Step::Drop => "delete the second line of its secret file".to_owned(),
+        let instruction = match step {
+            RotationStep::Accept | RotationStep::Use => {
+                format!("put what {file} of {me} has into its secret file")
+            }
+            RotationStep::Drop => "delete the second line of its secret file".to_owned(),
         };
-        format!("{name}: {why}; {do_so}, and repeat this command, which goes on from here")
+        format!("{name}: {why}; {instruction}, and repeat this command, which goes on from here")
     }
 }

@@ -9,7 +9,7 @@ use pgha_postgres::{SourceError, SourceProbe};
 use pgha_proto::v1;
 use pgha_raft::StateView;
 
-use super::preflight::COPY;
+use super::preflight::RECLONE_FINDING;
 
 /// More addresses than a cluster has members.
 const ADDRESSES_MAX: usize = 20;
@@ -27,29 +27,34 @@ pub(super) async fn demote(
         let why = "not every member knows standby clusters: upgrade every member first";
         return Err(why.to_owned());
     }
-    let mut source = checked(wanted)?;
+    let mut source = validate_source(wanted)?;
     let name = source.name();
     let answers = probe_source_addresses(&source).await;
-    let found = best(&answers);
+    let found = best_answer(&answers);
     let own = state.system_identifier.unwrap_or_default();
     let text = match found {
         Some((address, answer)) => {
             source.system_identifier = answer.history.system_identifier;
-            if is_own(state, address) {
+            if is_own_address(state, address) {
                 return Err(format!(
                     "{address} is a port of this cluster: name the other one"
                 ));
             }
             if source.system_identifier != own {
-                can_be_copied(joined, state)?;
+                ensure_all_can_reclone(joined, state)?;
             }
-            given_up(joined, view, &name, answer)
+            describe_loss(joined, view, &name, answer)
         }
-        None if takes_no_writes(&answers) => {
+        None if is_confirmed_read_only(&answers) => {
             source.system_identifier = own;
             format!("{name} takes no writes now, and this cluster follows it once it is promoted")
         }
-        None => return Err(format!("{name} cannot be followed: {}", trouble(&answers))),
+        None => {
+            return Err(format!(
+                "{name} cannot be followed: {}",
+                describe_errors(&answers)
+            ));
+        }
     };
     let text = format!("this cluster follows {name}, and takes no writes itself; {text}");
     Ok((Change::DemoteCluster(Box::new(source)), text))
@@ -71,12 +76,12 @@ pub(super) async fn promote(
         let answer = answer.as_ref().ok()?;
         answer.is_writable.then_some(address)
     });
-    let is_sure = writable.is_none() && takes_no_writes(&answers);
+    let is_sure = writable.is_none() && is_confirmed_read_only(&answers);
     if !is_sure && !wanted.source_is_down {
         let why = match writable {
             Some(address) => format!("{address} takes writes"),
             None => {
-                let why = trouble(&answers);
+                let why = describe_errors(&answers);
                 format!("whether {name} takes writes is not known: {why}")
             }
         };
@@ -85,13 +90,13 @@ pub(super) async fn promote(
              it for certain and repeat this with --source-is-down"
         ));
     }
-    let seen = joined.latest_reports();
-    let reports = state.members.keys().filter_map(|name| seen.report(name));
+    let latest = joined.latest_reports();
+    let reports = state.members.keys().filter_map(|name| latest.report(name));
     let best = reports.filter_map(|report| report.received).max();
     let answered = answers
         .iter()
         .filter_map(|(_, answer)| Some(answer.as_ref().ok()?.wal_end));
-    let end = answered.max().or_else(|| seen.source_wal_end(state));
+    let end = answered.max().or_else(|| latest.source_wal_end(state));
     let lacks = match best.zip(end) {
         Some((best, end)) => {
             let lacks = best.bytes_behind(end);
@@ -104,16 +109,16 @@ pub(super) async fn promote(
 }
 
 /// Fails if a member's data directory cannot be replaced by a re-clone.
-fn can_be_copied(joined: &Joined, state: &ClusterState) -> Result<(), String> {
-    let seen = joined.latest_reports();
-    let trouble = state.members.keys().find_map(|name| {
-        let trouble = seen.report(name)?.findings.get(COPY)?;
-        Some(format!("{name}: {}: {}", trouble.text, trouble.hint))
+fn ensure_all_can_reclone(joined: &Joined, state: &ClusterState) -> Result<(), String> {
+    let latest = joined.latest_reports();
+    let finding = state.members.keys().find_map(|name| {
+        let finding = latest.report(name)?.findings.get(RECLONE_FINDING)?;
+        Some(format!("{name}: {}: {}", finding.text, finding.hint))
     });
-    trouble.map_or(Ok(()), Err)
+    finding.map_or(Ok(()), Err)
 }
 
-fn checked(wanted: v1::DemoteCluster) -> Result<Source, String> {
+fn validate_source(wanted: v1::DemoteCluster) -> Result<Source, String> {
     let v1::DemoteCluster {
         addresses,
         user,
@@ -152,7 +157,7 @@ fn checked(wanted: v1::DemoteCluster) -> Result<Source, String> {
 type Answers = [(String, Result<SourceProbe, SourceError>)];
 
 /// The answer of the writable address, or else any answer.
-fn best(answers: &Answers) -> Option<(&String, &SourceProbe)> {
+fn best_answer(answers: &Answers) -> Option<(&String, &SourceProbe)> {
     let answered = answers
         .iter()
         .filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
@@ -160,15 +165,15 @@ fn best(answers: &Answers) -> Option<(&String, &SourceProbe)> {
 }
 
 /// Whether the source confirmed that it accepts no writes. A missing answer proves nothing.
-fn takes_no_writes(answers: &Answers) -> bool {
-    let says_so = |answer: &Result<SourceProbe, SourceError>| match answer {
+fn is_confirmed_read_only(answers: &Answers) -> bool {
+    let confirms = |answer: &Result<SourceProbe, SourceError>| match answer {
         Ok(answer) => !answer.is_writable,
         Err(error) => error.is_read_only(),
     };
-    answers.iter().any(|(_, answer)| says_so(answer))
+    answers.iter().any(|(_, answer)| confirms(answer))
 }
 
-fn trouble(answers: &Answers) -> String {
+fn describe_errors(answers: &Answers) -> String {
     let failed = answers.iter().filter_map(|(address, answer)| {
         let error = answer.as_ref().err()?;
         Some(format!("{address}: {error}"))
@@ -176,7 +181,7 @@ fn trouble(answers: &Answers) -> String {
     failed.collect::<Vec<_>>().join("; ")
 }
 
-fn is_own(state: &ClusterState, address: &str) -> bool {
+fn is_own_address(state: &ClusterState, address: &str) -> bool {
     let members = state.members.values();
     let mut ports = members.flat_map(|member| {
         let addresses = &member.addresses;
@@ -190,15 +195,17 @@ fn is_own(state: &ClusterState, address: &str) -> bool {
 }
 
 /// Describes the data that this cluster has and the source lacks.
-fn given_up(joined: &Joined, view: &StateView, name: &str, answer: &SourceProbe) -> String {
+fn describe_loss(joined: &Joined, view: &StateView, name: &str, answer: &SourceProbe) -> String {
     let state = &view.state;
     if state.system_identifier != Some(answer.history.system_identifier) {
         return format!(
             "all data of this cluster is replaced by a copy of that of {name}, and each member keeps the old data aside"
         );
     }
-    let seen = joined.latest_reports();
-    let primary = state.primary().and_then(|record| seen.report(&record.node));
+    let latest = joined.latest_reports();
+    let primary = state
+        .primary()
+        .and_then(|record| latest.report(&record.node));
     let Some(end) = primary.and_then(|primary| primary.received) else {
         return format!("how much it has that {name} lacks is not known");
     };
@@ -210,10 +217,10 @@ fn given_up(joined: &Joined, view: &StateView, name: &str, answer: &SourceProbe)
         );
     }
     let own = state.lineage.path_to(timeline).unwrap_or_default();
-    let parted = own.iter().rev().find_map(|(timeline, until)| {
+    let divergence_point = own.iter().rev().find_map(|(timeline, until)| {
         let left = answer.history.left.get(timeline)?;
         Some(until.unwrap_or(end).min(*left))
     });
-    let lost = parted.unwrap_or(Lsn::ZERO).bytes_behind(end);
+    let lost = divergence_point.unwrap_or(Lsn::ZERO).bytes_behind(end);
     format!("{lost} bytes that {name} does not have are given up")
 }

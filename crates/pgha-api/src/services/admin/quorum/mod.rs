@@ -22,7 +22,7 @@ use obstacle::obstacle;
 
 pub(super) use self::view::view;
 
-fn seen(joined: &Joined) -> (Arc<StateView>, RoleView) {
+fn current_views(joined: &Joined) -> (Arc<StateView>, RoleView) {
     let view = joined.raft.state().borrow().clone();
     let role = joined.raft.role().borrow().clone();
     (view, role)
@@ -33,10 +33,10 @@ fn leader(role: &RoleView) -> Option<String> {
     leader.map(|leader| leader.name.0.clone())
 }
 
-type Answers = BTreeMap<MemberName, Option<v1::HelloReply>>;
+type HelloReplies = BTreeMap<MemberName, Option<v1::HelloReply>>;
 
 /// Sends a hello to the address of every other member.
-async fn answers(joined: &Joined, view: &StateView) -> Answers {
+async fn probe_peers(joined: &Joined, view: &StateView) -> HelloReplies {
     let others = view.state.members.iter();
     let others = others.filter(|(name, _)| *name != joined.peers.me());
     let others = others.map(|(name, member)| (name.clone(), member.addresses.raft.clone()));
@@ -56,7 +56,7 @@ fn fitness(joined: &Joined, view: &StateView) -> Option<Fitness> {
 }
 
 /// How far the last primary had flushed its WAL, as far as it reported that to this member.
-fn last_reported(joined: &Joined, view: &StateView) -> Option<Lsn> {
+fn last_reported_lsn(joined: &Joined, view: &StateView) -> Option<Lsn> {
     let record = last_primary(view)?;
     let timing = view.state.settings.lease();
     joined.grants.view(record.epoch, timing).flush_lsn
@@ -71,10 +71,10 @@ fn last_primary(view: &StateView) -> Option<&PrimaryRecord> {
 }
 
 /// Lets the reply be sent before this process is replaced.
-const LAST_WORD: Duration = Duration::from_millis(300);
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 /// Limit for the whole recovery. The next process finds the old store or the new one, as after a
 /// kill.
-const RECOVER_MAX: Duration = Duration::from_secs(10);
+const RECOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks the request against the current state, recovers the quorum, and restarts the process.
 pub(super) async fn recover(
@@ -82,7 +82,7 @@ pub(super) async fn recover(
     joined: &Joined,
     request: v1::RecoverQuorumRequest,
 ) -> Result<v1::RecoverQuorumReply, Status> {
-    let (view, role) = seen(joined);
+    let (view, role) = current_views(joined);
     let (state, me) = (&view.state, &context.node.config.name);
     let refused = |text: String| Err(Status::failed_precondition(text));
     if request.cluster_id != state.cluster_id.0 {
@@ -103,7 +103,7 @@ pub(super) async fn recover(
             state.generation, request.generation
         ));
     }
-    let answers = answers(joined, &view).await;
+    let answers = probe_peers(joined, &view).await;
     if let Some(obstacle) = obstacle(context, joined, &view, &role, &answers) {
         return refused(obstacle);
     }
@@ -113,17 +113,17 @@ pub(super) async fn recover(
     );
     let raft = Arc::clone(&joined.raft);
     // Persist the last primary's flush position, which the next process would not know.
-    let last_reported = last_reported(joined, &view);
+    let last_reported = last_reported_lsn(joined, &view);
     // In a task of its own: the client may go away, and half a recovery is useless.
     let work = tokio::spawn(async move {
         // The recovery first shuts down Raft in this process. If a disk hangs, the process must not
         // stay without Raft, so it restarts after the timeout.
         let recovery = raft.recover(wall_clock(), last_reported);
-        let outcome = tokio::time::timeout(RECOVER_MAX, recovery).await;
-        let outcome = outcome.unwrap_or(Err(RecoverError::TimedOut(RECOVER_MAX)));
+        let outcome = tokio::time::timeout(RECOVER_TIMEOUT, recovery).await;
+        let outcome = outcome.unwrap_or(Err(RecoverError::TimedOut(RECOVER_TIMEOUT)));
         if !outcome.as_ref().is_err_and(RecoverError::is_refusal) {
             tokio::spawn(async {
-                tokio::time::sleep(LAST_WORD).await;
+                tokio::time::sleep(RESTART_DELAY).await;
                 restart::reexec();
             });
         }

@@ -9,7 +9,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::hello_reply::State;
 use pgha_raft::{RoleView, StateView};
 
-use super::{Answers, fitness, leader};
+use super::{HelloReplies, fitness, leader};
 
 /// The first obstacle to a recovery on this member, if any.
 pub(super) fn obstacle(
@@ -17,7 +17,7 @@ pub(super) fn obstacle(
     joined: &Joined,
     view: &StateView,
     role: &RoleView,
-    answers: &Answers,
+    answers: &HelloReplies,
 ) -> Option<String> {
     let facts = Facts {
         me: &context.node.config.name,
@@ -37,7 +37,7 @@ struct Facts<'a> {
     is_witness: bool,
     state: &'a ClusterState,
     role: &'a RoleView,
-    answers: &'a Answers,
+    answers: &'a HelloReplies,
     report: Option<MemberReport>,
     fitness: Option<Fitness>,
 }
@@ -57,13 +57,13 @@ impl Facts<'_> {
                 "a quorum answers (the Raft leader is {leader}): there is nothing to recover"
             ));
         }
-        self.later()
-            .or_else(|| self.others_suffice())
-            .or_else(|| self.without_data())
+        self.already_recovered()
+            .or_else(|| self.quorum_still_alive())
+            .or_else(|| self.unusable_data())
     }
 
     /// Another member has recovered the quorum already.
-    fn later(&self) -> Option<String> {
+    fn already_recovered(&self) -> Option<String> {
         let mine = self.state.generation;
         let cluster_id = &self.state.cluster_id.0;
         let replies = self.answers.iter();
@@ -78,16 +78,16 @@ impl Facts<'_> {
     }
 
     /// The members that answer are a quorum together with this one, so they are not lost.
-    fn others_suffice(&self) -> Option<String> {
+    fn quorum_still_alive(&self) -> Option<String> {
         let Self { me, role, .. } = self;
         let voters = role.voters.iter().filter_map(|id| role.members.get(id));
         let alive: BTreeSet<&MemberName> = voters
             .filter(|peer| {
                 let reply = self.answers.get(&peer.name).and_then(Option::as_ref);
-                let as_was = |r: &v1::HelloReply| {
+                let is_same_member = |r: &v1::HelloReply| {
                     r.store_id == peer.store_id.0 && r.state() == State::Member
                 };
-                peer.name == **me || reply.is_some_and(as_was)
+                peer.name == **me || reply.is_some_and(is_same_member)
             })
             .map(|peer| &peer.name)
             .collect();
@@ -104,7 +104,7 @@ impl Facts<'_> {
         ))
     }
 
-    fn without_data(&self) -> Option<String> {
+    fn unusable_data(&self) -> Option<String> {
         let me = self.me;
         if matches!(self.state.phase, Phase::Empty | Phase::Bootstrap { .. }) {
             let text = "the cluster never had a primary: there is no data to go on with";

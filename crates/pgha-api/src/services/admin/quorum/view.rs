@@ -8,17 +8,19 @@ use pgha_proto::v1;
 use pgha_raft::{RoleView, StateView};
 
 use super::obstacle::obstacle;
-use super::{Answers, answers, fitness, last_primary, last_reported, leader, seen};
+use super::{
+    HelloReplies, current_views, fitness, last_primary, last_reported_lsn, leader, probe_peers,
+};
 
 /// What this member has, and which other members answer.
 pub(in crate::services::admin) async fn view(
     context: &Context,
     joined: &Joined,
 ) -> v1::QuorumReply {
-    let (view, role) = seen(joined);
+    let (view, role) = current_views(joined);
     let state = &view.state;
     let report = joined.published.borrow().report.clone();
-    let answers = answers(joined, &view).await;
+    let answers = probe_peers(joined, &view).await;
     let left = match fitness(joined, &view) {
         Some(Fitness::Diverged { at }) => Some(at),
         Some(Fitness::OnHistory | Fitness::Unfit { .. }) | None => None,
@@ -34,7 +36,7 @@ pub(in crate::services::admin) async fn view(
         epoch: state.epoch.0,
         adopted_epoch: joined.grants.adopted().0,
         last_primary: last_primary(&view).map(|record| record.node.0.clone()),
-        primary_flush_lsn: last_reported(joined, &view).map(|lsn| lsn.0),
+        primary_flush_lsn: last_reported_lsn(joined, &view).map(|lsn| lsn.0),
         timeline: report.as_ref().and_then(|r| r.timeline).map(|t| t.0),
         end_of_wal: report.as_ref().and_then(|r| r.received).map(|lsn| lsn.0),
         stale_ms: status::stale_ms(joined, &role),
@@ -42,12 +44,12 @@ pub(in crate::services::admin) async fn view(
         committed_index: extent.committed,
         members: members(joined, &view, &role, &answers),
         obstacle: obstacle(context, joined, &view, &role, &answers),
-        state: report.map_or_else(String::new, |r| in_words(&r)),
+        state: report.map_or_else(String::new, |r| describe_state(&r)),
         left_line_at: left.map(|lsn| lsn.0),
     }
 }
 
-fn in_words(report: &MemberReport) -> String {
+fn describe_state(report: &MemberReport) -> String {
     let state = format!("{} {}", report.role, report.state);
     match report.reason {
         Some(reason) => format!("{state} ({})", reason.code()),
@@ -59,17 +61,19 @@ fn members(
     joined: &Joined,
     view: &StateView,
     role: &RoleView,
-    answers: &Answers,
+    answers: &HelloReplies,
 ) -> Vec<v1::QuorumMember> {
-    let heard = joined.peers.reports();
+    let received = joined.peers.reports();
     let listed = view.state.members.iter();
     listed
         .map(|(name, member)| {
             let reply = answers.get(name).and_then(Option::as_ref);
-            let said = heard.get(name).filter(|heard| heard.refused_at.is_none());
-            let report = reply.and(said).map(|heard| &heard.report);
+            let last_report = received
+                .get(name)
+                .filter(|received| received.refused_at.is_none());
+            let report = reply.and(last_report).map(|received| &received.report);
             let data = report.and_then(|report| report.timeline.zip(report.received));
-            let on_line = report.and_then(|report| on_line(&view.state, report));
+            let position = report.and_then(|report| position_in_history(&view.state, report));
             v1::QuorumMember {
                 name: name.0.clone(),
                 kind: match member.kind {
@@ -81,10 +85,10 @@ fn members(
                 answer: if name == joined.peers.me() {
                     Some("this member".to_owned())
                 } else {
-                    reply.map(|reply| answer(reply, data))
+                    reply.map(|reply| describe_reply(reply, data))
                 },
-                timeline: on_line.map(|(timeline, _)| timeline.0),
-                end_of_wal: on_line.map(|(_, end)| end.0),
+                timeline: position.map(|(timeline, _)| timeline.0),
+                end_of_wal: position.map(|(_, end)| end.0),
             }
         })
         .collect()
@@ -94,7 +98,7 @@ fn members(
 /// ahead in that history, and cannot continue the cluster. An unknown timeline may still be the
 /// cluster's if the other member has adopted a later epoch: this member's Raft log is no longer
 /// updated, and cannot distinguish the two cases.
-fn on_line(state: &ClusterState, report: &MemberReport) -> Option<(TimelineId, Lsn)> {
+fn position_in_history(state: &ClusterState, report: &MemberReport) -> Option<(TimelineId, Lsn)> {
     let data = report.timeline.zip(report.received);
     // In an epoch without a known primary, one may have served without this member knowing.
     let is_later = report.adopted > state.epoch
@@ -102,7 +106,7 @@ fn on_line(state: &ClusterState, report: &MemberReport) -> Option<(TimelineId, L
     data.filter(|(timeline, _)| is_later || state.lineage.path_to(*timeline).is_some())
 }
 
-fn answer(reply: &v1::HelloReply, data: Option<(TimelineId, Lsn)>) -> String {
+fn describe_reply(reply: &v1::HelloReply, data: Option<(TimelineId, Lsn)>) -> String {
     let state = reply.state().as_str_name();
     let state = state.trim_start_matches("STATE_").to_lowercase();
     let wal = data.map_or_else(String::new, |(timeline, end)| {
@@ -118,7 +122,7 @@ mod tests {
     use pgha_core::{Epoch, Nonce, Phase, StartKind};
 
     use super::*;
-    use crate::begun;
+    use crate::initial_report;
 
     #[test]
     fn an_unknown_timeline_counts_where_its_member_knows_a_later_epoch() {
@@ -144,20 +148,31 @@ mod tests {
             adopted: Epoch(adopted),
             timeline: Some(data.0),
             received: Some(data.1),
-            ..begun("n2")
+            ..initial_report("n2")
         };
-        assert_eq!(on_line(&state, &report(3)), None, "promoted by hand");
-        assert_eq!(on_line(&state, &report(4)), Some(data), "by a failover");
+        assert_eq!(
+            position_in_history(&state, &report(3)),
+            None,
+            "promoted by hand"
+        );
+        assert_eq!(
+            position_in_history(&state, &report(4)),
+            Some(data),
+            "by a failover"
+        );
         let empty = ClusterState {
             phase: Phase::Empty,
             ..state.clone()
         };
-        let unheard = on_line(&empty, &report(3));
-        assert_eq!(unheard, Some(data), "by one that is not known here");
+        let unknown = position_in_history(&empty, &report(3));
+        assert_eq!(unknown, Some(data), "by one that is not known here");
         let first = MemberReport {
             timeline: Some(TimelineId(1)),
             ..report(3)
         };
-        assert_eq!(on_line(&state, &first), Some((TimelineId(1), Lsn(100))));
+        assert_eq!(
+            position_in_history(&state, &first),
+            Some((TimelineId(1), Lsn(100)))
+        );
     }
 }

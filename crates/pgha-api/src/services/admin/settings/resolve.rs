@@ -56,7 +56,7 @@ pub(in crate::services::admin) async fn resolve(
         return Err(refused(text));
     }
     if changed.client_addresses != current.client_addresses
-        && let Some(why) = refuses_addresses(&changed)
+        && let Some(why) = client_addresses_obstacle(&changed)
     {
         return Err(refused(why));
     }
@@ -69,7 +69,7 @@ pub(in crate::services::admin) async fn resolve(
 
 /// Why `proxy.client_addresses`, which lets HBA rules match client addresses, cannot be turned on
 /// or off.
-fn refuses_addresses(changed: &Settings) -> Option<String> {
+fn client_addresses_obstacle(changed: &Settings) -> Option<String> {
     if !changed.client_addresses {
         let text = "proxy.client_addresses stays true, as addresses in pg_hba.conf would mean nothing: write `all` in a line for \
                     every client";
@@ -92,10 +92,10 @@ async fn check_parameters(
     let parameters = UserParameters::check_change(current, changed).map_err(refused)?;
     match server {
         Some(server) if changed.postgres_parameters != current.postgres_parameters => {
-            let judged = server
+            let checked = server
                 .check_parameters(&server.without_unusable(&parameters))
                 .await;
-            judged.map_err(refused)
+            checked.map_err(refused)
         }
         _ => Ok(()),
     }
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_older_version_let_in_stands_in_the_way_of_nothing() {
+    async fn a_value_accepted_by_an_older_version_does_not_block_other_changes() {
         let settings = Settings {
             postgres_parameters: map(&[("archive_command", "cp %p /x"), ("archive_mode", "on")]),
             ..Settings::default()

@@ -9,7 +9,7 @@ use pgha_proto::v1;
 use pgha_proto::v1::member_client::MemberClient;
 
 /// `settings show` has to answer while a member is frozen, or its disk hangs.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sizes of the members that answer, by name.
 pub(in crate::services::admin) async fn sizes(
@@ -17,16 +17,17 @@ pub(in crate::services::admin) async fn sizes(
     joined: &Joined,
 ) -> Vec<v1::MemberSizes> {
     let state = joined.raft.state().borrow().state.clone();
-    let seen = joined.latest_reports();
+    let reports = joined.latest_reports();
     let members = state.members.iter().filter(|(name, member)| {
-        member.has_data() && (**name == context.node.config.name || seen.report(name).is_some())
+        member.has_data() && (**name == context.node.config.name || reports.report(name).is_some())
     });
-    let ask = |(name, _)| tokio::time::timeout(ANSWER_MAX, ask(context, joined, &state, name));
-    let answers = join_all(members.map(ask)).await.into_iter();
+    let fetch =
+        |(name, _)| tokio::time::timeout(REPLY_TIMEOUT, fetch_sizes(context, joined, &state, name));
+    let answers = join_all(members.map(fetch)).await.into_iter();
     answers.filter_map(|answer| answer.ok()?).collect()
 }
 
-async fn ask(
+async fn fetch_sizes(
     context: &Context,
     joined: &Joined,
     state: &ClusterState,

@@ -11,7 +11,7 @@ use crate::services::operate::OperateService;
 
 /// A step that every member completes before any starts the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum RotationStep {
     /// The member also accepts the new secret.
     Accept,
     /// The member authenticates with the new secret, and still accepts the old one.
@@ -20,7 +20,7 @@ pub(super) enum Step {
     Drop,
 }
 
-impl Step {
+impl RotationStep {
     pub(super) const ALL: [Self; 3] = [Self::Accept, Self::Use, Self::Drop];
 
     pub(super) fn is_done(self, marks: &[String], new: &str) -> bool {
@@ -39,7 +39,7 @@ impl Step {
         }
     }
 
-    pub(super) const fn done(self) -> &'static str {
+    pub(super) const fn describe(self) -> &'static str {
         match self {
             Self::Accept => "accepts the new secret as well",
             Self::Use => "proves itself by the new secret",
@@ -50,59 +50,59 @@ impl Step {
 
 /// The secrets that the members accept.
 #[derive(Debug)]
-pub(super) struct Survey {
+pub(super) struct MemberSecrets {
     /// The fingerprints of each member's secrets, starting with the one that it uses.
     pub(super) members: Vec<(MemberName, Vec<String>)>,
 }
 
 /// The state of a secret rotation.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum RotationStage {
     /// All members have the same single secret.
     Settled,
     /// An earlier call has begun a rotation to the secret with this fingerprint.
-    Begun(String),
+    InProgress(String),
     /// Operators are changing the secret files manually.
-    ByHand(MemberName),
+    Manual(MemberName),
 }
 
-impl Survey {
-    pub(super) fn stage(&self, next: Option<&String>) -> Stage {
+impl MemberSecrets {
+    pub(super) fn stage(&self, next: Option<&String>) -> RotationStage {
         let settled = |(_, marks): &(MemberName, Vec<String>)| marks.len() == 1;
         let first = self.members.first().map(|(_, marks)| marks);
         if self.members.iter().all(settled)
             && self.members.iter().all(|(_, marks)| Some(marks) == first)
         {
-            return Stage::Settled;
+            return RotationStage::Settled;
         }
         let knows = |mark: &String| self.members.iter().any(|(_, marks)| marks.contains(mark));
         if let Some(next) = next.filter(|next| knows(next)) {
-            return Stage::Begun(next.clone());
+            return RotationStage::InProgress(next.clone());
         }
         let two = self.members.iter().find(|member| !settled(member));
         let (name, _) = two.unwrap_or(&self.members[0]);
-        Stage::ByHand(name.clone())
+        RotationStage::Manual(name.clone())
     }
 }
 
 /// Collects the secrets of all members not in `without`. The error names a member that does not
 /// answer.
-pub(super) fn survey(
+pub(super) fn probe_secrets(
     service: &OperateService,
     joined: &Joined,
     state: &ClusterState,
     without: &BTreeSet<MemberName>,
-) -> Result<Survey, String> {
+) -> Result<MemberSecrets, String> {
     let context = &service.context;
     let me = &context.node.config.name;
-    let heard = joined.peers.reports();
+    let received = joined.peers.reports();
     let now = clock::now();
     // This member goes first, so that the new secret is on its disk before it is sent to others.
     let mut members = vec![(me.clone(), context.node.access.fingerprints())];
     let others = state.members.keys();
     for name in others.filter(|name| *name != me && !without.contains(*name)) {
-        let report = heard.get(name).filter(|heard| heard.is_alive(now));
-        let marks = report.map(|heard| heard.report.secrets.clone());
+        let report = received.get(name).filter(|received| received.is_alive(now));
+        let marks = report.map(|received| received.report.secrets.clone());
         match marks {
             Some(marks) if !marks.is_empty() => members.push((name.clone(), marks)),
             Some(_) => {
@@ -117,27 +117,27 @@ pub(super) fn survey(
             }
         }
     }
-    Ok(Survey { members })
+    Ok(MemberSecrets { members })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(members: &[(&str, &[&str])]) -> Survey {
+    fn of(members: &[(&str, &[&str])]) -> MemberSecrets {
         let members = members.iter().map(|(name, marks)| {
             let marks = marks.iter().map(|mark| (*mark).to_owned()).collect();
             (MemberName::from(*name), marks)
         });
-        Survey {
+        MemberSecrets {
             members: members.collect(),
         }
     }
 
     #[test]
-    fn a_change_goes_on_where_it_was_left() {
+    fn an_interrupted_rotation_resumes() {
         let new = "new".to_owned();
-        let begun = Stage::Begun(new.clone());
+        let begun = RotationStage::InProgress(new.clone());
         for (n1, n2) in [
             (&["old", "new"][..], &["old"][..]),
             (&["old", "new"], &["old", "new"]),
@@ -146,21 +146,21 @@ mod tests {
         ] {
             let found = of(&[("n1", n1), ("n2", n2)]);
             assert_eq!(found.stage(Some(&new)), begun, "{found:?}");
-            let by_hand = found.stage(Some(&"older".to_owned()));
-            assert!(matches!(by_hand, Stage::ByHand(_)), "{by_hand:?}");
+            let manual = found.stage(Some(&"older".to_owned()));
+            assert!(matches!(manual, RotationStage::Manual(_)), "{manual:?}");
         }
         let settled = of(&[("n1", &["new"]), ("n2", &["new"])]);
-        assert_eq!(settled.stage(Some(&new)), Stage::Settled);
+        assert_eq!(settled.stage(Some(&new)), RotationStage::Settled);
     }
 
     #[test]
     fn a_step_is_done_by_what_a_member_accepts() {
         let [old, new] = [ClusterSecret::generate(), ClusterSecret::generate()];
-        for (at, step) in Step::ALL.into_iter().enumerate() {
+        for (at, step) in RotationStep::ALL.into_iter().enumerate() {
             let marks = step.secrets(&old, &new).fingerprints();
-            for (other, judged) in Step::ALL.into_iter().enumerate() {
-                let is_done = judged.is_done(&marks, &new.fingerprint());
-                assert_eq!(is_done, other <= at, "{step:?} {judged:?}");
+            for (other, checked) in RotationStep::ALL.into_iter().enumerate() {
+                let is_done = checked.is_done(&marks, &new.fingerprint());
+                assert_eq!(is_done, other <= at, "{step:?} {checked:?}");
             }
         }
     }

@@ -8,7 +8,7 @@ use pgha_core::{Epoch, Generation, Lsn, Nonce, RaftId, StartKind, SystemIdentifi
 use pgha_raft::{Leader, Peer};
 
 use super::*;
-use crate::begun;
+use crate::initial_report;
 
 const CLUSTER: SystemIdentifier = SystemIdentifier(7);
 
@@ -50,7 +50,7 @@ struct Scene {
     is_witness: bool,
     state: ClusterState,
     role: RoleView,
-    answers: Answers,
+    answers: HelloReplies,
     report: Option<MemberReport>,
     fitness: Option<Fitness>,
 }
@@ -62,7 +62,7 @@ impl Scene {
             reason: Some(Reason::NoQuorum),
             system_identifier: Some(CLUSTER),
             received: Some(Lsn(100)),
-            ..begun("n1")
+            ..initial_report("n1")
         };
         Self {
             is_witness: false,
@@ -84,11 +84,11 @@ impl Scene {
         }
     }
 
-    fn hears(&mut self, id: u64, reply: v1::HelloReply) {
+    fn add_reply(&mut self, id: u64, reply: v1::HelloReply) {
         self.answers.insert(peer(id).name, Some(reply));
     }
 
-    fn told(&self) -> Option<String> {
+    fn obstacle(&self) -> Option<String> {
         let facts = Facts {
             me: &"n1".into(),
             is_witness: self.is_witness,
@@ -101,40 +101,40 @@ impl Scene {
         facts.obstacle()
     }
 
-    fn refuses(&self, words: &str) {
-        let told = self.told().unwrap_or_default();
-        assert!(told.contains(words), "{words}: {told:?}");
+    fn assert_refused(&self, words: &str) {
+        let refusal = self.obstacle().unwrap_or_default();
+        assert!(refusal.contains(words), "{words}: {refusal:?}");
     }
 }
 
 #[test]
-fn the_last_of_any_number_may_go_on() {
+fn the_last_surviving_voter_may_recover() {
     for voters in 2..=7 {
-        assert_eq!(Scene::of(voters).told(), None, "{voters}");
+        assert_eq!(Scene::of(voters).obstacle(), None, "{voters}");
     }
-    let mut gone_off = Scene::of(3);
-    gone_off.fitness = Some(Fitness::Diverged { at: Lsn(90) });
-    assert_eq!(gone_off.told(), None);
+    let mut diverged = Scene::of(3);
+    diverged.fitness = Some(Fitness::Diverged { at: Lsn(90) });
+    assert_eq!(diverged.obstacle(), None);
 }
 
 #[test]
-fn a_witness_may_not() {
+fn a_witness_may_not_recover() {
     let mut scene = Scene::of(3);
     scene.is_witness = true;
-    scene.refuses("n1 is a witness and has no data");
+    scene.assert_refused("n1 is a witness and has no data");
 }
 
 #[test]
 fn where_a_quorum_answers_there_is_nothing_to_recover() {
     let mut scene = Scene::of(3);
     scene.role.quorum_fresh = true;
-    scene.refuses("the Raft leader is not known yet");
+    scene.assert_refused("the Raft leader is not known yet");
     scene.role.leader = Some(Leader {
         raft_id: RaftId(3),
         name: "n3".into(),
         address: String::new(),
     });
-    scene.refuses("the Raft leader is n3");
+    scene.assert_refused("the Raft leader is n3");
 }
 
 #[test]
@@ -144,78 +144,78 @@ fn a_cluster_that_was_recovered_elsewhere_is_not_recovered_again() {
         generation: 3,
         ..reply(2)
     };
-    scene.hears(2, recovered.clone());
-    scene.refuses("n2 answers in generation 3, this member is of generation 2");
+    scene.add_reply(2, recovered.clone());
+    scene.assert_refused("n2 answers in generation 3, this member is of generation 2");
     // That address now belongs to another cluster, whose generations are unrelated.
     let foreign = v1::HelloReply {
         cluster_id: "c-2".into(),
         store_id: "s-other".into(),
         ..recovered
     };
-    scene.hears(2, foreign);
-    assert_eq!(scene.told(), None);
-    scene.hears(
+    scene.add_reply(2, foreign);
+    assert_eq!(scene.obstacle(), None);
+    scene.add_reply(
         2,
         v1::HelloReply {
             store_id: "s-other".into(),
             ..reply(2)
         },
     );
-    assert_eq!(scene.told(), None, "the same generation");
+    assert_eq!(scene.obstacle(), None, "the same generation");
 }
 
 #[test]
-fn who_is_a_quorum_with_others_who_answer_is_not_alone() {
+fn recovery_is_refused_if_reachable_voters_form_a_quorum() {
     for (voters, too_few) in [(2, 1), (3, 1), (4, 2), (5, 2), (6, 3), (7, 3)] {
         let mut scene = Scene::of(voters);
         for id in 2..=too_few {
-            scene.hears(id, reply(id));
+            scene.add_reply(id, reply(id));
         }
-        assert_eq!(scene.told(), None, "{too_few} of {voters}");
+        assert_eq!(scene.obstacle(), None, "{too_few} of {voters}");
         let enough = too_few + 1;
-        scene.hears(enough, reply(enough));
-        scene.refuses(&format!(
+        scene.add_reply(enough, reply(enough));
+        scene.assert_refused(&format!(
             "{enough} of {voters} voting members answer (n1, n2"
         ));
     }
 }
 
 #[test]
-fn who_lost_its_vote_makes_no_quorum() {
+fn a_member_without_a_vote_does_not_count_towards_a_quorum() {
     let blank = v1::HelloReply {
         store_id: "s-new".into(),
         ..reply(2)
     };
-    let damaged = v1::HelloReply {
+    let corrupt = v1::HelloReply {
         state: State::Damaged.into(),
         ..reply(2)
     };
-    for without_vote in [blank, damaged] {
+    for without_vote in [blank, corrupt] {
         let mut scene = Scene::of(3);
-        scene.hears(2, without_vote);
-        assert_eq!(scene.told(), None);
+        scene.add_reply(2, without_vote);
+        assert_eq!(scene.obstacle(), None);
     }
     let mut learner = Scene::of(3);
     learner.role.members = BTreeMap::from([1, 2, 3, 4].map(|id| (RaftId(id), peer(id))));
-    learner.hears(4, reply(4));
-    assert_eq!(learner.told(), None);
+    learner.add_reply(4, reply(4));
+    assert_eq!(learner.obstacle(), None);
 }
 
 #[test]
-fn without_fit_data_of_the_cluster_nobody_goes_on() {
+fn recovery_requires_usable_data_of_this_cluster() {
     let mut scene = Scene::of(3);
     scene.report.as_mut().unwrap().received = None;
-    scene.refuses("how far the data of n1 goes is not known (fenced no_quorum)");
+    scene.assert_refused("how far the data of n1 goes is not known (fenced no_quorum)");
     scene.fitness = Some(Fitness::Unfit {
         why: "promoted by hand".to_owned(),
     });
-    scene.refuses("the data of n1 cannot be a primary's: promoted by hand");
+    scene.assert_refused("the data of n1 cannot be a primary's: promoted by hand");
     for other in [None, Some(SystemIdentifier(8))] {
         scene.report.as_mut().unwrap().system_identifier = other;
-        scene.refuses("n1 has no data of this cluster (fenced no_quorum)");
+        scene.assert_refused("n1 has no data of this cluster (fenced no_quorum)");
     }
     scene.report = None;
-    scene.refuses("n1 is starting");
+    scene.assert_refused("n1 is starting");
     for phase in [
         Phase::Empty,
         Phase::Bootstrap {
@@ -224,6 +224,6 @@ fn without_fit_data_of_the_cluster_nobody_goes_on() {
         },
     ] {
         scene.state.phase = phase;
-        scene.refuses("never had a primary");
+        scene.assert_refused("never had a primary");
     }
 }
