@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::Backups;
 use crate::create::archive_all;
-use crate::history::Start;
-use crate::recovery::{Purpose, Recovery, Running, Stop};
+use crate::history::RestoreStart;
+use crate::recovery::{Purpose, Recovery, RecoveryInstance, StopPoint};
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A standby waits indefinitely for a file that the repository lacks. Fetching an existing file
 /// usually takes less than this.
-const FILE_MAX: Duration = Duration::from_secs(30);
+const WAL_FILE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the hook that replays missing WAL from the repository.
 pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
@@ -39,22 +39,29 @@ pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
                 .cancel
                 .run_until_cancelled(replay(&mut running, job))
                 .await;
-            running.end_it().await;
+            running.shut_down().await;
             replayed.ok_or("it was cancelled")?
         })
     })
 }
 
-async fn start(node: &Node, backups: &Backups, job: &JobContext) -> Result<Running, String> {
+async fn start(
+    node: &Node,
+    backups: &Backups,
+    job: &JobContext,
+) -> Result<RecoveryInstance, String> {
     tracing::info!("the data only lacks WAL: trying the repository before a copy");
     let record = job.state.primary().ok_or("there is no primary")?;
-    let seen = node.joined().ok_or("there is no cluster")?.latest_reports();
+    let reports = node.joined().ok_or("there is no cluster")?.latest_reports();
     // The primary retains WAL for this member from this position on, so the archive has to reach
     // it.
-    let end = seen.report(&record.node).and_then(|report| report.received);
+    let end = reports
+        .report(&record.node)
+        .and_then(|report| report.received);
     let end = end.ok_or("the primary has not reported its position")?;
     archive_all(node, &record.node).await?;
-    let start = Start::find(&backups.tool, &Target::Latest, Some(record.timeline), None).await?;
+    let start =
+        RestoreStart::find(&backups.tool, &Target::Latest, Some(record.timeline), None).await?;
     let server = job.worker.server();
     let data_dir = server.layout.data_dir.clone();
     // Without it PostgreSQL would start as a primary.
@@ -62,7 +69,7 @@ async fn start(node: &Node, backups: &Backups, job: &JobContext) -> Result<Runni
     drop_logical_slots(&data_dir)
         .map_err(|error| format!("cannot drop a logical slot: {error}"))?;
     Recovery::beside(server, backups, data_dir, Purpose::CatchUp)
-        .begin(&start.line, &Stop::After(end))
+        .spawn_instance(&start.history, &StopPoint::After(end))
 }
 
 /// PostgreSQL refuses `hot_standby = off` with a logical slot, because replay could not invalidate
@@ -83,34 +90,39 @@ fn drop_logical_slots(data_dir: &Path) -> io::Result<()> {
     fs::File::open(directory)?.sync_all()
 }
 
-async fn replay(running: &mut Running, job: &JobContext) -> Result<(), String> {
+async fn replay(running: &mut RecoveryInstance, job: &JobContext) -> Result<(), String> {
     let mut last = (None, Instant::now());
     loop {
         if let Ok(Some(status)) = running.server.try_wait() {
             // A shutdown request also results in a successful exit status.
-            if !status.success() || !running.of.tail().contains("shutdown at recovery target") {
-                return Err(running.of.last_words());
+            if !status.success()
+                || !running
+                    .recovery
+                    .log_tail()
+                    .contains("shutdown at recovery target")
+            {
+                return Err(running.recovery.exit_reason());
             }
             tracing::info!(
                 "the WAL that was missing came from the repository, in the place of a copy"
             );
             return Ok(());
         }
-        let file = running.of.last_file();
+        let file = running.recovery.last_restored_file();
         if let Some(name) = file.as_ref().filter(|_| file != last.0) {
             (job.progress)(format!("it replays WAL from the repository: {name}"));
             last = (file, Instant::now());
-        } else if last.1.elapsed() > FILE_MAX {
+        } else if last.1.elapsed() > WAL_FILE_TIMEOUT {
             let after = last
                 .0
                 .map(|name| format!(" after {name}"))
                 .unwrap_or_default();
-            let log = running.of.log();
+            let log = running.recovery.log_path();
             return Err(format!(
-                "no WAL file has come{after} for {FILE_MAX:?}: see {}",
+                "no WAL file has come{after} for {WAL_FILE_TIMEOUT:?}: see {}",
                 log.display()
             ));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -15,28 +15,28 @@ use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{BACKUP_RUNS, Backups, Tell, Work, now};
+use crate::{BACKUP_RUNNING, BackupJob, Backups, BoxedProgressFn, now};
 
 /// A replica that is further behind would first have to catch up.
 const LAG_MAX: u64 = 64 << 20;
-const TELL: Duration = Duration::from_secs(2);
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// pgBackRest itself times out after a minute, but a stalled primary does not answer at all.
-const ARCHIVES_WITHIN: Duration = Duration::from_secs(120);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The primary on whose behalf a replica takes a backup.
-pub struct OfReplica {
+pub struct RemotePrimary {
     pub primary: String,
     pub data_dir: String,
 }
 
 /// Takes a backup of this primary and returns a description of the result.
-pub async fn copy(
+pub async fn take_backup(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
-    work: Work,
+    job: BackupJob,
     kind: Option<Kind>,
-    tell: Tell,
+    on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
     let directory = &backups.config.directory;
     let has_gap = gap(directory).is_some();
@@ -45,99 +45,103 @@ pub async fn copy(
         true => Kind::Full,
         false => kind.or_else(|| Some(due()?.0)).unwrap_or(Kind::Incremental),
     };
-    let mut made = None;
-    if let Some(name) = maker(node, backups) {
-        tell(format!("{name} makes the {kind} backup"));
-        work.goes_on(format!("{name} makes a backup"));
-        match ask(node, &name, kind, &tell).await {
-            Ok(text) => made = Some(Ok(text)),
-            Err(why) if keeps_repository(backups, &name) => made = Some(Err(why)),
+    let mut result = None;
+    if let Some(name) = choose_backup_member(node, backups) {
+        on_progress(format!("{name} makes the {kind} backup"));
+        job.set_progress(format!("{name} makes a backup"));
+        match request_backup(node, &name, kind, &on_progress).await {
+            Ok(text) => result = Some(Ok(text)),
+            Err(why) if hosts_repository(backups, &name) => result = Some(Err(why)),
             // The primary would wait for the same repository.
-            Err(why) if backups.ask(ANSWER_MAX).await.is_err() => made = Some(Err(why)),
+            Err(why) if backups.query_repository(REPOSITORY_TIMEOUT).await.is_err() => {
+                result = Some(Err(why))
+            }
             Err(why) => {
                 tracing::warn!(
                     why,
                     "{name} did not make the backup, so the primary makes it"
                 );
-                tell(format!("{name} did not: {why}"));
+                on_progress(format!("{name} did not: {why}"));
             }
         }
     }
-    let made = match made {
-        Some(made) => made,
-        None => here(node, backups, kind, None, &work, &tell).await,
+    let result = match result {
+        Some(result) => result,
+        None => run_local_backup(node, backups, kind, None, &job, &on_progress).await,
     };
-    match &made {
+    match &result {
         Ok(text) => {
             // Refresh the list before the job finishes, or the same backup would be due again.
-            let _ = backups.ask(ANSWER_MAX).await;
+            let _ = backups.query_repository(REPOSITORY_TIMEOUT).await;
             tracing::info!("{text}");
-            backups.known().failed = None;
+            backups.state().last_failure = None;
             if has_gap {
                 close_gap(directory);
             }
         }
         Err(why) => {
             tracing::error!(why, "the backup failed");
-            backups.known().failed = Some((why.clone(), Instant::now()));
+            backups.state().last_failure = Some((why.clone(), Instant::now()));
         }
     }
-    backups.changed.notify_one();
-    made
+    backups.repository_changed.notify_one();
+    result
 }
 
 /// Takes a backup on this replica at the primary's request.
-pub async fn copy_here(
+pub async fn take_backup_on_replica(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     kind: Kind,
-    of: &OfReplica,
-    tell: Tell,
+    remote: &RemotePrimary,
+    on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
-    let work = backups.begin(BACKUP_RUNS)?;
-    here(node, backups, kind, Some(of), &work, &tell).await
+    let job = backups.begin_job(BACKUP_RUNNING)?;
+    run_local_backup(node, backups, kind, Some(remote), &job, &on_progress).await
 }
 
-async fn here(
+async fn run_local_backup(
     node: &Node,
     backups: &Backups,
     kind: Kind,
-    of: Option<&OfReplica>,
-    work: &Work,
-    tell: &Tell,
+    remote: Option<&RemotePrimary>,
+    job: &BackupJob,
+    on_progress: &BoxedProgressFn,
 ) -> Result<String, String> {
     let name = &node.config.name;
     let began = Instant::now();
     let mut arguments = vec![format!("--type={}", kind.as_str())];
-    if let Some(OfReplica { primary, data_dir }) = of {
+    if let Some(RemotePrimary { primary, data_dir }) = remote {
         // The repository host may be a witness or broken, so it reads the data from the primary.
-        let is_keeper = keeps_repository(backups, name);
-        if !is_keeper {
+        let is_repository_host = hosts_repository(backups, name);
+        if !is_repository_host {
             arguments.push("--backup-standby".to_owned());
         }
-        let number = if is_keeper { 1 } else { 2 };
+        let number = if is_repository_host { 1 } else { 2 };
         arguments.push(format!("--pg{number}-host={primary}"));
         arguments.push(format!("--pg{number}-path={data_dir}"));
     }
-    let (mut told, mut label) = (Instant::now(), String::new());
-    let ran = backups.tool.run("backup", &arguments, |said| match said {
-        ToolOutput::Copied(percent) if told.elapsed() > TELL => {
-            told = Instant::now();
-            tell(format!("{percent:.0} % are copied"));
-            work.goes_on(format!("{name} makes a backup, {percent:.0} % are copied"));
-        }
-        ToolOutput::Copied(_) => {}
-        ToolOutput::Line(line) => {
-            if let Some(new) = line.strip_prefix("new backup label = ") {
-                new.clone_into(&mut label);
+    let (mut last_progress, mut label) = (Instant::now(), String::new());
+    let ran = backups
+        .tool
+        .run("backup", &arguments, |output| match output {
+            ToolOutput::Copied(percent) if last_progress.elapsed() > PROGRESS_INTERVAL => {
+                last_progress = Instant::now();
+                on_progress(format!("{percent:.0} % are copied"));
+                job.set_progress(format!("{name} makes a backup, {percent:.0} % are copied"));
             }
-            tracing::debug!(line, "pgbackrest");
-            if told.elapsed() > TELL {
-                told = Instant::now();
-                tell(line);
+            ToolOutput::Copied(_) => {}
+            ToolOutput::Line(line) => {
+                if let Some(new) = line.strip_prefix("new backup label = ") {
+                    new.clone_into(&mut label);
+                }
+                tracing::debug!(line, "pgbackrest");
+                if last_progress.elapsed() > PROGRESS_INTERVAL {
+                    last_progress = Instant::now();
+                    on_progress(line);
+                }
             }
-        }
-    });
+        });
     ran.await.map_err(|failure| failure.text)?;
     let seconds = began.elapsed().as_secs();
     Ok(format!(
@@ -146,38 +150,38 @@ async fn here(
 }
 
 /// The member that makes the backup, if it is not this one.
-fn maker(node: &Node, backups: &Backups) -> Option<MemberName> {
+fn choose_backup_member(node: &Node, backups: &Backups) -> Option<MemberName> {
     // pgBackRest takes backups only on the repository host.
     match &backups.config.repository.member {
-        Some(keeper) => Some(MemberName(keeper.clone())).filter(|name| *name != node.config.name),
-        None => spare(node),
+        Some(host) => Some(MemberName(host.clone())).filter(|name| *name != node.config.name),
+        None => eligible_replica(node),
     }
 }
 
-fn keeps_repository(backups: &Backups, name: &MemberName) -> bool {
-    let keeper = backups.config.repository.member.as_deref();
-    keeper == Some(name.as_str())
+fn hosts_repository(backups: &Backups, name: &MemberName) -> bool {
+    let host = backups.config.repository.member.as_deref();
+    host == Some(name.as_str())
 }
 
 /// A replica that can make the backup. Only members of a closed cluster run pgBackRest for each
 /// other.
-pub(crate) fn spare(node: &Node) -> Option<MemberName> {
+pub(crate) fn eligible_replica(node: &Node) -> Option<MemberName> {
     let joined = node.joined()?;
     if node.access.is_open() {
         return None;
     }
-    let seen = joined.latest_reports();
+    let reports = joined.latest_reports();
     let state = joined.raft.state().borrow().state.clone();
-    let end = seen.report(&node.config.name)?.received;
+    let end = reports.report(&node.config.name)?.received;
     let mut members = state.data_members();
     let (name, _) = members.find(|(name, member)| {
-        let report = seen.report(name);
-        member.tags.apply_delay_ms == 0 && report.is_some_and(|report| is_fit(report, end))
+        let report = reports.report(name);
+        member.tags.apply_delay_ms == 0 && report.is_some_and(|report| can_take_backup(report, end))
     })?;
     Some(name.clone())
 }
 
-fn is_fit(report: &MemberReport, end: Option<Lsn>) -> bool {
+fn can_take_backup(report: &MemberReport, end: Option<Lsn>) -> bool {
     let backup = report.backup.as_ref();
     report.role == Role::Replica
         && report.state == MemberState::Streaming
@@ -186,7 +190,12 @@ fn is_fit(report: &MemberReport, end: Option<Lsn>) -> bool {
             .is_some_and(|backup| backup.runs.is_none() && !backup.findings.contains_key("place"))
 }
 
-async fn ask(node: &Node, name: &MemberName, kind: Kind, tell: &Tell) -> Result<String, String> {
+async fn request_backup(
+    node: &Node,
+    name: &MemberName,
+    kind: Kind,
+    on_progress: &BoxedProgressFn,
+) -> Result<String, String> {
     let request = v1::RunBackupRequest {
         what: What::Backup.into(),
         kind: kind.to_string(),
@@ -194,7 +203,7 @@ async fn ask(node: &Node, name: &MemberName, kind: Kind, tell: &Tell) -> Result<
         primary_data_dir: Some(node.config.postgres.data_dir.display().to_string()),
         ..v1::RunBackupRequest::default()
     };
-    run_on(node, name, request, tell).await
+    run_on(node, name, request, on_progress).await
 }
 
 /// Asks the primary to archive all WAL written so far.
@@ -203,9 +212,9 @@ pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<(),
         what: What::Check.into(),
         ..v1::RunBackupRequest::default()
     };
-    let tell: Tell = Box::new(|_| {});
-    let archived = run_on(node, primary, request, &tell);
-    let archived = tokio::time::timeout(ARCHIVES_WITHIN, archived).await;
+    let on_progress: BoxedProgressFn = Box::new(|_| {});
+    let archived = run_on(node, primary, request, &on_progress);
+    let archived = tokio::time::timeout(ARCHIVE_TIMEOUT, archived).await;
     archived
         .map_err(|_| format!("{primary} does not archive it"))?
         .map(drop)
@@ -216,25 +225,25 @@ pub(crate) async fn run_on(
     node: &Node,
     name: &MemberName,
     request: v1::RunBackupRequest,
-    tell: &Tell,
+    on_progress: &BoxedProgressFn,
 ) -> Result<String, String> {
     /// A member that sends nothing for this long is considered gone.
-    const SILENT_MAX: Duration = Duration::from_secs(3600);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
     let joined = node.joined().ok_or("there is no cluster yet")?;
-    let said = |status: Status| status.message().to_owned();
+    let to_message = |status: Status| status.message().to_owned();
     let mut stream = joined
         .forward(name, request)
         .await
-        .map_err(said)?
+        .map_err(to_message)?
         .into_inner();
     loop {
-        let next = tokio::time::timeout(SILENT_MAX, stream.message()).await;
+        let next = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await;
         let progress = next
             .map_err(|_| "it says nothing any more")?
-            .map_err(said)?;
+            .map_err(to_message)?;
         let progress = progress.ok_or("it ended without an outcome")?;
         if !progress.text.is_empty() {
-            tell(progress.text);
+            on_progress(progress.text);
         }
         if let Some(outcome) = progress.outcome {
             return match outcome.kind() {

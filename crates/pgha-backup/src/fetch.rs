@@ -20,18 +20,18 @@ use tokio::time::Instant;
 
 use crate::Backups;
 use crate::create::archive_all;
-use crate::history::Start;
-use crate::pitr_target::{self, Moment};
-use crate::recovery::{Purpose, Recovery, Stop, TELL};
+use crate::history::RestoreStart;
+use crate::pitr_target::{self, ResolvedTarget};
+use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
 
 const TABLESPACES: &str = ".tablespaces-";
 /// Extra free space needed for WAL during replay.
-const ROOM_BESIDE: u64 = 1 << 30;
+const WAL_HEADROOM_BYTES: u64 = 1 << 30;
 
 impl Recovery {
     /// An unused directory for tablespaces. An earlier one may be in use if its data replaced a
     /// member's.
-    fn tablespaces(&self) -> PathBuf {
+    fn new_tablespace_dir(&self) -> PathBuf {
         let name = |number: u32| {
             let mut name = self.data_dir.clone().into_os_string();
             name.push(format!("{TABLESPACES}{number}"));
@@ -59,13 +59,17 @@ impl Recovery {
     }
 
     /// Restores the backup's files into the data directory.
-    pub(crate) async fn restore(&self, start: &Start, tell: &ProgressFn<'_>) -> Result<(), String> {
+    pub(crate) async fn restore(
+        &self,
+        start: &RestoreStart,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<(), String> {
         let made = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.data_dir);
         made.map_err(|error| format!("{}: {error}", self.data_dir.display()))?;
-        let needs = start.backup.bytes.saturating_add(ROOM_BESIDE);
+        let needs = start.backup.bytes.saturating_add(WAL_HEADROOM_BYTES);
         if let Some(free) = free_space(&self.data_dir).filter(|free| *free < needs) {
             return Err(format!(
                 "the data needs {} MiB, and {} MiB are free in {}",
@@ -76,7 +80,7 @@ impl Recovery {
         }
         let mut arguments = vec![format!("--pg1-path={}", self.data_dir.display())];
         if self.beside.is_some() {
-            let tablespaces = self.tablespaces();
+            let tablespaces = self.new_tablespace_dir();
             arguments.push(format!("--tablespace-map-all={}", tablespaces.display()));
         }
         if let Some(directory) = &self.more_wal {
@@ -84,11 +88,11 @@ impl Recovery {
             arguments.push(format!("--recovery-option=restore_command={command}"));
         }
         arguments.push(format!("--set={}", start.backup.label));
-        let mut told = Instant::now();
-        let ran = self.tool.run("restore", &arguments, |said| match said {
-            ToolOutput::Copied(percent) if told.elapsed() > TELL => {
-                told = Instant::now();
-                tell(format!("{percent:.0} % are copied"));
+        let mut last_progress = Instant::now();
+        let ran = self.tool.run("restore", &arguments, |output| match output {
+            ToolOutput::Copied(percent) if last_progress.elapsed() > PROGRESS_INTERVAL => {
+                last_progress = Instant::now();
+                on_progress(format!("{percent:.0} % are copied"));
             }
             ToolOutput::Copied(_) => {}
             ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
@@ -98,48 +102,48 @@ impl Recovery {
     }
 
     /// Restores the last backup before the target, and finds where replay has to stop.
-    pub(crate) async fn bring_back(
+    pub(crate) async fn fetch(
         &self,
         target: &Target,
-        start: Start,
-        tell: &ProgressFn<'_>,
-    ) -> Result<(Start, Moment), String> {
+        start: RestoreStart,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<(RestoreStart, ResolvedTarget), String> {
         if let Target::Name(name) = target {
-            return self.bring_back_to_point(name, start, tell).await;
+            return self.fetch_for_restore_point(name, start, on_progress).await;
         }
-        self.restore(&start, tell).await?;
-        let moment = match target {
+        self.restore(&start, on_progress).await?;
+        let point = match target {
             Target::Time(time) => pitr_target::find(self, &start, Some(*time)).await?,
-            Target::Backup(_) => Moment::at(Stop::Consistent),
-            Target::Lsn(lsn) => Moment::at(Stop::After(*lsn)),
+            Target::Backup(_) => ResolvedTarget::at(StopPoint::Consistent),
+            Target::Lsn(lsn) => ResolvedTarget::at(StopPoint::After(*lsn)),
             Target::Latest | Target::Name(_) => pitr_target::find(self, &start, None).await?,
         };
-        Ok((start, moment))
+        Ok((start, point))
     }
 
     /// Only the WAL shows where a restore point is, and so which backup precedes it. pgBackRest
     /// serves WAL only for an existing data directory, so a new host has to restore the last backup
     /// first.
-    async fn bring_back_to_point(
+    async fn fetch_for_restore_point(
         &self,
         name: &str,
-        last: Start,
-        tell: &ProgressFn<'_>,
-    ) -> Result<(Start, Moment), String> {
+        last: RestoreStart,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<(RestoreStart, ResolvedTarget), String> {
         let is_copied = self.beside.is_none();
         if is_copied {
-            self.restore(&last, tell).await?;
+            self.restore(&last, on_progress).await?;
         }
-        let at = pitr_target::restore_point(self, &last, name, tell).await?;
-        let moment = Moment::at(Stop::After(at));
+        let at = pitr_target::find_restore_point(self, &last, name, on_progress).await?;
+        let point = ResolvedTarget::at(StopPoint::After(at));
         if is_copied && last.backup.end <= at {
-            return Ok((last, moment));
+            return Ok((last, point));
         }
-        let (line, more) = (last.line.timeline, self.more_wal.as_deref());
-        let start = Start::find(&self.tool, &Target::Lsn(at), Some(line), more).await?;
+        let (timeline, more) = (last.history.timeline, self.more_wal.as_deref());
+        let start = RestoreStart::find(&self.tool, &Target::Lsn(at), Some(timeline), more).await?;
         self.remove().await?;
-        self.restore(&start, tell).await?;
-        Ok((start, moment))
+        self.restore(&start, on_progress).await?;
+        Ok((start, point))
     }
 
     /// The `restore_command` that reads from the repository.
@@ -196,11 +200,11 @@ fn quoted(path: &Path) -> Result<String, String> {
 }
 
 /// Short because cloning from the primary is available as a fallback.
-const NEAR_MAX: Duration = Duration::from_secs(20);
+const CLONE_QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a hook that clones from the repository instead of from a given member. The hook returns
 /// `None` unless that member is the primary.
-pub fn copies(
+pub fn repository_cloner(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
 ) -> impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static {
@@ -222,7 +226,7 @@ async fn restore(
     from: &MemberName,
     directory: PathBuf,
 ) -> Result<(), String> {
-    let stanza = backups.ask(NEAR_MAX).await?;
+    let stanza = backups.query_repository(CLONE_QUERY_TIMEOUT).await?;
     let last = stanza.backups.last().ok_or("there is no backup yet")?;
     if last.bytes < backups.config.clone_min {
         return Err("the data is smaller than backup.clone_min".to_owned());
@@ -231,20 +235,23 @@ async fn restore(
     let server = node.server.as_ref().ok_or("a witness has no data")?;
     // The primary retains WAL for this member from this position on, so the archive has to reach
     // it.
-    let end = end_of(joined, from).ok_or("how far the primary is is not known")?;
+    let end = wal_end_of(joined, from).ok_or("how far the primary is is not known")?;
     archive_all(node, from).await?;
     let target = Target::Lsn(end);
-    let start = Start::find(&backups.tool, &target, None, None).await?;
-    let work = backups.begin("a copy of the data comes from the repository")?;
-    let recovery = Recovery::beside(server, backups, directory, Purpose::Copy);
-    let say = |text: String| work.goes_on(format!("a copy comes from the repository: {text}"));
-    recovery.restore(&start, &say).await?;
-    let stop = Stop::After(end);
-    recovery.recover(&start.line, &stop, &say).await?;
+    let start = RestoreStart::find(&backups.tool, &target, None, None).await?;
+    let job = backups.begin_job("a copy of the data comes from the repository")?;
+    let recovery = Recovery::beside(server, backups, directory, Purpose::Clone);
+    let on_progress =
+        |text: String| job.set_progress(format!("a copy comes from the repository: {text}"));
+    recovery.restore(&start, &on_progress).await?;
+    let stop = StopPoint::After(end);
+    recovery
+        .recover(&start.history, &stop, &on_progress)
+        .await?;
     tracing::info!(backup = start.backup.label, %end, "the data came from the repository, to spare the primary");
     Ok(())
 }
 
-fn end_of(joined: &Joined, name: &MemberName) -> Option<Lsn> {
+fn wal_end_of(joined: &Joined, name: &MemberName) -> Option<Lsn> {
     joined.latest_reports().report(name)?.received
 }

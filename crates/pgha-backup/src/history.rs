@@ -12,11 +12,11 @@ use pgha_core::{Lsn, TimelineId};
 use pgha_data::timeline::{Ancestor, history_name, parse_history, timeline_of};
 use pgha_pgbackrest::{Backup, Pgbackrest, Stanza, Target};
 
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A timeline and its ancestors.
 #[derive(Clone, Debug)]
-pub(crate) struct Line {
+pub(crate) struct TimelineHistory {
     pub(crate) timeline: TimelineId,
     ancestors: Vec<Ancestor>,
     /// The highest timeline in the repository. A new timeline has to be higher.
@@ -25,16 +25,16 @@ pub(crate) struct Line {
 
 /// The backup to restore, and the timeline history to replay from it.
 #[derive(Clone, Debug)]
-pub(crate) struct Start {
+pub(crate) struct RestoreStart {
     pub(crate) backup: Backup,
-    pub(crate) line: Line,
+    pub(crate) history: TimelineHistory,
     /// The end of the oldest backup in this history.
-    pub(crate) oldest: Lsn,
+    pub(crate) oldest_backup_end: Lsn,
     /// The newest archived WAL file. `None` if that file is on another timeline.
-    pub(crate) newest: Option<String>,
+    pub(crate) newest_wal_file: Option<String>,
 }
 
-impl Start {
+impl RestoreStart {
     /// Finds the last backup before the target in the history of `timeline`. The default is the
     /// newest timeline, even if it exists only in the directory `more_wal`.
     pub(crate) async fn find(
@@ -49,11 +49,11 @@ impl Start {
             return Err(format!("{time} is yet to come"));
         }
         let stanza = tool
-            .info(ANSWER_MAX)
+            .info(REPOSITORY_TIMEOUT)
             .await
             .map_err(|failure| failure.text)?;
-        if let Some(trouble) = &stanza.error {
-            return Err(format!("the repository cannot be used: {trouble}"));
+        if let Some(finding) = &stanza.error {
+            return Err(format!("the repository cannot be used: {finding}"));
         }
         if stanza.backups.is_empty() {
             return Err(format!(
@@ -69,20 +69,25 @@ impl Start {
             }
             _ => timeline,
         };
-        let line = Line::find(tool, &stanza, timeline, more_wal).await?;
-        let on_line = || stanza.backups.iter().filter(|backup| line.has(backup));
-        let backup = match last_before(on_line(), target) {
-            Some(backup) => backup.clone(),
-            None => return Err(too_early(on_line().next(), &line)),
+        let history = TimelineHistory::find(tool, &stanza, timeline, more_wal).await?;
+        let in_history = || {
+            stanza
+                .backups
+                .iter()
+                .filter(|backup| history.contains_backup(backup))
         };
-        let oldest = on_line().map(|backup| backup.end).min();
-        let timeline = format!("{:08X}", line.timeline.0);
+        let backup = match last_before(in_history(), target) {
+            Some(backup) => backup.clone(),
+            None => return Err(target_too_early_error(in_history().next(), &history)),
+        };
+        let oldest = in_history().map(|backup| backup.end).min();
+        let timeline = format!("{:08X}", history.timeline.0);
         let newest = stanza.archived.clone();
         Ok(Self {
-            oldest: oldest.unwrap_or(backup.end),
+            oldest_backup_end: oldest.unwrap_or(backup.end),
             backup,
-            newest: newest.filter(|name| name.starts_with(&timeline)),
-            line,
+            newest_wal_file: newest.filter(|name| name.starts_with(&timeline)),
+            history,
         })
     }
 }
@@ -100,17 +105,17 @@ pub(crate) fn last_before<'a>(
     })
 }
 
-fn too_early(oldest: Option<&Backup>, line: &Line) -> String {
+fn target_too_early_error(oldest: Option<&Backup>, history: &TimelineHistory) -> String {
     let oldest = oldest.and_then(|backup| jiff::Timestamp::from_second(backup.ended + 1).ok());
     match oldest {
         Some(oldest) => {
             format!("no backup is old enough for that: one can go back to {oldest}")
         }
-        None => format!("no backup leads to timeline {}", line.timeline),
+        None => format!("no backup leads to timeline {}", history.timeline),
     }
 }
 
-impl Line {
+impl TimelineHistory {
     async fn find(
         tool: &Pgbackrest,
         stanza: &Stanza,
@@ -119,7 +124,7 @@ impl Line {
     ) -> Result<Self, String> {
         let archive = stanza.archive.as_deref().unwrap_or_default();
         let directory = format!("archive/{}/{archive}", tool.stanza);
-        let names = tool.list(&directory, ANSWER_MAX).await;
+        let names = tool.list(&directory, REPOSITORY_TIMEOUT).await;
         let names = names.map_err(|failure| failure.text)?;
         let more = more_wal.and_then(|directory| fs::read_dir(directory).ok());
         let more = more.into_iter().flatten().flatten();
@@ -143,7 +148,10 @@ impl Line {
                 let beside = more_wal.and_then(|more| fs::read_to_string(more.join(&name)).ok());
                 let text = match beside {
                     Some(text) => Ok(text),
-                    None => tool.read(&format!("{directory}/{name}"), ANSWER_MAX).await,
+                    None => {
+                        tool.read(&format!("{directory}/{name}"), REPOSITORY_TIMEOUT)
+                            .await
+                    }
                 };
                 let text = text.map_err(|failure| failure.text)?;
                 parse_history(timeline, &text).map_err(|error| error.to_string())?
@@ -158,7 +166,7 @@ impl Line {
 
     /// The timeline of data replayed up to `end`. PostgreSQL itself reports the timeline of its
     /// last checkpoint.
-    pub(crate) fn at(&self, end: Lsn) -> TimelineId {
+    pub(crate) fn timeline_at(&self, end: Lsn) -> TimelineId {
         let left = self
             .ancestors
             .iter()
@@ -167,7 +175,7 @@ impl Line {
     }
 
     /// The timelines that have WAL between two positions, newest first.
-    pub(crate) fn between(&self, begin: Lsn, end: Lsn) -> Vec<TimelineId> {
+    pub(crate) fn timelines_between(&self, begin: Lsn, end: Lsn) -> Vec<TimelineId> {
         let mut found = Vec::new();
         let mut began = Lsn::default();
         let last = (self.timeline, Lsn(u64::MAX));
@@ -184,7 +192,7 @@ impl Line {
     }
 
     /// Whether recovery can reach this timeline from the backup.
-    fn has(&self, backup: &Backup) -> bool {
+    fn contains_backup(&self, backup: &Backup) -> bool {
         let left = |ancestor: &Ancestor| {
             ancestor.timeline == backup.timeline && backup.end <= ancestor.switch
         };
@@ -209,8 +217,8 @@ mod tests {
 
     /// Timeline 3 forked from timeline 1 at LSN 20.
     #[test]
-    fn a_backup_beyond_the_fork_is_left_alone() {
-        let line = |timeline, ancestors| Line {
+    fn a_backup_beyond_the_fork_is_skipped() {
+        let history = |timeline, ancestors| TimelineHistory {
             timeline: TimelineId(timeline),
             ancestors,
             highest: TimelineId(3),
@@ -219,23 +227,28 @@ mod tests {
             timeline: TimelineId(1),
             switch: Lsn(20),
         };
-        let (new, old) = (line(3, vec![left]), line(1, Vec::new()));
+        let (new, old) = (history(3, vec![left]), history(1, Vec::new()));
         let backups = [
             backup("first", 1, 10),
             backup("lost", 1, 30),
             backup("of 2", 2, 40),
         ];
-        let last = |line: &Line, target: &Target| {
-            let of_line = backups.iter().filter(|backup| line.has(backup));
-            last_before(of_line, target).map(|backup| backup.label.clone())
+        let last = |history: &TimelineHistory, target: &Target| {
+            let in_history = backups
+                .iter()
+                .filter(|backup| history.contains_backup(backup));
+            last_before(in_history, target).map(|backup| backup.label.clone())
         };
         assert_eq!(last(&new, &Target::Latest).as_deref(), Some("first"));
         assert_eq!(last(&old, &Target::Latest).as_deref(), Some("lost"));
         let at = |second| Target::Time(jiff::Timestamp::from_second(second).expect("a time"));
         assert_eq!(last(&old, &at(30)).as_deref(), Some("first"));
         assert_eq!(last(&old, &at(10)), None);
-        assert_eq!([20, 21].map(|end| new.at(Lsn(end))), [1, 3].map(TimelineId));
-        let between = |begin, end| new.between(Lsn(begin), Lsn(end));
+        assert_eq!(
+            [20, 21].map(|end| new.timeline_at(Lsn(end))),
+            [1, 3].map(TimelineId)
+        );
+        let between = |begin, end| new.timelines_between(Lsn(begin), Lsn(end));
         assert_eq!(between(10, 20), [TimelineId(1)]);
         assert_eq!(between(16, 24), [TimelineId(3), TimelineId(1)]);
         assert_eq!(between(24, 32), [TimelineId(3)]);

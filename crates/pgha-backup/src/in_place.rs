@@ -21,18 +21,18 @@ use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
 use crate::create::archive_all;
-use crate::history::{Line, Start};
-use crate::list::ANSWER_MAX;
-use crate::recovery::{PORT, Purpose, Recovery, Stop};
-use crate::{Backups, Tell};
+use crate::history::{RestoreStart, TimelineHistory};
+use crate::list::REPOSITORY_TIMEOUT;
+use crate::recovery::{PORT, Purpose, Recovery, StopPoint};
+use crate::{Backups, BoxedProgressFn};
 
 const FILE: &str = "restored.json";
 /// Lets the reply be sent before this process is replaced.
-const LAST_WORD: Duration = Duration::from_millis(300);
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 /// The state of a restore, persisted across sidecar restarts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Note {
+pub(crate) struct RestoreRecord {
     until: String,
     end: Lsn,
     timeline: TimelineId,
@@ -40,7 +40,7 @@ pub(crate) struct Note {
     former: Option<PathBuf>,
 }
 
-impl Note {
+impl RestoreRecord {
     pub(crate) fn restored(&self) -> Restored {
         Restored {
             until: self.until.clone(),
@@ -52,32 +52,32 @@ impl Note {
         let text = serde_json::to_vec(self).map_err(|error| error.to_string())?;
         let path = backups.config.directory.join(FILE);
         write_atomically(&path, &text).map_err(|error| error.to_string())?;
-        backups.tells(Some(self.restored()));
+        backups.set_restored(Some(self.restored()));
         Ok(())
     }
 }
 
-pub(crate) fn noted(directory: &Path) -> Option<Note> {
+pub(crate) fn load_record(directory: &Path) -> Option<RestoreRecord> {
     let text = fs::read(directory.join(FILE)).ok()?;
     serde_json::from_slice(&text).ok()
 }
 
 /// Clears the restore record when no decision is pending any more.
-pub(crate) fn forget(backups: &Backups) {
+pub(crate) fn clear_record(backups: &Backups) {
     let _ = fs::remove_file(backups.config.directory.join(FILE));
-    backups.tells(None);
+    backups.set_restored(None);
 }
 
 impl Backups {
-    fn tells(&self, restored: Option<Restored>) {
-        self.known().restored = restored;
-        self.news.notify_one();
+    fn set_restored(&self, restored: Option<Restored>) {
+        self.state().restored = restored;
+        self.report_changed.notify_one();
     }
 }
 
 fn recovery(server: &LocalPostgres, backups: &Backups) -> Recovery {
     let directory = restored_dir(&server.layout.data_dir);
-    Recovery::beside(server, backups, directory, Purpose::Look)
+    Recovery::beside(server, backups, directory, Purpose::Preview)
 }
 
 fn server(node: &Node) -> Result<&Arc<LocalPostgres>, String> {
@@ -88,19 +88,19 @@ fn server(node: &Node) -> Result<&Arc<LocalPostgres>, String> {
 /// A timeline is identified by its first transaction. If nothing was written between the target and
 /// a failover, replay stops after the failover but before that transaction, and the cluster would
 /// not recognize the data.
-fn fork_row_after(lineage: &Lineage, line: &Line, end: Lsn) -> Option<Lsn> {
-    let row = lineage.forks.get(&line.at(end))?.fork_row_lsn;
+fn fork_row_after(lineage: &Lineage, history: &TimelineHistory, end: Lsn) -> Option<Lsn> {
+    let row = lineage.forks.get(&history.timeline_at(end))?.fork_row_lsn;
     row.filter(|row| end < *row)
 }
 
 /// Restores next to the data directory while the cluster keeps running, and opens the result for
 /// reading.
-pub async fn restore_beside(
+pub async fn stage_restore(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     target: &str,
     timeline: Option<TimelineId>,
-    tell: Tell,
+    on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
     let target: Target = target.parse()?;
     if target == Target::Latest {
@@ -122,77 +122,82 @@ pub async fn restore_beside(
             server.layout.data_dir.display()
         ));
     }
-    let work = backups.begin("a restore runs")?;
-    let say = |text: String| {
-        work.goes_on(format!("a restore runs: {text}"));
-        tell(text);
+    let job = backups.begin_job("a restore runs")?;
+    let report_progress = |text: String| {
+        job.set_progress(format!("a restore runs: {text}"));
+        on_progress(text);
     };
-    backups.shown.lock().await.take();
-    forget(backups);
+    backups.preview.lock().await.take();
+    clear_record(backups);
     let recovery = recovery(server, backups);
     recovery.remove().await?;
     if let Some(record) = state.primary()
         && let Err(why) = archive_all(node, &record.node).await
     {
-        say(format!(
+        report_progress(format!(
             "the newest WAL may be missing in the repository: {why}"
         ));
     }
     // Fails if the backups belong to another cluster.
-    backups.ask(ANSWER_MAX).await?;
-    let start = Start::find(&backups.tool, &target, timeline, None).await?;
+    backups.query_repository(REPOSITORY_TIMEOUT).await?;
+    let start = RestoreStart::find(&backups.tool, &target, timeline, None).await?;
     let (mib, label) = (start.backup.bytes >> 20, &start.backup.label);
-    say(format!("{mib} MiB from {label} are copied"));
-    let shown = async {
-        let (start, moment) = recovery.bring_back(&target, start, &say).await?;
-        let mut running = recovery.recover(&start.line, &moment.stop, &say).await?;
-        let mut end = running.end.take().ok_or_else(|| recovery.last_words())?;
-        let known = moment.until.map(|until| until.to_string());
+    report_progress(format!("{mib} MiB from {label} are copied"));
+    let preview = async {
+        let (start, point) = recovery.fetch(&target, start, &report_progress).await?;
+        let mut running = recovery
+            .recover(&start.history, &point.stop, &report_progress)
+            .await?;
+        let mut end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
+        let known = point.until.map(|until| until.to_string());
         let until = end.until.or(known);
-        if let Some(row) = fork_row_after(&state.lineage, &start.line, end.lsn) {
+        if let Some(row) = fork_row_after(&state.lineage, &start.history, end.lsn) {
             running.stop().await?;
-            let before = Stop::Before(row);
-            running = recovery.recover(&start.line, &before, &say).await?;
-            end = running.end.take().ok_or_else(|| recovery.last_words())?;
+            let before = StopPoint::Before(row);
+            running = recovery
+                .recover(&start.history, &before, &report_progress)
+                .await?;
+            end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
         }
         let until = until.unwrap_or_else(|| "the backup's own end".to_owned());
-        Ok::<_, String>((running, end.lsn, until, start.line.at(end.lsn)))
+        Ok::<_, String>((running, end.lsn, until, start.history.timeline_at(end.lsn)))
     };
-    let (running, end, until, timeline) = match shown.await {
-        Ok(shown) => shown,
+    let (running, end, until, timeline) = match preview.await {
+        Ok(preview) => preview,
         Err(why) => {
             let _ = recovery.remove().await;
             return Err(why);
         }
     };
-    let note = Note {
+    let restore_record = RestoreRecord {
         until,
         end,
         timeline,
         former: None,
     };
-    note.write(backups)?;
-    *backups.shown.lock().await = Some(running);
+    restore_record.write(backups)?;
+    *backups.preview.lock().await = Some(running);
     Ok(format!(
         "{name} has the data as of {} beside its own. Look at it there, as pgha's user: `psql -h {} -p {PORT} -U {} DATABASE`. Then \
          `pgha-ctl restore accept` makes it the cluster's, or `pgha-ctl restore cancel` gives it up",
-        note.until,
+        restore_record.until,
         node.config.run_dir().display(),
-        recovery.superuser_there().await,
+        recovery.find_superuser().await,
     ))
 }
 
 /// Replaces the data directory with the restored data. An operator must have stopped this member's
 /// PostgreSQL.
-pub async fn place(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
+pub async fn accept_restore(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
     let (name, server) = (&node.config.name, server(node)?);
-    let mut note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
-    if note.former.is_some() {
+    let mut restore_record =
+        load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;
+    if restore_record.former.is_some() {
         return Ok(format!("{name} has the restored data"));
     }
-    must_be_stopped(node)?;
-    let _work = backups.begin("a restore runs")?;
-    if let Some(running) = backups.shown.lock().await.take() {
+    ensure_stopped(node)?;
+    let _job = backups.begin_job("a restore runs")?;
+    if let Some(running) = backups.preview.lock().await.take() {
         running.stop().await?;
     }
     let data_dir = server.layout.data_dir.clone();
@@ -201,44 +206,50 @@ pub async fn place(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, S
     let segment_bytes = control
         .map_err(|error| error.to_string())?
         .wal_segment_bytes;
-    let ended = truncate_wal_at(&restored, note.timeline, note.end, segment_bytes);
+    let ended = truncate_wal_at(
+        &restored,
+        restore_record.timeline,
+        restore_record.end,
+        segment_bytes,
+    );
     ended.map_err(|error| error.to_string())?;
     let former = swap_in_restored(&data_dir).map_err(|error| error.to_string())?;
-    tracing::warn!(until = note.until, former = %former.display(), "the restored data is in place, the former data is kept");
+    tracing::warn!(until = restore_record.until, former = %former.display(), "the restored data is in place, the former data is kept");
     let text = format!(
         "{name} has the data as of {}, and keeps what it had in {}",
-        note.until,
+        restore_record.until,
         former.display()
     );
-    note.former = Some(former);
-    note.write(backups)?;
-    start_anew();
+    restore_record.former = Some(former);
+    restore_record.write(backups)?;
+    restart_sidecar();
     Ok(text)
 }
 
 /// Discards the restored data, and puts the former data back if it was replaced.
-pub async fn give_up(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
+pub async fn cancel_restore(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
     let (name, server) = (&node.config.name, server(node)?);
-    let note = noted(&backups.config.directory).ok_or_else(|| nothing(name.as_str()))?;
-    backups.shown.lock().await.take();
-    let is_placed = note.former.is_some();
-    if let Some(former) = &note.former {
-        must_be_stopped(node)?;
+    let restore_record =
+        load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;
+    backups.preview.lock().await.take();
+    let is_placed = restore_record.former.is_some();
+    if let Some(former) = &restore_record.former {
+        ensure_stopped(node)?;
         roll_back_restore(&server.layout.data_dir, former).map_err(|error| error.to_string())?;
     }
-    forget(backups);
+    clear_record(backups);
     recovery(server, backups).remove().await?;
     if is_placed {
-        start_anew();
+        restart_sidecar();
     }
     Ok(format!("{name} has the data that it had before"))
 }
 
-fn nothing(name: &str) -> String {
+fn no_restore_error(name: &str) -> String {
     format!("{name} has no restored data: `pgha-ctl restore --to TIME` comes first")
 }
 
-fn must_be_stopped(node: &Node) -> Result<(), String> {
+fn ensure_stopped(node: &Node) -> Result<(), String> {
     let name = &node.config.name;
     let joined = node.joined();
     let report = joined.and_then(|joined| joined.published.borrow().report.clone());
@@ -254,9 +265,9 @@ fn must_be_stopped(node: &Node) -> Result<(), String> {
 }
 
 /// Restarts the sidecar, because its cached view of the data directory is stale.
-fn start_anew() {
+fn restart_sidecar() {
     tokio::spawn(async {
-        tokio::time::sleep(LAST_WORD).await;
+        tokio::time::sleep(RESTART_DELAY).await;
         restart::reexec();
     });
 }

@@ -50,32 +50,32 @@ use pgha_runtime::environment::own_binary;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use recovery::Running;
+use recovery::RecoveryInstance;
 
 pub use catch_up::catch_up;
-pub use create::{OfReplica, copy, copy_here};
-pub use fetch::copies;
-pub use in_place::{give_up, place, restore_beside};
+pub use create::{RemotePrimary, take_backup, take_backup_on_replica};
+pub use fetch::repository_cloner;
+pub use in_place::{accept_restore, cancel_restore, stage_restore};
 pub use list::{check, list};
 pub use receive::{ReceiveArgs, main as receive};
 pub use remote::{RemoteArgs, main as connect_remote, serve as serve_remote};
-pub use repository::begin_anew;
+pub use repository::ensure_stanza;
 pub use restore::{RestoreArgs, main as restore};
-pub use restore_test::prove;
+pub use restore_test::run_restore_test;
 pub use service::BackupService;
 
-const BACKUP_RUNS: &str = "a backup runs";
+const BACKUP_RUNNING: &str = "a backup runs";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub type Tell = Box<ProgressFn<'static>>;
+pub type BoxedProgressFn = Box<ProgressFn<'static>>;
 
 /// Runs a command's future to completion and returns the process exit code.
-fn run_to_the_end(work: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
+fn run_main(job: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     let ended = runtime.map_err(anyhow::Error::from);
-    match ended.and_then(|runtime| runtime.block_on(work)) {
+    match ended.and_then(|runtime| runtime.block_on(job)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("pgha: {error:#}");
@@ -88,60 +88,60 @@ fn run_to_the_end(work: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
 pub struct Backups {
     pub config: BackupConfig,
     pub tool: Pgbackrest,
-    known: Mutex<Known>,
+    state: Mutex<BackupState>,
     /// Notified when there is something new to report to the other members.
-    news: Notify,
+    report_changed: Notify,
     /// Notified when the repository has changed.
-    changed: Notify,
+    repository_changed: Notify,
     /// A PostgreSQL instance running on restored data, for operators to inspect.
-    shown: tokio::sync::Mutex<Option<Running>>,
+    preview: tokio::sync::Mutex<Option<RecoveryInstance>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct BackupState {
     /// The contents of the repository at the last query.
     stanza: Option<Stanza>,
     /// Why the repository could not be read.
-    unreadable: Option<String>,
+    read_error: Option<String>,
     /// Why the cluster's stanza could not be created.
-    unmade: Option<String>,
+    stanza_create_error: Option<String>,
     /// Configuration options that pgBackRest ignored.
-    left_out: Vec<String>,
+    ignored_options: Vec<String>,
     /// Distinguishes two clusters with the same name. `None` in a standby cluster.
     system: Option<SystemIdentifier>,
     /// The system identifiers from before major version changes.
     former_systems: BTreeSet<SystemIdentifier>,
     /// Why the last backup failed, and when.
-    failed: Option<(String, Instant)>,
+    last_failure: Option<(String, Instant)>,
     /// A description of the running job.
-    runs: Option<String>,
-    proof: Option<RestoreTest>,
+    running_job: Option<String>,
+    restore_test: Option<RestoreTest>,
     /// When a restore test last failed to start.
-    unproven: Option<Instant>,
+    restore_test_failed_at: Option<Instant>,
     restored: Option<Restored>,
     /// The repository credentials that pgBackRest uses.
     credentials: Options,
     /// Whether this member was the primary at the last poll.
-    leads: bool,
+    is_primary: bool,
     /// The last timeline on which this member was the primary.
     timeline: Option<TimelineId>,
 }
 
 /// Marks a job as running until dropped. Only one runs at a time, because a second would only
 /// compete for the disk.
-pub struct Work(Arc<Backups>);
+pub struct BackupJob(Arc<Backups>);
 
-impl Drop for Work {
+impl Drop for BackupJob {
     fn drop(&mut self) {
-        self.0.known().runs = None;
-        self.0.news.notify_one();
+        self.0.state().running_job = None;
+        self.0.report_changed.notify_one();
     }
 }
 
-impl Work {
-    fn goes_on(&self, text: String) {
-        self.0.known().runs = Some(text);
-        self.0.news.notify_one();
+impl BackupJob {
+    fn set_progress(&self, text: String) {
+        self.0.state().running_job = Some(text);
+        self.0.report_changed.notify_one();
     }
 }
 
@@ -155,48 +155,48 @@ impl Backups {
             directory: own.directory.clone(),
             stanza: config.cluster.clone(),
         };
-        let known = Known {
-            proof: restore_test::last(&own.directory),
-            restored: in_place::noted(&own.directory).map(|note| note.restored()),
+        let backup_state = BackupState {
+            restore_test: restore_test::load_last_result(&own.directory),
+            restored: in_place::load_record(&own.directory).map(|note| note.restored()),
             credentials: own.credentials.clone(),
-            ..Known::default()
+            ..BackupState::default()
         };
         Some(Arc::new(Self {
             config: own,
             tool,
-            known: Mutex::new(known),
-            news: Notify::new(),
-            changed: Notify::new(),
-            shown: tokio::sync::Mutex::default(),
+            state: Mutex::new(backup_state),
+            report_changed: Notify::new(),
+            repository_changed: Notify::new(),
+            preview: tokio::sync::Mutex::default(),
         }))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
+    fn state(&self) -> MutexGuard<'_, BackupState> {
+        self.state.lock()
     }
 
     /// Marks a job as running. Fails if another one is running on this member.
-    pub fn begin(self: &Arc<Self>, text: &str) -> Result<Work, String> {
-        let mut known = self.known();
-        if let Some(runs) = &known.runs {
+    pub fn begin_job(self: &Arc<Self>, text: &str) -> Result<BackupJob, String> {
+        let mut backup_state = self.state();
+        if let Some(runs) = &backup_state.running_job {
             return Err(format!("{runs}: wait for its end"));
         }
-        known.runs = Some(text.to_owned());
-        drop(known);
-        self.news.notify_one();
-        Ok(Work(Arc::clone(self)))
+        backup_state.running_job = Some(text.to_owned());
+        drop(backup_state);
+        self.report_changed.notify_one();
+        Ok(BackupJob(Arc::clone(self)))
     }
 
     /// Waits until nothing else runs here, and begins a backup.
-    pub async fn queue_backup(self: &Arc<Self>, tell: &Tell) -> Work {
+    pub async fn queue_backup(self: &Arc<Self>, on_progress: &BoxedProgressFn) -> BackupJob {
         let mut reported = None;
         loop {
-            if let Ok(work) = self.begin(BACKUP_RUNS) {
-                return work;
+            if let Ok(job) = self.begin_job(BACKUP_RUNNING) {
+                return job;
             }
-            let running = self.known().runs.clone();
+            let running = self.state().running_job.clone();
             if let Some(running) = running.filter(|it| reported.as_ref() != Some(it)) {
-                tell(format!("waiting: {running}"));
+                on_progress(format!("waiting: {running}"));
                 reported = Some(running);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -204,71 +204,77 @@ impl Backups {
     }
 
     /// Records the cluster's system identifier.
-    fn belong_to(&self, state: &ClusterState) {
-        let mut known = self.known();
+    fn set_cluster(&self, state: &ClusterState) {
+        let mut backup_state = self.state();
         let own = state.system_identifier.filter(|_| state.source.is_none());
-        if std::mem::replace(&mut known.system, own) != own && state.major.is_some() {
-            known.former_systems.clone_from(&state.given_up);
-            known.stanza = None;
-            self.changed.notify_one();
+        if std::mem::replace(&mut backup_state.system, own) != own && state.major.is_some() {
+            backup_state.former_systems.clone_from(&state.given_up);
+            backup_state.stanza = None;
+            self.repository_changed.notify_one();
         }
     }
 
     /// The backups found by the last repository query. `None` until the cluster's stanza exists.
     fn backups(&self) -> Option<Vec<Backup>> {
-        let known = self.known();
-        let stanza = known.stanza.as_ref().filter(|stanza| stanza.exists);
+        let backup_state = self.state();
+        let stanza = backup_state.stanza.as_ref().filter(|stanza| stanza.exists);
         stanza.map(|stanza| stanza.backups.clone())
     }
 
     /// Queries the repository and caches the result.
-    async fn ask(&self, within: Duration) -> Result<Stanza, String> {
-        let asked = self.tool.info(within).await.map_err(|failure| failure.text);
-        let found = asked.as_ref().ok().and_then(|stanza| stanza.system);
-        if found.is_some_and(|found| self.known().former_systems.contains(&found)) {
+    async fn query_repository(&self, timeout: Duration) -> Result<Stanza, String> {
+        let result = self
+            .tool
+            .info(timeout)
+            .await
+            .map_err(|failure| failure.text);
+        let found = result.as_ref().ok().and_then(|stanza| stanza.system);
+        if found.is_some_and(|found| self.state().former_systems.contains(&found)) {
             return Err(
                 "it is still that of the former version: the primary brings it up to date"
                     .to_owned(),
             );
         }
-        let asked = asked.and_then(|stanza| {
-            let trouble = stanza.error.clone();
-            match trouble.or_else(|| repository::of_another(self, &stanza)) {
-                Some(trouble) => Err(trouble),
+        let result = result.and_then(|stanza| {
+            let finding = stanza.error.clone();
+            match finding.or_else(|| repository::foreign_cluster_error(self, &stanza)) {
+                Some(finding) => Err(finding),
                 None => Ok(stanza),
             }
         });
-        let asked = asked.map_err(|why| repository::with_way_out(self, why));
-        let mut known = self.known();
-        known.unreadable = match &asked {
-            Ok(stanza) if !stanza.exists => repository::lost(self),
+        let result = result.map_err(|why| repository::with_hint(self, why));
+        let mut backup_state = self.state();
+        backup_state.read_error = match &result {
+            Ok(stanza) if !stanza.exists => repository::lost_repository_error(self),
             Ok(_) => None,
             Err(why) => Some(why.clone()),
         };
-        if let Ok(stanza) = &asked {
-            known.stanza = Some(stanza.clone());
-            known.left_out.clone_from(&stanza.ignored_options);
-            known.unmade.take_if(|_| stanza.exists);
+        if let Ok(stanza) = &result {
+            backup_state.stanza = Some(stanza.clone());
+            backup_state
+                .ignored_options
+                .clone_from(&stanza.ignored_options);
+            backup_state.stanza_create_error.take_if(|_| stanza.exists);
         }
-        drop(known);
-        self.news.notify_one();
-        asked
+        drop(backup_state);
+        self.report_changed.notify_one();
+        result
     }
 
     /// The backup state reported to the other members. Only the primary knows the state of
     /// archiving.
-    fn report(&self, leads: bool) -> BackupReport {
+    fn report(&self, is_primary: bool) -> BackupReport {
         let sent = pgha_pgbackrest::archive::last_archived(&self.config.directory);
-        let findings = list::troubles(self, leads);
-        let known = self.known();
-        let kept = known.stanza.as_ref().filter(|_| leads);
+        let findings = list::findings(self, is_primary);
+        let backup_state = self.state();
+        let kept = backup_state.stanza.as_ref().filter(|_| is_primary);
         BackupReport {
             archived: sent.as_ref().map(|(name, _)| name.clone()),
             archived_at: sent.map(|(_, at)| at),
             kept: kept.map(|stanza| summary(&stanza.backups)),
-            runs: known.runs.clone(),
-            restore_test: known.proof.clone(),
-            restored: known.restored.clone(),
+            runs: backup_state.running_job.clone(),
+            restore_test: backup_state.restore_test.clone(),
+            restored: backup_state.restored.clone(),
             findings,
         }
     }
@@ -321,7 +327,7 @@ fn conf(config: &Config, own: &BackupConfig) -> Conf {
 }
 
 /// Reloads the credentials file, which operators may change while pgha runs.
-fn take_credentials(config: &Config, backups: &Backups) {
+fn reload_credentials(config: &Config, backups: &Backups) {
     let own = &backups.config;
     let Some(file) = &own.credentials_file else {
         return;
@@ -330,8 +336,8 @@ fn take_credentials(config: &Config, backups: &Backups) {
         Ok(credentials) => credentials,
         Err(why) => return tracing::warn!(why, "the keys for the repository stay as they were"),
     };
-    let mut known = backups.known();
-    if known.credentials == credentials {
+    let mut backup_state = backups.state();
+    if backup_state.credentials == credentials {
         return;
     }
     let conf = Conf {
@@ -341,7 +347,7 @@ fn take_credentials(config: &Config, backups: &Backups) {
     match conf.write() {
         Ok(()) => {
             tracing::info!("the keys for the repository have changed");
-            known.credentials = credentials;
+            backup_state.credentials = credentials;
         }
         Err(error) => tracing::warn!(%error, "the new keys for the repository are not written"),
     }

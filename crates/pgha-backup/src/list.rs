@@ -12,34 +12,34 @@ use pgha_proto::v1;
 
 use crate::{Backups, now, repository};
 
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(30);
+pub(crate) const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Queries the repository and adds the members' reports.
 pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsReply, String> {
-    backups.belong_to(&joined.raft.state().borrow().state);
-    let stanza = backups.ask(ANSWER_MAX).await;
+    backups.set_cluster(&joined.raft.state().borrow().state);
+    let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await;
     let stanza =
         stanza.map_err(|why| format!("{} cannot be used: {why}", backups.config.repository))?;
-    let seen = joined.latest_reports();
+    let latest = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
-    let primary = seen.primary(&view);
+    let primary = latest.primary(&view);
     let reports = view
         .state
         .members
         .keys()
-        .filter_map(|name| seen.report(name));
+        .filter_map(|name| latest.report(name));
     let known = reports.filter_map(|report| Some((&report.name, report.backup.as_ref()?)));
     let known: Vec<_> = known.collect();
     let archived_at = known
         .iter()
         .find(|(name, _)| Some(*name) == primary.as_ref());
-    let proofs = known
+    let restore_tests = known
         .iter()
         .filter_map(|(name, backup)| Some((name, backup.restore_test.as_ref()?)));
-    let proof = proofs.max_by_key(|(_, proof)| proof.at);
-    let troubles = known.iter().flat_map(|(name, backup)| {
+    let restore_test = restore_tests.max_by_key(|(_, restore_test)| restore_test.at);
+    let findings = known.iter().flat_map(|(name, backup)| {
         let each = backup.findings.values();
-        each.map(move |(text, way_out)| format!("{name}: {text}; {way_out}"))
+        each.map(move |(text, hint)| format!("{name}: {text}; {hint}"))
     });
     let restored = known
         .iter()
@@ -63,14 +63,14 @@ pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsR
         repository: backups.config.repository.to_string(),
         backups: stanza.backups.into_iter().map(set).collect(),
         archived_at: archived_at.and_then(|(_, backup)| backup.archived_at),
-        proof: proof.map(|(name, proof)| v1::Proof {
+        proof: restore_test.map(|(name, restore_test)| v1::Proof {
             member: name.to_string(),
-            at: proof.at,
-            seconds: proof.seconds,
-            failed: proof.failed.clone(),
+            at: restore_test.at,
+            seconds: restore_test.seconds,
+            failed: restore_test.failed.clone(),
         }),
         running: running.collect(),
-        troubles: troubles.collect(),
+        troubles: findings.collect(),
         restored: restored.map(|(name, restored)| v1::Restored {
             member: name.to_string(),
             until: restored.until,
@@ -82,11 +82,11 @@ pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsR
 /// Writes a WAL file and waits until the repository has it.
 pub async fn check(backups: &Backups) -> Result<String, String> {
     // A repository that was just repaired may lack the cluster's stanza.
-    if !backups.ask(ANSWER_MAX).await?.exists {
-        repository::lost(backups).map_or(Ok(()), Err)?;
-        repository::make(backups).await?;
+    if !backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
+        repository::lost_repository_error(backups).map_or(Ok(()), Err)?;
+        repository::create_stanza(backups).await?;
     }
-    backups.changed.notify_one();
+    backups.repository_changed.notify_one();
     let checked = backups.tool.run("check", &[], |_| {}).await;
     checked.map_err(|failure| match failing_since(&backups.config.directory) {
         Some((_, why)) => format!("{}: {why}", failure.text),
@@ -102,23 +102,30 @@ const FAILING_SECONDS: i64 = 180;
 const OVERDUE_SECONDS: i64 = 6 * 3600;
 
 /// The current backup findings as text and hint, keyed by stable names.
-pub(crate) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (String, String)> {
+pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, (String, String)> {
     let directory = &backups.config.directory;
     let repository = &backups.config.repository;
     let mut found = BTreeMap::new();
-    let mut add = |name: &str, text: String, way_out: &str| {
-        found.insert(name.to_owned(), (text, way_out.to_owned()));
+    let mut add = |name: &str, text: String, hint: &str| {
+        found.insert(name.to_owned(), (text, hint.to_owned()));
     };
-    let known = backups.known();
-    if let Some(why) = known.unreadable.as_ref().or(known.unmade.as_ref()) {
+    let known = backups.state();
+    if let Some(why) = known
+        .read_error
+        .as_ref()
+        .or(known.stanza_create_error.as_ref())
+    {
         let text = format!("{repository} cannot be used: {why}");
-        let way_out = "mend it, or change backup.repository; then `pgha-ctl backup check`";
-        add("place", text, way_out);
+        let hint = "mend it, or change backup.repository; then `pgha-ctl backup check`";
+        add("place", text, hint);
     }
-    if !known.left_out.is_empty() {
+    if !known.ignored_options.is_empty() {
         add(
             "options",
-            format!("pgBackRest leaves out: {}", known.left_out.join(", ")),
+            format!(
+                "pgBackRest leaves out: {}",
+                known.ignored_options.join(", ")
+            ),
             "mend backup.options, or the file of backup.credentials_file: `pgbackrest help backup` names what it takes",
         );
     }
@@ -130,14 +137,14 @@ pub(crate) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (Stri
             "`pgha-ctl restore accept` gives up all that came later, `pgha-ctl restore cancel` gives up the restore",
         );
     }
-    if let Some(proof) = &known.proof
-        && let Some(why) = &proof.failed
+    if let Some(restore_test) = &known.restore_test
+        && let Some(why) = &restore_test.failed
     {
         let text = format!("the last backup could not be restored: {why}");
-        let way_out = "`pgha-ctl backup now --kind full`, then `pgha-ctl backup prove`";
-        add("proof", text, way_out);
+        let hint = "`pgha-ctl backup now --kind full`, then `pgha-ctl backup prove`";
+        add("proof", text, hint);
     }
-    if !leads {
+    if !is_primary {
         return found;
     }
     let newest = known
@@ -145,15 +152,15 @@ pub(crate) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (Stri
         .as_ref()
         .and_then(|stanza| stanza.backups.last());
     if let Some(Backup { label, .. }) = newest.filter(|backup| backup.has_errors) {
-        let way_out = "once `pgha-ctl verify` finds none, `pgha-ctl backup now --kind full`";
+        let hint = "once `pgha-ctl verify` finds none, `pgha-ctl backup now --kind full`";
         add(
             "pages",
             format!("the backup {label} has damaged pages"),
-            way_out,
+            hint,
         );
     }
-    let lasts = |(since, _): &(i64, _)| now() - since > FAILING_SECONDS;
-    if let Some((since, why)) = failing_since(directory).filter(lasts) {
+    let is_persistent = |(since, _): &(i64, _)| now() - since > FAILING_SECONDS;
+    if let Some((since, why)) = failing_since(directory).filter(is_persistent) {
         let text = format!("no WAL reaches {repository} since {}: {why}", time(since));
         add(
             "archive",
@@ -171,17 +178,17 @@ pub(crate) fn troubles(backups: &Backups, leads: bool) -> BTreeMap<String, (Stri
             "the data can be brought back as it was before, and after the next full backup, which begins by itself",
         );
     }
-    if let Some((why, _)) = &known.failed {
+    if let Some((why, _)) = &known.last_failure {
         let text = format!("the last backup failed: {why}");
-        let way_out = "it is tried again every 10 minutes; `pgha-ctl backup now` does so at once";
-        add("backup", text, way_out);
+        let hint = "it is tried again every 10 minutes; `pgha-ctl backup now` does so at once";
+        add("backup", text, hint);
     }
     let stanza = known.stanza.as_ref();
     let due = stanza.and_then(|stanza| backups.config.schedule.due(now(), &stanza.backups));
     if let Some((kind, since)) = due.filter(|(_, since)| now() - since > OVERDUE_SECONDS) {
         let text = format!("a {kind} backup is due since {}", time(since));
-        let way_out = "see in `pgha-ctl backup list` and the primary's log what keeps it";
-        add("overdue", text, way_out);
+        let hint = "see in `pgha-ctl backup list` and the primary's log what keeps it";
+        add("overdue", text, hint);
     }
     found
 }
@@ -191,16 +198,16 @@ fn time(seconds: i64) -> jiff::Timestamp {
 }
 
 /// Publishes the findings for `status` and the other members, and clears resolved ones.
-pub(crate) fn tell_troubles(
+pub(crate) fn publish_findings(
     node: &Node,
     before: Option<&BackupReport>,
     now: &BTreeMap<String, (String, String)>,
 ) {
     for (name, (text, hint)) in now {
         let (text, hint) = (text.clone(), hint.clone());
-        let trouble = Finding { text, hint };
+        let finding = Finding { text, hint };
         let name = format!("backup {name}");
-        node.findings.set(&name, Some(trouble));
+        node.findings.set(&name, Some(finding));
     }
     let before = before.iter().flat_map(|report| report.findings.keys());
     for name in before.filter(|name| !now.contains_key(*name)) {

@@ -15,58 +15,61 @@ use pgha_data::{ControlData, TimedRecord, WalFiles, segment_name, segment_number
 use pgha_node::rpc::progress::ProgressFn;
 use tokio::time::Instant;
 
-use crate::history::Start;
-use crate::recovery::{Purpose, Recovery, Stop, TELL};
+use crate::history::RestoreStart;
+use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
 
-const FETCHED_WITHIN: Duration = Duration::from_secs(600);
+const WAL_FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Where the replay of a restore stops.
 #[derive(Debug)]
-pub(crate) struct Moment {
-    pub(crate) stop: Stop,
+pub(crate) struct ResolvedTarget {
+    pub(crate) stop: StopPoint,
     /// A record that replay has to reach.
-    pub(crate) reaches: Option<Lsn>,
+    pub(crate) must_reach: Option<Lsn>,
     /// The end time of the last transaction before the target.
     pub(crate) until: Option<Timestamp>,
 }
 
-impl Moment {
+impl ResolvedTarget {
     /// A target that is known without reading the WAL.
-    pub(crate) const fn at(stop: Stop) -> Self {
+    pub(crate) const fn at(stop: StopPoint) -> Self {
         Self {
             stop,
-            reaches: None,
+            must_reach: None,
             until: None,
         }
     }
 }
 
 /// Finds the LSN of the last restore point with this name.
-pub(crate) async fn restore_point(
+pub(crate) async fn find_restore_point(
     recovery: &Recovery,
-    start: &Start,
+    start: &RestoreStart,
     name: &str,
-    tell: &ProgressFn<'_>,
+    on_progress: &ProgressFn<'_>,
 ) -> Result<Lsn, String> {
-    let mut files = Files::of(recovery, start)?;
-    let newest = start.newest.as_deref();
+    let mut files = ArchivedWal::new(recovery, start)?;
+    let newest = start.newest_wal_file.as_deref();
     let newest = newest.and_then(|name| segment_number(name, files.segment_bytes));
     let mut last = newest.unwrap_or(start.backup.end.0 / files.segment_bytes);
     // The additional WAL directory may have later segments.
-    while files.look(last + 1).await?.is_some() {
+    while files.read_segment(last + 1).await?.is_some() {
         last += 1;
     }
-    let (first, mut told) = (start.oldest.0 / files.segment_bytes, Instant::now());
+    let (first, mut last_progress) = (
+        start.oldest_backup_end.0 / files.segment_bytes,
+        Instant::now(),
+    );
     for number in (first..=last).rev() {
-        if told.elapsed() > TELL {
-            told = Instant::now();
+        if last_progress.elapsed() > PROGRESS_INTERVAL {
+            last_progress = Instant::now();
             let left = number - first + 1;
-            tell(format!(
+            on_progress(format!(
                 "the restore point is looked for in {left} more WAL files"
             ));
         }
-        let is_there = files.look(number).await?.is_some();
-        if let Some(at) = files.open.restore_point(number, name).filter(|_| is_there) {
+        let exists = files.read_segment(number).await?.is_some();
+        if let Some(at) = files.open.restore_point(number, name).filter(|_| exists) {
             return Ok(at);
         }
     }
@@ -78,89 +81,94 @@ pub(crate) async fn restore_point(
 /// Resolves a target time, or the end of the archive if `time` is `None`.
 pub(crate) async fn find(
     recovery: &Recovery,
-    start: &Start,
+    start: &RestoreStart,
     time: Option<Timestamp>,
-) -> Result<Moment, String> {
-    let mut files = Files::of(recovery, start)?;
+) -> Result<ResolvedTarget, String> {
+    let mut files = ArchivedWal::new(recovery, start)?;
     let first = start.backup.end.0 / files.segment_bytes;
     let micros = time.map_or(i64::MAX, Timestamp::as_microsecond);
     let found = search(&mut files, first, micros).await?;
     let last = found.last.filter(|last| last.at >= start.backup.end);
     let until = last.and_then(|last| Timestamp::from_microsecond(last.micros).ok());
-    if !found.is_passed {
+    if !found.has_later_record {
         let target = match last {
             Some(last) => last.at.to_string(),
             None => start.backup.label.clone(),
         };
-        files.must_end_at(found.end, time, &target)?;
+        files.check_wal_end(found.end, time, &target)?;
     }
     let stop = match (time, last) {
-        (None, _) => Stop::Never,
-        (Some(time), _) if !found.is_whole => Stop::Time(time),
-        (Some(_), Some(last)) => Stop::After(last.at),
-        (Some(_), None) => Stop::Consistent,
+        (None, _) => StopPoint::Never,
+        (Some(time), _) if !found.is_complete => StopPoint::Time(time),
+        (Some(_), Some(last)) => StopPoint::After(last.at),
+        (Some(_), None) => StopPoint::Consistent,
     };
-    Ok(Moment {
+    Ok(ResolvedTarget {
         stop,
-        reaches: last.map(|last| last.at),
+        must_reach: last.map(|last| last.at),
         until,
     })
 }
 
 /// The timestamped records of a WAL segment.
-struct Told {
+struct SegmentTimes {
     times: Vec<TimedRecord>,
     /// Whether the whole segment was read.
-    is_whole: bool,
+    is_complete: bool,
 }
 
 trait Wal {
     /// Reads a segment's timestamps. Returns `None` if the segment is missing.
-    fn look(&mut self, number: u64) -> impl Future<Output = Result<Option<Told>, String>> + Send;
+    fn read_segment(
+        &mut self,
+        number: u64,
+    ) -> impl Future<Output = Result<Option<SegmentTimes>, String>> + Send;
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Found {
+struct SearchResult {
     /// The last transaction that ended by the target time.
     last: Option<TimedRecord>,
     /// Whether a record after the target time exists.
-    is_passed: bool,
+    has_later_record: bool,
     /// Whether no segment between `last` and the later record was truncated.
-    is_whole: bool,
+    is_complete: bool,
     /// The first segment with a later record, or the first missing one.
     end: u64,
 }
 
 /// Searches exponentially for a segment that is too late or missing, then bisects. A segment may
 /// hold only part of a long transaction, so the last steps go back one segment at a time.
-async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<Found, String> {
+async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<SearchResult, String> {
     let is_later = |record: &TimedRecord| record.micros > micros;
-    let is_earlier = |told: Option<Told>| told.is_some_and(|told| !told.times.iter().any(is_later));
+    let is_earlier = |segment: Option<SegmentTimes>| {
+        segment.is_some_and(|segment| !segment.times.iter().any(is_later))
+    };
     let (mut low, mut high, mut step) = (first, first + 1, 1);
-    while is_earlier(wal.look(high).await?) {
+    while is_earlier(wal.read_segment(high).await?) {
         step *= 2;
         (low, high) = (high, high + step);
     }
     while high - low > 1 {
         let middle = low + (high - low) / 2;
-        match is_earlier(wal.look(middle).await?) {
+        match is_earlier(wal.read_segment(middle).await?) {
             true => low = middle,
             false => high = middle,
         }
     }
-    let mut found = Found {
+    let mut found = SearchResult {
         last: None,
-        is_passed: false,
-        is_whole: true,
+        has_later_record: false,
+        is_complete: true,
         end: high,
     };
     for number in (first..=high).rev() {
-        let Some(Told { times, is_whole }) = wal.look(number).await? else {
+        let Some(SegmentTimes { times, is_complete }) = wal.read_segment(number).await? else {
             continue;
         };
         let later = times.iter().position(is_later);
-        found.is_whole &= is_whole || later.is_some() || !found.is_passed;
-        found.is_passed |= later.is_some();
+        found.is_complete &= is_complete || later.is_some() || !found.has_later_record;
+        found.has_later_record |= later.is_some();
         let before = &times[..later.unwrap_or(times.len())];
         found.last = before
             .iter()
@@ -174,30 +182,30 @@ async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<Found, St
 }
 
 /// The WAL that follows a backup.
-struct Files<'a> {
+struct ArchivedWal<'a> {
     recovery: &'a Recovery,
     /// A data directory of the same PostgreSQL cluster.
     data_dir: &'a Path,
-    start: &'a Start,
+    start: &'a RestoreStart,
     segment_bytes: u64,
     open: WalFiles,
 }
 
-impl Wal for Files<'_> {
-    async fn look(&mut self, number: u64) -> Result<Option<Told>, String> {
+impl Wal for ArchivedWal<'_> {
+    async fn read_segment(&mut self, number: u64) -> Result<Option<SegmentTimes>, String> {
         // The last record of a file may end in the next one.
         self.open.retain(number..=number + 1);
         let Some(file) = self.fetch(number).await? else {
             return Ok(None);
         };
         self.open.add(number, file);
-        let (times, is_whole) = self.open.timed_records(number);
-        Ok(Some(Told { times, is_whole }))
+        let (times, is_complete) = self.open.timed_records(number);
+        Ok(Some(SegmentTimes { times, is_complete }))
     }
 }
 
-impl<'a> Files<'a> {
-    fn of(recovery: &'a Recovery, start: &'a Start) -> Result<Self, String> {
+impl<'a> ArchivedWal<'a> {
+    fn new(recovery: &'a Recovery, start: &'a RestoreStart) -> Result<Self, String> {
         let copied = &recovery.data_dir;
         let data_dir = match copied.join("PG_VERSION").exists() {
             true => copied,
@@ -220,7 +228,7 @@ impl<'a> Files<'a> {
         let fetched = tool.directory.join("moment.wal");
         for name in self.names(number) {
             let found = tool
-                .fetch_wal(&name, self.data_dir, &fetched, FETCHED_WITHIN)
+                .fetch_wal(&name, self.data_dir, &fetched, WAL_FETCH_TIMEOUT)
                 .await;
             if found.map_err(|failure| failure.text)? {
                 let file = File::open(&fetched);
@@ -242,15 +250,15 @@ impl<'a> Files<'a> {
     fn names(&self, number: u64) -> impl Iterator<Item = String> {
         let begin = Lsn(number * self.segment_bytes);
         let end = Lsn(begin.0 + self.segment_bytes);
-        let timelines = self.start.line.between(begin, end).into_iter();
+        let timelines = self.start.history.timelines_between(begin, end).into_iter();
         let bytes = self.segment_bytes;
         timelines.map(move |timeline| segment_name(timeline, begin, bytes))
     }
 
     /// Fails if the archive continues after a missing segment, or ends before `time`. `target` is
     /// the last reachable recovery target.
-    fn must_end_at(&self, end: u64, time: Option<Timestamp>, target: &str) -> Result<(), String> {
-        let newest = self.start.newest.as_deref();
+    fn check_wal_end(&self, end: u64, time: Option<Timestamp>, target: &str) -> Result<(), String> {
+        let newest = self.start.newest_wal_file.as_deref();
         let newest = newest.and_then(|name| segment_number(name, self.segment_bytes));
         let missing = self.names(end).next().unwrap_or_default();
         if newest.is_some_and(|newest| newest > end) {
@@ -262,14 +270,14 @@ impl<'a> Files<'a> {
         let Some(time) = time else {
             return Ok(());
         };
-        let way_out = match self.recovery.purpose {
-            Purpose::New => "`--to latest` brings back all that there is".to_owned(),
+        let hint = match self.recovery.purpose {
+            Purpose::NewCluster => "`--to latest` brings back all that there is".to_owned(),
             _ => format!(
                 "see `pgha-ctl backup check`, or take `--to {target}`, the last thing that is there"
             ),
         };
         Err(format!(
-            "the repository has nothing from after {time}, so what was written shortly before may be missing too: {way_out}"
+            "the repository has nothing from after {time}, so what was written shortly before may be missing too: {hint}"
         ))
     }
 }
@@ -280,15 +288,15 @@ mod tests {
 
     /// WAL segments as lists of timestamps; `None` is a missing segment. Each record's LSN equals
     /// its timestamp.
-    struct Listed(Vec<Option<Vec<i64>>>);
+    struct FakeWal(Vec<Option<Vec<i64>>>);
 
-    impl Wal for Listed {
-        async fn look(&mut self, number: u64) -> Result<Option<Told>, String> {
+    impl Wal for FakeWal {
+        async fn read_segment(&mut self, number: u64) -> Result<Option<SegmentTimes>, String> {
             let file = self.0.get(usize::try_from(number).expect("small"));
             let times = file.cloned().flatten();
-            Ok(times.map(|times| Told {
+            Ok(times.map(|times| SegmentTimes {
                 times: times.into_iter().map(record).collect(),
-                is_whole: true,
+                is_complete: true,
             }))
         }
     }
@@ -317,9 +325,9 @@ mod tests {
             Some(vec![80]),
         ];
         let search_in = async |files: &[Option<Vec<i64>>], micros| {
-            let found = search(&mut Listed(files.to_vec()), 0, micros).await;
+            let found = search(&mut FakeWal(files.to_vec()), 0, micros).await;
             let found = found.expect("read");
-            (found.last.map(|last| last.micros), found.is_passed)
+            (found.last.map(|last| last.micros), found.has_later_record)
         };
         assert_eq!(search_in(&files, 9).await, (None, true));
         let found = [

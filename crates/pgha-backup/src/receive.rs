@@ -18,13 +18,13 @@ use tokio::process::{ChildStderr, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::run_to_the_end;
+use crate::run_main;
 
-const AGAIN_FIRST: Duration = Duration::from_secs(1);
-const AGAIN_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-const TIDY: Duration = Duration::from_secs(3600);
-const STOPS_WITHIN: Duration = Duration::from_secs(5);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Its command line.
 #[derive(Args)]
@@ -52,25 +52,25 @@ pub struct ReceiveArgs {
 }
 
 pub fn main(args: &ReceiveArgs) -> ExitCode {
-    run_to_the_end(run(args))
+    run_main(run(args))
 }
 
 /// Receives WAL until SIGTERM or SIGINT.
 async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
-    let program = Installation::find(None)?.binary("pg_receivewal");
+    let binary = Installation::find(None)?.binary("pg_receivewal");
     ensure!(
-        program.exists(),
+        binary.exists(),
         "{} is missing: install PostgreSQL's client programs",
-        program.display()
+        binary.display()
     );
     fs::create_dir_all(&args.directory).with_context(|| args.directory.display().to_string())?;
     let conninfo = conninfo(args)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut pause = AGAIN_FIRST;
+    let mut pause = RETRY_DELAY_MIN;
     loop {
         let began = Instant::now();
-        let mut command = Command::new(&program);
+        let mut command = Command::new(&binary);
         command.arg("--directory").arg(&args.directory);
         command.args(["--slot", &args.slot, "--dbname", &conninfo]);
         // Flush each commit to disk before acknowledging it to the primary.
@@ -80,43 +80,43 @@ async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
             .stdin(Stdio::null())
             .stderr(Stdio::piped())
             .kill_on_drop(true);
-        let receiving = command.spawn();
-        let mut receiving = receiving.with_context(|| program.display().to_string())?;
-        let said = receiving.stderr.take();
-        let listened = async {
-            match said {
-                Some(said) => listen(said, &args.directory).await,
+        let child = command.spawn();
+        let mut child = child.with_context(|| binary.display().to_string())?;
+        let stderr = child.stderr.take();
+        let watched = async {
+            match stderr {
+                Some(stderr) => watch_stderr(stderr, &args.directory).await,
                 None => None,
             }
         };
-        let tidied = async {
+        let cleanup = async {
             loop {
-                tidy(&args.directory, args.keep);
-                tokio::time::sleep(TIDY).await;
+                remove_old_segments(&args.directory, args.keep);
+                tokio::time::sleep(CLEANUP_INTERVAL).await;
             }
         };
         tokio::select! {
-            _ = terminate.recv() => return end(&mut receiving).await,
-            _ = interrupt.recv() => return end(&mut receiving).await,
-            () = tidied => {}
-            why = listened => {
+            _ = terminate.recv() => return stop(&mut child).await,
+            _ = interrupt.recv() => return stop(&mut child).await,
+            () = cleanup => {}
+            why = watched => {
                 let why = why.unwrap_or_else(|| "the primary has ended the stream".to_owned());
                 eprintln!("pgha: {why}; it is tried again");
             }
         }
-        let _ = receiving.wait().await;
-        if began.elapsed() > AGAIN_MAX {
-            pause = AGAIN_FIRST;
+        let _ = child.wait().await;
+        if began.elapsed() > RETRY_DELAY_MAX {
+            pause = RETRY_DELAY_MIN;
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(AGAIN_MAX);
+        pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
 }
 
 /// Prints the position at which streaming starts. Returns the last error once `pg_receivewal` has
 /// exited.
-async fn listen(said: ChildStderr, directory: &Path) -> Option<String> {
-    let (mut lines, mut error) = (BufReader::new(said).lines(), None);
+async fn watch_stderr(stderr: ChildStderr, directory: &Path) -> Option<String> {
+    let (mut lines, mut error) = (BufReader::new(stderr).lines(), None);
     while let Ok(Some(line)) = lines.next_line().await {
         if let Some((_, at)) = line.split_once("starting log streaming at ") {
             println!("pgha: WAL from {at} on goes into {}", directory.display());
@@ -128,11 +128,11 @@ async fn listen(said: ChildStderr, directory: &Path) -> Option<String> {
     error
 }
 
-async fn end(receiving: &mut tokio::process::Child) -> anyhow::Result<()> {
-    if let Some(pid) = receiving.id().and_then(|pid| i32::try_from(pid).ok()) {
+async fn stop(child: &mut tokio::process::Child) -> anyhow::Result<()> {
+    if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
     }
-    let _ = tokio::time::timeout(STOPS_WITHIN, receiving.wait()).await;
+    let _ = tokio::time::timeout(STOP_TIMEOUT, child.wait()).await;
     Ok(())
 }
 
@@ -152,7 +152,7 @@ fn conninfo(args: &ReceiveArgs) -> anyhow::Result<String> {
 }
 
 /// Removes old WAL segments. History files stay: they are small, and all later WAL needs them.
-fn tidy(directory: &Path, days: u32) {
+fn remove_old_segments(directory: &Path, days: u32) {
     let oldest = SystemTime::now() - DAY * days;
     for file in fs::read_dir(directory).into_iter().flatten().flatten() {
         let is_segment = file.file_name().len() == 24;

@@ -21,7 +21,7 @@ use tokio::process::{Child, Command};
 use crate::Backups;
 
 /// Interval between progress messages.
-pub(crate) const TELL: Duration = Duration::from_secs(5);
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A recovery from a backup into one directory.
 #[derive(Clone)]
@@ -63,20 +63,20 @@ impl Recovery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// A restore test. The data is discarded, and must not touch the real tablespaces.
-    Trial,
+    RestoreTest,
     /// The initial data of a new cluster.
-    New,
+    NewCluster,
     /// Operators inspect the data before it replaces a member's.
-    Look,
+    Preview,
     /// A replica's clone.
-    Copy,
+    Clone,
     /// A replica's existing data, which lacks WAL.
     CatchUp,
 }
 
 /// Where replay stops.
 #[derive(Clone, Debug)]
-pub(crate) enum Stop {
+pub(crate) enum StopPoint {
     /// At the end of the WAL.
     Never,
     /// At the end of the backup.
@@ -89,7 +89,7 @@ pub(crate) enum Stop {
     Time(Timestamp),
 }
 
-impl Stop {
+impl StopPoint {
     pub(crate) fn settings(&self) -> Vec<(&'static str, String)> {
         match self {
             Self::Never => Vec::new(),
@@ -109,21 +109,21 @@ impl Stop {
 
 /// The port of the recovery instance, whose socket is next to that of the live PostgreSQL.
 pub(crate) const PORT: u16 = 1;
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
-const STOPS_WITHIN: Duration = Duration::from_secs(120);
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const TAIL_BYTES: i64 = 4096;
 
 /// A PostgreSQL instance running on the recovered data.
-pub(crate) struct Running {
-    pub(crate) of: Recovery,
+pub(crate) struct RecoveryInstance {
+    pub(crate) recovery: Recovery,
     pub(crate) server: Child,
     /// Where replay has paused for a preview.
-    pub(crate) end: Option<End>,
+    pub(crate) end: Option<ReplayEnd>,
 }
 
 /// The position at which replay stopped.
 #[derive(Clone, Debug)]
-pub(crate) struct End {
+pub(crate) struct ReplayEnd {
     pub(crate) lsn: Lsn,
     /// The time of the last replayed commit, if any.
     pub(crate) until: Option<String>,
@@ -131,31 +131,34 @@ pub(crate) struct End {
     pub(crate) is_locked: bool,
 }
 
-impl Running {
+impl RecoveryInstance {
     /// Reads every table and index.
     pub(crate) async fn read_all(&self) -> Result<(), String> {
-        let check = self.of.installation.binary("pg_amcheck");
+        let check = self.recovery.installation.binary("pg_amcheck");
         let lacks = ["amcheck.control", "\"amcheck\" is not available"];
         if check.exists() {
-            let checked = self.client(&check, &["--all", "--install-missing"]).await;
+            let checked = self
+                .run_client(&check, &["--all", "--install-missing"])
+                .await;
             match checked {
                 Err(why) if lacks.iter().any(|text| why.contains(text)) => {}
                 checked => return checked,
             }
         }
-        let dump = self.of.installation.binary("pg_dumpall");
+        let dump = self.recovery.installation.binary("pg_dumpall");
         // PostgreSQL 13 would fail to fsync `/dev/null`.
-        self.client(&dump, &["--file=/dev/null", "--no-sync"]).await
+        self.run_client(&dump, &["--file=/dev/null", "--no-sync"])
+            .await
     }
 
-    async fn client(&self, program: &Path, arguments: &[&str]) -> Result<(), String> {
-        let name = program.file_name().unwrap_or_default().display();
-        let mut command = Command::new(program);
+    async fn run_client(&self, binary: &Path, arguments: &[&str]) -> Result<(), String> {
+        let name = binary.file_name().unwrap_or_default().display();
+        let mut command = Command::new(binary);
         command
             .args(arguments)
             .arg("--host")
-            .arg(&self.of.socket_dir);
-        let user = self.of.superuser_there().await;
+            .arg(&self.recovery.socket_dir);
+        let user = self.recovery.find_superuser().await;
         command.args(["--port", &PORT.to_string(), "--username", &user]);
         command
             // Restrictive session defaults set by users must not make a good backup appear broken.
@@ -172,26 +175,26 @@ impl Running {
             return Ok(());
         }
         // pg_amcheck prints its findings to standard output.
-        let said = [output.stderr, output.stdout].concat();
-        let said = String::from_utf8_lossy(&said);
-        let lines = said.lines().filter(|line| !line.trim().is_empty());
+        let messages = [output.stderr, output.stdout].concat();
+        let messages = String::from_utf8_lossy(&messages);
+        let lines = messages.lines().filter(|line| !line.trim().is_empty());
         let first: Vec<&str> = lines.take(3).collect();
         Err(format!("{name}: {}", first.join("; ")))
     }
 
     pub(crate) async fn stop(mut self) -> Result<(), String> {
-        match self.end_it().await {
+        match self.shut_down().await {
             true => Ok(()),
-            false => Err(self.of.last_words()),
+            false => Err(self.recovery.exit_reason()),
         }
     }
 
     /// Requests a fast shutdown. Returns true if PostgreSQL exited cleanly.
-    pub(crate) async fn end_it(&mut self) -> bool {
+    pub(crate) async fn shut_down(&mut self) -> bool {
         if let Some(pid) = self.server.id().and_then(|pid| i32::try_from(pid).ok()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
-        let ended = tokio::time::timeout(STOPS_WITHIN, self.server.wait()).await;
+        let ended = tokio::time::timeout(STOP_TIMEOUT, self.server.wait()).await;
         matches!(ended, Ok(Ok(status)) if status.success())
     }
 }
@@ -199,12 +202,12 @@ impl Running {
 impl Recovery {
     /// Finds a superuser that can log in to the recovery instance. Operators may have locked or
     /// renamed the configured one.
-    pub(crate) async fn superuser_there(&self) -> String {
-        let session = Session::connect(&self.session_options(), ANSWER_MAX).await;
+    pub(crate) async fn find_superuser(&self) -> String {
+        let session = Session::connect(&self.session_options(), QUERY_TIMEOUT).await;
         let Ok(session) = session else {
             return self.superuser.clone();
         };
-        let found = session.superuser(&self.superuser, ANSWER_MAX).await;
+        let found = session.superuser(&self.superuser, QUERY_TIMEOUT).await;
         found
             .ok()
             .flatten()
@@ -222,13 +225,13 @@ impl Recovery {
         }
     }
 
-    pub(crate) fn log(&self) -> PathBuf {
+    pub(crate) fn log_path(&self) -> PathBuf {
         self.socket_dir.join("restore.log")
     }
 
-    pub(crate) fn tail(&self) -> String {
+    pub(crate) fn log_tail(&self) -> String {
         let read = || -> std::io::Result<Vec<u8>> {
-            let mut file = fs::File::open(self.log())?;
+            let mut file = fs::File::open(self.log_path())?;
             let length = i64::try_from(file.metadata()?.len()).unwrap_or(i64::MAX);
             file.seek(SeekFrom::End(-length.min(TAIL_BYTES)))?;
             let mut text = Vec::new();
@@ -238,16 +241,16 @@ impl Recovery {
         String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
     }
 
-    pub(crate) fn replayed(&self) -> String {
-        match self.last_file() {
+    pub(crate) fn replay_progress(&self) -> String {
+        match self.last_restored_file() {
             Some(file) => format!("PostgreSQL replays WAL: {file}"),
             None => "PostgreSQL replays WAL".to_owned(),
         }
     }
 
     /// The WAL file that PostgreSQL restored last.
-    pub(crate) fn last_file(&self) -> Option<String> {
-        let tail = self.tail();
+    pub(crate) fn last_restored_file(&self) -> Option<String> {
+        let tail = self.log_tail();
         let mut files = tail.lines().filter_map(|line| {
             let (_, rest) = line.split_once("restored log file \"")?;
             rest.split_once('"')
@@ -256,13 +259,13 @@ impl Recovery {
     }
 
     /// Why PostgreSQL exited, according to its log.
-    pub(crate) fn last_words(&self) -> String {
-        let tail = self.tail();
+    pub(crate) fn exit_reason(&self) -> String {
+        let tail = self.log_tail();
         let mut fatal = tail.lines().filter_map(|line| line.split_once("FATAL:  "));
         let fatal = fatal.next_back();
         let why = fatal.map_or("it gave no reason", |(_, why)| why);
         if why.contains("before configured recovery target") {
-            let file = self.last_file();
+            let file = self.last_restored_file();
             return format!(
                 "the target was not reached: the repository has no WAL that goes on behind {}",
                 file.as_deref().unwrap_or("the backup")
@@ -270,7 +273,7 @@ impl Recovery {
         }
         format!(
             "PostgreSQL ended while it recovered the data: {why}; see {}",
-            self.log().display()
+            self.log_path().display()
         )
     }
 }

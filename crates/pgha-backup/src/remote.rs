@@ -25,7 +25,7 @@ use tonic::{Response, Status, Streaming};
 use crate::Backups;
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) fn socket(config: &Config) -> PathBuf {
     config.run_dir().join("backup")
@@ -67,16 +67,16 @@ fn connect(args: &RemoteArgs) -> anyhow::Result<()> {
     answers.read_line(&mut refusal)?;
     anyhow::ensure!(refusal == "\n", "{member}: {}", refusal.trim());
     std::thread::spawn(move || {
-        let _ = pass_on(&mut std::io::stdin().lock(), &mut stream);
+        let _ = forward(&mut std::io::stdin().lock(), &mut stream);
         let _ = stream.shutdown(std::net::Shutdown::Write);
     });
     // Exit when the remote command's output ends, even if stdin is still open.
-    pass_on(&mut answers, &mut std::io::stdout().lock())?;
+    forward(&mut answers, &mut std::io::stdout().lock())?;
     Ok(())
 }
 
 /// Copies bytes and flushes each chunk, because the other side waits for it.
-fn pass_on(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
+fn forward(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         match from.read(&mut chunk) {
@@ -100,15 +100,15 @@ pub(crate) fn listen(node: &Arc<Node>) -> anyhow::Result<()> {
     tokio::spawn(async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(take(Arc::clone(&node), stream))),
-                Err(_) => tokio::time::sleep(ACCEPT_AGAIN).await,
+                Ok((stream, _)) => drop(tokio::spawn(handle_connection(Arc::clone(&node), stream))),
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
         }
     });
     Ok(())
 }
 
-async fn take(node: Arc<Node>, stream: UnixStream) {
+async fn handle_connection(node: Arc<Node>, stream: UnixStream) {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     let mut head = (&mut read).take(LINE_BYTES_MAX).lines();
@@ -118,7 +118,7 @@ async fn take(node: Arc<Node>, stream: UnixStream) {
     };
     // Bytes read beyond the header remain buffered in `read`.
     drop(head);
-    match call(&node, &member, &command).await {
+    match start_remote_command(&node, &member, &command).await {
         Ok((requests, answers)) => {
             if write.write_all(b"\n").await.is_ok() {
                 let sends = async move { send(read, &requests, bytes).await };
@@ -134,7 +134,7 @@ async fn take(node: Arc<Node>, stream: UnixStream) {
 }
 
 /// Begins the command on another member.
-async fn call(
+async fn start_remote_command(
     node: &Node,
     name: &str,
     command: &str,
@@ -146,8 +146,11 @@ async fn call(
     let mut arguments = shlex::split(command).ok_or("its command line cannot be read")?;
     // The binary may have a different path on the other host.
     arguments.drain(..1.min(arguments.len()));
-    let said = |status: Status| status.message().to_owned();
-    let member = joined.connect_to_member(&name.into()).await.map_err(said)?;
+    let to_message = |status: Status| status.message().to_owned();
+    let member = joined
+        .connect_to_member(&name.into())
+        .await
+        .map_err(to_message)?;
     let first = v1::RemoteBytes {
         identity: Some(member.identity),
         arguments,
@@ -157,7 +160,7 @@ async fn call(
     let _ = sender.send(first).await;
     let mut client = BackupClient::new(member.channel);
     let answers = client.remote(ReceiverStream::new(receiver)).await;
-    Ok((sender, answers.map_err(said)?.into_inner()))
+    Ok((sender, answers.map_err(to_message)?.into_inner()))
 }
 
 /// Runs the command here, for another member.

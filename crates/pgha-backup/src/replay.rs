@@ -15,16 +15,19 @@ use pgha_postgres::Session;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::history::Line;
-use crate::recovery::{ANSWER_MAX, End, PORT, Purpose, Recovery, Running, Stop, TELL};
+use crate::history::TimelineHistory;
+use crate::recovery::{
+    PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance, ReplayEnd,
+    StopPoint,
+};
 use crate::sql;
 
 const HBA_FILE: &str = "restore.hba";
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The options that the recovery instance is started with.
 #[derive(Clone, Debug, Default)]
-struct Terms {
+struct StartOptions {
     /// Limits such as `max_connections`. Replay pauses or fails if they are lower than they were in
     /// the cluster.
     limits: BTreeMap<&'static str, u32>,
@@ -32,9 +35,9 @@ struct Terms {
     is_unlocked: bool,
 }
 
-impl Terms {
+impl StartOptions {
     /// Raises the limits to those in the control file. Returns true if any increased.
-    fn raise(&mut self, recovery: &Recovery) -> bool {
+    fn raise_limits(&mut self, recovery: &Recovery) -> bool {
         let control = ControlData::read(&recovery.installation, &recovery.data_dir);
         let found = control.map(|control| control.standby_minimums.limits());
         let mut has_more = false;
@@ -51,33 +54,34 @@ impl Recovery {
     /// Starts PostgreSQL and replays WAL up to `stop`.
     pub(crate) async fn recover(
         &self,
-        line: &Line,
-        stop: &Stop,
-        tell: &ProgressFn<'_>,
-    ) -> Result<Running, String> {
-        if self.purpose == Purpose::New {
+        history: &TimelineHistory,
+        stop: &StopPoint,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<RecoveryInstance, String> {
+        if self.purpose == Purpose::NewCluster {
             // PostgreSQL would pick the next timeline without a history file, which files in the
             // repository may already use.
-            let blocked = block_timelines(&self.data_dir, line.timeline, line.highest.next());
+            let blocked = block_timelines(&self.data_dir, history.timeline, history.highest.next());
             blocked.map_err(|error| error.to_string())?;
         }
-        let (mut terms, mut until) = (Terms::default(), None);
-        terms.raise(self);
+        let (mut options, mut until) = (StartOptions::default(), None);
+        options.raise_limits(self);
         loop {
-            let mut server = self.start(line, stop, &terms)?;
-            let arrived = self.arrive(&mut server, tell).await;
-            let running = |end| Running {
-                of: self.clone(),
+            let mut server = self.start(history, stop, &options)?;
+            let arrived = self.wait_for_target(&mut server, on_progress).await;
+            let running = |end| RecoveryInstance {
+                recovery: self.clone(),
                 server,
                 end,
             };
             // A standby also pauses or exits where the cluster's limits were raised. That is not
             // the target.
-            if (self.purpose == Purpose::Look || arrived.is_err()) && terms.raise(self) {
+            if (self.purpose == Purpose::Preview || arrived.is_err()) && options.raise_limits(self)
+            {
                 let text =
                     "the cluster got larger limits there, and PostgreSQL starts again with them";
-                tell(text.to_owned());
-                running(None).end_it().await;
+                on_progress(text.to_owned());
+                running(None).shut_down().await;
                 continue;
             }
             let Some(mut end) = arrived? else {
@@ -85,13 +89,13 @@ impl Recovery {
             };
             // The WAL replayed after a restart may contain no commit.
             until = end.until.take().or(until);
-            if end.is_locked && !terms.is_unlocked {
+            if end.is_locked && !options.is_unlocked {
                 running(None).stop().await?;
                 self.unlock(end.lsn)?;
-                terms.is_unlocked = true;
+                options.is_unlocked = true;
                 continue;
             }
-            if let Stop::After(lsn) = stop
+            if let StopPoint::After(lsn) = stop
                 && end.lsn <= *lsn
             {
                 return Err(format!("replay has stopped at {}, before {lsn}", end.lsn));
@@ -102,19 +106,28 @@ impl Recovery {
     }
 
     /// Starts the recovery instance without waiting for replay.
-    pub(crate) fn begin(self, line: &Line, stop: &Stop) -> Result<Running, String> {
-        let mut terms = Terms::default();
-        terms.raise(&self);
-        Ok(Running {
-            server: self.start(line, stop, &terms)?,
-            of: self,
+    pub(crate) fn spawn_instance(
+        self,
+        history: &TimelineHistory,
+        stop: &StopPoint,
+    ) -> Result<RecoveryInstance, String> {
+        let mut options = StartOptions::default();
+        options.raise_limits(&self);
+        Ok(RecoveryInstance {
+            server: self.start(history, stop, &options)?,
+            recovery: self,
             end: None,
         })
     }
 
-    fn start(&self, line: &Line, stop: &Stop, terms: &Terms) -> Result<Child, String> {
+    fn start(
+        &self,
+        history: &TimelineHistory,
+        stop: &StopPoint,
+        options: &StartOptions,
+    ) -> Result<Child, String> {
         let mut postmaster = self
-            .postmaster(line, terms)
+            .postmaster(history, options)
             .map_err(|error| error.to_string())?;
         if self.purpose == Purpose::CatchUp {
             // pgBackRest has not written a restore_command, and the member's log settings may hide
@@ -135,39 +148,41 @@ impl Recovery {
             .env("LC_ALL", "C")
             .current_dir("/")
             .kill_on_drop(true);
-        let server = postmaster.spawn(&mut command, &self.data_dir, &self.log());
+        let server = postmaster.spawn(&mut command, &self.data_dir, &self.log_path());
         server.map_err(|error| error.to_string())
     }
 
     /// Waits until replay has paused or finished. Returns the position only if it paused.
-    async fn arrive(
+    async fn wait_for_target(
         &self,
         server: &mut Child,
-        tell: &ProgressFn<'_>,
-    ) -> Result<Option<End>, String> {
-        let mut told = Instant::now();
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<Option<ReplayEnd>, String> {
+        let mut last_progress = Instant::now();
         loop {
             if let Ok(Some(status)) = server.try_wait() {
-                return match status.success() && self.purpose == Purpose::Copy {
+                return match status.success() && self.purpose == Purpose::Clone {
                     true => Ok(None),
-                    false => Err(self.last_words()),
+                    false => Err(self.exit_reason()),
                 };
             }
             match self.purpose {
-                Purpose::Look => {
-                    if let Some(end) = self.end().await? {
+                Purpose::Preview => {
+                    if let Some(end) = self.paused_position().await? {
                         return Ok(Some(end));
                     }
                 }
-                Purpose::Trial | Purpose::New if self.has_recovered() => return Ok(None),
+                Purpose::RestoreTest | Purpose::NewCluster if self.has_recovered() => {
+                    return Ok(None);
+                }
                 // For a clone, PostgreSQL shuts down at the target.
                 _ => {}
             }
-            if told.elapsed() > TELL {
-                told = Instant::now();
-                tell(self.replayed());
+            if last_progress.elapsed() > PROGRESS_INTERVAL {
+                last_progress = Instant::now();
+                on_progress(self.replay_progress());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -181,11 +196,11 @@ impl Recovery {
     }
 
     /// The position at which replay has paused, or `None` until it has.
-    async fn end(&self) -> Result<Option<End>, String> {
-        let Ok(mut session) = Session::connect(&self.session_options(), ANSWER_MAX).await else {
+    async fn paused_position(&self) -> Result<Option<ReplayEnd>, String> {
+        let Ok(mut session) = Session::connect(&self.session_options(), QUERY_TIMEOUT).await else {
             return Ok(None);
         };
-        let Ok(probe) = session.probe(ANSWER_MAX).await else {
+        let Ok(probe) = session.probe(QUERY_TIMEOUT).await else {
             return Ok(None);
         };
         if !probe.in_recovery {
@@ -198,10 +213,10 @@ impl Recovery {
         let Some(lsn) = probe.replay.filter(|_| probe.replay_paused) else {
             return Ok(None);
         };
-        let until = sql::last_replayed(&session, ANSWER_MAX).await;
-        let is_locked = sql::has_locked_tables(&session, ANSWER_MAX).await;
+        let until = sql::last_replay_timestamp(&session, QUERY_TIMEOUT).await;
+        let is_locked = sql::has_locked_tables(&session, QUERY_TIMEOUT).await;
         match (until, is_locked) {
-            (Ok(until), Ok(is_locked)) => Ok(Some(End {
+            (Ok(until), Ok(is_locked)) => Ok(Some(ReplayEnd {
                 lsn,
                 until,
                 is_locked,
@@ -211,7 +226,11 @@ impl Recovery {
     }
 
     /// The parameters that override the restored configuration files.
-    fn postmaster(&self, line: &Line, terms: &Terms) -> Result<PrivatePostmaster, FileError> {
+    fn postmaster(
+        &self,
+        history: &TimelineHistory,
+        options: &StartOptions,
+    ) -> Result<PrivatePostmaster, FileError> {
         let mut postmaster = PrivatePostmaster::default();
         postmaster
             .listen_privately(&self.socket_dir, &self.socket_dir.join(HBA_FILE))?
@@ -227,27 +246,27 @@ impl Recovery {
                 ("shared_buffers", "32MB"),
                 ("autovacuum", "off"),
             ])
-            .set_all(&terms.limits);
+            .set_all(&options.limits);
         // With `latest` PostgreSQL tries number after number, and stops at the first one that has
         // no history file.
-        postmaster.set("recovery_target_timeline", line.timeline);
-        if self.purpose == Purpose::New {
+        postmaster.set("recovery_target_timeline", history.timeline);
+        if self.purpose == Purpose::NewCluster {
             // WAL that a new cluster writes now has to be archived once the cluster runs.
             // PostgreSQL retains it until then.
             postmaster.set("archive_mode", "on");
         }
-        if terms.is_unlocked {
+        if options.is_unlocked {
             postmaster.set("restore_command", "false");
         }
         // A preview is read during recovery.
         let (hot_standby, action) = match self.purpose {
-            Purpose::Look => ("on", "pause"),
-            Purpose::Trial | Purpose::New => ("off", "promote"),
-            Purpose::Copy | Purpose::CatchUp => ("off", "shutdown"),
+            Purpose::Preview => ("on", "pause"),
+            Purpose::RestoreTest | Purpose::NewCluster => ("off", "promote"),
+            Purpose::Clone | Purpose::CatchUp => ("off", "shutdown"),
         };
         postmaster.set("hot_standby", hot_standby);
         postmaster.set("recovery_target_action", action);
-        if self.purpose != Purpose::Look {
+        if self.purpose != Purpose::Preview {
             // Jobs and subscriptions in the data must not run: they would take changes from the
             // real publishers.
             postmaster.set("max_worker_processes", "0");
@@ -274,7 +293,7 @@ impl Recovery {
 
     /// Fails unless replay got past `lsn`. PostgreSQL treats a corrupt WAL file as the end of the
     /// WAL.
-    pub(crate) fn must_have_reached(&self, lsn: Lsn) -> Result<(), String> {
+    pub(crate) fn ensure_reached(&self, lsn: Lsn) -> Result<(), String> {
         let end = || -> Option<Lsn> {
             let control = ControlData::read(&self.installation, &self.data_dir).ok()?;
             let history =
@@ -285,13 +304,14 @@ impl Recovery {
         match end() {
             Some(end) if end > lsn => Ok(()),
             _ => {
-                let tail = self.tail();
+                let tail = self.log_tail();
                 let last = tail.split_once("last completed transaction was at log time ");
                 let last = last.and_then(|(_, rest)| rest.lines().next());
                 Err(format!(
                     "replay has ended with {}, and the repository has later WAL: the next file is missing or damaged. What came \
                      before can be brought back by a time, into an empty directory: `--to` a time before {}",
-                    self.last_file().unwrap_or_else(|| "the backup".to_owned()),
+                    self.last_restored_file()
+                        .unwrap_or_else(|| "the backup".to_owned()),
                     last.unwrap_or("that")
                 ))
             }

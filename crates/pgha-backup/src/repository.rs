@@ -9,34 +9,36 @@ use pgha_pgbackrest::Stanza;
 use pgha_pgbackrest::archive::{failing_since, is_known_repository, record_repository};
 use tokio::time::Instant;
 
-use crate::{Backups, Tell, take_credentials};
+use crate::{Backups, BoxedProgressFn, reload_credentials};
 
-const ASK: Duration = Duration::from_secs(600);
-const ASK_AGAIN: Duration = Duration::from_secs(60);
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// While the cluster has no primary yet.
-const SOON: Duration = Duration::from_secs(1);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn watch(node: Arc<Node>, backups: Arc<Backups>) {
     loop {
-        take_credentials(&node.config, &backups);
+        reload_credentials(&node.config, &backups);
         if let Some(joined) = node.joined() {
-            backups.belong_to(&joined.raft.state().borrow().state);
+            backups.set_cluster(&joined.raft.state().borrow().state);
         }
         let joined = node.joined();
         let pause = match joined.and_then(|joined| Some((joined, primary(joined)?))) {
-            None => SOON,
-            Some((_, primary)) if primary == node.config.name.as_str() => lead(&backups).await,
-            Some((joined, _)) => follow(joined, &backups).await,
+            None => STARTUP_POLL_INTERVAL,
+            Some((_, primary)) if primary == node.config.name.as_str() => {
+                check_on_primary(&backups).await
+            }
+            Some((joined, _)) => check_on_replica(joined, &backups).await,
         };
         let until = Instant::now() + pause;
         // Archiving that starts to fail may indicate a lost repository.
         while Instant::now() < until
-            && failing_since(&backups.config.directory).is_none_or(|_| pause < ASK)
+            && failing_since(&backups.config.directory).is_none_or(|_| pause < POLL_INTERVAL)
         {
             tokio::select! {
-                () = tokio::time::sleep(pause.min(ASK_AGAIN)) => {}
-                () = backups.changed.notified() => break,
+                () = tokio::time::sleep(pause.min(RETRY_DELAY)) => {}
+                () = backups.repository_changed.notified() => break,
             }
         }
     }
@@ -49,44 +51,44 @@ fn primary(joined: &Joined) -> Option<String> {
 
 /// Creates the cluster's stanza if the repository never had one. Returns the delay until the next
 /// check.
-async fn lead(backups: &Backups) -> Duration {
-    if let Err(why) = follow_version(backups).await {
-        backups.known().unreadable = Some(why);
-        return ASK_AGAIN;
+async fn check_on_primary(backups: &Backups) -> Duration {
+    if let Err(why) = upgrade_stanza(backups).await {
+        backups.state().read_error = Some(why);
+        return RETRY_DELAY;
     }
-    let Ok(stanza) = backups.ask(ANSWER_MAX).await else {
-        return ASK_AGAIN;
+    let Ok(stanza) = backups.query_repository(REPOSITORY_TIMEOUT).await else {
+        return RETRY_DELAY;
     };
     let directory = &backups.config.directory;
     if stanza.exists {
         record_repository(directory, &backups.config.repository.to_string());
         if !stanza.is_partial {
-            return ASK;
+            return POLL_INTERVAL;
         }
-    } else if lost(backups).is_some() {
-        return ASK_AGAIN;
+    } else if lost_repository_error(backups).is_some() {
+        return RETRY_DELAY;
     }
-    match make(backups).await {
-        Ok(()) => SOON,
-        Err(_) => ASK_AGAIN,
+    match create_stanza(backups).await {
+        Ok(()) => STARTUP_POLL_INTERVAL,
+        Err(_) => RETRY_DELAY,
     }
 }
 
 /// Upgrades the stanza after a major version change. Earlier backups stay in it.
-async fn follow_version(backups: &Backups) -> Result<(), String> {
-    let former = backups.known().former_systems.clone();
+async fn upgrade_stanza(backups: &Backups) -> Result<(), String> {
+    let former = backups.state().former_systems.clone();
     if former.is_empty() {
         return Ok(());
     }
     let found = backups
         .tool
-        .info(ANSWER_MAX)
+        .info(REPOSITORY_TIMEOUT)
         .await
         .ok()
         .and_then(|stanza| stanza.system);
     if found.is_some_and(|found| former.contains(&found)) {
         let upgraded = backups.tool.run("stanza-upgrade", &[], |_| {}).await;
-        upgraded.map_err(|failure| with_way_out(backups, failure.text))?;
+        upgraded.map_err(|failure| with_hint(backups, failure.text))?;
         tracing::info!("the repository for backups goes on with the data of the other version");
     }
     Ok(())
@@ -94,7 +96,7 @@ async fn follow_version(backups: &Backups) -> Result<(), String> {
 
 /// The reason for not reinitializing an empty repository that once had backups: it may be the mount
 /// point of an unmounted disk, and backups would go to the wrong disk.
-pub(crate) fn lost(backups: &Backups) -> Option<String> {
+pub(crate) fn lost_repository_error(backups: &Backups) -> Option<String> {
     let repository = backups.config.repository.to_string();
     let was_there = is_known_repository(&backups.config.directory, &repository);
     was_there.then(|| {
@@ -104,8 +106,8 @@ pub(crate) fn lost(backups: &Backups) -> Option<String> {
 
 /// Detects a stanza that belongs to another cluster with the same name, such as an earlier test
 /// cluster or another team's.
-pub(crate) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
-    let (own, found) = (backups.known().system?, stanza.system?);
+pub(crate) fn foreign_cluster_error(backups: &Backups, stanza: &Stanza) -> Option<String> {
+    let (own, found) = (backups.state().system?, stanza.system?);
     if own == found {
         return None;
     }
@@ -122,7 +124,7 @@ pub(crate) fn of_another(backups: &Backups, stanza: &Stanza) -> Option<String> {
 
 /// Adds a hint to two pgBackRest errors. It names an unwritable directory but no fix, and reports a
 /// PostgreSQL that is too new for it as missing.
-pub(crate) fn with_way_out(backups: &Backups, why: String) -> String {
+pub(crate) fn with_hint(backups: &Backups, why: String) -> String {
     if why.contains("unable to find primary cluster") {
         return format!(
             "{why}: pgBackRest may be too old for this PostgreSQL: install a newer one"
@@ -138,10 +140,10 @@ pub(crate) fn with_way_out(backups: &Backups, why: String) -> String {
     format!("{why}: `sudo mkdir -p {path} && sudo chown -R {user} {path}` on the host that has it")
 }
 
-pub(crate) async fn make(backups: &Backups) -> Result<(), String> {
+pub(crate) async fn create_stanza(backups: &Backups) -> Result<(), String> {
     let made = backups.tool.run("stanza-create", &[], |_| {}).await;
-    let made = made.map_err(|failure| with_way_out(backups, failure.text));
-    backups.known().unmade = made.as_ref().err().cloned();
+    let made = made.map_err(|failure| with_hint(backups, failure.text));
+    backups.state().stanza_create_error = made.as_ref().err().cloned();
     made?;
     tracing::info!(repository = %backups.config.repository, "the repository for backups is ready");
     Ok(())
@@ -149,24 +151,24 @@ pub(crate) async fn make(backups: &Backups) -> Result<(), String> {
 
 /// Creates a missing stanza for a manual backup, without waiting any longer for a lost repository
 /// to return.
-pub async fn begin_anew(backups: &Backups, tell: &Tell) -> Result<(), String> {
-    if backups.ask(ANSWER_MAX).await?.exists {
+pub async fn ensure_stanza(backups: &Backups, on_progress: &BoxedProgressFn) -> Result<(), String> {
+    if backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
         return Ok(());
     }
     let repository = &backups.config.repository;
-    tell(format!(
+    on_progress(format!(
         "{repository} has no backups of this cluster, and begins anew"
     ));
-    make(backups).await?;
-    backups.ask(ANSWER_MAX).await.map(drop)
+    create_stanza(backups).await?;
+    backups.query_repository(REPOSITORY_TIMEOUT).await.map(drop)
 }
 
 /// Detects a repository directory that is local to this host. After a failover its backups would
 /// start from scratch, and WAL would be missing.
-async fn follow(joined: &Joined, backups: &Backups) -> Duration {
-    let archived = of_primary(joined);
-    let Ok(stanza) = backups.ask(ANSWER_MAX).await else {
-        return ASK_AGAIN;
+async fn check_on_replica(joined: &Joined, backups: &Backups) -> Duration {
+    let archived = last_archived_by_primary(joined);
+    let Ok(stanza) = backups.query_repository(REPOSITORY_TIMEOUT).await else {
+        return RETRY_DELAY;
     };
     if stanza.exists {
         let config = &backups.config;
@@ -174,18 +176,18 @@ async fn follow(joined: &Joined, backups: &Backups) -> Duration {
     }
     // WAL file names of older timelines sort before those of newer ones.
     if let Some(archived) = archived.filter(|archived| stanza.archived.as_ref() < Some(archived)) {
-        backups.known().unreadable = Some(format!(
+        backups.state().read_error = Some(format!(
             "{} is another place here than on the primary: it lacks {archived}",
             backups.config.repository
         ));
-        return ASK_AGAIN;
+        return RETRY_DELAY;
     }
-    ASK
+    POLL_INTERVAL
 }
 
-fn of_primary(joined: &Joined) -> Option<String> {
+fn last_archived_by_primary(joined: &Joined) -> Option<String> {
     let view = joined.raft.state().borrow().clone();
-    let seen = joined.latest_reports();
-    let report = seen.report(&seen.primary(&view)?)?;
+    let reports = joined.latest_reports();
+    let report = reports.report(&reports.primary(&view)?)?;
     report.backup.as_ref()?.archived.clone()
 }

@@ -15,10 +15,10 @@ use pgha_data::existing::detach_from_cluster;
 use pgha_node::postgres::find_binaries;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_binary};
 
-use crate::history::{Start, last_before};
-use crate::list::ANSWER_MAX;
+use crate::history::{RestoreStart, last_before};
+use crate::list::REPOSITORY_TIMEOUT;
 use crate::recovery::{Purpose, Recovery};
-use crate::{conf, run_to_the_end};
+use crate::{conf, run_main};
 
 /// Its command line.
 #[derive(Args)]
@@ -40,7 +40,7 @@ pub struct RestoreArgs {
 }
 
 pub fn main(args: &RestoreArgs) -> ExitCode {
-    run_to_the_end(restore(args))
+    run_main(restore(args))
 }
 
 async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
@@ -86,7 +86,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let installation =
         choose_version(&mut tool, &args.to, find_binaries(&config.postgres)?).await?;
     let timeline = args.timeline.map(TimelineId);
-    let start = Start::find(&tool, &args.to, timeline, args.wal.as_deref()).await;
+    let start = RestoreStart::find(&tool, &args.to, timeline, args.wal.as_deref()).await;
     let start = start.map_err(anyhow::Error::msg)?;
     fs::DirBuilder::new()
         .recursive(true)
@@ -98,7 +98,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         data_dir: config.postgres.data_dir.clone(),
         socket_dir: config.run_dir(),
         superuser: config.postgres.superuser.clone(),
-        purpose: Purpose::New,
+        purpose: Purpose::NewCluster,
         beside: None,
         more_wal: args.wal.as_deref().map(std::path::absolute).transpose()?,
     };
@@ -108,15 +108,17 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         start.backup.label,
         recovery.data_dir.display()
     );
-    let tell = |text: String| eprintln!("pgha: {text}");
+    let on_progress = |text: String| eprintln!("pgha: {text}");
     let running = async {
-        let (start, moment) = recovery.bring_back(&args.to, start, &tell).await?;
+        let (start, point) = recovery.fetch(&args.to, start, &on_progress).await?;
         eprintln!("pgha: PostgreSQL replays WAL");
-        let running = recovery.recover(&start.line, &moment.stop, &tell).await?;
+        let running = recovery
+            .recover(&start.history, &point.stop, &on_progress)
+            .await?;
         running.stop().await?;
         recovery.correct_history()?;
-        let reaches = moment.reaches;
-        reaches.map_or(Ok(()), |lsn| recovery.must_have_reached(lsn))
+        let reaches = point.must_reach;
+        reaches.map_or(Ok(()), |lsn| recovery.ensure_reached(lsn))
     };
     running.await.map_err(anyhow::Error::msg)?;
     detach_from_cluster(&recovery.data_dir)?;
@@ -135,21 +137,21 @@ async fn choose_version(
     target: &Target,
     found: Installation,
 ) -> anyhow::Result<Installation> {
-    let ask = async |tool: &Pgbackrest| {
-        tool.info(ANSWER_MAX)
+    let query = async |tool: &Pgbackrest| {
+        tool.info(REPOSITORY_TIMEOUT)
             .await
             .map_err(|failure| anyhow::anyhow!(failure.text))
     };
-    let mut stanza = ask(tool).await?;
-    let leads_there = |backup: &Backup| last_before(std::iter::once(backup), target).is_some();
+    let mut stanza = query(tool).await?;
+    let reaches_target = |backup: &Backup| last_before(std::iter::once(backup), target).is_some();
     let is_dated = matches!(target, Target::Backup(_) | Target::Time(_));
-    if is_dated && !stanza.backups.iter().any(leads_there) {
+    if is_dated && !stanza.backups.iter().any(reaches_target) {
         tool.former = stanza
             .former
             .iter()
-            .rfind(|(_, backup)| leads_there(backup))
+            .rfind(|(_, backup)| reaches_target(backup))
             .map(|(id, _)| *id);
-        stanza = ask(tool).await?;
+        stanza = query(tool).await?;
     }
     match stanza.major.filter(|major| *major != found.version.major) {
         Some(major) => found

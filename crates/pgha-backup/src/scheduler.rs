@@ -15,54 +15,55 @@ use pgha_pgbackrest::{Backup, Kind};
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
-use crate::{BACKUP_RUNS, Backups, create, in_place, list, now, restore_test};
+use crate::{BACKUP_RUNNING, Backups, create, in_place, list, now, restore_test};
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed backup, or a restore test that could not start.
-const AGAIN: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// A busy primary fills a segment in this time. A replica's `archive_command` waits four times as
 /// long.
 const FIRST_SEGMENT_DELAY: Duration = Duration::from_secs(15);
 
 pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
-    let mut told = None;
+    let mut reported = None;
     loop {
         if let Some(joined) = node.joined() {
-            let leads = look(&node, joined, &backups);
-            let report = backups.report(leads);
-            if told.as_ref() != Some(&report) && node.send(Event::Backup(Box::new(report.clone())))
+            let is_primary = poll(&node, joined, &backups);
+            let report = backups.report(is_primary);
+            if reported.as_ref() != Some(&report)
+                && node.send(Event::Backup(Box::new(report.clone())))
             {
-                list::tell_troubles(&node, told.as_ref(), &report.findings);
-                told = Some(report);
+                list::publish_findings(&node, reported.as_ref(), &report.findings);
+                reported = Some(report);
             }
         }
         tokio::select! {
-            () = tick::next(LOOK) => {}
-            () = backups.news.notified() => {}
+            () = tick::next(POLL_INTERVAL) => {}
+            () = backups.report_changed.notified() => {}
         }
     }
 }
 
 /// Starts due jobs on the primary, and records archiving progress on a replica. Returns true on the
 /// primary.
-fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
-    let seen = joined.latest_reports();
+fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
+    let latest = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
-    backups.belong_to(&view.state);
-    let primary = seen.primary(&view);
-    let leads = primary.as_ref() == Some(&node.config.name);
-    if std::mem::replace(&mut backups.known().leads, leads) != leads {
+    backups.set_cluster(&view.state);
+    let primary = latest.primary(&view);
+    let is_primary = primary.as_ref() == Some(&node.config.name);
+    if std::mem::replace(&mut backups.state().is_primary, is_primary) != is_primary {
         // A replica's cached list may be ten minutes old, so a backup taken since would appear to
         // be due.
-        backups.known().stanza = None;
+        backups.state().stanza = None;
         // Another primary may have made the backup that failed here.
-        backups.known().failed = None;
-        backups.changed.notify_one();
+        backups.state().last_failure = None;
+        backups.repository_changed.notify_one();
     }
-    if leads {
+    if is_primary {
         if let Some(record) = view.state.primary() {
             record_timeline(&backups.config.directory, record.timeline);
-            if backups.known().timeline.replace(record.timeline) != Some(record.timeline) {
+            if backups.state().timeline.replace(record.timeline) != Some(record.timeline) {
                 tokio::spawn(archive_first_segment(Arc::clone(backups), record.timeline));
             }
         }
@@ -70,11 +71,11 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
             .state
             .members
             .keys()
-            .filter_map(|name| seen.report(name));
-        begin_due(node, backups, &view.state, &reports.collect::<Vec<_>>());
-        let restored = backups.known().restored.clone();
+            .filter_map(|name| latest.report(name));
+        start_due_job(node, backups, &view.state, &reports.collect::<Vec<_>>());
+        let restored = backups.state().restored.clone();
         if restored.is_some_and(|restored| restored.is_placed) {
-            in_place::forget(backups);
+            in_place::clear_record(backups);
         }
         return true;
     }
@@ -84,7 +85,7 @@ fn look(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         record_no_archive(&backups.config.directory);
         return false;
     }
-    let archived = primary.and_then(|name| seen.report(&name)?.backup.as_ref()?.archived.clone());
+    let archived = primary.and_then(|name| latest.report(&name)?.backup.as_ref()?.archived.clone());
     let directory = &backups.config.directory;
     let is_new = |new: &String| last_archived(directory).is_none_or(|(old, _)| old != *new);
     if let Some(archived) = archived.filter(is_new) {
@@ -100,7 +101,7 @@ async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
     tokio::time::sleep(FIRST_SEGMENT_DELAY).await;
     let prefix = format!("{:08X}", timeline.0);
     let is_behind = last_archived(&backups.config.directory).is_some_and(|(name, _)| name < prefix);
-    let is_primary = backups.known().leads;
+    let is_primary = backups.state().is_primary;
     if is_behind
         && is_primary
         && let Err(failure) = backups.tool.run("check", &[], |_| {}).await
@@ -112,7 +113,7 @@ async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
     }
 }
 
-fn begin_due(
+fn start_due_job(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     state: &ClusterState,
@@ -121,15 +122,18 @@ fn begin_due(
     let Some(kept) = backups.backups() else {
         return;
     };
-    let (is_busy, failed, unproven) = {
-        let known = backups.known();
-        let lately = |at: &Instant| at.elapsed() < AGAIN;
-        let failed = known.failed.as_ref().is_some_and(|(_, at)| lately(at));
-        let unproven = known.unproven.as_ref().is_some_and(lately);
-        (known.runs.is_some(), failed, unproven)
+    let (is_busy, failed, restore_test_failed) = {
+        let known = backups.state();
+        let is_recent = |at: &Instant| at.elapsed() < RETRY_DELAY;
+        let failed = known
+            .last_failure
+            .as_ref()
+            .is_some_and(|(_, at)| is_recent(at));
+        let restore_test_failed = known.restore_test_failed_at.as_ref().is_some_and(is_recent);
+        (known.running_job.is_some(), failed, restore_test_failed)
     };
     // A replica may still be running a backup that the former primary started.
-    let works = |report: &&MemberReport| {
+    let has_running_job = |report: &&MemberReport| {
         let backup = report.backup.as_ref();
         backup.is_some_and(|backup| backup.runs.is_some())
     };
@@ -139,32 +143,37 @@ fn begin_due(
         let mut pending = report.restart_pending.iter();
         report.name == node.config.name && pending.any(|name| name == "archive_mode")
     };
-    if is_busy || reports.iter().any(|it| works(it) || awaits_restart(it)) {
+    if is_busy
+        || reports
+            .iter()
+            .any(|it| has_running_job(it) || awaits_restart(it))
+    {
         return;
     }
-    if let Some(kind) = due(backups, state, &kept).filter(|_| !failed) {
-        let Ok(work) = backups.begin(BACKUP_RUNS) else {
+    if let Some(kind) = due_backup_kind(backups, state, &kept).filter(|_| !failed) {
+        let Ok(job) = backups.begin_job(BACKUP_RUNNING) else {
             return;
         };
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
             // The outcome is logged and reported to all members.
-            let _ = create::copy(&node, &backups, work, Some(kind), Box::new(|_| {})).await;
+            let _ = create::take_backup(&node, &backups, job, Some(kind), Box::new(|_| {})).await;
         });
-    } else if !unproven && restore_test::is_due(backups, &kept, reports) {
+    } else if !restore_test_failed && restore_test::is_due(backups, &kept, reports) {
         let (node, backups) = (Arc::clone(node), Arc::clone(backups));
         tokio::spawn(async move {
             // A failed restore test is recorded, and the next one follows the schedule.
-            if let Err(why) = restore_test::prove_somewhere(&node, &backups, Box::new(|_| {})).await
+            if let Err(why) =
+                restore_test::run_on_best_member(&node, &backups, Box::new(|_| {})).await
             {
                 tracing::warn!(why, "the trial of a restore has failed");
-                backups.known().unproven = Some(Instant::now());
+                backups.state().restore_test_failed_at = Some(Instant::now());
             }
         });
     }
 }
 
-fn due(backups: &Backups, state: &ClusterState, kept: &[Backup]) -> Option<Kind> {
+fn due_backup_kind(backups: &Backups, state: &ClusterState, kept: &[Backup]) -> Option<Kind> {
     // WAL written while the data directory was a shadow instance was never archived.
     let mut changes = state
         .journal

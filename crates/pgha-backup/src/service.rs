@@ -19,14 +19,14 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::{Backups, OfReplica, Tell};
+use crate::{Backups, BoxedProgressFn, RemotePrimary};
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
 
 /// A change of primary may just be under way.
-const PRIMARY_WITHIN: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(100);
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves `Backup`.
 #[derive(Clone)]
@@ -47,7 +47,10 @@ impl BackupService {
     }
 
     /// The member that has to run the request, unless that is this one.
-    async fn other(&self, request: &v1::RunBackupRequest) -> Result<Option<MemberName>, Status> {
+    async fn forward_target(
+        &self,
+        request: &v1::RunBackupRequest,
+    ) -> Result<Option<MemberName>, Status> {
         let joined = self.node.require_joined()?;
         let me = &self.node.config.name;
         if !request.member.is_empty() {
@@ -59,7 +62,7 @@ impl BackupService {
         if !is_of_primary {
             return Ok(None);
         }
-        let until = Instant::now() + PRIMARY_WITHIN;
+        let until = Instant::now() + PRIMARY_TIMEOUT;
         loop {
             let view = joined.raft.state().borrow().clone();
             if let Some(primary) = joined.latest_reports().primary(&view) {
@@ -69,11 +72,11 @@ impl BackupService {
                 let why = "no member serves writes: see `pgha-ctl status`";
                 return Err(Status::failed_precondition(why));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn pass_on(
+    async fn forward(
         &self,
         name: &MemberName,
         request: v1::RunBackupRequest,
@@ -91,29 +94,36 @@ async fn run(
     node: Arc<Node>,
     backups: Arc<Backups>,
     request: v1::RunBackupRequest,
-    tell: Tell,
+    on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
     let kind = Some(request.kind.as_str()).filter(|kind| !kind.is_empty());
     let kind = kind.map(str::parse).transpose()?;
     let what = request.what();
     match (what, request.primary.zip(request.primary_data_dir)) {
         (What::Backup, None) => {
-            let work = backups.queue_backup(&tell).await;
-            crate::begin_anew(&backups, &tell).await?;
-            crate::copy(&node, &backups, work, kind, tell).await
+            let job = backups.queue_backup(&on_progress).await;
+            crate::ensure_stanza(&backups, &on_progress).await?;
+            crate::take_backup(&node, &backups, job, kind, on_progress).await
         }
         (What::Backup, Some((primary, data_dir))) => {
-            let of = OfReplica { primary, data_dir };
-            crate::copy_here(&node, &backups, kind.unwrap_or_default(), &of, tell).await
+            let remote = RemotePrimary { primary, data_dir };
+            crate::take_backup_on_replica(
+                &node,
+                &backups,
+                kind.unwrap_or_default(),
+                &remote,
+                on_progress,
+            )
+            .await
         }
         (What::Check, _) => crate::check(&backups).await,
-        (What::Proof, _) => crate::prove(&node, &backups, tell).await,
+        (What::Proof, _) => crate::run_restore_test(&node, &backups, on_progress).await,
         (What::Restore, _) => {
             let timeline = request.timeline.map(TimelineId);
-            crate::restore_beside(&node, &backups, &request.target, timeline, tell).await
+            crate::stage_restore(&node, &backups, &request.target, timeline, on_progress).await
         }
-        (What::Place, _) => crate::place(&node, &backups).await,
-        (What::GiveUp, _) => crate::give_up(&node, &backups).await,
+        (What::Place, _) => crate::accept_restore(&node, &backups).await,
+        (What::GiveUp, _) => crate::cancel_restore(&node, &backups).await,
         (What::Unspecified, _) => Err("what to do is not known here".to_owned()),
     }
 }
@@ -140,25 +150,25 @@ impl Backup for BackupService {
         if matches!(request.what(), What::Restore | What::Place | What::GiveUp) {
             sender.require_role(Role::Admin)?;
         }
-        let until = Instant::now() + PRIMARY_WITHIN;
-        while let Some(name) = self.other(&request).await? {
-            let passed = self.pass_on(&name, request.clone()).await;
-            let is_over = |status: &Status| status.code() != Code::Unavailable;
+        let until = Instant::now() + PRIMARY_TIMEOUT;
+        while let Some(name) = self.forward_target(&request).await? {
+            let forwarded = self.forward(&name, request.clone()).await;
+            let is_final = |status: &Status| status.code() != Code::Unavailable;
             if request.passed_on_by.is_some()
                 || Instant::now() >= until
-                || passed.as_ref().err().is_none_or(is_over)
+                || forwarded.as_ref().err().is_none_or(is_final)
             {
-                return passed;
+                return forwarded;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let backups = Arc::clone(self.backups()?);
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let node = Arc::clone(&self.node);
-        let told = sender.clone();
-        let tell: Tell = Box::new(move |text| {
+        let progress_sender = sender.clone();
+        let on_progress: BoxedProgressFn = Box::new(move |text| {
             // A caller that does not read must not hold the backup up.
-            let _ = told.try_send(Ok(v1::Progress {
+            let _ = progress_sender.try_send(Ok(v1::Progress {
                 text,
                 outcome: None,
             }));
@@ -169,7 +179,7 @@ impl Backup for BackupService {
                 let taken = format!("{} has taken the order", node.config.name);
                 send_progress(&sender, taken).await;
             }
-            let (kind, text) = match run(node, backups, request, tell).await {
+            let (kind, text) = match run(node, backups, request, on_progress).await {
                 Ok(text) => (Kind::Done, text),
                 Err(why) => (Kind::Failed, why),
             };

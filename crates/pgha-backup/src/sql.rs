@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgha_postgres::{Session, SessionError};
 
 /// When the last transaction that this standby replayed was committed.
-pub(crate) async fn last_replayed(
+pub(crate) async fn last_replay_timestamp(
     session: &Session,
     limit: Duration,
 ) -> Result<Option<String>, SessionError> {

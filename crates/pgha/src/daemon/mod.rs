@@ -186,7 +186,10 @@ async fn run_member(
     let mut agent = build_agent(context, raft, own_store, lease, running, shutdown.clone())?;
     if let Some(backups) = &features.backups {
         let catch_up = pgha_backup::catch_up(&context.node, backups);
-        agent.set_restore_sources(pgha_backup::copies(&context.node, backups), catch_up);
+        agent.set_restore_sources(
+            pgha_backup::repository_cloner(&context.node, backups),
+            catch_up,
+        );
     }
     context.node.set_agent(agent.events());
     let routing = features::start(context, &features, &pooler_fence)?;
