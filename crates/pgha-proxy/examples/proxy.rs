@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 const EPOCH: Epoch = Epoch(1);
-const RENEWAL: Duration = Duration::from_millis(150);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
 const HOLD: Duration = Duration::from_millis(750);
 const CLOSE: Duration = Duration::from_millis(1000);
 
@@ -56,7 +56,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let renewed = Arc::clone(&gate);
     std::thread::spawn(move || {
         loop {
-            std::thread::sleep(RENEWAL);
+            std::thread::sleep(RENEWAL_INTERVAL);
             let now = BootClock.now();
             if let Err(error) = renewed.extend(EPOCH, now + HOLD, now + CLOSE) {
                 eprintln!("{error}");

@@ -9,17 +9,17 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::handshake;
 use crate::preamble::PortKind;
-use crate::runtime::{Seat, Worker};
-use crate::shared::{Room, Shared};
+use crate::runtime::{Worker, WorkerSlot};
+use crate::shared::{ConnectionSlot, Shared};
 use crate::stats::count;
 
 /// Pause after a failure for lack of descriptors or memory: a retry at once would only burn a core.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often to check the connection limit, even without a notification that a connection has
 /// closed.
-const ROOM_CHECK: Duration = Duration::from_millis(100);
+const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum interval between warnings about the connection limit.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Accepts until its task is dropped. Runs on the first of `workers`.
 pub(crate) async fn accept_loop(
@@ -29,25 +29,25 @@ pub(crate) async fn accept_loop(
     workers: Vec<Arc<Worker>>,
 ) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let mut told_at = None;
+    let mut logged_at = None;
     loop {
-        wait_for_room(&shared, port, &mut told_at).await;
+        wait_for_capacity(&shared, port, &mut logged_at).await;
         match listener.accept().await {
-            Ok((stream, peer)) => place(stream, peer, port, &shared, &workers),
+            Ok((stream, peer)) => assign_to_worker(stream, peer, port, &shared, &workers),
             Err(error) => pause_after(&error, port, &shared).await,
         }
     }
 }
 
-async fn wait_for_room(shared: &Shared, port: PortKind, told_at: &mut Option<Instant>) {
+async fn wait_for_capacity(shared: &Shared, port: PortKind, logged_at: &mut Option<Instant>) {
     loop {
         let freed = shared.freed.notified();
         let max = shared.limits.connections_max;
         if shared.connections() < max as u64 {
             return;
         }
-        if told_at.is_none_or(|at| at.elapsed() >= TOLD_EVERY) {
-            *told_at = Some(Instant::now());
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
             tracing::warn!(
                 max,
                 ?port,
@@ -56,7 +56,7 @@ async fn wait_for_room(shared: &Shared, port: PortKind, told_at: &mut Option<Ins
             );
         }
         // Woken or not, the count decides.
-        let _ = tokio::time::timeout(ROOM_CHECK, freed).await;
+        let _ = tokio::time::timeout(CAPACITY_POLL_INTERVAL, freed).await;
     }
 }
 
@@ -67,10 +67,10 @@ async fn pause_after(error: &io::Error, port: PortKind, shared: &Shared) {
     }
     count(&shared.stats.accept_failures_total);
     tracing::warn!(%error, ?port, "cannot accept; new connections wait in the kernel's backlog");
-    tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
 }
 
-fn place(
+fn assign_to_worker(
     stream: TcpStream,
     peer: SocketAddr,
     port: PortKind,
@@ -82,16 +82,16 @@ fn place(
         PortKind::ReadOnly => &shared.stats.read_only_accepted_total,
     });
     let workers = workers.iter().enumerate();
-    let quietest = workers.min_by_key(|(_, worker)| worker.connections());
-    let Some((index, worker)) = quietest else {
+    let least_busy = workers.min_by_key(|(_, worker)| worker.connections());
+    let Some((index, worker)) = least_busy else {
         return;
     };
-    let (seat, room) = (Seat::take(worker), Room::take(shared));
+    let (worker_slot, connection_slot) = (WorkerSlot::take(worker), ConnectionSlot::take(shared));
     let (shared, worker) = (Arc::clone(shared), Arc::clone(worker));
     let handle = worker.handle.clone();
     if index == 0 {
         handle.spawn(async move {
-            let _counted = (seat, room);
+            let _counted = (worker_slot, connection_slot);
             handshake::serve(stream, peer, port, shared, worker).await;
         });
         return;
@@ -99,7 +99,7 @@ fn place(
     // A socket belongs to the event loop of one worker: detach it here, and attach it there.
     let detached = stream.into_std();
     handle.spawn(async move {
-        let _counted = (seat, room);
+        let _counted = (worker_slot, connection_slot);
         match detached.and_then(TcpStream::from_std) {
             Ok(client) => handshake::serve(client, peer, port, shared, worker).await,
             Err(error) => tracing::warn!(%error, %peer, "cannot watch an accepted connection"),

@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use pgha_core::{Epoch, Mono};
 use tokio::sync::Notify;
 
-use crate::gate::{BootClock, Cell, Pass};
+use crate::gate::{BootClock, GateCell, Permit};
 
 /// The request's epoch is lower than that of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,16 +22,16 @@ pub struct AdmissionRefused {
 /// Unlike the gate it has no deadline, because a stale read violates no invariant.
 pub struct ReadOnlyAdmission {
     /// A file that exists only while PostgreSQL is a standby.
-    replica: Option<Arc<Path>>,
+    signal_file: Option<Arc<Path>>,
     state: RwLock<State>,
     changed: Notify,
-    /// See [`Self::is_welcoming`], in nanoseconds.
-    welcomes_until: AtomicU64,
+    /// See [`Self::is_advertised`], in nanoseconds.
+    advertised_until: AtomicU64,
 }
 
 struct State {
     epoch: Epoch,
-    cell: Arc<Cell>,
+    cell: Arc<GateCell>,
 }
 
 impl Default for ReadOnlyAdmission {
@@ -43,40 +43,40 @@ impl Default for ReadOnlyAdmission {
 impl ReadOnlyAdmission {
     /// Creates an admission that refuses all sessions until [`Self::set`] allows them.
     pub fn new() -> Self {
-        Self::with(None)
+        Self::build(None)
     }
 
     /// Creates an admission that also requires `file` to exist. PostgreSQL removes `standby.signal`
     /// before a promoted server takes its first write, so no reader sees writes made after a manual
     /// promotion.
-    pub fn while_there_is(file: &Path) -> Self {
-        Self::with(Some(file.into()))
+    pub fn with_signal_file(file: &Path) -> Self {
+        Self::build(Some(file.into()))
     }
 
-    fn with(replica: Option<Arc<Path>>) -> Self {
-        let cell = Cell::unlimited(Epoch::NONE, Arc::new(BootClock));
+    fn build(signal_file: Option<Arc<Path>>) -> Self {
+        let cell = GateCell::unlimited(Epoch::NONE, Arc::new(BootClock));
         cell.kill();
         Self {
-            replica,
+            signal_file,
             state: RwLock::new(State {
                 epoch: Epoch::NONE,
                 cell: Arc::new(cell),
             }),
             changed: Notify::new(),
-            welcomes_until: AtomicU64::new(0),
+            advertised_until: AtomicU64::new(0),
         }
     }
 
     /// Sets until when load balancers may send reads here.
-    pub fn welcome_until(&self, until: Mono) {
-        self.welcomes_until
+    pub fn advertise_until(&self, until: Mono) {
+        self.advertised_until
             .store(until.as_nanos(), Ordering::Release);
     }
 
-    /// Whether load balancers may send reads here now. This expires unless [`Self::welcome_until`]
+    /// Whether load balancers may send reads here now. This expires unless [`Self::advertise_until`]
     /// is called again, so it never rests on stale state.
-    pub fn is_welcoming(&self, now: Mono) -> bool {
-        now.as_nanos() < self.welcomes_until.load(Ordering::Acquire)
+    pub fn is_advertised(&self, now: Mono) -> bool {
+        now.as_nanos() < self.advertised_until.load(Ordering::Acquire)
     }
 
     /// Admits or cuts the read-only sessions of the local replica. A new epoch alone cuts none: a
@@ -90,13 +90,13 @@ impl ReadOnlyAdmission {
             });
         }
         state.epoch = epoch;
-        match (allowed, state.cell.is_over()) {
+        match (allowed, state.cell.is_closed()) {
             (true, true) => {
                 // If the file is already missing, an operator removed it from a running standby,
                 // which has no effect before a restart.
-                let file = self.replica.clone().filter(|file| file.exists());
-                let cell = Cell::unlimited(epoch, Arc::new(BootClock));
-                state.cell = Arc::new(cell.while_there_is(file));
+                let file = self.signal_file.clone().filter(|file| file.exists());
+                let cell = GateCell::unlimited(epoch, Arc::new(BootClock));
+                state.cell = Arc::new(cell.with_signal_file(file));
             }
             (false, false) => state.cell.kill(),
             (true, false) | (false, true) => return Ok(()),
@@ -108,15 +108,15 @@ impl ReadOnlyAdmission {
 
     /// Whether reads are admitted.
     pub fn is_allowed(&self) -> bool {
-        !self.cell().is_over()
+        !self.cell().is_closed()
     }
 
-    pub(crate) fn enter(&self) -> Option<Pass> {
+    pub(crate) fn enter(&self) -> Option<Permit> {
         let cell = self.cell();
-        (!cell.is_over()).then(|| Pass::new(cell))
+        (!cell.is_closed()).then(|| Permit::new(cell))
     }
 
-    pub(crate) fn cell(&self) -> Arc<Cell> {
+    pub(crate) fn cell(&self) -> Arc<GateCell> {
         let state = self.state.read();
         Arc::clone(&state.cell)
     }
@@ -132,9 +132,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_passes_once_the_replica_is_none() {
+    fn nothing_passes_after_standby_signal_is_removed() {
         let signal = tempfile::NamedTempFile::new().expect("a file");
-        let admission = ReadOnlyAdmission::while_there_is(signal.path());
+        let admission = ReadOnlyAdmission::with_signal_file(signal.path());
         admission.set(Epoch(1), true).expect("the first order");
         let present = admission.enter().expect("reads are admitted");
         assert!(present.may_answer());

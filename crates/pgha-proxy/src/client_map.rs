@@ -21,13 +21,13 @@ use tokio::sync::mpsc;
 const LINE_BYTES: usize = 100;
 
 /// The alias address that PostgreSQL sees, and the client's real address.
-pub(crate) type Introduction = (SocketAddr, SocketAddr);
+pub(crate) type AddressPair = (SocketAddr, SocketAddr);
 
 /// The client map file, and an optional listener for new sessions.
-pub struct Visits {
+pub struct ClientMap {
     file: File,
     lines: Mutex<Lines>,
-    told: Mutex<Option<mpsc::Sender<Introduction>>>,
+    listener: Mutex<Option<mpsc::Sender<AddressPair>>>,
 }
 
 #[derive(Default)]
@@ -39,13 +39,13 @@ struct Lines {
 }
 
 /// A session; its line is cleared when this is dropped.
-pub(crate) struct Visit {
-    visits: Arc<Visits>,
+pub(crate) struct ClientMapEntry {
+    map: Arc<ClientMap>,
     line: u64,
     client: IpAddr,
 }
 
-impl Visits {
+impl ClientMap {
     /// Creates or truncates the file. Its directory belongs to the user.
     pub fn open(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
@@ -53,14 +53,14 @@ impl Visits {
         Ok(Self {
             file: options.open(path)?,
             lines: Mutex::default(),
-            told: Mutex::default(),
+            listener: Mutex::default(),
         })
     }
 
     /// Sets the channel that is notified of each new session. Notifications are dropped while it is
     /// full.
-    pub fn tell(&self, to: Option<mpsc::Sender<(SocketAddr, SocketAddr)>>) {
-        *self.told.lock() = to;
+    pub fn set_listener(&self, to: Option<mpsc::Sender<(SocketAddr, SocketAddr)>>) {
+        *self.listener.lock() = to;
     }
 
     /// The addresses with the most sessions, and how many they have.
@@ -72,7 +72,11 @@ impl Visits {
         clients
     }
 
-    pub(crate) fn begin(self: &Arc<Self>, seen: SocketAddr, client: SocketAddr) -> Visit {
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        alias: SocketAddr,
+        client: SocketAddr,
+    ) -> ClientMapEntry {
         let mut lines = self.lines.lock();
         let line = lines.free.pop().unwrap_or_else(|| {
             lines.next += 1;
@@ -80,14 +84,14 @@ impl Visits {
         });
         *lines.sessions.entry(client.ip()).or_default() += 1;
         drop(lines);
-        let fields = [seen, client].map(|address| format!("{} {}", address.ip(), address.port()));
+        let fields = [alias, client].map(|address| format!("{} {}", address.ip(), address.port()));
         self.write(line, &fields.join(" "));
-        let told = self.told.lock();
-        if let Some(told) = told.as_ref() {
-            let _ = told.try_send((seen, client));
+        let listener = self.listener.lock();
+        if let Some(listener) = listener.as_ref() {
+            let _ = listener.try_send((alias, client));
         }
-        Visit {
-            visits: Arc::clone(self),
+        ClientMapEntry {
+            map: Arc::clone(self),
             line,
             client: client.ip(),
         }
@@ -102,10 +106,10 @@ impl Visits {
     }
 }
 
-impl Drop for Visit {
+impl Drop for ClientMapEntry {
     fn drop(&mut self) {
-        self.visits.write(self.line, "");
-        let mut lines = self.visits.lines.lock();
+        self.map.write(self.line, "");
+        let mut lines = self.map.lines.lock();
         lines.free.push(self.line);
         if let Entry::Occupied(mut sessions) = lines.sessions.entry(self.client) {
             *sessions.get_mut() -= 1;
@@ -121,26 +125,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_used_again() {
+    fn lines_are_reused() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("clients");
-        let visits = Arc::new(Visits::open(&path).expect("a file"));
+        let map = Arc::new(ClientMap::open(&path).expect("a file"));
         let address = |text: &str| text.parse().expect("an address");
-        let (seen, client) = (address("127.64.0.1:40000"), address("[2001:db8::7]:41000"));
+        let (alias, client) = (address("127.64.0.1:40000"), address("[2001:db8::7]:41000"));
         let lines = || -> Vec<String> {
             let text = std::fs::read_to_string(&path).expect("read");
             let lines = text.lines().map(str::trim_end);
             lines.map(str::to_owned).collect()
         };
-        let first = visits.begin(seen, client);
-        let second = visits.begin(seen, address("192.0.2.7:1"));
+        let first = map.register(alias, client);
+        let second = map.register(alias, address("192.0.2.7:1"));
         let of_first = "127.64.0.1 40000 2001:db8::7 41000";
         assert_eq!(lines(), [of_first, "127.64.0.1 40000 192.0.2.7 1"]);
         drop(second);
         assert_eq!(lines(), [of_first, ""]);
-        assert_eq!(visits.busiest(5), [(client.ip(), 1)]);
+        assert_eq!(map.busiest(5), [(client.ip(), 1)]);
         drop(first);
-        let _third = visits.begin(seen, client);
+        let _third = map.register(alias, client);
         assert_eq!(lines(), [of_first, ""]);
     }
 }

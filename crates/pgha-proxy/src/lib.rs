@@ -33,7 +33,7 @@ mod stats;
 mod unreachable;
 
 pub use admission::{AdmissionRefused, ReadOnlyAdmission};
-pub use client_map::Visits;
+pub use client_map::ClientMap;
 pub use gate::{BootClock, Clock, Gate, GateRefused};
 pub use limits::{Limits, raise_file_limit};
 pub use pooler_fence::PoolerFence;

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_does_not_take_the_room_of_another() {
+    fn startup_limit_is_per_address() {
         let limit = Arc::new(StartupLimit::new(1));
         let one = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let other = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::accept::accept_loop;
-use crate::client_map::Visits;
+use crate::client_map::ClientMap;
 use crate::limits::Limits;
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::PortKind;
@@ -20,7 +20,7 @@ use crate::socket;
 use crate::stats::Stats;
 
 /// How often a stopping port checks whether its sessions have ended.
-const STOP_CHECK: Duration = Duration::from_millis(10);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A port that cannot be listened on, with its address and the setting that changes it.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub struct Ports {
     pooler_fence: Arc<PoolerFence>,
     limits: Limits,
     stats: Arc<Stats>,
-    visits: Option<Arc<Visits>>,
+    client_map: Option<Arc<ClientMap>>,
 }
 
 impl Ports {
@@ -66,8 +66,8 @@ impl Ports {
         read_only: SocketAddr,
         limits: Limits,
     ) -> Result<Self, BindError> {
-        let read_write = (read_write, setting(PortKind::ReadWrite));
-        let read_only = (read_only, setting(PortKind::ReadOnly));
+        let read_write = (read_write, setting_name(PortKind::ReadWrite));
+        let read_only = (read_only, setting_name(PortKind::ReadOnly));
         Self::bind_some(Some(read_write), Some(read_only), limits)
     }
 
@@ -85,7 +85,7 @@ impl Ports {
             pooler_fence: Arc::default(),
             stats: Arc::new(Stats::new(limits.workers.max(1))),
             limits,
-            visits: None,
+            client_map: None,
         })
     }
 
@@ -110,7 +110,7 @@ impl Ports {
                 && !address.ip().is_unspecified()
             {
                 let pooled = (POOLED, address.port()).into();
-                let listener = bind(port, (pooled, setting(port)))?;
+                let listener = bind(port, (pooled, setting_name(port)))?;
                 self.for_poolers.push((port, listener));
             }
         }
@@ -123,8 +123,8 @@ impl Ports {
     }
 
     /// Sets the map that records the client of each session with the local PostgreSQL.
-    pub fn note_in(&mut self, visits: Arc<Visits>) -> Arc<Visits> {
-        Arc::clone(self.visits.insert(visits))
+    pub fn set_client_map(&mut self, client_map: Arc<ClientMap>) -> Arc<ClientMap> {
+        Arc::clone(self.client_map.insert(client_map))
     }
 
     /// The counters of the ports.
@@ -142,7 +142,7 @@ impl Ports {
             wiring,
             self.limits,
             self.stats,
-            self.visits,
+            self.client_map,
             self.pooler_fence,
         );
         let shared = Arc::new(shared);
@@ -188,19 +188,19 @@ async fn stop(shared: &Shared, runtime: &ProxyRuntime) {
     runtime.wake_sessions();
     let deadline = Instant::now() + shared.limits.shutdown_grace;
     while shared.connections() > 0 && Instant::now() < deadline {
-        tokio::time::sleep(STOP_CHECK).await;
+        tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
     // Cut the remaining sessions, and give the workers time to send the resets before they stop.
     cells.iter().for_each(|cell| cell.kill());
     runtime.wake_sessions();
     let deadline = Instant::now() + shared.limits.shutdown_grace;
     while cells.iter().any(|cell| cell.sessions() > 0) && Instant::now() < deadline {
-        tokio::time::sleep(STOP_CHECK).await;
+        tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
 }
 
 /// The name of the setting that configures this port's address.
-const fn setting(port: PortKind) -> &'static str {
+const fn setting_name(port: PortKind) -> &'static str {
     match port {
         PortKind::ReadWrite => "proxy.read_write",
         PortKind::ReadOnly => "proxy.read_only",

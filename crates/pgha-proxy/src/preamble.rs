@@ -19,8 +19,8 @@ pub(crate) const REQUEST_CODE: u32 = u32::from_be_bytes(*b"PGHA");
 pub(crate) const PREAMBLE_BYTES: usize = 36;
 /// Version 2 adds the client's address (16 bytes, as IPv6), u16 port, u16 zero, and a MAC of the
 /// whole packet.
-const WITH_CLIENT_BYTES: usize = PREAMBLE_BYTES + 20 + SEAL_BYTES;
-const SEAL_BYTES: usize = 32;
+const WITH_CLIENT_BYTES: usize = PREAMBLE_BYTES + 20 + MAC_BYTES;
+const MAC_BYTES: usize = 32;
 
 /// Identifies a cluster on the wire: the first half of SHA-256 of the cluster id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct Preamble {
 
 impl Preamble {
     /// Encodes the preamble with the client's address, signed with `key`.
-    pub(crate) fn encode_with(&self, client: SocketAddr, key: &OriginKey) -> Vec<u8> {
+    pub(crate) fn encode_with_client(&self, client: SocketAddr, key: &OriginKey) -> Vec<u8> {
         let mut bytes = self.encode().to_vec();
         bytes[0..4].copy_from_slice(&(WITH_CLIENT_BYTES as u32).to_be_bytes());
         bytes[17] = 2;
@@ -78,8 +78,8 @@ impl Preamble {
         bytes.extend_from_slice(&ip.octets());
         bytes.extend_from_slice(&client.port().to_be_bytes());
         bytes.extend_from_slice(&[0; 2]);
-        let seal = key.seal(&bytes);
-        bytes.extend_from_slice(seal.as_ref());
+        let mac = key.sign(&bytes);
+        bytes.extend_from_slice(mac.as_ref());
         bytes
     }
 
@@ -124,15 +124,15 @@ impl Preamble {
 
     /// Extracts the client's address from a decoded packet; `None` if it has none. Fails if the MAC
     /// is invalid.
-    pub(crate) fn client(
+    pub(crate) fn decode_client(
         packet: &[u8],
         key: &OriginKey,
-    ) -> Result<Option<SocketAddr>, NotOfMember> {
-        let Some((message, seal)) = packet.split_at_checked(WITH_CLIENT_BYTES - SEAL_BYTES) else {
+    ) -> Result<Option<SocketAddr>, InvalidMac> {
+        let Some((message, mac)) = packet.split_at_checked(WITH_CLIENT_BYTES - MAC_BYTES) else {
             return Ok(None);
         };
-        if !key.is_sealed(message, seal) {
-            return Err(NotOfMember);
+        if !key.verify(message, mac) {
+            return Err(InvalidMac);
         }
         let mut ip = [0; 16];
         ip.copy_from_slice(&message[PREAMBLE_BYTES..PREAMBLE_BYTES + 16]);
@@ -142,18 +142,18 @@ impl Preamble {
 }
 
 /// The preamble was not signed with the members' key.
-pub(crate) struct NotOfMember;
+pub(crate) struct InvalidMac;
 
 /// How client addresses are preserved behind the proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins {
     /// The alias addresses from which to connect to the local PostgreSQL. With `None`, the source
     /// address does not identify the client.
-    pub stand_ins: Option<Arc<AliasMap>>,
+    pub aliases: Option<Arc<AliasMap>>,
     /// The key with which members sign the client addresses that they forward.
     pub key: Option<OriginKey>,
     /// Whether a standalone proxy sends client addresses in a PROXY header.
-    pub introduces: bool,
+    pub sends_proxy_header: bool,
 }
 
 /// The key that authenticates client addresses forwarded between members.
@@ -170,13 +170,13 @@ impl OriginKey {
     }
 
     /// Computes the MAC of a message.
-    pub(crate) fn seal(&self, message: &[u8]) -> hmac::Tag {
+    pub(crate) fn sign(&self, message: &[u8]) -> hmac::Tag {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), message)
     }
 
-    pub(crate) fn is_sealed(&self, message: &[u8], seal: &[u8]) -> bool {
+    pub(crate) fn verify(&self, message: &[u8], mac: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
-        hmac::verify(&key, message, seal).is_ok()
+        hmac::verify(&key, message, mac).is_ok()
     }
 }
 

@@ -10,20 +10,20 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 /// How long a lookup result is cached.
-const FRESH_FOR: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 /// The cache is cleared at this size, which exceeds any cluster's member count.
 const NAMES_MAX: usize = 64;
 
-type Answer = Result<Vec<IpAddr>, String>;
+type LookupResult = Result<Vec<IpAddr>, String>;
 
 #[derive(Default)]
-struct Memory {
-    known: HashMap<String, Known>,
+struct Cache {
+    entries: HashMap<String, CacheEntry>,
     /// Lookups in progress. A slow name service gets one query, however many connections wait.
-    asked: HashMap<String, watch::Receiver<Option<Answer>>>,
+    pending: HashMap<String, watch::Receiver<Option<LookupResult>>>,
 }
 
-struct Known {
+struct CacheEntry {
     at: Instant,
     addresses: Vec<IpAddr>,
 }
@@ -32,7 +32,7 @@ struct Known {
 /// name service must not add to the outage of a primary. Answers are remembered by host, as the
 /// next primary's port may never have been used before.
 #[derive(Default)]
-pub(crate) struct Resolver(Arc<Mutex<Memory>>);
+pub(crate) struct Resolver(Arc<Mutex<Cache>>);
 
 impl Resolver {
     /// All addresses of `host:port`, or why there is none.
@@ -51,11 +51,11 @@ impl Resolver {
         Ok(found.map(|ip| SocketAddr::new(ip, port)).collect())
     }
 
-    async fn addresses_of(&self, host: &str, limit: Duration) -> Answer {
-        if let Some(fresh) = self.remembered(host, Some(FRESH_FOR)) {
+    async fn addresses_of(&self, host: &str, limit: Duration) -> LookupResult {
+        if let Some(fresh) = self.cached(host, Some(CACHE_TTL)) {
             return Ok(fresh);
         }
-        let mut answer = self.ask(host);
+        let mut answer = self.lookup(host);
         let error = match timeout(limit, answer.wait_for(Option::is_some)).await {
             Ok(Ok(answer)) => match answer.clone() {
                 Some(Ok(found)) => return Ok(found),
@@ -67,50 +67,51 @@ impl Resolver {
         };
         // Treat the stale result as fresh, or every connection would wait for the unresponsive name
         // service.
-        let stale = self.remembered(host, None);
+        let stale = self.cached(host, None);
         let stale = stale.ok_or_else(|| format!("cannot resolve {host}: {error}"))?;
-        self.0.lock().remember(host, stale.clone());
+        self.0.lock().insert(host, stale.clone());
         Ok(stale)
     }
 
     /// Starts a lookup. The result is cached even if no connection waits for it any more.
-    fn ask(&self, host: &str) -> watch::Receiver<Option<Answer>> {
-        let mut memory = self.0.lock();
-        if let Some(asked) = memory.asked.get(host) {
+    fn lookup(&self, host: &str) -> watch::Receiver<Option<LookupResult>> {
+        let mut cache = self.0.lock();
+        if let Some(asked) = cache.pending.get(host) {
             return asked.clone();
         }
         let (answered, answer) = watch::channel(None);
-        memory.asked.insert(host.to_owned(), answer.clone());
+        cache.pending.insert(host.to_owned(), answer.clone());
         let (shared, host) = (Arc::clone(&self.0), host.to_owned());
         tokio::spawn(async move {
             let found = tokio::net::lookup_host((host.as_str(), 0)).await;
             let found = found.map(|found| found.map(|address| address.ip()).collect::<Vec<_>>());
-            let mut memory = shared.lock();
-            memory.asked.remove(&host);
+            let mut cache = shared.lock();
+            cache.pending.remove(&host);
             if let Ok(found) = &found {
-                memory.remember(&host, found.clone());
+                cache.insert(&host, found.clone());
             }
-            drop(memory);
+            drop(cache);
             answered.send_replace(Some(found.map_err(|error| error.to_string())));
         });
         answer
     }
 
-    fn remembered(&self, host: &str, not_older: Option<Duration>) -> Option<Vec<IpAddr>> {
-        let memory = self.0.lock();
-        let entry = memory.known.get(host)?;
-        let usable = not_older.is_none_or(|age_max| entry.at.elapsed() < age_max);
+    fn cached(&self, host: &str, ttl: Option<Duration>) -> Option<Vec<IpAddr>> {
+        let cache = self.0.lock();
+        let entry = cache.entries.get(host)?;
+        let usable = ttl.is_none_or(|age_max| entry.at.elapsed() < age_max);
         usable.then(|| entry.addresses.clone())
     }
 }
 
-impl Memory {
-    fn remember(&mut self, host: &str, addresses: Vec<IpAddr>) {
-        if self.known.len() >= NAMES_MAX {
-            self.known.clear();
+impl Cache {
+    fn insert(&mut self, host: &str, addresses: Vec<IpAddr>) {
+        if self.entries.len() >= NAMES_MAX {
+            self.entries.clear();
         }
         let at = Instant::now();
-        self.known.insert(host.to_owned(), Known { at, addresses });
+        self.entries
+            .insert(host.to_owned(), CacheEntry { at, addresses });
     }
 }
 
@@ -126,13 +127,13 @@ pub(crate) struct HostNames(Mutex<HashMap<IpAddr, (Instant, Option<String>)>>);
 
 impl HostNames {
     /// The forward-confirmed name of a host; `None` if it has none or the lookup times out.
-    pub(crate) async fn of(&self, address: IpAddr, limit: Duration) -> Option<String> {
-        if let Some((at, known)) = self.known(address)
-            && at.elapsed() < FRESH_FOR
+    pub(crate) async fn name_of(&self, address: IpAddr, limit: Duration) -> Option<String> {
+        if let Some((at, known)) = self.cached(address)
+            && at.elapsed() < CACHE_TTL
         {
             return known;
         }
-        let found = timeout(limit, ask(address)).await.unwrap_or_else(|_| {
+        let found = timeout(limit, lookup(address)).await.unwrap_or_else(|_| {
             tracing::debug!(%address, "the name service does not tell the name of a client's host");
             None
         });
@@ -144,19 +145,19 @@ impl HostNames {
         found
     }
 
-    fn known(&self, address: IpAddr) -> Option<(Instant, Option<String>)> {
+    fn cached(&self, address: IpAddr) -> Option<(Instant, Option<String>)> {
         let known = self.0.lock();
         known.get(&address).cloned()
     }
 }
 
-async fn ask(address: IpAddr) -> Option<String> {
+async fn lookup(address: IpAddr) -> Option<String> {
     let asked = SocketAddr::new(address, 0);
     let name = tokio::task::spawn_blocking(move || dns_lookup::getnameinfo(&asked, NAME_REQUIRED));
     let (name, _) = name.await.ok()?.ok()?;
     let mut addresses = tokio::net::lookup_host((name.clone(), 0)).await.ok()?;
-    let is_it = addresses.any(|found| found.ip().to_canonical() == address);
-    is_it.then_some(name)
+    let is_confirmed = addresses.any(|found| found.ip().to_canonical() == address);
+    is_confirmed.then_some(name)
 }
 
 #[cfg(test)]
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_name_is_known_on_every_port_and_outlives_its_service() {
+    async fn cached_name_serves_any_port_during_dns_outage() {
         let resolver = Resolver::default();
         let limit = Duration::from_secs(5);
         let found = resolver.resolve("localhost:1", limit).await;
@@ -174,9 +175,9 @@ mod tests {
         let gone = "no-such-host.invalid";
         assert!(resolver.resolve(&format!("{gone}:1"), limit).await.is_err());
         let ip = IpAddr::from([10, 0, 0, 3]);
-        resolver.0.lock().remember(gone, vec![ip]);
-        if let Some(known) = resolver.0.lock().known.get_mut(gone) {
-            known.at = Instant::now().checked_sub(FRESH_FOR * 2).expect("long up");
+        resolver.0.lock().insert(gone, vec![ip]);
+        if let Some(known) = resolver.0.lock().entries.get_mut(gone) {
+            known.at = Instant::now().checked_sub(CACHE_TTL * 2).expect("long up");
         }
         let found = resolver.resolve(&format!("{gone}:5432"), limit).await;
         assert_eq!(found, Ok(vec![SocketAddr::new(ip, 5432)]));

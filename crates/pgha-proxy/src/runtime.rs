@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use crate::stats::{Lane, Stats};
+use crate::stats::{ByteCounters, Stats};
 
 /// Threads of one worker that resolve names.
 const RESOLVER_THREADS_MAX: usize = 4;
 /// How long a stopping worker waits for a name that is being resolved.
-const STOP_WAIT: Duration = Duration::from_millis(100);
+const STOP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The workers. Dropping this stops them and closes their connections.
 pub(crate) struct ProxyRuntime {
@@ -72,7 +72,7 @@ impl Drop for ProxyRuntime {
 
 fn drive(runtime: Runtime, stop: &CancellationToken) {
     runtime.block_on(stop.cancelled());
-    runtime.shutdown_timeout(STOP_WAIT);
+    runtime.shutdown_timeout(STOP_TIMEOUT);
 }
 
 /// One thread and the sessions it carries.
@@ -101,8 +101,8 @@ impl Worker {
         self.connections.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn lane(&self) -> &Lane {
-        self.stats.lane(self.index)
+    pub(crate) fn byte_counters(&self) -> &ByteCounters {
+        self.stats.byte_counters(self.index)
     }
 
     fn wake_sessions(&self) {
@@ -112,16 +112,16 @@ impl Worker {
 }
 
 /// Counts a connection for its worker.
-pub(crate) struct Seat(Arc<Worker>);
+pub(crate) struct WorkerSlot(Arc<Worker>);
 
-impl Seat {
+impl WorkerSlot {
     pub(crate) fn take(worker: &Arc<Worker>) -> Self {
         worker.connections.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(worker))
     }
 }
 
-impl Drop for Seat {
+impl Drop for WorkerSlot {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }

@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::ReadOnlyAdmission;
 use crate::balance::Balancer;
-use crate::client_map::Visits;
-use crate::gate::{BootClock, Cell, Gate, Pass};
+use crate::client_map::ClientMap;
+use crate::gate::{BootClock, Gate, GateCell, Permit};
 use crate::limits::{Limits, StartupLimit};
 use crate::pooler_fence::PoolerFence;
 use crate::preamble::ClusterTag;
@@ -26,8 +26,8 @@ use crate::runtime::ProxyRuntime;
 use crate::stats::Stats;
 use crate::unreachable::Unreachable;
 
-/// The minimum interval between messages throttled by [`Seldom`].
-const SAID_EVERY: Duration = Duration::from_secs(60);
+/// The minimum interval between messages throttled by [`LogThrottle`].
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What controls the ports.
 pub struct Wiring {
@@ -58,8 +58,8 @@ pub(crate) struct Shared {
     pub(crate) startups: Arc<StartupLimit>,
     pub(crate) unreachable: Unreachable,
     /// Limits the warnings about unexpected and missing PROXY headers.
-    pub(crate) introduced: Seldom,
-    pub(crate) visits: Option<Arc<Visits>>,
+    pub(crate) proxy_header_warnings: LogThrottle,
+    pub(crate) client_map: Option<Arc<ClientMap>>,
     /// Wakes held connections. The supervisor increments it after every change of gate, routes or
     /// admission, and is their only listener, so the lease thread never wakes thousands of tasks
     /// itself.
@@ -67,8 +67,8 @@ pub(crate) struct Shared {
     /// Notified when a connection ends while the ports are full.
     pub(crate) freed: Notify,
     open: AtomicU64,
-    remote: Mutex<Arc<Cell>>,
-    unbound: Arc<Cell>,
+    remote: Mutex<Arc<GateCell>>,
+    unbound: Arc<GateCell>,
     stopping: AtomicBool,
 }
 
@@ -77,10 +77,10 @@ impl Shared {
         wiring: Wiring,
         limits: Limits,
         stats: Arc<Stats>,
-        visits: Option<Arc<Visits>>,
+        client_map: Option<Arc<ClientMap>>,
         pooler_fence: Arc<PoolerFence>,
     ) -> Self {
-        let remote = Cell::unlimited(Epoch::NONE, Arc::new(BootClock));
+        let remote = GateCell::unlimited(Epoch::NONE, Arc::new(BootClock));
         let startups = Arc::new(StartupLimit::new(limits.startups_per_address_max));
         Self {
             gate: wiring.gate,
@@ -92,8 +92,8 @@ impl Shared {
             stats,
             startups,
             unreachable: Unreachable::default(),
-            introduced: Seldom::default(),
-            visits,
+            proxy_header_warnings: LogThrottle::default(),
+            client_map,
             resolver: Resolver::default(),
             names: HostNames::default(),
             balancer: Balancer::default(),
@@ -101,7 +101,7 @@ impl Shared {
             freed: Notify::new(),
             open: AtomicU64::new(0),
             remote: Mutex::new(Arc::new(remote)),
-            unbound: Arc::new(Cell::unlimited(Epoch::NONE, Arc::new(BootClock))),
+            unbound: Arc::new(GateCell::unlimited(Epoch::NONE, Arc::new(BootClock))),
             stopping: AtomicBool::new(false),
         }
     }
@@ -111,23 +111,23 @@ impl Shared {
     }
 
     /// A permit for a session forwarded to the primary of `epoch`.
-    pub(crate) fn enter_remote(&self, epoch: Epoch) -> Option<Pass> {
+    pub(crate) fn enter_remote(&self, epoch: Epoch) -> Option<Permit> {
         let cell = self.remote_cell();
-        (cell.epoch() == epoch && !cell.is_over()).then(|| Pass::new(cell))
+        (cell.epoch() == epoch && !cell.is_closed()).then(|| Permit::new(cell))
     }
 
     /// A permit for a session with another member's replica, whose own sidecar terminates it.
-    pub(crate) fn enter_unbound(&self) -> Pass {
-        Pass::new(Arc::clone(&self.unbound))
+    pub(crate) fn enter_unbound(&self) -> Permit {
+        Permit::new(Arc::clone(&self.unbound))
     }
 
     /// Terminates forwarded sessions whose primary was replaced. If the new route only holds
     /// connections, they continue, subject to the primary's own gate.
     pub(crate) fn follow_routes(&self, routes: &Routes) {
         let mut remote = self.remote.lock();
-        if remote.epoch() < routes.session_epoch && !remote.is_over() {
+        if remote.epoch() < routes.session_epoch && !remote.is_closed() {
             // Bytes from that primary have passed its own gate.
-            remote.let_finish();
+            remote.allow_final_messages();
             remote.kill();
         }
         let (epoch, silent) = match routes.read_write {
@@ -135,8 +135,8 @@ impl Shared {
             Route::Members { epoch, .. } => (epoch, false),
             Route::Hold { .. } | Route::Refuse { .. } | Route::Local { .. } => return,
         };
-        if epoch > remote.epoch() && remote.is_over() {
-            *remote = Arc::new(Cell::unlimited(epoch, Arc::new(BootClock)));
+        if epoch > remote.epoch() && remote.is_closed() {
+            *remote = Arc::new(GateCell::unlimited(epoch, Arc::new(BootClock)));
         } else if epoch > remote.epoch() {
             remote.set_epoch(epoch);
         }
@@ -146,12 +146,12 @@ impl Shared {
     }
 
     /// All cells that established sessions may be bound to, except those that are over.
-    pub(crate) fn cells(&self) -> [Arc<Cell>; 4] {
+    pub(crate) fn cells(&self) -> [Arc<GateCell>; 4] {
         let (remote, unbound) = (self.remote_cell(), Arc::clone(&self.unbound));
         [self.gate.cell(), self.admission.cell(), remote, unbound]
     }
 
-    fn remote_cell(&self) -> Arc<Cell> {
+    fn remote_cell(&self) -> Arc<GateCell> {
         Arc::clone(&self.remote.lock())
     }
 
@@ -176,25 +176,25 @@ impl Shared {
 
 /// Rate-limits a log message that could occur for every connection.
 #[derive(Default)]
-pub(crate) struct Seldom(Mutex<Option<Instant>>);
+pub(crate) struct LogThrottle(Mutex<Option<Instant>>);
 
-impl Seldom {
+impl LogThrottle {
     pub(crate) fn is_due(&self) -> bool {
-        let mut said = self.0.lock();
-        let is_due = said.is_none_or(|at| at.elapsed() >= SAID_EVERY);
+        let mut logged_at = self.0.lock();
+        let is_due = logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
         if is_due {
-            *said = Some(Instant::now());
+            *logged_at = Some(Instant::now());
         }
         is_due
     }
 }
 
 /// Counts an accepted connection against the connection limit.
-pub(crate) struct Room {
+pub(crate) struct ConnectionSlot {
     shared: Arc<Shared>,
 }
 
-impl Room {
+impl ConnectionSlot {
     pub(crate) fn take(shared: &Arc<Shared>) -> Self {
         shared.open.fetch_add(1, Ordering::AcqRel);
         shared.stats.connections_now.fetch_add(1, Ordering::Relaxed);
@@ -204,7 +204,7 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let before = self.shared.open.fetch_sub(1, Ordering::AcqRel);
         let stats = &self.shared.stats;
@@ -231,8 +231,8 @@ pub(crate) async fn supervise(
         shared.follow_routes(&current);
         shared.tick();
         // New lag figures in the routes are no reason to wake thousands of sessions.
-        let orders = orders(shared);
-        if seen.replace(orders) != Some(orders) {
+        let controls = session_controls(shared);
+        if seen.replace(controls) != Some(controls) {
             runtime.wake_sessions();
         }
         tokio::select! {
@@ -248,9 +248,9 @@ pub(crate) async fn supervise(
 
 /// The state that controls established sessions: epoch, resumptions, and the closed, draining and
 /// silent flags.
-fn orders(shared: &Shared) -> [(Epoch, u64, [bool; 3]); 4] {
+fn session_controls(shared: &Shared) -> [(Epoch, u64, [bool; 3]); 4] {
     shared.cells().map(|cell| {
-        let orders = [cell.is_over(), cell.is_draining(), cell.is_silent()];
-        (cell.epoch(), cell.resumptions(), orders)
+        let controls = [cell.is_closed(), cell.is_draining(), cell.is_silent()];
+        (cell.epoch(), cell.resumptions(), controls)
     })
 }

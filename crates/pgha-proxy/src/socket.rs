@@ -24,7 +24,7 @@ const CLIENT_PROBES: u32 = 6;
 const MEMBER_IDLE: Duration = Duration::from_secs(10);
 const MEMBER_INTERVAL: Duration = Duration::from_secs(2);
 const MEMBER_PROBES: u32 = 15;
-const MEMBER_UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(40);
+const MEMBER_USER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A listening socket. On Linux the accepted sockets inherit its options, which saves a handful of
 /// system calls for each connection.
@@ -74,8 +74,8 @@ pub(crate) async fn connect_member(
     if kind == PortKind::ReadOnly {
         // This timeout also closes a connection to a live member that does not read, and would
         // abort a bulk load waiting for a lock. Read-write sessions therefore end with their
-        // primary's epoch, or through `bound_silence`.
-        socket.set_tcp_user_timeout(Some(MEMBER_UNACKNOWLEDGED_MAX))?;
+        // primary's epoch, or through `set_user_timeout`.
+        socket.set_tcp_user_timeout(Some(MEMBER_USER_TIMEOUT))?;
     }
     Ok(stream)
 }
@@ -83,8 +83,8 @@ pub(crate) async fn connect_member(
 /// If `bounded`, makes `stream` fail when sent data stays unacknowledged. Otherwise restores the
 /// kernel's default of about 15 minutes; no keepalive probes are sent while data is in flight
 /// (tcp(7)).
-pub(crate) fn bound_silence(stream: &TcpStream, bounded: bool) {
-    let limit = bounded.then_some(MEMBER_UNACKNOWLEDGED_MAX);
+pub(crate) fn set_user_timeout(stream: &TcpStream, bounded: bool) {
+    let limit = bounded.then_some(MEMBER_USER_TIMEOUT);
     if let Err(error) = SockRef::from(stream).set_tcp_user_timeout(limit) {
         tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT");
     }
@@ -132,13 +132,13 @@ mod tests {
     /// `COPY` behind a lock sends more than the buffers hold, and PostgreSQL reads nothing until
     /// the lock is free.
     #[tokio::test]
-    async fn a_load_that_nobody_reads_for_a_while_is_not_cut() {
+    async fn read_write_connections_have_no_user_timeout() {
         let member = tokio::net::TcpListener::bind("127.0.0.1:0").await;
         let member = member.expect("a free port");
         let address = member.local_addr().expect("bound");
         for (kind, expected) in [
             (PortKind::ReadWrite, None),
-            (PortKind::ReadOnly, Some(MEMBER_UNACKNOWLEDGED_MAX)),
+            (PortKind::ReadOnly, Some(MEMBER_USER_TIMEOUT)),
         ] {
             let limit = Duration::from_secs(5);
             let stream = connect_member(address, kind, limit).await.expect("there");

@@ -8,14 +8,14 @@ macro_rules! counters {
         #[derive(Debug)]
         pub struct Stats {
             $($(#[$doc])* pub $name: AtomicU64,)*
-            lanes: Box<[Lane]>,
+            lanes: Box<[ByteCounters]>,
         }
 
         impl Stats {
             pub(crate) fn new(workers: usize) -> Self {
                 Self {
                     $($name: AtomicU64::new(0),)*
-                    lanes: (0..workers).map(|_| Lane::default()).collect(),
+                    lanes: (0..workers).map(|_| ByteCounters::default()).collect(),
                 }
             }
 
@@ -69,12 +69,12 @@ counters! {
 /// Bytes moved by one worker; on a cache line of its own, so that workers do not slow each other.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub(crate) struct Lane {
+pub(crate) struct ByteCounters {
     to_server: AtomicU64,
     to_client: AtomicU64,
 }
 
-impl Lane {
+impl ByteCounters {
     #[inline]
     pub(crate) fn count(&self, to_client: bool, bytes: usize) {
         let counter = match to_client {
@@ -96,14 +96,14 @@ impl Stats {
         self.sum(|lane| &lane.to_client)
     }
 
-    fn sum(&self, counter: impl Fn(&Lane) -> &AtomicU64) -> u64 {
+    fn sum(&self, counter: impl Fn(&ByteCounters) -> &AtomicU64) -> u64 {
         let counters = self.lanes.iter().map(counter);
         counters
             .map(|counter| counter.load(Ordering::Relaxed))
             .sum()
     }
 
-    pub(crate) fn lane(&self, worker: usize) -> &Lane {
+    pub(crate) fn byte_counters(&self, worker: usize) -> &ByteCounters {
         &self.lanes[worker % self.lanes.len()]
     }
 }

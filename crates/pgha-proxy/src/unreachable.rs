@@ -22,15 +22,15 @@ pub(crate) struct Unreachable(Mutex<BTreeMap<(String, Epoch), Failure>>);
 struct Failure {
     why: String,
     /// When the next client may try.
-    again: Instant,
-    pause: Duration,
+    retry_at: Instant,
+    backoff: Duration,
     /// Whether a client is currently retrying.
-    is_tried: bool,
+    in_progress: bool,
 }
 
 impl Unreachable {
     /// Lets a client start an attempt of at most `within`, or returns why the last attempt failed.
-    pub(crate) fn turn(
+    pub(crate) fn begin_attempt(
         &self,
         address: &str,
         epoch: Epoch,
@@ -38,17 +38,17 @@ impl Unreachable {
         within: Duration,
     ) -> Result<(), String> {
         match self.0.lock().get_mut(&(address.to_owned(), epoch)) {
-            Some(failure) if now < failure.again => Err(failure.why.clone()),
+            Some(failure) if now < failure.retry_at => Err(failure.why.clone()),
             Some(failure) => {
-                failure.again = now + within;
-                failure.is_tried = true;
+                failure.retry_at = now + within;
+                failure.in_progress = true;
                 Ok(())
             }
             None => Ok(()),
         }
     }
 
-    pub(crate) fn failed(&self, address: &str, epoch: Epoch, now: Instant, why: &str) {
+    pub(crate) fn record_failure(&self, address: &str, epoch: Epoch, now: Instant, why: &str) {
         let mut failures = self.0.lock();
         // An epoch that is over is not asked for again.
         failures.retain(|(_, known), _| *known >= epoch);
@@ -56,21 +56,21 @@ impl Unreachable {
             .entry((address.to_owned(), epoch))
             .or_insert_with(|| Failure {
                 why: String::new(),
-                again: now,
-                pause: RETRY_FIRST / 2,
-                is_tried: true,
+                retry_at: now,
+                backoff: RETRY_FIRST / 2,
+                in_progress: true,
             });
         why.clone_into(&mut failure.why);
         // Clients that began before the first failure fail after it, and are no reason to wait
         // longer.
-        if std::mem::take(&mut failure.is_tried) {
-            failure.pause = (failure.pause * 2).min(RETRY_MAX);
-            failure.again = now + failure.pause;
+        if std::mem::take(&mut failure.in_progress) {
+            failure.backoff = (failure.backoff * 2).min(RETRY_MAX);
+            failure.retry_at = now + failure.backoff;
         }
     }
 
     /// Clears the failure of an address. Returns whether it had one.
-    pub(crate) fn reached(&self, address: &str, epoch: Epoch) -> bool {
+    pub(crate) fn record_success(&self, address: &str, epoch: Epoch) -> bool {
         let mut failures = self.0.lock();
         !failures.is_empty() && failures.remove(&(address.to_owned(), epoch)).is_some()
     }
@@ -85,12 +85,12 @@ mod tests {
     #[test]
     fn one_client_tries_for_all() {
         let unreachable = Unreachable::default();
-        let turn = |epoch, now| unreachable.turn("n1:7400", Epoch(epoch), now, WITHIN);
+        let turn = |epoch, now| unreachable.begin_attempt("n1:7400", Epoch(epoch), now, WITHIN);
         let began = Instant::now();
         assert_eq!(turn(1, began), Ok(()));
         assert_eq!(turn(1, began), Ok(()), "until one of them has failed");
-        unreachable.failed("n1:7400", Epoch(1), began, "refused");
-        unreachable.failed("n1:7400", Epoch(1), began, "refused");
+        unreachable.record_failure("n1:7400", Epoch(1), began, "refused");
+        unreachable.record_failure("n1:7400", Epoch(1), began, "refused");
         assert_eq!(turn(1, began), Err("refused".to_owned()));
         assert_eq!(turn(2, began), Ok(()), "a new primary there is another one");
 
@@ -102,12 +102,12 @@ mod tests {
             Ok(()),
             "its client may have left meanwhile"
         );
-        unreachable.failed("n1:7400", Epoch(1), later, "silent");
+        unreachable.record_failure("n1:7400", Epoch(1), later, "silent");
         assert_eq!(turn(1, later + RETRY_FIRST), Err("silent".to_owned()));
         assert_eq!(turn(1, later + 2 * RETRY_FIRST), Ok(()));
 
-        assert!(unreachable.reached("n1:7400", Epoch(1)));
-        assert!(!unreachable.reached("n1:7400", Epoch(1)));
+        assert!(unreachable.record_success("n1:7400", Epoch(1)));
+        assert!(!unreachable.record_success("n1:7400", Epoch(1)));
         assert_eq!(turn(1, later), Ok(()));
     }
 }

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use common::{Client, Rig, message, soon, startup, until};
+use common::{Client, Rig, message, startup, wait_until, with_timeout};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
@@ -46,7 +46,7 @@ fn log_in(listener: &TcpListener, count: usize) -> Vec<TcpStream> {
 
 fn open_session(port: SocketAddr) -> TcpStream {
     let mut stream = TcpStream::connect(port).unwrap();
-    stream.set_read_timeout(Some(common::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(common::TIMEOUT)).unwrap();
     stream.write_all(&startup()).unwrap();
     stream.read_exact(&mut [0; 15]).unwrap();
     stream
@@ -77,7 +77,7 @@ async fn an_idle_session_costs_little() {
     let before = resident_bytes();
     let sessions = open_sessions(&listener, port, SESSIONS);
     let sessions_now = 20 + SESSIONS as u64;
-    rig.counts("all", sessions_now, |stats| &stats.sessions_now)
+    rig.wait_for_count("all", sessions_now, |stats| &stats.sessions_now)
         .await;
     let each = resident_bytes().saturating_sub(before) / SESSIONS;
     println!("resident memory for each of {SESSIONS} idle sessions: {each} bytes");
@@ -95,17 +95,17 @@ async fn an_idle_session_costs_little() {
 /// 256 MiB toward a client that does not read yet: the server must be held back, then nothing may
 /// be missing or out of order.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_client_holds_its_server_back() {
+async fn a_slow_client_applies_backpressure() {
     const TOTAL: usize = 256 << 20;
     const GROWTH_MAX: usize = 16 << 20;
     let _alone = MEMORY.lock().await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rig = Rig::start();
     rig.serve(1, listener.local_addr().unwrap());
-    let mut client = Client::starting(rig.read_write).await;
-    let (mut server, _) = soon(listener.accept()).await.unwrap();
+    let mut client = Client::begin_login(rig.read_write).await;
+    let (mut server, _) = with_timeout(listener.accept()).await.unwrap();
     // Left unread, it would make the server's close a reset.
-    soon(server.read_exact(&mut vec![0; startup().len()]))
+    with_timeout(server.read_exact(&mut vec![0; startup().len()]))
         .await
         .unwrap();
     let before = resident_bytes();
@@ -116,7 +116,7 @@ async fn a_slow_client_holds_its_server_back() {
             server.write_all(&sending).await.unwrap();
         }
     });
-    until("the first bytes", || rig.stats.bytes_to_client_total() > 0).await;
+    wait_until("the first bytes", || rig.stats.bytes_to_client_total() > 0).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(!sender.is_finished(), "the server was not held back");
     let growth = resident_bytes().saturating_sub(before);
@@ -128,11 +128,13 @@ async fn a_slow_client_holds_its_server_back() {
 
     let mut received = vec![0; pattern.len()];
     for round in 0..TOTAL / pattern.len() {
-        soon(client.stream.read_exact(&mut received)).await.unwrap();
+        with_timeout(client.stream.read_exact(&mut received))
+            .await
+            .unwrap();
         assert!(received == pattern, "round {round} is damaged");
     }
-    soon(sender).await.unwrap();
+    with_timeout(sender).await.unwrap();
     assert!(resident_bytes().saturating_sub(before) < GROWTH_MAX);
-    client.closed().await;
+    client.expect_close().await;
     rig.stop().await;
 }

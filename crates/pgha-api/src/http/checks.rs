@@ -125,7 +125,7 @@ impl CheckRequest<'_> {
     /// Whether load balancers may send readers to this replica. It need not be streaming, because
     /// no replica does during a failover.
     fn is_replica(&self) -> bool {
-        let is_welcoming = self.admission.is_welcoming(clock::now());
+        let is_welcoming = self.admission.is_advertised(clock::now());
         is_welcoming && !self.is_excluded_from_reads() && self.matches_query()
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
-use pgha_proxy::Visits;
+use pgha_proxy::ClientMap;
 use pgha_runtime::tick;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -21,7 +21,7 @@ pub use takeover::refused_lines;
 
 /// Starts all background tasks, including the disk monitor, health checks and prewarm. They run
 /// until the process exits.
-pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<Visits>>) {
+pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<ClientMap>>) {
     let (latest, session) = watch::channel(None);
     tokio::spawn(binaries::watch(Arc::clone(monitor), session.clone()));
     drift::start(monitor, session.clone());
@@ -43,7 +43,7 @@ const BATCH_MAX: usize = 500;
 /// keeps a session open until another replaces it.
 async fn keep_session(
     monitor: Arc<HealthMonitor>,
-    visits: Option<Arc<Visits>>,
+    visits: Option<Arc<ClientMap>>,
     latest: watch::Sender<Option<Arc<Session>>>,
 ) {
     let (Some(server), Some(visits)) = (monitor.node.server.clone(), &visits) else {
@@ -70,21 +70,21 @@ async fn keep_session(
                 () = checks::watch_sessions(&monitor, &session) => {}
             }
         }
-        visits.tell(None);
+        visits.set_listener(None);
         sleep(RECONNECT_DELAY).await;
     }
 }
 
 /// Writes the clients' real addresses to PostgreSQL's log while `log_connections` is on. Returns
 /// only when a statement fails.
-async fn log_client_connections(session: &Session, visits: &Visits) -> anyhow::Result<()> {
-    visits.tell(None);
+async fn log_client_connections(session: &Session, visits: &ClientMap) -> anyhow::Result<()> {
+    visits.set_listener(None);
     let mut clients: Option<mpsc::Receiver<(SocketAddr, SocketAddr)>> = None;
     loop {
         let is_wanted = session.logs_connections(STATEMENT_TIMEOUT).await?;
         if is_wanted != clients.is_some() {
             let (sender, receiver) = mpsc::channel(QUEUE_MAX);
-            visits.tell(is_wanted.then_some(sender));
+            visits.set_listener(is_wanted.then_some(sender));
             clients = is_wanted.then_some(receiver);
         }
         let Some(clients) = &mut clients else {

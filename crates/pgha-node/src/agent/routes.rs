@@ -78,18 +78,18 @@ impl Agent {
             return Origins::default();
         }
         Origins {
-            stand_ins: self
+            aliases: self
                 .worker
                 .as_ref()
                 .and_then(|worker| worker.server().aliases()),
             key: Some(OriginKey::of(&state.replication_secret)),
-            introduces: false,
+            sends_proxy_header: false,
         }
     }
 
     /// Whether the local PostgreSQL would apply the `pg_hba.conf` rules for each client's address.
     fn can_identify_clients(&self, state: &ClusterState) -> bool {
-        !state.settings.client_addresses || self.origins(state).stand_ins.is_some()
+        !state.settings.client_addresses || self.origins(state).aliases.is_some()
     }
 
     /// Sets the time until which health checks report this replica as readable.
@@ -103,7 +103,7 @@ impl Agent {
         let until = readers.routable_until(reading, arrives, clock::now());
         self.context
             .admission
-            .welcome_until(until.unwrap_or(Mono::ZERO));
+            .advertise_until(until.unwrap_or(Mono::ZERO));
     }
 
     fn read_write_route(

@@ -11,7 +11,7 @@ use pgha_config::Config;
 use pgha_core::drill::DrillReport;
 use pgha_core::{MemberName, Mono, RaftId};
 use pgha_proto::v1;
-use pgha_proxy::{Gate, ReadOnlyAdmission, Routes, Stats, Visits};
+use pgha_proxy::{ClientMap, Gate, ReadOnlyAdmission, Routes, Stats};
 use pgha_raft::{RaftNode, RoleView};
 use pgha_runtime::net;
 use tokio::sync::watch;
@@ -61,7 +61,7 @@ pub struct Context {
     /// The handover, by its Raft index, for which the pooler holds its clients.
     pub pools_paused: watch::Sender<Option<u64>>,
     /// Which client each session belongs to.
-    pub client_sessions: OnceLock<Arc<Visits>>,
+    pub client_sessions: OnceLock<Arc<ClientMap>>,
 }
 
 /// What a member has once it belongs to a cluster.
@@ -170,7 +170,7 @@ impl Context {
         let admission = server
             .as_ref()
             .map_or_else(ReadOnlyAdmission::new, |server| {
-                ReadOnlyAdmission::while_there_is(&server.layout.data_dir.join("standby.signal"))
+                ReadOnlyAdmission::with_signal_file(&server.layout.data_dir.join("standby.signal"))
             });
         Self {
             node: Arc::new(Node::new(config, access, server)),

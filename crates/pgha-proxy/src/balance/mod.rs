@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::routes::{ReadOnlyAddress, ReadOnlyTarget};
-use affinity::Homes;
+use affinity::Affinities;
 
 /// For how long a target that failed comes last.
 const AVOID_FOR: Duration = Duration::from_secs(2);
@@ -31,18 +31,18 @@ struct Load {
 pub(crate) struct Balancer {
     loads: Mutex<HashMap<String, Load>>,
     turn: AtomicUsize,
-    homes: Homes,
+    affinities: Affinities,
 }
 
 impl Balancer {
     /// The targets in the order in which to try them.
-    pub(crate) fn order<'a>(
+    pub(crate) fn rank<'a>(
         &self,
         targets: &'a [ReadOnlyTarget],
         client: Option<IpAddr>,
     ) -> Vec<(&'a ReadOnlyTarget, Arc<AtomicUsize>)> {
         let now = Instant::now();
-        let home = client.and_then(|client| self.homes.of(client, now));
+        let preferred = client.and_then(|client| self.affinities.target_of(client, now));
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut loads = self.loads.lock();
         if loads.len() > TARGETS_MAX {
@@ -53,7 +53,7 @@ impl Balancer {
             .enumerate()
             .map(|(index, target)| {
                 let name = key(target);
-                let elsewhere = home.as_ref() != Some(&name);
+                let elsewhere = preferred.as_ref() != Some(&name);
                 let load = loads.entry(name).or_default();
                 let avoided = load.avoid_until.is_some_and(|until| now < until);
                 let sessions = load.sessions.load(Ordering::Relaxed) as u64;
@@ -72,8 +72,8 @@ impl Balancer {
 
     /// Notes that a session of `client` begins at the target with this key. Returns the client's
     /// own count there, if the session belongs to it.
-    pub(crate) fn begins(&self, client: IpAddr, key: &str) -> Option<Arc<AtomicUsize>> {
-        self.homes.begins(client, key, Instant::now())
+    pub(crate) fn record_session(&self, client: IpAddr, key: &str) -> Option<Arc<AtomicUsize>> {
+        self.affinities.record_session(client, key, Instant::now())
     }
 
     /// Puts a target last for a while.
@@ -135,12 +135,12 @@ mod tests {
     }
 
     fn open(balancer: &Balancer, targets: &[ReadOnlyTarget]) -> (String, LoadTicket) {
-        let (first, sessions) = balancer.order(targets, None).swap_remove(0);
+        let (first, sessions) = balancer.rank(targets, None).swap_remove(0);
         (first.member.to_string(), LoadTicket::take(sessions))
     }
 
     #[tokio::test]
-    async fn spreads_by_weight_and_follows_ends() {
+    async fn balances_by_weight_and_open_sessions() {
         let balancer = Balancer::default();
         let targets = [target("n1", 1), target("n2", 2)];
         let sessions: Vec<_> = (0..30).map(|_| open(&balancer, &targets)).collect();
@@ -156,14 +156,14 @@ mod tests {
     /// `pg_dump -j 8` finds the snapshot that it shares, and an application does not leave replicas
     /// idle.
     #[tokio::test]
-    async fn sessions_of_one_address_begin_together_and_are_spread_then() {
+    async fn sessions_of_one_address_are_sticky_up_to_a_limit() {
         let balancer = Balancer::default();
         let targets = [target("n1", 12), target("n2", 12)];
         let client = "10.0.0.7".parse().expect("an address");
         let sessions = (0..20).map(|_| {
-            let (first, sessions) = balancer.order(&targets, Some(client)).swap_remove(0);
+            let (first, sessions) = balancer.rank(&targets, Some(client)).swap_remove(0);
             let mut ticket = LoadTicket::take(sessions);
-            ticket.count_with(balancer.begins(client, &key(first)));
+            ticket.count_with(balancer.record_session(client, &key(first)));
             (first.member.to_string(), ticket)
         });
         let sessions: Vec<_> = sessions.collect();
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(firsts, ["n1", "n2", "n3"]);
         balancer.avoid("n2:1");
         for _ in 0..3 {
-            let order = balancer.order(&targets, None);
+            let order = balancer.rank(&targets, None);
             assert_eq!(order[2].0.member.as_str(), "n2");
         }
     }

@@ -14,17 +14,17 @@ use pgha_core::{Epoch, Mono};
 use super::Clock;
 
 /// Replaces the deadline once the cell is permanently closed.
-const OVER: u64 = Mono::ZERO.as_nanos();
+const CLOSED: u64 = Mono::ZERO.as_nanos();
 
 /// A deadline that has passed, and may be extended.
-pub(super) const PASSED: Mono = Mono::from_nanos(1);
+pub(super) const EXPIRED: Mono = Mono::from_nanos(1);
 
 /// How long the final messages of a server that exited in time may still be delivered. A new
 /// primary rarely serves that soon.
-const LAST_WORDS_MAX: Duration = Duration::from_millis(100);
+const FINAL_MESSAGES_GRACE: Duration = Duration::from_millis(100);
 
 /// What all sessions of one run check before each write.
-pub(crate) struct Cell {
+pub(crate) struct GateCell {
     /// Rises when the primary is reinstated with its sessions.
     epoch: AtomicU64,
     hold_at: AtomicU64,
@@ -41,10 +41,10 @@ pub(crate) struct Cell {
     logins: Arc<Logins>,
     clock: Arc<dyn Clock>,
     /// The server's answers pass only as long as this file is there.
-    file: Option<Arc<Path>>,
+    signal_file: Option<Arc<Path>>,
 }
 
-impl Cell {
+impl GateCell {
     pub(crate) fn new(epoch: Epoch, hold_at: Mono, close_at: Mono, clock: Arc<dyn Clock>) -> Self {
         Self {
             epoch: AtomicU64::new(epoch.0),
@@ -59,7 +59,7 @@ impl Cell {
             sessions: AtomicUsize::new(0),
             logins: Arc::default(),
             clock,
-            file: None,
+            signal_file: None,
         }
     }
 
@@ -70,8 +70,11 @@ impl Cell {
     }
 
     /// Lets the server's answers pass only as long as that file is there.
-    pub(crate) fn while_there_is(self, file: Option<Arc<Path>>) -> Self {
-        Self { file, ..self }
+    pub(crate) fn with_signal_file(self, signal_file: Option<Arc<Path>>) -> Self {
+        Self {
+            signal_file,
+            ..self
+        }
     }
 
     pub(crate) fn epoch(&self) -> Epoch {
@@ -88,7 +91,7 @@ impl Cell {
     #[inline]
     pub(crate) fn may_pass(&self) -> bool {
         let hold_at = Mono::from_nanos(self.hold_at.load(Ordering::Acquire));
-        let passes = !self.is_over() && gate::may_pass(hold_at, || self.clock.now());
+        let passes = !self.is_closed() && gate::may_pass(hold_at, || self.clock.now());
         if !passes {
             self.has_waiters.store(true, Ordering::Release);
         }
@@ -102,13 +105,13 @@ impl Cell {
 
     /// Whether sessions that may not pass now have to wait instead of ending.
     pub(crate) fn keeps_sessions(&self) -> bool {
-        !self.is_over() && self.file.is_none()
+        !self.is_closed() && self.signal_file.is_none()
     }
 
     /// Whether a server response may reach its client now. Only this direction checks the signal
     /// file.
     pub(crate) fn may_answer(&self) -> bool {
-        self.may_pass() && self.file.as_ref().is_none_or(|file| file.exists())
+        self.may_pass() && self.signal_file.as_ref().is_none_or(|file| file.exists())
     }
 
     /// Whether a new session may be bound to this epoch now.
@@ -118,7 +121,7 @@ impl Cell {
 
     pub(crate) fn setting(&self) -> GateSetting {
         let close_at = self.close_at.load(Ordering::Acquire);
-        if close_at == OVER {
+        if close_at == CLOSED {
             return GateSetting::CLOSED;
         }
         GateSetting {
@@ -135,7 +138,7 @@ impl Cell {
         // Compare and swap: an extension must not undo a `kill` that comes between.
         self.close_at
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| {
-                (old != OVER).then_some(close_at.as_nanos())
+                (old != CLOSED).then_some(close_at.as_nanos())
             })
             .is_ok()
     }
@@ -153,12 +156,12 @@ impl Cell {
     }
 
     pub(crate) fn kill(&self) {
-        self.close_at.store(OVER, Ordering::Release);
+        self.close_at.store(CLOSED, Ordering::Release);
     }
 
     #[inline]
-    pub(crate) fn is_over(&self) -> bool {
-        self.close_at.load(Ordering::Acquire) == OVER
+    pub(crate) fn is_closed(&self) -> bool {
+        self.close_at.load(Ordering::Acquire) == CLOSED
     }
 
     pub(crate) fn hold(&self) {
@@ -182,9 +185,9 @@ impl Cell {
 
     /// Records that the server exited in time, so that clients may briefly receive its final
     /// messages even after the epoch is over.
-    pub(crate) fn let_finish(&self) {
+    pub(crate) fn allow_final_messages(&self) {
         let close_at = Mono::from_nanos(self.close_at.load(Ordering::Acquire));
-        let until = close_at.min(self.clock.now() + LAST_WORDS_MAX);
+        let until = close_at.min(self.clock.now() + FINAL_MESSAGES_GRACE);
         self.finish_until.store(until.as_nanos(), Ordering::Release);
     }
 
@@ -215,31 +218,31 @@ impl Cell {
     }
 
     pub(crate) fn logins(&self) -> Vec<SocketAddr> {
-        self.logins.under_way()
+        self.logins.pending()
     }
 }
 
 /// Binds a session to the epoch in which it entered, and counts it while it lives.
-pub(crate) struct Pass {
-    cell: Arc<Cell>,
+pub(crate) struct Permit {
+    cell: Arc<GateCell>,
 }
 
-impl Pass {
-    pub(crate) fn new(cell: Arc<Cell>) -> Self {
+impl Permit {
+    pub(crate) fn new(cell: Arc<GateCell>) -> Self {
         cell.sessions.fetch_add(1, Ordering::AcqRel);
         Self { cell }
     }
 }
 
-impl std::ops::Deref for Pass {
-    type Target = Cell;
+impl std::ops::Deref for Permit {
+    type Target = GateCell;
 
-    fn deref(&self) -> &Cell {
+    fn deref(&self) -> &GateCell {
         &self.cell
     }
 }
 
-impl Drop for Pass {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.cell.sessions.fetch_sub(1, Ordering::AcqRel);
     }
@@ -248,29 +251,29 @@ impl Drop for Pass {
 /// The logins in progress. Each has its own id, as an address may be reused before its previous
 /// login is removed.
 #[derive(Default)]
-pub(super) struct Logins(Mutex<Numbered>);
+pub(super) struct Logins(Mutex<LoginTable>);
 
 #[derive(Default)]
-struct Numbered {
-    under_way: HashMap<u64, SocketAddr>,
+struct LoginTable {
+    pending: HashMap<u64, SocketAddr>,
     next: u64,
 }
 
 impl Logins {
     pub(super) fn begin(self: &Arc<Self>, from: SocketAddr) -> Login {
-        let mut numbered = self.0.lock();
-        let number = numbered.next;
-        numbered.next += 1;
-        numbered.under_way.insert(number, from);
-        drop(numbered);
+        let mut table = self.0.lock();
+        let number = table.next;
+        table.next += 1;
+        table.pending.insert(number, from);
+        drop(table);
         Login {
             logins: Arc::clone(self),
             number,
         }
     }
 
-    pub(super) fn under_way(&self) -> Vec<SocketAddr> {
-        self.0.lock().under_way.values().copied().collect()
+    pub(super) fn pending(&self) -> Vec<SocketAddr> {
+        self.0.lock().pending.values().copied().collect()
     }
 }
 
@@ -283,6 +286,6 @@ pub(crate) struct Login {
 
 impl Drop for Login {
     fn drop(&mut self) {
-        self.logins.0.lock().under_way.remove(&self.number);
+        self.logins.0.lock().pending.remove(&self.number);
     }
 }

@@ -16,7 +16,7 @@ use pgha_core::gate::GateSetting;
 use pgha_core::{Epoch, Mono};
 use tokio::sync::Notify;
 
-pub(crate) use cell::{Cell, Login, Pass};
+pub(crate) use cell::{GateCell, Login, Permit};
 
 /// Why a command to the gate had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,7 +26,7 @@ pub enum GateRefused {
     OtherEpoch { asked: Epoch, current: Epoch },
     /// The gate has closed for this epoch, and nothing opens it for the same epoch again.
     #[error("the gate has closed for epoch {epoch} for good: only a higher epoch opens it")]
-    Over { epoch: Epoch },
+    Closed { epoch: Epoch },
 }
 
 /// Holds the [`GateSetting`], which the lease thread writes and every write of a session reads.
@@ -36,7 +36,7 @@ pub enum GateRefused {
 /// closing and the entry of new sessions, so that none of these waits for another.
 pub struct Gate {
     clock: Arc<dyn Clock>,
-    current: RwLock<Arc<Cell>>,
+    current: RwLock<Arc<GateCell>>,
     changed: Notify,
 }
 
@@ -54,7 +54,7 @@ impl Gate {
 
     /// A closed gate that reads `clock`.
     pub fn with_clock(clock: Arc<dyn Clock>) -> Self {
-        let cell = Cell::new(Epoch::NONE, Mono::ZERO, Mono::ZERO, Arc::clone(&clock));
+        let cell = GateCell::new(Epoch::NONE, Mono::ZERO, Mono::ZERO, Arc::clone(&clock));
         Self {
             clock,
             current: RwLock::new(Arc::new(cell)),
@@ -86,7 +86,7 @@ impl Gate {
     /// under the new epoch.
     pub fn reinstate(&self, setting: GateSetting) -> Result<(), GateRefused> {
         let cell = self.cell();
-        if cell.epoch() < setting.epoch && !cell.is_over() {
+        if cell.epoch() < setting.epoch && !cell.is_closed() {
             cell.set_epoch(setting.epoch);
         }
         self.set(setting)
@@ -104,7 +104,7 @@ impl Gate {
             });
         }
         if !cell.extend(hold_at, close_at) {
-            return Err(GateRefused::Over { epoch });
+            return Err(GateRefused::Closed { epoch });
         }
         // A mere renewal wakes no task.
         if cell.take_waiters() {
@@ -115,8 +115,8 @@ impl Gate {
 
     /// Holds all traffic of `epoch` from now on, as if its lease had lapsed. The sessions stay.
     pub fn suspend(&self, epoch: Epoch) {
-        if let Some(cell) = self.of(epoch) {
-            cell.extend(cell::PASSED, cell::PASSED);
+        if let Some(cell) = self.cell_of(epoch) {
+            cell.extend(cell::EXPIRED, cell::EXPIRED);
         }
     }
 
@@ -129,41 +129,42 @@ impl Gate {
     /// Holds new connections of `epoch` from now on while established sessions go on: the first
     /// step of a handover. Returns whether `epoch` is the open one.
     pub fn hold_new(&self, epoch: Epoch) -> bool {
-        self.order(epoch, Cell::hold)
+        self.apply_if_open(epoch, GateCell::hold)
     }
 
     /// Closes each session of `epoch` at its next point outside a transaction, and lets no new one
     /// in. A client that PostgreSQL has not answered yet waits for the next primary. The proxy
     /// cannot see into encrypted sessions: they end when PostgreSQL stops.
     pub fn drain_idle(&self, epoch: Epoch) -> bool {
-        self.order(epoch, Cell::drain)
+        self.apply_if_open(epoch, GateCell::drain)
     }
 
     /// Undoes [`hold_new`](Self::hold_new) and [`drain_idle`](Self::drain_idle), because the
     /// handover was aborted.
     pub fn resume(&self, epoch: Epoch) -> bool {
-        self.order(epoch, Cell::resume)
+        self.apply_if_open(epoch, GateCell::resume)
     }
 
     /// Records that PostgreSQL has exited. If the gate is still open for `epoch`, its final
     /// messages were sent in time and may reach clients briefly after the gate closes. Returns
     /// whether the gate was open.
-    pub fn server_ended(&self, epoch: Epoch) -> bool {
-        self.order(epoch, Cell::let_finish)
+    pub fn note_server_exit(&self, epoch: Epoch) -> bool {
+        self.apply_if_open(epoch, GateCell::allow_final_messages)
     }
 
     /// How many sessions of `epoch` are established through this gate.
     pub fn sessions(&self, epoch: Epoch) -> usize {
-        self.of(epoch).map_or(0, |cell| cell.sessions())
+        self.cell_of(epoch).map_or(0, |cell| cell.sessions())
     }
 
     /// The source addresses, as PostgreSQL sees them, of the sessions of `epoch` that are not known
     /// to be logged in. Always includes encrypted sessions, whose state only PostgreSQL knows.
     pub fn logins(&self, epoch: Epoch) -> Vec<SocketAddr> {
-        self.of(epoch).map_or_else(Vec::new, |cell| cell.logins())
+        self.cell_of(epoch)
+            .map_or_else(Vec::new, |cell| cell.logins())
     }
 
-    fn of(&self, epoch: Epoch) -> Option<Arc<Cell>> {
+    fn cell_of(&self, epoch: Epoch) -> Option<Arc<GateCell>> {
         Some(self.cell()).filter(|cell| cell.epoch() == epoch)
     }
 
@@ -196,18 +197,18 @@ impl Gate {
     }
 
     /// Binds a new session to the present epoch, if new sessions may enter.
-    pub(crate) fn enter(&self) -> Option<Pass> {
+    pub(crate) fn enter(&self) -> Option<Permit> {
         let cell = self.cell();
-        cell.may_enter().then(|| Pass::new(cell))
+        cell.may_enter().then(|| Permit::new(cell))
     }
 
     /// A permit for a cancel request, which is admitted even while new sessions are held.
-    pub(crate) fn enter_to_cancel(&self) -> Option<Pass> {
+    pub(crate) fn enter_to_cancel(&self) -> Option<Permit> {
         let cell = self.cell();
-        cell.may_pass().then(|| Pass::new(cell))
+        cell.may_pass().then(|| Permit::new(cell))
     }
 
-    pub(crate) fn cell(&self) -> Arc<Cell> {
+    pub(crate) fn cell(&self) -> Arc<GateCell> {
         Arc::clone(&self.current.read())
     }
 
@@ -228,7 +229,7 @@ impl Gate {
         // End the old epoch before the new one begins, so that two are never open at once.
         current.kill();
         let clock = Arc::clone(&self.clock);
-        *current = Arc::new(Cell::new(
+        *current = Arc::new(GateCell::new(
             setting.epoch,
             setting.hold_at,
             setting.close_at,
@@ -239,11 +240,11 @@ impl Gate {
         Ok(())
     }
 
-    fn order(&self, epoch: Epoch, order: fn(&Cell)) -> bool {
+    fn apply_if_open(&self, epoch: Epoch, command: fn(&GateCell)) -> bool {
         let cell = self.cell();
         let open = cell.epoch() == epoch && cell.is_open();
         if open {
-            order(&cell);
+            command(&cell);
             self.changed.notify_one();
         }
         open

@@ -5,13 +5,13 @@ use super::*;
 
 /// A clock that advances only when it is set.
 #[derive(Default)]
-struct Hand(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Hand {
+impl ManualClock {
     fn at(millis: u64) -> Arc<Self> {
-        let hand = Arc::new(Self::default());
-        hand.set(millis);
-        hand
+        let clock = Arc::new(Self::default());
+        clock.set(millis);
+        clock
     }
 
     fn set(&self, millis: u64) {
@@ -19,7 +19,7 @@ impl Hand {
     }
 }
 
-impl Clock for Hand {
+impl Clock for ManualClock {
     fn now(&self) -> Mono {
         Mono::from_nanos(self.0.load(Ordering::SeqCst))
     }
@@ -40,84 +40,84 @@ fn extend(gate: &Gate, epoch: u64, hold_at: u64, close_at: u64) -> Result<(), Ga
 
 /// A gate that is open for epoch 1, with a stopped clock.
 fn open() -> Gate {
-    let gate = Gate::with_clock(Hand::at(100));
+    let gate = Gate::with_clock(ManualClock::at(100));
     gate.set(setting(1, 200, 300)).unwrap();
     gate
 }
 
 #[test]
 fn starts_closed_and_follows_its_deadlines() {
-    let clock = Hand::at(100);
+    let clock = ManualClock::at(100);
     let gate = Gate::with_clock(clock.clone());
     assert!(!gate.is_open() && gate.enter().is_none());
     gate.set(setting(1, 200, 300)).unwrap();
-    let pass = gate.enter().unwrap();
-    assert!(pass.may_pass());
+    let permit = gate.enter().unwrap();
+    assert!(permit.may_pass());
     clock.set(200);
     assert!(gate.enter().is_none(), "held from hold_at on");
-    assert!(!pass.may_pass() && gate.is_open());
+    assert!(!permit.may_pass() && gate.is_open());
     clock.set(300);
-    assert!(!pass.may_pass() && !gate.is_open());
+    assert!(!permit.may_pass() && !gate.is_open());
 }
 
 #[test]
-fn last_words_have_a_moment_and_none_after_the_deadline() {
-    let clock = Hand::at(100);
+fn final_messages_pass_briefly_but_never_after_the_deadline() {
+    let clock = ManualClock::at(100);
     let gate = Gate::with_clock(clock.clone());
     gate.set(setting(1, 200, 1000)).unwrap();
-    let pass = gate.enter().unwrap();
-    assert!(!pass.may_finish());
-    assert!(gate.server_ended(Epoch(1)));
+    let permit = gate.enter().unwrap();
+    assert!(!permit.may_finish());
+    assert!(gate.note_server_exit(Epoch(1)));
     gate.close();
-    assert!(pass.may_finish() && !pass.may_pass());
+    assert!(permit.may_finish() && !permit.may_pass());
     clock.set(200);
     assert!(
-        !pass.may_finish(),
+        !permit.may_finish(),
         "a process that stood still tells nothing late"
     );
 
     gate.set(setting(2, 200, 250)).unwrap();
-    assert!(gate.server_ended(Epoch(2)));
+    assert!(gate.note_server_exit(Epoch(2)));
     clock.set(250);
     assert!(!gate.cell().may_finish());
 }
 
 #[test]
-fn sessions_go_on_after_a_lapse_and_never_after_a_close() {
-    let clock = Hand::at(100);
+fn sessions_resume_after_a_lapse_but_never_after_a_close() {
+    let clock = ManualClock::at(100);
     let gate = Gate::with_clock(clock.clone());
     gate.set(setting(1, 200, 300)).unwrap();
-    let pass = gate.enter().unwrap();
+    let permit = gate.enter().unwrap();
     clock.set(300);
-    assert!(!pass.may_pass() && pass.keeps_sessions());
+    assert!(!permit.may_pass() && permit.keeps_sessions());
     extend(&gate, 1, 400, 500).unwrap();
-    assert!(pass.may_pass());
-    assert_eq!(pass.resumptions(), 1);
+    assert!(permit.may_pass());
+    assert_eq!(permit.resumptions(), 1);
     gate.close();
-    let over = Err(GateRefused::Over { epoch: Epoch(1) });
+    let over = Err(GateRefused::Closed { epoch: Epoch(1) });
     assert_eq!(extend(&gate, 1, 400, 500), over);
     assert_eq!(gate.set(setting(1, 400, 500)), over);
-    assert!(!pass.may_pass() && pass.is_over());
+    assert!(!permit.may_pass() && permit.is_closed());
     assert_eq!(gate.setting(), GateSetting::CLOSED);
 }
 
 #[test]
 fn a_reinstated_primary_keeps_its_sessions_unless_they_were_cut() {
     let gate = open();
-    let pass = gate.enter().unwrap();
+    let permit = gate.enter().unwrap();
     gate.suspend(Epoch(1));
-    assert!(!pass.may_pass() && !gate.is_open());
+    assert!(!permit.may_pass() && !gate.is_open());
     gate.reinstate(setting(2, 200, 300)).unwrap();
-    assert!(pass.may_pass());
+    assert!(permit.may_pass());
     assert_eq!(gate.sessions(Epoch(2)), 1);
     gate.close();
     gate.reinstate(setting(3, 200, 300)).unwrap();
-    assert!(pass.is_over() && gate.is_open());
+    assert!(permit.is_closed() && gate.is_open());
 }
 
 #[test]
-fn orders_of_other_epochs_are_refused() {
-    let gate = Gate::with_clock(Hand::at(100));
+fn commands_of_other_epochs_are_refused() {
+    let gate = Gate::with_clock(ManualClock::at(100));
     gate.set(setting(2, 200, 300)).unwrap();
     let refused = |asked| {
         let (asked, current) = (Epoch(asked), Epoch(2));
@@ -141,7 +141,7 @@ fn a_new_epoch_ends_the_sessions_of_the_old() {
     let gate = open();
     let old = gate.enter().unwrap();
     gate.set(setting(2, 200, 300)).unwrap();
-    assert!(!old.may_pass() && old.is_over());
+    assert!(!old.may_pass() && old.is_closed());
     let new = gate.enter().unwrap();
     assert!(new.may_pass());
     assert_eq!((gate.sessions(Epoch(1)), gate.sessions(Epoch(2))), (0, 1));
@@ -152,20 +152,20 @@ fn a_new_epoch_ends_the_sessions_of_the_old() {
 #[test]
 fn a_handover_holds_drains_and_resumes() {
     let gate = open();
-    let pass = gate.enter().unwrap();
+    let permit = gate.enter().unwrap();
     assert!(gate.hold_new(Epoch(1)));
-    assert!(gate.enter().is_none() && gate.enter_to_cancel().is_some() && !pass.is_draining());
+    assert!(gate.enter().is_none() && gate.enter_to_cancel().is_some() && !permit.is_draining());
     assert!(gate.drain_idle(Epoch(1)));
-    assert!(pass.is_draining() && pass.may_pass());
+    assert!(permit.is_draining() && permit.may_pass());
     assert!(gate.resume(Epoch(1)));
-    assert!(gate.enter().is_some() && !pass.is_draining());
+    assert!(gate.enter().is_some() && !permit.is_draining());
 }
 
 /// Odd epochs are set with a deadline in the past, even ones with one far ahead; whatever a
 /// session reads while they are written, it must never pass for the epoch that is over.
 #[test]
 fn no_epoch_passes_with_the_deadline_of_another() {
-    let clock = Hand::at(1000);
+    let clock = ManualClock::at(1000);
     let gate = Arc::new(Gate::with_clock(clock));
     let stop = Arc::new(AtomicBool::new(false));
     let sessions: Vec<_> = (0..4)
@@ -175,16 +175,16 @@ fn no_epoch_passes_with_the_deadline_of_another() {
                 let mut passed = 0_u64;
                 loop {
                     // Read first: the check after the last epoch was set must find it open.
-                    let last_look = stop.load(Ordering::SeqCst);
+                    let is_last_check = stop.load(Ordering::SeqCst);
                     let cell = gate.cell();
                     if cell.may_pass() {
                         assert_eq!(cell.epoch().0 % 2, 0, "epoch {} passed", cell.epoch());
                         passed += 1;
                     }
-                    if let Some(pass) = gate.enter() {
-                        assert_eq!(pass.epoch().0 % 2, 0, "epoch {} entered", pass.epoch());
+                    if let Some(permit) = gate.enter() {
+                        assert_eq!(permit.epoch().0 % 2, 0, "epoch {} entered", permit.epoch());
                     }
-                    if last_look {
+                    if is_last_check {
                         break;
                     }
                 }
@@ -209,7 +209,7 @@ fn no_epoch_passes_with_the_deadline_of_another() {
 #[test]
 fn an_extension_never_undoes_a_close() {
     for _ in 0..500 {
-        let gate = Arc::new(Gate::with_clock(Hand::at(1)));
+        let gate = Arc::new(Gate::with_clock(ManualClock::at(1)));
         gate.set(setting(1, 1_000, 1_000)).unwrap();
         let extending = Arc::clone(&gate);
         let extender = thread::spawn(move || {

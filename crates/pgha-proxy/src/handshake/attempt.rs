@@ -11,11 +11,11 @@ use super::first_bytes::{Client, write_all};
 use super::plan::{Address, Candidate};
 use super::proxy_header;
 use crate::balance::LoadTicket;
-use crate::gate::Pass;
+use crate::gate::Permit;
 use crate::preamble::Origins;
 use crate::preamble::{PortKind, Preamble};
 use crate::protocol::is_cannot_connect_now;
-use crate::relay::Reached;
+use crate::relay::Upstream;
 use crate::shared::Shared;
 use crate::socket::{connect_local, connect_member};
 use crate::stats::count;
@@ -24,7 +24,7 @@ use crate::stats::count;
 const ANSWER_BYTES: usize = 1024;
 
 /// The side on which an attempt failed.
-pub(super) enum Failed {
+pub(super) enum AttemptError {
     /// The client left.
     Client,
     /// The server did not answer; another one may serve the client.
@@ -37,16 +37,16 @@ pub(super) async fn attempt(
     client: &mut Client,
     candidate: Candidate,
     shared: &Shared,
-) -> Result<Reached, Failed> {
+) -> Result<Upstream, AttemptError> {
     let name = candidate.name.clone();
     let target = candidate.load.as_ref().map(|(key, _)| key.clone());
     let forwarded = matches!(candidate.address, Address::Sidecar(..));
-    let begins = |target: &String| shared.balancer.begins(client.address(), target);
+    let begins = |target: &String| shared.balancer.record_session(client.address(), target);
     let own = target.as_ref().and_then(begins);
     // Counted from now on: an application opens many sessions at once.
     let _tried = own.clone().map(LoadTicket::take);
     let mut result = try_candidate(client, candidate, shared).await;
-    if let Ok(Reached {
+    if let Ok(Upstream {
         load: Some(load), ..
     }) = &mut result
     {
@@ -54,8 +54,8 @@ pub(super) async fn attempt(
     }
     match &result {
         Ok(_) if forwarded => count(&shared.stats.forwarded_out_total),
-        Ok(_) | Err(Failed::Client) => {}
-        Err(Failed::Server(why)) => {
+        Ok(_) | Err(AttemptError::Client) => {}
+        Err(AttemptError::Server(why)) => {
             count(&shared.stats.attempts_failed_total);
             tracing::debug!(%name, %why, "attempt failed before the first answer");
             if let Some(key) = target {
@@ -70,57 +70,57 @@ async fn try_candidate(
     client: &mut Client,
     candidate: Candidate,
     shared: &Shared,
-) -> Result<Reached, Failed> {
+) -> Result<Upstream, AttemptError> {
     let Candidate {
         name,
         address,
-        pass,
+        permit,
         load,
     } = candidate;
     let load = load.map(|(_, sessions)| LoadTicket::take(sessions));
-    let failed = |why: &dyn std::fmt::Display| Failed::Server(format!("{name}: {why}"));
+    let failed = |why: &dyn std::fmt::Display| AttemptError::Server(format!("{name}: {why}"));
     let origins = shared.routes().origins.clone();
     let connecting = connect(&address, Some((client, &origins)), shared);
     let server = tokio::select! {
         server = connecting => server.map_err(|error| failed(&error))?,
         // A host that is gone does not even refuse the connection: stop waiting for it when its
         // epoch ends.
-        () = is_over(&pass, shared) => return Err(failed(&"its epoch ended before it was reached")),
+        () = wait_until_closed(&permit, shared) => return Err(failed(&"its epoch ended before it was reached")),
     };
     let (mut greeting, login) = match &address {
         // Count the login before the first check of the gate: either this attempt sees a handover,
         // or the handover sees the login.
         Address::Postgres(_) => {
             let from = server.local_addr().ok();
-            (Vec::new(), from.map(|from| pass.begin_login(from)))
+            (Vec::new(), from.map(|from| permit.begin_login(from)))
         }
         Address::Sidecar(_, preamble) => (preamble_of(preamble, client, &origins), None),
         Address::Member(port, _) => {
-            let client = client.origin.filter(|_| origins.introduces);
+            let client = client.origin.filter(|_| origins.sends_proxy_header);
             let header = client.map(|client| proxy_header::write(client, *port));
             (header.unwrap_or_default(), None)
         }
     };
-    let visit = match (&address, &shared.visits, client.origin) {
-        (Address::Postgres(_), Some(visits), Some(client)) => {
-            let seen = server.local_addr().ok();
-            seen.map(|seen| visits.begin(seen, client))
+    let client_entry = match (&address, &shared.client_map, client.origin) {
+        (Address::Postgres(_), Some(client_map), Some(client)) => {
+            let alias = server.local_addr().ok();
+            alias.map(|alias| client_map.register(alias, client))
         }
         _ => None,
     };
-    greeting.extend_from_slice(client.kept());
-    let answer = exchange(client, &server, &greeting, &pass, shared).await;
+    greeting.extend_from_slice(client.buffered());
+    let answer = exchange(client, &server, &greeting, &permit, shared).await;
     let answer = answer.map_err(|failure| match failure {
-        Failed::Client => Failed::Client,
-        Failed::Server(why) => failed(&why),
+        AttemptError::Client => AttemptError::Client,
+        AttemptError::Server(why) => failed(&why),
     })?;
-    Ok(Reached {
+    Ok(Upstream {
         server,
         answer,
-        pass,
+        permit,
         login,
         load,
-        visit,
+        client_entry,
     })
 }
 
@@ -128,32 +128,32 @@ async fn try_candidate(
 /// an older one, which cannot parse the address, is in the cluster.
 fn preamble_of(preamble: &Preamble, client: &Client, origins: &Origins) -> Vec<u8> {
     match (client.origin, origins.key) {
-        (Some(client), Some(key)) => preamble.encode_with(client, &key),
+        (Some(client), Some(key)) => preamble.encode_with_client(client, &key),
         _ => preamble.encode().to_vec(),
     }
 }
 
 /// The alias address under which PostgreSQL sees the client.
-async fn stand_in(client: &Client, stand_ins: &AliasMap, shared: &Shared) -> Ipv4Addr {
+async fn alias_address(client: &Client, aliases: &AliasMap, shared: &Shared) -> Ipv4Addr {
     let address = client.origin.map(|origin| origin.ip());
-    let name = match address.filter(|_| stand_ins.needs_host_names()) {
+    let name = match address.filter(|_| aliases.needs_host_names()) {
         Some(address) => {
             let limit = shared.limits.resolve_timeout;
-            shared.names.of(address, limit).await
+            shared.names.name_of(address, limit).await
         }
         None => None,
     };
     // The rules may have changed since.
     let routes = shared.routes();
-    let newest = routes.origins.stand_ins.as_deref();
+    let newest = routes.origins.aliases.as_deref();
     newest
-        .unwrap_or(stand_ins)
+        .unwrap_or(aliases)
         .alias_for(address, name.as_deref())
 }
 
-async fn is_over(pass: &Pass, shared: &Shared) {
+async fn wait_until_closed(permit: &Permit, shared: &Shared) {
     let mut ticks = shared.ticks.subscribe();
-    while !pass.is_over() {
+    while !permit.is_closed() {
         if ticks.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -171,9 +171,9 @@ pub(super) async fn connect(
     match address {
         Address::Postgres(postgres) => {
             let known =
-                client.and_then(|(client, origins)| Some((client, origins.stand_ins.as_ref()?)));
+                client.and_then(|(client, origins)| Some((client, origins.aliases.as_ref()?)));
             let from = match known {
-                Some((client, known)) => Some(stand_in(client, known, shared).await),
+                Some((client, known)) => Some(alias_address(client, known, shared).await),
                 None => None,
             };
             let connected = connect_local(*postgres, from, limit).await;
@@ -188,17 +188,17 @@ pub(super) async fn connect(
             let (epoch, limits) = (preamble.epoch, &shared.limits);
             let within = limits.connect_timeout + limits.resolve_timeout;
             let unreachable = &shared.unreachable;
-            unreachable.turn(address, epoch, Instant::now(), within)?;
+            unreachable.begin_attempt(address, epoch, Instant::now(), within)?;
             match connect_sidecar(address, preamble.kind, shared).await {
                 Ok(stream) => {
-                    if unreachable.reached(address, epoch) {
+                    if unreachable.record_success(address, epoch) {
                         // Wake the clients that wait for this attempt's result.
                         shared.tick();
                     }
                     Ok(stream)
                 }
                 Err(why) => {
-                    unreachable.failed(address, epoch, Instant::now(), &why);
+                    unreachable.record_failure(address, epoch, Instant::now(), &why);
                     Err(why)
                 }
             }
@@ -234,41 +234,41 @@ pub(super) async fn exchange(
     client: &mut Client,
     server: &TcpStream,
     greeting: &[u8],
-    pass: &Pass,
+    permit: &Permit,
     shared: &Shared,
-) -> Result<Vec<u8>, Failed> {
+) -> Result<Vec<u8>, AttemptError> {
     let deadline = Instant::now() + shared.limits.answer_timeout;
     let mut ticks = shared.ticks.subscribe();
-    let mut said = client.kept().len();
+    let mut forwarded = client.buffered().len();
     let mut greeted = false;
     loop {
-        if pass.is_over() || pass.is_draining() {
+        if permit.is_closed() || permit.is_draining() {
             let why = "its epoch ends and it has not answered";
-            return Err(Failed::Server(why.to_owned()));
+            return Err(AttemptError::Server(why.to_owned()));
         }
-        let unsaid = if greeted {
-            &client.kept()[said..]
+        let unsent = if greeted {
+            &client.buffered()[forwarded..]
         } else {
             greeting
         };
-        let sending = write_all(server, unsaid, || pass.may_pass());
+        let sending = write_all(server, unsent, || permit.may_pass());
         tokio::select! {
             sent = sending => sent.map_err(server_error)?,
-            () = sleep_until(deadline) => return Err(silent(shared)),
+            () = sleep_until(deadline) => return Err(timeout_error(shared)),
         }
         greeted = true;
-        said = client.kept().len();
+        forwarded = client.buffered().len();
         tokio::select! {
             answer = read_answer(server) => return answer,
-            more = client.read_more() => { more.map_err(|_| Failed::Client)?; }
+            more = client.read_more() => { more.map_err(|_| AttemptError::Client)?; }
             _ = ticks.changed() => {}
-            () = sleep_until(deadline) => return Err(silent(shared)),
+            () = sleep_until(deadline) => return Err(timeout_error(shared)),
         }
     }
 }
 
-async fn read_answer(server: &TcpStream) -> Result<Vec<u8>, Failed> {
-    let refused = |why: &str| Err(Failed::Server(why.to_owned()));
+async fn read_answer(server: &TcpStream) -> Result<Vec<u8>, AttemptError> {
+    let refused = |why: &str| Err(AttemptError::Server(why.to_owned()));
     loop {
         server.readable().await.map_err(server_error)?;
         let mut answer = [0; ANSWER_BYTES];
@@ -284,22 +284,29 @@ async fn read_answer(server: &TcpStream) -> Result<Vec<u8>, Failed> {
     }
 }
 
-fn server_error(error: io::Error) -> Failed {
-    Failed::Server(error.to_string())
+fn server_error(error: io::Error) -> AttemptError {
+    AttemptError::Server(error.to_string())
 }
 
-fn silent(shared: &Shared) -> Failed {
+fn timeout_error(shared: &Shared) -> AttemptError {
     let limit = shared.limits.answer_timeout;
-    Failed::Server(format!("no answer within {limit:?}"))
+    AttemptError::Server(format!("no answer within {limit:?}"))
 }
 
 /// Continues with a server that has declined to encrypt.
-pub(super) async fn go_on(
+pub(super) async fn continue_unencrypted(
     client: &mut Client,
-    reached: Reached,
+    upstream: Upstream,
     shared: &Shared,
-) -> Result<Reached, Failed> {
-    let said = client.kept().to_vec();
-    let answer = exchange(client, &reached.server, &said, &reached.pass, shared).await?;
-    Ok(Reached { answer, ..reached })
+) -> Result<Upstream, AttemptError> {
+    let buffered = client.buffered().to_vec();
+    let answer = exchange(
+        client,
+        &upstream.server,
+        &buffered,
+        &upstream.permit,
+        shared,
+    )
+    .await?;
+    Ok(Upstream { answer, ..upstream })
 }

@@ -21,7 +21,7 @@ const SERVERS_MAX: usize = 16;
 
 /// Sends `request` to every server that may run the query. The request is never held: without a
 /// server there is no query.
-pub(super) async fn pass_on(request: &[u8], port: PortKind, shared: &Arc<Shared>) {
+pub(super) async fn forward(request: &[u8], port: PortKind, shared: &Arc<Shared>) {
     let mut candidates = plan_cancel(shared, port);
     // A member forwards the request to every server that may run the query, so one member is
     // enough.
@@ -55,7 +55,7 @@ async fn deliver(request: &[u8], candidate: Candidate, shared: &Shared) -> Resul
         Address::Sidecar(_, preamble) => preamble.encode().to_vec(),
     };
     bytes.extend_from_slice(request);
-    write_all(&server, &bytes, || candidate.pass.may_pass())
+    write_all(&server, &bytes, || candidate.permit.may_pass())
         .await
         .map_err(|error| error.to_string())?;
     // If the server closes or resets the connection, it has read the request.

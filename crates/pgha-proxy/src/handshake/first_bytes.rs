@@ -9,8 +9,8 @@ use pgha_core::alias_address::POOLED;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::{End, proxy_header};
-use crate::gate::Pass;
+use super::{HandshakeEnd, proxy_header};
+use crate::gate::Permit;
 use crate::limits::Limits;
 use crate::protocol::{FIRST_BYTES_MAX, FirstPacket, ProtocolError, parse_first_packet};
 use crate::shared::Shared;
@@ -20,11 +20,11 @@ const READ_BYTES: usize = 1024;
 
 /// Why a client's first packet was not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Unread {
+pub(super) enum StartupError {
     #[error("the client left")]
     Closed,
     #[error("no first packet within {0:?}")]
-    Late(Duration),
+    Timeout(Duration),
     #[error(transparent)]
     NotPostgres(#[from] ProtocolError),
     #[error("the client asked for encryption again and again")]
@@ -37,7 +37,7 @@ pub(super) enum Unread {
         "a connection from {0} begins with the PROXY protocol and is refused: if that is your load balancer, add its address \
          to proxy.trusted_proxies"
     )]
-    Introduced(IpAddr),
+    UntrustedProxyHeader(IpAddr),
 }
 
 pub(super) struct Client {
@@ -47,9 +47,9 @@ pub(super) struct Client {
     /// The connection comes from a local pooler.
     pub(super) is_pooled: bool,
     /// The peer is in `proxy.trusted_proxies` and has not sent its PROXY header yet.
-    pub(super) owes_header: bool,
+    pub(super) expects_proxy_header: bool,
     stream: TcpStream,
-    kept: Vec<u8>,
+    buffered: Vec<u8>,
 }
 
 impl Client {
@@ -66,9 +66,9 @@ impl Client {
             }),
             peer,
             is_pooled,
-            owes_header: !is_pooled && trusted.any(|network| network.contains(&peer.ip())),
+            expects_proxy_header: !is_pooled && trusted.any(|network| network.contains(&peer.ip())),
             stream,
-            kept: Vec::new(),
+            buffered: Vec::new(),
         }
     }
 
@@ -79,39 +79,41 @@ impl Client {
 
     /// Consumes a PROXY header, if any, and takes the client's address from it. Returns true while
     /// the header is incomplete.
-    fn awaits_introduction(&mut self) -> Result<bool, Unread> {
-        if !proxy_header::is_header(&self.kept) {
+    fn read_proxy_header(&mut self) -> Result<bool, StartupError> {
+        if !proxy_header::is_header(&self.buffered) {
             return Ok(false);
         }
-        if !self.owes_header {
-            return Err(Unread::Introduced(self.peer.ip()));
+        if !self.expects_proxy_header {
+            return Err(StartupError::UntrustedProxyHeader(self.peer.ip()));
         }
-        let Some((client, size)) = proxy_header::read(&self.kept).map_err(Unread::Header)? else {
+        let Some((client, size)) =
+            proxy_header::read(&self.buffered).map_err(StartupError::Header)?
+        else {
             return Ok(true);
         };
-        self.owes_header = false;
+        self.expects_proxy_header = false;
         // A client on the load balancer's own host is not on this one.
         let is_here = self.peer.ip().is_loopback();
         let client = client.filter(|client| is_here || !client.ip().to_canonical().is_loopback());
         self.origin = client.or(self.origin);
-        self.forget(size);
+        self.consume(size);
         Ok(false)
     }
 
     /// The bytes that the client has sent and no server has dealt with.
-    pub(super) fn kept(&self) -> &[u8] {
-        &self.kept
+    pub(super) fn buffered(&self) -> &[u8] {
+        &self.buffered
     }
 
     /// Drops bytes that have been dealt with.
-    pub(super) fn forget(&mut self, bytes: usize) {
-        self.kept.drain(..bytes.min(self.kept.len()));
+    pub(super) fn consume(&mut self, bytes: usize) {
+        self.buffered.drain(..bytes.min(self.buffered.len()));
     }
 
     /// Drops the first packet, whatever it is.
-    pub(super) fn forget_first_packet(&mut self) {
-        if let Ok(Some((_, size))) = parse_first_packet(&self.kept) {
-            self.forget(size);
+    pub(super) fn consume_first_packet(&mut self) {
+        if let Ok(Some((_, size))) = parse_first_packet(&self.buffered) {
+            self.consume(size);
         }
     }
 
@@ -123,18 +125,18 @@ impl Client {
     pub(super) async fn first_packet(
         &mut self,
         limit: Duration,
-    ) -> Result<(FirstPacket, usize), Unread> {
+    ) -> Result<(FirstPacket, usize), StartupError> {
         let deadline = Instant::now() + limit;
         loop {
-            if !self.awaits_introduction()?
-                && let Some(found) = parse_first_packet(&self.kept)?
+            if !self.read_proxy_header()?
+                && let Some(found) = parse_first_packet(&self.buffered)?
             {
                 return Ok(found);
             }
             match timeout_at(deadline, self.read_more()).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(_)) => return Err(Unread::Closed),
-                Err(_) => return Err(Unread::Late(limit)),
+                Ok(Err(_)) => return Err(StartupError::Closed),
+                Err(_) => return Err(StartupError::Timeout(limit)),
             }
         }
     }
@@ -142,20 +144,20 @@ impl Client {
     /// Reads more bytes into the buffer, up to the size of the longest first packet. Cancel safe.
     /// End of stream is an error, since no client half-closes before it is served.
     pub(super) async fn read_more(&mut self) -> io::Result<usize> {
-        let room = FIRST_BYTES_MAX
-            .saturating_sub(self.kept.len())
+        let capacity = FIRST_BYTES_MAX
+            .saturating_sub(self.buffered.len())
             .min(READ_BYTES);
-        if room == 0 {
+        if capacity == 0 {
             // The client may go on once it has a server. Until then the kernel holds its bytes.
             return std::future::pending().await;
         }
         loop {
             self.stream.readable().await?;
             let mut buffer = [0; READ_BYTES];
-            match self.stream.try_read(&mut buffer[..room]) {
+            match self.stream.try_read(&mut buffer[..capacity]) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(count) => {
-                    self.kept.extend_from_slice(&buffer[..count]);
+                    self.buffered.extend_from_slice(&buffer[..count]);
                     return Ok(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -165,23 +167,23 @@ impl Client {
     }
 
     /// Forwards a server's response before the session is established.
-    pub(super) async fn answer(
+    pub(super) async fn forward_response(
         &self,
         bytes: &[u8],
-        pass: &Pass,
+        permit: &Permit,
         limits: &Limits,
-    ) -> Result<(), End> {
-        let writing = write_all(&self.stream, bytes, || pass.may_pass());
+    ) -> Result<(), HandshakeEnd> {
+        let writing = write_all(&self.stream, bytes, || permit.may_pass());
         match tokio::time::timeout(limits.answer_timeout, writing).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(End::Gone),
+            Ok(Err(_)) | Err(_) => Err(HandshakeEnd::ClientGone),
         }
     }
 
     /// Sends a message of the proxy's own.
-    pub(super) async fn say(&self, bytes: &[u8], limit: Duration) -> io::Result<()> {
+    pub(super) async fn send(&self, bytes: &[u8], limit: Duration) -> io::Result<()> {
         match tokio::time::timeout(limit, write_all(&self.stream, bytes, || true)).await {
-            Ok(said) => said,
+            Ok(result) => result,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
     }

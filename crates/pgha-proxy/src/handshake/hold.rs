@@ -4,25 +4,25 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::attempt::{Failed, attempt, go_on};
+use super::attempt::{AttemptError, attempt, continue_unencrypted};
 use super::first_bytes::Client;
 use super::plan::{Candidate, Plan, plan};
-use super::{End, Entry};
+use super::{Handshake, HandshakeEnd};
 use crate::limits::Limits;
 use crate::protocol::{CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION, READ_ONLY, error_response};
-use crate::relay::Reached;
+use crate::relay::Upstream;
 use crate::stats::{Gauge, count};
 use crate::unreachable::{RETRY_FIRST, RETRY_MAX};
 
 /// Finds a server that answers `packet`. Tries `declined` first, which has declined to encrypt.
 /// Waits for changes of gate and routes until the hold time is over.
-pub(super) async fn reach(
-    entry: &mut Entry,
+pub(super) async fn wait_for_server(
+    handshake: &mut Handshake,
     packet: FirstPacket,
-    mut declined: Option<Reached>,
-) -> Result<Reached, End> {
+    mut declined: Option<Upstream>,
+) -> Result<Upstream, HandshakeEnd> {
     let started = Instant::now();
-    let shared = entry.shared.clone();
+    let shared = handshake.shared.clone();
     let mut ticks = shared.ticks.subscribe();
     let mut retry = RETRY_FIRST;
     let mut held = None;
@@ -33,22 +33,28 @@ pub(super) async fn reach(
         let routes = shared.routes();
         let deadline = started + routes.hold_timeout;
         let (why, again_at) = match declined.take() {
-            Some(reached) => match go_on(&mut entry.client, reached, &shared).await {
-                Ok(reached) => return Ok(reached),
-                Err(Failed::Client) => return Err(End::Gone),
-                Err(Failed::Server(why)) => (why, Instant::now()),
-            },
-            None if entry.client.is_pooled && shared.pooler_fence.blocks(entry.port, &routes) => (
-                "the pooler has not switched to the new primary".to_owned(),
-                deadline,
-            ),
-            None => match plan(&shared, entry.port, &routes, entry.client.address()) {
+            Some(upstream) => {
+                match continue_unencrypted(&mut handshake.client, upstream, &shared).await {
+                    Ok(upstream) => return Ok(upstream),
+                    Err(AttemptError::Client) => return Err(HandshakeEnd::ClientGone),
+                    Err(AttemptError::Server(why)) => (why, Instant::now()),
+                }
+            }
+            None if handshake.client.is_pooled
+                && shared.pooler_fence.blocks(handshake.port, &routes) =>
+            {
+                (
+                    "the pooler has not switched to the new primary".to_owned(),
+                    deadline,
+                )
+            }
+            None => match plan(&shared, handshake.port, &routes, handshake.client.address()) {
                 Plan::Hold(why) => (why, deadline),
                 Plan::Refuse(why) => return Err(refused(packet, READ_ONLY, why)),
-                Plan::Try(candidates) => match try_each(entry, candidates).await {
-                    Ok(reached) => return Ok(reached),
-                    Err(Failed::Client) => return Err(End::Gone),
-                    Err(Failed::Server(why)) => (why, Instant::now() + retry),
+                Plan::Try(candidates) => match try_each(handshake, candidates).await {
+                    Ok(upstream) => return Ok(upstream),
+                    Err(AttemptError::Client) => return Err(HandshakeEnd::ClientGone),
+                    Err(AttemptError::Server(why)) => (why, Instant::now() + retry),
                 },
             },
         };
@@ -69,35 +75,38 @@ pub(super) async fn reach(
             tokio::select! {
                 _ = ticks.changed() => { retry = RETRY_FIRST; break }
                 () = sleep_until(retry_at) => { retry = (retry * 2).min(RETRY_MAX); break }
-                more = entry.client.read_more() => { more.map_err(|_| End::Gone)?; }
+                more = handshake.client.read_more() => { more.map_err(|_| HandshakeEnd::ClientGone)?; }
             }
         }
     }
 }
 
-const fn refused(packet: FirstPacket, sqlstate: &'static str, why: String) -> End {
-    End::Refused {
+const fn refused(packet: FirstPacket, sqlstate: &'static str, why: String) -> HandshakeEnd {
+    HandshakeEnd::Refused {
         packet,
         sqlstate,
         why,
     }
 }
 
-async fn try_each(entry: &mut Entry, candidates: Vec<Candidate>) -> Result<Reached, Failed> {
+async fn try_each(
+    handshake: &mut Handshake,
+    candidates: Vec<Candidate>,
+) -> Result<Upstream, AttemptError> {
     let mut last = String::new();
     for candidate in candidates {
-        match attempt(&mut entry.client, candidate, &entry.shared).await {
-            Ok(reached) => return Ok(reached),
-            Err(Failed::Client) => return Err(Failed::Client),
-            Err(Failed::Server(why)) => last = why,
+        match attempt(&mut handshake.client, candidate, &handshake.shared).await {
+            Ok(upstream) => return Ok(upstream),
+            Err(AttemptError::Client) => return Err(AttemptError::Client),
+            Err(AttemptError::Server(why)) => last = why,
         }
     }
-    Err(Failed::Server(last))
+    Err(AttemptError::Server(last))
 }
 
 /// How long a client may take to receive the error. The error is small, so only a client that reads
 /// nothing takes longer.
-const SAY_LIMIT: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends the client the reason for its refusal, if the protocol allows. Encryption is declined
 /// first; if the client insists on it, the connection is closed without a message.
@@ -115,14 +124,14 @@ pub(super) async fn refuse(
                 let message = format!("pgha cannot serve this connection now: {why}");
                 let error = error_response(sqlstate, &message);
                 // The client may have gone meanwhile, and nothing can be done about that.
-                let _ = client.say(&error, SAY_LIMIT).await;
+                let _ = client.send(&error, SEND_TIMEOUT).await;
                 return;
             }
             FirstPacket::Ssl | FirstPacket::GssEncryption => {
-                if client.say(&[NO_ENCRYPTION], SAY_LIMIT).await.is_err() {
+                if client.send(&[NO_ENCRYPTION], SEND_TIMEOUT).await.is_err() {
                     return;
                 }
-                client.forget_first_packet();
+                client.consume_first_packet();
                 match client.first_packet(limits.startup_timeout).await {
                     Ok((next, _)) => packet = next,
                     Err(_) => return,

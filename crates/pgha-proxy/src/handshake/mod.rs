@@ -17,27 +17,27 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::limits::StartupSlot;
-use crate::preamble::{NotOfMember, PortKind, Preamble};
+use crate::preamble::{InvalidMac, PortKind, Preamble};
 use crate::protocol::{CANNOT_CONNECT_NOW, FirstPacket, NO_ENCRYPTION};
-use crate::relay::{Reached, Relay, Visibility};
+use crate::relay::{Relay, Upstream, Visibility};
 use crate::runtime::Worker;
 use crate::shared::Shared;
 use crate::stats::count;
-use attempt::Failed;
-use first_bytes::{Client, Unread};
+use attempt::AttemptError;
+use first_bytes::{Client, StartupError};
 
 /// Clients send their first packet as soon as they are connected; a client that takes longer counts
 /// as silent.
-const PROMPT: Duration = Duration::from_millis(250);
+const FIRST_PACKET_GRACE: Duration = Duration::from_millis(250);
 
 /// Why a connection did not become a session.
-enum End {
+enum HandshakeEnd {
     /// A cancel request was forwarded, or there was no server for it.
     Cancelled,
     /// The client left.
-    Gone,
+    ClientGone,
     /// A connection from another sidecar that this one may not serve: closed before any byte.
-    NotForwarded,
+    ForwardRefused,
     /// No server became available, or none will. `packet` determines how `why` can be sent to the
     /// client.
     Refused {
@@ -46,7 +46,7 @@ enum End {
         why: String,
     },
     /// Not PostgreSQL's protocol, or too slow.
-    Rejected(Unread),
+    Rejected(StartupError),
 }
 
 /// Serves one connection to its end.
@@ -70,21 +70,21 @@ async fn admit(
     shared: Arc<Shared>,
     worker: Arc<Worker>,
 ) -> Option<Relay> {
-    let mut entry = Entry {
+    let mut handshake = Handshake {
         client: Client::new(client, peer, &shared),
         port,
         shared,
         worker,
     };
-    let end = match entry.admit(peer).await {
-        Ok((reached, visibility)) => return Some(entry.into_relay(reached, visibility)),
+    let end = match handshake.admit(peer).await {
+        Ok((upstream, visibility)) => return Some(handshake.into_relay(upstream, visibility)),
         Err(end) => end,
     };
-    let stats = Arc::clone(&entry.shared.stats);
+    let stats = Arc::clone(&handshake.shared.stats);
     match end {
-        End::Cancelled | End::Gone => {}
-        End::NotForwarded => count(&stats.forward_refused_total),
-        End::Refused {
+        HandshakeEnd::Cancelled | HandshakeEnd::ClientGone => {}
+        HandshakeEnd::ForwardRefused => count(&stats.forward_refused_total),
+        HandshakeEnd::Refused {
             packet,
             sqlstate,
             why,
@@ -92,16 +92,18 @@ async fn admit(
             count(&stats.refused_total);
             tracing::debug!(%why, "connection refused");
             hold::refuse(
-                &mut entry.client,
+                &mut handshake.client,
                 packet,
                 (sqlstate, &why),
-                &entry.shared.limits,
+                &handshake.shared.limits,
             )
             .await;
         }
-        End::Rejected(reason) => {
+        HandshakeEnd::Rejected(reason) => {
             count(&stats.rejected_total);
-            if matches!(reason, Unread::Introduced(_)) && entry.shared.introduced.is_due() {
+            if matches!(reason, StartupError::UntrustedProxyHeader(_))
+                && handshake.shared.proxy_header_warnings.is_due()
+            {
                 tracing::warn!("{reason}");
             }
             tracing::debug!(%reason, "connection rejected");
@@ -110,27 +112,27 @@ async fn admit(
     None
 }
 
-struct Entry {
+struct Handshake {
     client: Client,
     port: PortKind,
     shared: Arc<Shared>,
     worker: Arc<Worker>,
 }
 
-impl Entry {
-    async fn admit(&mut self, peer: SocketAddr) -> Result<(Reached, Visibility), End> {
-        let (packet, size) = self.first_of_all(peer).await?;
+impl Handshake {
+    async fn admit(&mut self, peer: SocketAddr) -> Result<(Upstream, Visibility), HandshakeEnd> {
+        let (packet, size) = self.read_initial_packet(peer).await?;
         // A PROXY header is only valid before the first packet.
-        let lacks_header = std::mem::take(&mut self.client.owes_header);
+        let lacks_header = std::mem::take(&mut self.client.expects_proxy_header);
         if let FirstPacket::Forward(preamble) = packet {
-            let origin = self.origin_told(size, peer);
-            self.client.origin = origin.map_err(|NotOfMember| End::NotForwarded)?;
-            self.client.forget(size);
+            let origin = self.forwarded_origin(size, peer);
+            self.client.origin = origin.map_err(|InvalidMac| HandshakeEnd::ForwardRefused)?;
+            self.client.consume(size);
             return self.admit_forwarded(preamble, peer).await;
         }
         if packet == FirstPacket::Cancel {
-            cancel::pass_on(self.client.kept(), self.port, &self.shared).await;
-            return Err(End::Cancelled);
+            cancel::forward(self.client.buffered(), self.port, &self.shared).await;
+            return Err(HandshakeEnd::Cancelled);
         }
         // Checked last: members may be inside a trusted network, and no address rule applies to
         // cancel requests.
@@ -140,10 +142,10 @@ impl Entry {
                  send-proxy-v2), or remove the address from proxy.trusted_proxies",
                 self.client.address()
             );
-            if self.shared.introduced.is_due() {
+            if self.shared.proxy_header_warnings.is_due() {
                 tracing::warn!("{why}");
             }
-            return Err(End::Refused {
+            return Err(HandshakeEnd::Refused {
                 packet,
                 sqlstate: CANNOT_CONNECT_NOW,
                 why,
@@ -158,47 +160,47 @@ impl Entry {
         &mut self,
         mut packet: FirstPacket,
         mut size: usize,
-    ) -> Result<(Reached, Visibility), End> {
+    ) -> Result<(Upstream, Visibility), HandshakeEnd> {
         let mut declined = None;
         // GSSAPI, then TLS, then plain: no client has more to offer.
         for _ in 0..3 {
-            let reached = hold::reach(self, packet, declined.take()).await?;
-            if !is_declined(packet, &reached.answer) {
-                let visibility = visibility(packet, self.client.kept(), size);
-                return Ok((reached, visibility));
+            let upstream = hold::wait_for_server(self, packet, declined.take()).await?;
+            if !is_declined(packet, &upstream.answer) {
+                let visibility = visibility(packet, self.client.buffered(), size);
+                return Ok((upstream, visibility));
             }
             self.client
-                .answer(&reached.answer, &reached.pass, &self.shared.limits)
+                .forward_response(&upstream.answer, &upstream.permit, &self.shared.limits)
                 .await?;
-            self.client.forget(size);
-            declined = Some(reached);
+            self.client.consume(size);
+            declined = Some(upstream);
             (packet, size) = self.first_packet().await?;
             match packet {
                 FirstPacket::Cancel => {
-                    cancel::pass_on(self.client.kept(), self.port, &self.shared).await;
-                    return Err(End::Cancelled);
+                    cancel::forward(self.client.buffered(), self.port, &self.shared).await;
+                    return Err(HandshakeEnd::Cancelled);
                 }
-                FirstPacket::Forward(_) => return Err(End::NotForwarded),
+                FirstPacket::Forward(_) => return Err(HandshakeEnd::ForwardRefused),
                 FirstPacket::DirectTls
                 | FirstPacket::GssEncryption
                 | FirstPacket::Ssl
                 | FirstPacket::Startup => {}
             }
         }
-        Err(End::Rejected(Unread::TooManyOffers))
+        Err(HandshakeEnd::Rejected(StartupError::TooManyOffers))
     }
 
     /// The client address that the forwarding member reported. Older members, and those without the
     /// key yet, report none.
-    fn origin_told(
+    fn forwarded_origin(
         &self,
         size: usize,
         peer: SocketAddr,
-    ) -> Result<Option<SocketAddr>, NotOfMember> {
+    ) -> Result<Option<SocketAddr>, InvalidMac> {
         let Some(key) = self.shared.routes().origins.key else {
             return Ok(None);
         };
-        let client = Preamble::client(&self.client.kept()[..size], &key)?;
+        let client = Preamble::decode_client(&self.client.buffered()[..size], &key)?;
         // To that member, a client on its own host is at 127.0.0.1.
         let is_elsewhere = |client: &SocketAddr| {
             client.ip().is_loopback() && client.ip() != POOLED && !peer.ip().is_loopback()
@@ -212,70 +214,79 @@ impl Entry {
         &mut self,
         preamble: Preamble,
         peer: SocketAddr,
-    ) -> Result<(Reached, Visibility), End> {
+    ) -> Result<(Upstream, Visibility), HandshakeEnd> {
         // A member sends everything at once. A sender that does not is treated like any silent
         // client.
-        let (mut packet, mut size) = self.first_of_all(peer).await?;
+        let (mut packet, mut size) = self.read_initial_packet(peer).await?;
         let target = plan::forwarded(&self.shared, self.port, &preamble, packet);
-        let candidate = target.ok_or(End::NotForwarded)?;
+        let candidate = target.ok_or(HandshakeEnd::ForwardRefused)?;
         if packet == FirstPacket::Cancel {
-            cancel::send(self.client.kept(), candidate, &self.shared).await;
-            return Err(End::Cancelled);
+            cancel::send(self.client.buffered(), candidate, &self.shared).await;
+            return Err(HandshakeEnd::Cancelled);
         }
-        let reached = attempt::attempt(&mut self.client, candidate, &self.shared).await;
-        let mut reached = reached.map_err(not_served)?;
+        let upstream = attempt::attempt(&mut self.client, candidate, &self.shared).await;
+        let mut upstream = upstream.map_err(not_served)?;
         // What follows a declined offer of encryption is plain. The relay has to see it, because a
         // handover ends sessions between their transactions.
-        while is_declined(packet, &reached.answer) {
+        while is_declined(packet, &upstream.answer) {
             self.client
-                .answer(&reached.answer, &reached.pass, &self.shared.limits)
+                .forward_response(&upstream.answer, &upstream.permit, &self.shared.limits)
                 .await?;
-            self.client.forget(size);
+            self.client.consume(size);
             (packet, size) = self.first_packet().await?;
             if matches!(packet, FirstPacket::Cancel | FirstPacket::Forward(_)) {
-                return Err(End::NotForwarded);
+                return Err(HandshakeEnd::ForwardRefused);
             }
-            let next = attempt::go_on(&mut self.client, reached, &self.shared).await;
-            reached = next.map_err(not_served)?;
+            let next =
+                attempt::continue_unencrypted(&mut self.client, upstream, &self.shared).await;
+            upstream = next.map_err(not_served)?;
         }
         count(&self.shared.stats.forwarded_in_total);
-        let visibility = visibility(packet, self.client.kept(), size);
-        Ok((reached, visibility))
+        let visibility = visibility(packet, self.client.buffered(), size);
+        Ok((upstream, visibility))
     }
 
     /// Reads the very first packet. A client that does not send it promptly takes one of its
     /// address's startup slots. Clients that reconnect after a failover are prompt and need none.
-    async fn first_of_all(&mut self, peer: SocketAddr) -> Result<(FirstPacket, usize), End> {
-        if let Ok(prompt) = timeout(PROMPT, self.first_packet()).await {
+    async fn read_initial_packet(
+        &mut self,
+        peer: SocketAddr,
+    ) -> Result<(FirstPacket, usize), HandshakeEnd> {
+        if let Ok(prompt) = timeout(FIRST_PACKET_GRACE, self.first_packet()).await {
             return prompt;
         }
         let address = self.client.origin.unwrap_or(peer).ip();
         let Some(_slot) = StartupSlot::take(&self.shared.startups, address) else {
-            return Err(End::Rejected(Unread::TooManySilent));
+            return Err(HandshakeEnd::Rejected(StartupError::TooManySilent));
         };
         self.first_packet().await
     }
 
-    async fn first_packet(&mut self) -> Result<(FirstPacket, usize), End> {
+    async fn first_packet(&mut self) -> Result<(FirstPacket, usize), HandshakeEnd> {
         let limit = self.shared.limits.startup_timeout;
         let packet = self.client.first_packet(limit).await;
-        packet.map_err(|unread| match unread {
-            Unread::Closed => End::Gone,
-            unread => End::Rejected(unread),
+        packet.map_err(|error| match error {
+            StartupError::Closed => HandshakeEnd::ClientGone,
+            error => HandshakeEnd::Rejected(error),
         })
     }
 
-    fn into_relay(self, reached: Reached, visibility: Visibility) -> Relay {
-        Relay::new(self.client.into_stream(), reached, visibility, &self.worker)
+    fn into_relay(self, upstream: Upstream, visibility: Visibility) -> Relay {
+        Relay::new(
+            self.client.into_stream(),
+            upstream,
+            visibility,
+            &self.worker,
+        )
     }
 }
 
-fn not_served(failed: Failed) -> End {
+fn not_served(failed: AttemptError) -> HandshakeEnd {
     match failed {
-        Failed::Client => End::Gone,
-        Failed::Server(why) => {
+        AttemptError::Client => HandshakeEnd::ClientGone,
+        AttemptError::Server(why) => {
             tracing::debug!(%why, "forwarded connection not served");
-            End::NotForwarded
+            HandshakeEnd::ForwardRefused
         }
     }
 }
@@ -285,9 +296,9 @@ fn is_declined(packet: FirstPacket, answer: &[u8]) -> bool {
 }
 
 /// What the relay can see of a session whose client began with `packet`.
-fn visibility(packet: FirstPacket, kept: &[u8], size: usize) -> Visibility {
+fn visibility(packet: FirstPacket, buffered: &[u8], size: usize) -> Visibility {
     match packet {
-        FirstPacket::Startup => Visibility::plain(kept.get(size..).unwrap_or_default()),
+        FirstPacket::Startup => Visibility::plain(buffered.get(size..).unwrap_or_default()),
         _ => Visibility::Hidden,
     }
 }

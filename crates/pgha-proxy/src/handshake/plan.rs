@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use pgha_core::Epoch;
 
 use crate::balance;
-use crate::gate::{Gate, Pass};
+use crate::gate::{Gate, Permit};
 use crate::preamble::{PortKind, Preamble};
 use crate::protocol::FirstPacket;
 use crate::routes::{ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
@@ -27,17 +27,17 @@ pub(super) enum Address {
 pub(super) struct Candidate {
     pub(super) name: String,
     pub(super) address: Address,
-    pub(super) pass: Pass,
+    pub(super) permit: Permit,
     /// For the balancer: the target's key and count.
     pub(super) load: Option<(String, Arc<AtomicUsize>)>,
 }
 
 impl Candidate {
-    const fn new(name: String, address: Address, pass: Pass) -> Self {
+    const fn new(name: String, address: Address, permit: Permit) -> Self {
         Self {
             name,
             address,
-            pass,
+            permit,
             load: None,
         }
     }
@@ -84,20 +84,20 @@ pub(super) fn plan_cancel(shared: &Shared, port: PortKind) -> Vec<Candidate> {
 pub(super) fn forwarded(
     shared: &Shared,
     port: PortKind,
-    said: &Preamble,
+    received: &Preamble,
     packet: FirstPacket,
 ) -> Option<Candidate> {
-    let same_cluster = shared.cluster.get() == Some(&said.cluster);
-    if !same_cluster || said.kind != port || shared.is_stopping() {
+    let same_cluster = shared.cluster.get() == Some(&received.cluster);
+    if !same_cluster || received.kind != port || shared.is_stopping() {
         return None;
     }
     let routes = shared.routes();
-    match said.kind {
+    match received.kind {
         PortKind::ReadWrite => {
             let Route::Local { postgres } = routes.read_write else {
                 return None;
             };
-            let pass = match packet {
+            let permit = match packet {
                 FirstPacket::Cancel => shared.gate.enter_to_cancel()?,
                 FirstPacket::DirectTls
                 | FirstPacket::GssEncryption
@@ -106,8 +106,8 @@ pub(super) fn forwarded(
                 // A forwarded connection is never forwarded again.
                 FirstPacket::Forward(_) => return None,
             };
-            (routes.epoch == said.epoch && pass.epoch() == said.epoch)
-                .then(|| local_primary(postgres, pass))
+            (routes.epoch == received.epoch && permit.epoch() == received.epoch)
+                .then(|| local_primary(postgres, permit))
         }
         // A read violates no invariant, whatever epoch its sender knows: only admission decides.
         PortKind::ReadOnly => {
@@ -143,7 +143,7 @@ fn replicas(shared: &Shared, routes: &Routes, client: Option<IpAddr>) -> Vec<Can
     if routes.read_only.is_empty() {
         return Vec::new();
     }
-    let order = shared.balancer.order(&routes.read_only, client).into_iter();
+    let order = shared.balancer.rank(&routes.read_only, client).into_iter();
     order
         .filter_map(|(target, sessions)| {
             let candidate = replica(shared, routes, target)?;
@@ -165,7 +165,7 @@ fn all_replicas(shared: &Shared, routes: &Routes) -> Vec<Candidate> {
 
 fn replica(shared: &Shared, routes: &Routes, target: &ReadOnlyTarget) -> Option<Candidate> {
     let kind = PortKind::ReadOnly;
-    let (address, pass) = match &target.address {
+    let (address, permit) = match &target.address {
         ReadOnlyAddress::Local { postgres } => {
             (Address::Postgres(*postgres), shared.admission.enter()?)
         }
@@ -177,19 +177,21 @@ fn replica(shared: &Shared, routes: &Routes, target: &ReadOnlyTarget) -> Option<
         ReadOnlyAddress::Member { port } => (Address::Member(*port, kind), shared.enter_unbound()),
     };
     let name = format!("replica {}", target.member);
-    Some(Candidate::new(name, address, pass))
+    Some(Candidate::new(name, address, permit))
 }
 
 fn primary(
     shared: &Shared,
     routes: &Routes,
-    enter: fn(&Gate) -> Option<Pass>,
+    enter: fn(&Gate) -> Option<Permit>,
 ) -> Result<Vec<Candidate>, String> {
     let kind = PortKind::ReadWrite;
     match &routes.read_write {
         Route::Hold { why } | Route::Refuse { why } => Err(why.clone()),
         Route::Local { postgres } => match enter(&shared.gate) {
-            Some(pass) if pass.epoch() == routes.epoch => Ok(vec![local_primary(*postgres, pass)]),
+            Some(permit) if permit.epoch() == routes.epoch => {
+                Ok(vec![local_primary(*postgres, permit)])
+            }
             Some(_) => Err("the primary's lease is of another epoch".to_owned()),
             None => Err("the gate of the primary is shut".to_owned()),
         },
@@ -199,14 +201,14 @@ fn primary(
             epoch,
             silent: _,
         } => {
-            let pass = shared
+            let permit = shared
                 .enter_remote(*epoch)
                 .ok_or_else(|| format!("the primary {member} of epoch {epoch} was replaced"))?;
             let preamble = preamble(shared, *epoch, kind);
             let preamble = preamble.ok_or("this member does not belong to a cluster yet")?;
             let address = Address::Sidecar(address.clone(), preamble);
             let name = format!("primary {member}");
-            Ok(vec![Candidate::new(name, address, pass)])
+            Ok(vec![Candidate::new(name, address, permit)])
         }
         Route::Members { ports, epoch } => {
             let member = |port: &SocketAddr| {
@@ -214,8 +216,8 @@ fn primary(
                     format!("the member at {port}"),
                     Address::Member(*port, kind),
                 );
-                let pass = shared.enter_remote(*epoch)?;
-                Some(Candidate::new(name, address, pass))
+                let permit = shared.enter_remote(*epoch)?;
+                Some(Candidate::new(name, address, permit))
             };
             let members: Option<Vec<_>> = ports.iter().map(member).collect();
             members.ok_or_else(|| "the primary was replaced".to_owned())
@@ -223,9 +225,9 @@ fn primary(
     }
 }
 
-fn local_primary(postgres: SocketAddr, pass: Pass) -> Candidate {
+fn local_primary(postgres: SocketAddr, permit: Permit) -> Candidate {
     let name = "the local primary".to_owned();
-    Candidate::new(name, Address::Postgres(postgres), pass)
+    Candidate::new(name, Address::Postgres(postgres), permit)
 }
 
 fn preamble(shared: &Shared, epoch: Epoch, kind: PortKind) -> Option<Preamble> {

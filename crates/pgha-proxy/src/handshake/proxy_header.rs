@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_tell_the_client() {
+    fn both_versions_carry_the_client_address() {
         let client = address("192.0.2.7:41000");
         let text = b"PROXY TCP4 192.0.2.7 10.0.0.1 41000 5432\r\n";
         assert_eq!(read(text), Ok(Some((Some(client), text.len()))));

@@ -22,8 +22,8 @@ fn preamble(epoch: u64, read_only: bool, cluster: [u8; 16]) -> Preamble {
 }
 
 #[test]
-fn knows_each_first_packet() {
-    let said = preamble(7, true, [5; 16]);
+fn recognizes_each_first_packet() {
+    let sent = preamble(7, true, [5; 16]);
     let mut hello = vec![22, 3, 1, 0, 3];
     hello.extend_from_slice(b"abc");
     let cases = [
@@ -32,7 +32,7 @@ fn knows_each_first_packet() {
         (packet(CANCEL_REQUEST, &[0; 36]), FirstPacket::Cancel),
         (packet(SSL_REQUEST, &[]), FirstPacket::Ssl),
         (packet(GSSENC_REQUEST, &[]), FirstPacket::GssEncryption),
-        (said.encode().to_vec(), FirstPacket::Forward(said)),
+        (sent.encode().to_vec(), FirstPacket::Forward(sent)),
         (hello, FirstPacket::DirectTls),
     ];
     for (bytes, expected) in cases {
@@ -84,7 +84,7 @@ fn clusters_have_different_tags() {
 }
 
 #[test]
-fn an_error_has_a_length_that_is_right_and_no_field_cut_short() {
+fn error_response_has_correct_length_and_intact_fields() {
     let error = error_response("57P03", "why\0not");
     let length = u32::from_be_bytes([error[1], error[2], error[3], error[4]]);
     assert_eq!((error[0], length as usize), (b'E', error.len() - 1));
@@ -180,18 +180,18 @@ fn expected(bytes: &[u8]) -> Option<FirstPacket> {
         ([4, 210, 22, 46], _) => Some(FirstPacket::Cancel),
         ([4, 210, 22, 47], _) => Some(FirstPacket::Ssl),
         ([4, 210, 22, 48], _) => Some(FirstPacket::GssEncryption),
-        ([b'P', b'G', b'H', b'A'], said) => {
-            let known = matches!((said.len(), said.get(9)), (28, Some(1)) | (80, Some(2)))
-                && b"wr".contains(&said[8]);
-            let told = || Preamble {
-                epoch: Epoch(u64::from_be_bytes(said[..8].try_into().unwrap())),
-                kind: match said[8] {
+        ([b'P', b'G', b'H', b'A'], sent) => {
+            let known = matches!((sent.len(), sent.get(9)), (28, Some(1)) | (80, Some(2)))
+                && b"wr".contains(&sent[8]);
+            let decoded = || Preamble {
+                epoch: Epoch(u64::from_be_bytes(sent[..8].try_into().unwrap())),
+                kind: match sent[8] {
                     b'w' => PortKind::ReadWrite,
                     _ => PortKind::ReadOnly,
                 },
-                cluster: ClusterTag(said[12..28].try_into().unwrap()),
+                cluster: ClusterTag(sent[12..28].try_into().unwrap()),
             };
-            known.then(|| FirstPacket::Forward(told()))
+            known.then(|| FirstPacket::Forward(decoded()))
         }
         (_, _) => Some(FirstPacket::Startup),
     }
@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_judged_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(Some((_, size))) = parse_first_packet(&bytes) {
             prop_assert!(size <= bytes.len() && size <= FIRST_BYTES_MAX);
         }

@@ -9,13 +9,13 @@ use tokio::net::TcpStream;
 
 /// The status of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum FlowStatus {
     /// A socket failed.
     Broken,
     /// The source has closed, and all its bytes were forwarded.
     Finished,
     /// The gate shut before a write.
-    Shut,
+    GateShut,
     /// The remaining bytes must not be forwarded. If `whole`, all earlier ones were.
     Stopped {
         /// The destination has every byte up to there.
@@ -60,21 +60,21 @@ impl Flow {
         (from, to): (&mut TcpStream, &mut TcpStream),
         may_pass: &impl Fn() -> bool,
         scratch: &mut [u8],
-        mut seen: impl FnMut(&[u8]) -> Option<usize>,
-    ) -> Step {
+        mut inspect: impl FnMut(&[u8]) -> Option<usize>,
+    ) -> FlowStatus {
         loop {
             if !self.pending.is_empty()
-                && let Some(step) = self.flush(cx, to, may_pass)
+                && let Some(status) = self.flush(cx, to, may_pass)
             {
-                return step;
+                return status;
             }
             if self.source_closed {
                 return self.close(cx, to);
             }
             let mut buffer = ReadBuf::new(scratch);
             match Pin::new(&mut *from).poll_read(cx, &mut buffer) {
-                Poll::Pending => return Step::Waiting,
-                Poll::Ready(Err(_)) => return Step::Broken,
+                Poll::Pending => return FlowStatus::Waiting,
+                Poll::Ready(Err(_)) => return FlowStatus::Broken,
                 Poll::Ready(Ok(())) => {}
             }
             let chunk = buffer.filled();
@@ -82,18 +82,18 @@ impl Flow {
                 self.source_closed = true;
                 continue;
             }
-            if let Some(passes) = seen(chunk) {
+            if let Some(passes) = inspect(chunk) {
                 let whole = matches!(write(cx, to, may_pass, &chunk[..passes]), Written::All);
-                return Step::Stopped { whole };
+                return FlowStatus::Stopped { whole };
             }
             match write(cx, to, may_pass, chunk) {
                 Written::All => {}
-                Written::Only(count) => self.pending = chunk[count..].to_vec(),
-                Written::Not(step) => {
+                Written::Partial(count) => self.pending = chunk[count..].to_vec(),
+                Written::Failed(status) => {
                     // Keep the bytes: the gate may be extended, or they may still pass as the
                     // server's final messages.
                     self.pending = chunk.to_vec();
-                    return step;
+                    return status;
                 }
             }
         }
@@ -105,11 +105,11 @@ impl Flow {
         cx: &mut Context<'_>,
         to: &mut TcpStream,
         may_pass: &impl Fn() -> bool,
-        words: &[u8],
-    ) -> Step {
-        match write(cx, to, may_pass, words) {
-            Written::All | Written::Only(_) => self.close(cx, to),
-            Written::Not(step) => step,
+        message: &[u8],
+    ) -> FlowStatus {
+        match write(cx, to, may_pass, message) {
+            Written::All | Written::Partial(_) => self.close(cx, to),
+            Written::Failed(status) => status,
         }
     }
 
@@ -118,7 +118,7 @@ impl Flow {
         cx: &mut Context<'_>,
         to: &mut TcpStream,
         may_pass: &impl Fn() -> bool,
-    ) -> Option<Step> {
+    ) -> Option<FlowStatus> {
         loop {
             match write(cx, to, may_pass, &self.pending[self.written..]) {
                 Written::All => {
@@ -127,23 +127,23 @@ impl Flow {
                     self.written = 0;
                     return None;
                 }
-                Written::Only(0) => return Some(Step::Waiting),
-                Written::Only(count) => self.written += count,
-                Written::Not(step) => return Some(step),
+                Written::Partial(0) => return Some(FlowStatus::Waiting),
+                Written::Partial(count) => self.written += count,
+                Written::Failed(status) => return Some(status),
             }
         }
     }
 
-    fn close(&mut self, cx: &mut Context<'_>, to: &mut TcpStream) -> Step {
+    fn close(&mut self, cx: &mut Context<'_>, to: &mut TcpStream) -> FlowStatus {
         if !self.closed {
             self.closed = true;
             if let Poll::Ready(Err(error)) = Pin::new(to).poll_shutdown(cx)
                 && error.kind() != io::ErrorKind::NotConnected
             {
-                return Step::Broken;
+                return FlowStatus::Broken;
             }
         }
-        Step::Finished
+        FlowStatus::Finished
     }
 }
 
@@ -151,8 +151,8 @@ enum Written {
     All,
     /// Only this many bytes were written. After a retry, the task is woken once the socket is
     /// writable.
-    Only(usize),
-    Not(Step),
+    Partial(usize),
+    Failed(FlowStatus),
 }
 
 fn write(
@@ -163,12 +163,12 @@ fn write(
 ) -> Written {
     // P1: the clock is read here, immediately before the write.
     if !may_pass() {
-        return Written::Not(Step::Shut);
+        return Written::Failed(FlowStatus::GateShut);
     }
     match Pin::new(to).poll_write(cx, bytes) {
         Poll::Ready(Ok(count)) if count == bytes.len() => Written::All,
-        Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => Written::Not(Step::Broken),
-        Poll::Ready(Ok(count)) => Written::Only(count),
-        Poll::Pending => Written::Only(0),
+        Poll::Ready(Ok(0)) | Poll::Ready(Err(_)) => Written::Failed(FlowStatus::Broken),
+        Poll::Ready(Ok(count)) => Written::Partial(count),
+        Poll::Pending => Written::Partial(0),
     }
 }

@@ -22,13 +22,13 @@ use tokio::time::{Sleep, sleep};
 pub(crate) use view::Visibility;
 
 use crate::balance::LoadTicket;
-use crate::client_map::Visit;
-use crate::gate::{Cell, Login, Pass};
+use crate::client_map::ClientMapEntry;
+use crate::gate::{GateCell, Login, Permit};
 use crate::runtime::{Registration, Worker};
-use crate::socket::bound_silence;
+use crate::socket::set_user_timeout;
 use crate::stats::count;
-use end::{End, LINGER};
-use flow::{Flow, Step};
+use end::{LINGER_TIMEOUT, SessionEnd};
+use flow::{Flow, FlowStatus};
 
 /// Shared by the sessions of one worker. One read of this size empties a socket that a fast
 /// server fills.
@@ -39,16 +39,16 @@ thread_local! {
 }
 
 /// A connection to a server that has responded.
-pub(crate) struct Reached {
+pub(crate) struct Upstream {
     pub(crate) server: TcpStream,
     /// The first bytes of the response, not yet forwarded.
     pub(crate) answer: Vec<u8>,
-    pub(crate) pass: Pass,
+    pub(crate) permit: Permit,
     /// Set if the server is the local PostgreSQL.
     pub(crate) login: Option<Login>,
     pub(crate) load: Option<LoadTicket>,
     /// The session's entry in the client map, for operators.
-    pub(crate) visit: Option<Visit>,
+    pub(crate) client_entry: Option<ClientMapEntry>,
 }
 
 pub(crate) struct Relay {
@@ -56,93 +56,97 @@ pub(crate) struct Relay {
     server: TcpStream,
     to_server: Flow,
     to_client: Flow,
-    pass: Pass,
+    permit: Permit,
     /// Whether the session ends when the server's host does not acknowledge what was sent.
-    bounded: bool,
+    has_user_timeout: bool,
     /// Kept until the client has the server's first ReadyForQuery; for good if the relay cannot see
     /// that message.
     login: Option<Login>,
     visibility: Visibility,
     registration: Registration,
     linger: Option<Pin<Box<Sleep>>>,
-    last_words: Option<Pin<Box<Sleep>>>,
+    final_messages_timer: Option<Pin<Box<Sleep>>>,
     _load: Option<LoadTicket>,
-    _visit: Option<Visit>,
+    _client_entry: Option<ClientMapEntry>,
 }
 
 impl Relay {
     pub(crate) fn new(
         client: TcpStream,
-        reached: Reached,
+        upstream: Upstream,
         visibility: Visibility,
         worker: &Arc<Worker>,
     ) -> Self {
-        let Reached {
+        let Upstream {
             server,
             answer,
-            pass,
+            permit,
             login,
             load,
-            visit,
-        } = reached;
+            client_entry,
+        } = upstream;
         count(&worker.stats.sessions_total);
         worker.stats.sessions_now.fetch_add(1, Ordering::Relaxed);
         let mut visibility = visibility;
         // No commit is among the first answers.
-        let _ = visibility.server_said(&answer);
+        let _ = visibility.scan_server(&answer);
         Self {
             client,
             server,
             to_server: Flow::default(),
             to_client: Flow::with(answer),
-            pass,
-            bounded: false,
+            permit,
+            has_user_timeout: false,
             login,
             visibility,
             registration: Registration::enter(worker),
             linger: None,
-            last_words: None,
+            final_messages_timer: None,
             _load: load,
-            _visit: visit,
+            _client_entry: client_entry,
         }
     }
 
-    fn turn(&mut self, cx: &mut Context<'_>, scratch: &mut [u8]) -> Poll<End> {
+    fn poll_relay(&mut self, cx: &mut Context<'_>, scratch: &mut [u8]) -> Poll<SessionEnd> {
         if self.linger.is_some() {
             return self.linger(cx, scratch);
         }
-        let lane = self.registration.worker.lane();
+        let counters = self.registration.worker.byte_counters();
         let visibility = &mut self.visibility;
         let up = self.to_server.pump(
             cx,
             (&mut self.client, &mut self.server),
-            &|| self.pass.may_pass(),
+            &|| self.permit.may_pass(),
             scratch,
             |chunk| {
-                lane.count(false, chunk.len());
-                visibility.client_said(chunk);
+                counters.count(false, chunk.len());
+                visibility.scan_client(chunk);
                 None
             },
         );
-        let down = self.tell_client(cx, scratch, Cell::may_answer);
+        let down = self.pump_to_client(cx, scratch, GateCell::may_answer);
         match (up, down) {
-            (Step::Shut, _) | (_, Step::Shut) if !self.pass.keeps_sessions() => {
-                Poll::Ready(End::Cut)
+            (FlowStatus::GateShut, _) | (_, FlowStatus::GateShut)
+                if !self.permit.keeps_sessions() =>
+            {
+                Poll::Ready(SessionEnd::Cut)
             }
-            (_, Step::Stopped { whole }) => Poll::Ready(self.doubt(cx, whole)),
-            (_, Step::Finished) => {
+            (_, FlowStatus::Stopped { whole }) => {
+                Poll::Ready(self.report_unconfirmed_commit(cx, whole))
+            }
+            (_, FlowStatus::Finished) => {
                 // PostgreSQL never half-closes. Its final messages may still be in flight, and a
                 // reset caused by further client data would destroy them.
-                self.linger = Some(Box::pin(sleep(LINGER)));
+                self.linger = Some(Box::pin(sleep(LINGER_TIMEOUT)));
                 self.login = None;
                 self.linger(cx, scratch)
             }
-            (Step::Broken | Step::Stopped { .. }, _) | (_, Step::Broken) => {
-                Poll::Ready(End::Broken)
+            (FlowStatus::Broken | FlowStatus::Stopped { .. }, _) | (_, FlowStatus::Broken) => {
+                Poll::Ready(SessionEnd::Broken)
             }
             // The bytes wait until the gate is extended or closed.
-            (Step::Shut, _) | (_, Step::Shut) => Poll::Pending,
-            (Step::Waiting | Step::Finished, Step::Waiting) => {
+            (FlowStatus::GateShut, _) | (_, FlowStatus::GateShut) => Poll::Pending,
+            (FlowStatus::Waiting | FlowStatus::Finished, FlowStatus::Waiting) => {
                 if self.visibility.is_ready() && self.to_client.is_empty() {
                     self.login = None;
                 }
@@ -151,22 +155,22 @@ impl Relay {
         }
     }
 
-    fn tell_client(
+    fn pump_to_client(
         &mut self,
         cx: &mut Context<'_>,
         scratch: &mut [u8],
-        may_pass: fn(&Cell) -> bool,
-    ) -> Step {
-        let lane = self.registration.worker.lane();
+        may_pass: fn(&GateCell) -> bool,
+    ) -> FlowStatus {
+        let counters = self.registration.worker.byte_counters();
         let visibility = &mut self.visibility;
         self.to_client.pump(
             cx,
             (&mut self.server, &mut self.client),
-            &|| may_pass(&self.pass),
+            &|| may_pass(&self.permit),
             scratch,
             |chunk| {
-                lane.count(true, chunk.len());
-                visibility.server_said(chunk)
+                counters.count(true, chunk.len());
+                visibility.scan_server(chunk)
             },
         )
     }
@@ -179,15 +183,15 @@ impl Future for Relay {
         let this = &mut *self;
         // Register before checking the permit, so that a change in between wakes this task again.
         this.registration.waker.register(cx.waker());
-        let silent = this.pass.is_silent();
-        if std::mem::replace(&mut this.bounded, silent) != silent {
-            bound_silence(&this.server, silent);
+        let silent = this.permit.is_silent();
+        if std::mem::replace(&mut this.has_user_timeout, silent) != silent {
+            set_user_timeout(&this.server, silent);
         }
         let end = SCRATCH.with_borrow_mut(|scratch| {
-            if !this.pass.is_over() {
-                let end = this.turn(cx, scratch);
+            if !this.permit.is_closed() {
+                let end = this.poll_relay(cx, scratch);
                 // The epoch may have ended during this turn.
-                if !matches!(end, Poll::Ready(End::Cut)) {
+                if !matches!(end, Poll::Ready(SessionEnd::Cut)) {
                     return end;
                 }
             }

@@ -8,11 +8,11 @@ pub(crate) enum Visibility {
     /// Encrypted, or not the protocol.
     Hidden,
     /// Plain.
-    Plain(View),
+    Plain(ProtocolState),
 }
 
 /// Counts requests against answers.
-pub(crate) struct View {
+pub(crate) struct ProtocolState {
     from_client: Frames,
     from_server: Frames,
     /// Messages that ReadyForQuery has still to answer. The startup message is the first.
@@ -27,20 +27,20 @@ pub(crate) struct View {
 
 impl Visibility {
     /// An unencrypted session, given the bytes that followed its startup message.
-    pub(crate) fn plain(said: &[u8]) -> Self {
-        let mut plain = Self::Plain(View {
+    pub(crate) fn plain(extra: &[u8]) -> Self {
+        let mut plain = Self::Plain(ProtocolState {
             from_client: Frames::default(),
             from_server: Frames::default(),
             unanswered: 1,
             ready: false,
             state: 0,
         });
-        plain.client_said(said);
+        plain.scan_client(extra);
         plain
     }
 
-    pub(super) fn client_said(&mut self, chunk: &[u8]) {
-        let Self::Plain(View {
+    pub(super) fn scan_client(&mut self, chunk: &[u8]) {
+        let Self::Plain(ProtocolState {
             from_client,
             unanswered,
             state,
@@ -64,8 +64,8 @@ impl Visibility {
 
     /// Scans bytes from the server. If PostgreSQL is about to report success for a commit that no
     /// standby confirmed, returns how much of `chunk` the client may receive.
-    pub(super) fn server_said(&mut self, chunk: &[u8]) -> Option<usize> {
-        let Self::Plain(View {
+    pub(super) fn scan_server(&mut self, chunk: &[u8]) -> Option<usize> {
+        let Self::Plain(ProtocolState {
             from_server,
             unanswered,
             ready,
@@ -106,8 +106,8 @@ impl Visibility {
             Self::Plain(view) => {
                 view.unanswered == 0
                     && view.state == IDLE
-                    && view.from_client.at_border()
-                    && view.from_server.at_border()
+                    && view.from_client.is_at_boundary()
+                    && view.from_server.is_at_boundary()
             }
         }
     }
@@ -201,8 +201,8 @@ impl Frames {
         let Some(notice) = &mut self.notice else {
             return false;
         };
-        let room = NOTICE_BYTES_MAX.saturating_sub(notice.len());
-        notice.extend_from_slice(&content[..content.len().min(room)]);
+        let capacity = NOTICE_BYTES_MAX.saturating_sub(notice.len());
+        notice.extend_from_slice(&content[..content.len().min(capacity)]);
         if !is_complete {
             return false;
         }
@@ -212,7 +212,7 @@ impl Frames {
     }
 
     /// Whether the stream is between two messages.
-    pub(super) fn at_border(&self) -> bool {
+    pub(super) fn is_at_boundary(&self) -> bool {
         self.skip == 0 && self.partial_bytes == 0
     }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::common::{Client, Manners, Rig, Server, message, nobody, open, startup, tag, until};
+use crate::common::{
+    Behavior, Client, Rig, Server, message, open, startup, tag, unused_address, wait_until,
+};
 use pgha_core::{ClusterId, Epoch};
 use pgha_proxy::{ClusterTag, PortKind, Preamble};
 
@@ -15,11 +17,11 @@ fn preamble(epoch: u64) -> Preamble {
 }
 
 /// Connects and sends a sidecar's preamble and the startup message.
-async fn introduced(rig: &Rig, preamble: Preamble) -> Client {
+async fn connect_as_sidecar(rig: &Rig, preamble: Preamble) -> Client {
     let mut client = Client::connect(rig.read_write).await;
-    let mut said = preamble.encode().to_vec();
-    said.extend(startup());
-    client.send(&said).await;
+    let mut sent = preamble.encode().to_vec();
+    sent.extend(startup());
+    client.send(&sent).await;
     client
 }
 
@@ -35,16 +37,16 @@ async fn a_client_of_another_member_reaches_the_primary_through_its_gate() {
     client.send(&message(b'Q', b"late")).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     primary.gate.close();
-    client.reset().await;
+    client.expect_reset().await;
     assert_eq!(server.queries(), ["hello"]);
     primary.stop().await;
     other.stop().await;
 }
 
 #[tokio::test]
-async fn only_the_very_epoch_and_cluster_is_served() {
+async fn only_the_exact_epoch_and_cluster_are_served() {
     let rig = Rig::start();
-    let server = Server::start(Manners::Normal).await;
+    let server = Server::start(Behavior::Normal).await;
     rig.serve(5, server.address);
     let foreign = ClusterTag::of(&ClusterId::from("another"));
     let refused = [
@@ -59,34 +61,43 @@ async fn only_the_very_epoch_and_cluster_is_served() {
             ..preamble(5)
         },
     ];
-    for said in refused {
-        introduced(&rig, said).await.closed().await;
+    for sent in refused {
+        connect_as_sidecar(&rig, sent).await.expect_close().await;
     }
     assert_eq!(server.connections(), 0);
     assert_eq!(rig.count(|stats| &stats.forward_refused_total), 4);
-    introduced(&rig, preamble(5)).await.logged_in().await;
+    connect_as_sidecar(&rig, preamble(5))
+        .await
+        .expect_login()
+        .await;
     rig.stop().await;
 }
 
 /// A member learns its cluster while its ports are already running.
 #[tokio::test]
 async fn nothing_is_forwarded_before_there_is_a_cluster() {
-    let (early, cluster) = Rig::start_early();
-    let server = Server::start(Manners::Normal).await;
+    let (early, cluster) = Rig::start_without_cluster();
+    let server = Server::start(Behavior::Normal).await;
     early.serve(5, server.address);
-    introduced(&early, preamble(5)).await.closed().await;
+    connect_as_sidecar(&early, preamble(5))
+        .await
+        .expect_close()
+        .await;
     let other = Rig::start();
     other.serve(5, server.address);
-    let (sender, of_sender) = Rig::start_early();
+    let (sender, of_sender) = Rig::start_without_cluster();
     sender.forward(5, other.read_write);
-    let mut held = Client::starting(sender.read_write).await;
-    sender.held(1).await;
+    let mut held = Client::begin_login(sender.read_write).await;
+    sender.wait_for_held(1).await;
     assert_eq!(server.connections(), 0);
     cluster.set(tag()).unwrap();
-    introduced(&early, preamble(5)).await.logged_in().await;
+    connect_as_sidecar(&early, preamble(5))
+        .await
+        .expect_login()
+        .await;
     of_sender.set(tag()).unwrap();
     sender.forward(5, other.read_write);
-    held.logged_in().await;
+    held.expect_login().await;
     for rig in [early, other, sender] {
         rig.stop().await;
     }
@@ -95,14 +106,20 @@ async fn nothing_is_forwarded_before_there_is_a_cluster() {
 #[tokio::test]
 async fn a_primary_that_knows_a_higher_epoch_refuses_its_own() {
     let rig = Rig::start();
-    let server = Server::start(Manners::Normal).await;
+    let server = Server::start(Behavior::Normal).await;
     rig.serve(5, server.address);
     rig.route(|routes| (routes.epoch, routes.session_epoch) = (Epoch(6), Epoch(6)));
-    introduced(&rig, preamble(5)).await.closed().await;
+    connect_as_sidecar(&rig, preamble(5))
+        .await
+        .expect_close()
+        .await;
     rig.gate.close();
     rig.serve(7, server.address);
     rig.gate.close();
-    introduced(&rig, preamble(7)).await.closed().await;
+    connect_as_sidecar(&rig, preamble(7))
+        .await
+        .expect_close()
+        .await;
     assert_eq!(server.connections(), 0);
     rig.stop().await;
 }
@@ -110,12 +127,15 @@ async fn a_primary_that_knows_a_higher_epoch_refuses_its_own() {
 #[tokio::test]
 async fn a_forwarded_connection_is_never_forwarded_nor_held() {
     let (primary, middle, server) = Rig::pair().await;
-    introduced(&middle, preamble(1)).await.closed().await;
+    connect_as_sidecar(&middle, preamble(1))
+        .await
+        .expect_close()
+        .await;
     // A connection with two preambles is refused too.
     let mut twice = Client::connect(primary.read_write).await;
-    let said = [preamble(1).encode(), preamble(1).encode()].concat();
-    twice.send(&[said, startup()].concat()).await;
-    assert_eq!(twice.rest().await.0, b"");
+    let sent = [preamble(1).encode(), preamble(1).encode()].concat();
+    twice.send(&[sent, startup()].concat()).await;
+    assert_eq!(twice.read_to_end().await.0, b"");
     assert_eq!(server.connections(), 0);
     primary.stop().await;
     middle.stop().await;
@@ -124,18 +144,18 @@ async fn a_forwarded_connection_is_never_forwarded_nor_held() {
 #[tokio::test]
 async fn a_refused_forward_waits_for_the_next_primary() {
     let (old, new, other) = (Rig::start(), Rig::start(), Rig::start());
-    let server = Server::start(Manners::Normal).await;
+    let server = Server::start(Behavior::Normal).await;
     // `old` knows already that it is no longer primary.
     old.gate.set(open(1)).unwrap();
     other.forward(1, old.read_write);
-    let mut client = Client::starting(other.read_write).await;
-    until("refusals", || {
+    let mut client = Client::begin_login(other.read_write).await;
+    wait_until("refusals", || {
         old.count(|stats| &stats.forward_refused_total) >= 2
     })
     .await;
     new.serve(2, server.address);
     other.forward(2, new.read_write);
-    client.logged_in().await;
+    client.expect_login().await;
     assert_eq!(client.query("moved").await, "moved");
     for rig in [old, new, other] {
         rig.stop().await;
@@ -154,7 +174,7 @@ async fn a_new_epoch_resets_sessions_with_the_primary_of_the_old_one() {
     });
     assert_eq!(client.query("still here").await, "still here");
     other.route(|routes| (routes.epoch, routes.session_epoch) = (Epoch(2), Epoch(2)));
-    client.reset().await;
+    client.expect_reset().await;
     assert_eq!(other.count(|stats| &stats.cut_total), 1);
     primary.stop().await;
     other.stop().await;
@@ -168,7 +188,7 @@ async fn cancel_requests_find_the_primary() {
     for port in [primary.read_write, other.read_write] {
         let mut client = Client::connect(port).await;
         client.cancel(b"key+code").await;
-        client.closed().await;
+        client.expect_close().await;
     }
     let packets = server.packets();
     assert_eq!(packets.len(), 2);
@@ -178,13 +198,15 @@ async fn cancel_requests_find_the_primary() {
 }
 
 #[tokio::test]
-async fn an_unreachable_primary_and_an_unknown_name_are_told_in_the_end() {
+async fn connect_and_dns_errors_are_reported_after_the_hold_timeout() {
     let rig = Rig::start();
     rig.hold_for(Duration::from_millis(300));
-    let nobody = nobody();
-    rig.forward(1, nobody);
-    let mut client = Client::starting(rig.read_write).await;
-    client.told(&["primary other", &nobody.to_string()]).await;
+    let unused = unused_address();
+    rig.forward(1, unused);
+    let mut client = Client::begin_login(rig.read_write).await;
+    client
+        .expect_error(&["primary other", &unused.to_string()])
+        .await;
     rig.route(|routes| {
         routes.epoch = Epoch(2);
         routes.session_epoch = routes.epoch;
@@ -195,7 +217,9 @@ async fn an_unreachable_primary_and_an_unknown_name_are_told_in_the_end() {
             silent: false,
         };
     });
-    let mut client = Client::starting(rig.read_write).await;
-    client.told(&["cannot resolve no-such-host.invalid"]).await;
+    let mut client = Client::begin_login(rig.read_write).await;
+    client
+        .expect_error(&["cannot resolve no-such-host.invalid"])
+        .await;
     rig.stop().await;
 }

@@ -1,35 +1,35 @@
 //! A switchover, as clients see it.
 
-use crate::common::{Client, Manners, Rig, SSL, Server, message, until};
+use crate::common::{Behavior, Client, Rig, SSL, Server, message, wait_until};
 use pgha_core::Epoch;
 
 #[tokio::test]
-async fn idle_sessions_are_told_and_closed_and_busy_ones_finish_first() {
-    let (rig, server) = Rig::primary(Manners::Normal).await;
+async fn drain_closes_idle_sessions_and_lets_busy_ones_finish() {
+    let (rig, server) = Rig::primary(Behavior::Normal).await;
     let mut idle = Client::login(rig.read_write).await;
     let mut transaction = Client::login(rig.read_write).await;
     transaction.query("begin").await;
     let mut waiting = Client::login(rig.read_write).await;
     waiting.send(&message(b'Q', b"wait")).await;
-    until("the query", || {
+    wait_until("the query", || {
         server.queries().contains(&"wait".to_owned())
     })
     .await;
 
     assert!(rig.gate.drain_idle(Epoch(1)));
     assert!(idle.error().await.contains("57P01"));
-    idle.closed().await;
+    idle.expect_close().await;
 
     assert_eq!(transaction.query("in between").await, "in between");
     assert_eq!(transaction.query("commit").await, "commit");
     assert!(transaction.error().await.contains("57P01"));
 
-    until("the drained ends", || rig.gate.sessions(Epoch(1)) == 1).await;
+    wait_until("the drained ends", || rig.gate.sessions(Epoch(1)) == 1).await;
     server.answer.notify_one();
     assert_eq!(waiting.message().await.0, b'D');
     assert_eq!(waiting.message().await.0, b'Z');
     assert!(waiting.error().await.contains("57P01"));
-    until("the last end", || rig.gate.sessions(Epoch(1)) == 0).await;
+    wait_until("the last end", || rig.gate.sessions(Epoch(1)) == 0).await;
     assert_eq!(rig.count(|stats| &stats.drained_total), 3);
     assert_eq!(rig.count(|stats| &stats.cut_total), 0);
     rig.stop().await;
@@ -37,17 +37,17 @@ async fn idle_sessions_are_told_and_closed_and_busy_ones_finish_first() {
 
 #[tokio::test]
 async fn reconnects_are_held_and_served_by_the_new_primary() {
-    let (old, _server) = Rig::primary(Manners::Normal).await;
-    let (new, next) = (Rig::start(), Server::start(Manners::Normal).await);
+    let (old, _server) = Rig::primary(Behavior::Normal).await;
+    let (new, next) = (Rig::start(), Server::start(Behavior::Normal).await);
     let mut client = Client::login(old.read_write).await;
     old.gate.drain_idle(Epoch(1));
     assert!(client.error().await.contains("57P01"));
-    let mut again = Client::starting(old.read_write).await;
-    old.held(1).await;
+    let mut again = Client::begin_login(old.read_write).await;
+    old.wait_for_held(1).await;
     old.gate.close();
     new.serve(2, next.address);
     old.forward(2, new.read_write);
-    again.logged_in().await;
+    again.expect_login().await;
     assert_eq!(again.query("new").await, "new");
     assert_eq!(next.queries(), ["new"]);
     assert_eq!(old.count(|stats| &stats.refused_total), 0);
@@ -57,17 +57,17 @@ async fn reconnects_are_held_and_served_by_the_new_primary() {
 
 #[tokio::test]
 async fn a_login_under_way_is_waited_for_and_then_drained() {
-    let (rig, server) = Rig::primary(Manners::Challenges).await;
-    let mut client = Client::starting(rig.read_write).await;
+    let (rig, server) = Rig::primary(Behavior::Challenges).await;
+    let mut client = Client::begin_login(rig.read_write).await;
     assert_eq!(client.message().await.0, b'R');
     assert_eq!(rig.gate.logins(Epoch(1)), server.peers());
 
     assert!(rig.gate.drain_idle(Epoch(1)));
     client.send(&message(b'p', b"secret\0")).await;
-    client.logged_in().await;
+    client.expect_login().await;
     assert!(client.error().await.contains("57P01"));
-    client.closed().await;
-    until("the end of the login", || {
+    client.expect_close().await;
+    wait_until("the end of the login", || {
         rig.gate.logins(Epoch(1)).is_empty()
     })
     .await;
@@ -75,8 +75,8 @@ async fn a_login_under_way_is_waited_for_and_then_drained() {
 }
 
 #[tokio::test]
-async fn a_session_that_works_is_no_login() {
-    let (rig, _server) = Rig::primary(Manners::Normal).await;
+async fn established_session_is_not_a_pending_login() {
+    let (rig, _server) = Rig::primary(Behavior::Normal).await;
     let mut client = Client::login(rig.read_write).await;
     client.query("begin").await;
     assert!(rig.gate.logins(Epoch(1)).is_empty());
@@ -85,57 +85,57 @@ async fn a_session_that_works_is_no_login() {
 }
 
 #[tokio::test]
-async fn what_is_encrypted_counts_as_a_login_to_its_end() {
-    let (rig, server) = Rig::primary(Manners::AcceptsEncryption).await;
+async fn encrypted_session_counts_as_a_login_until_closed() {
+    let (rig, server) = Rig::primary(Behavior::AcceptsEncryption).await;
     let mut client = Client::connect(rig.read_write).await;
-    assert_eq!(client.asks(SSL).await, b'S');
+    assert_eq!(client.request_encryption(SSL).await, b'S');
     assert!(rig.gate.drain_idle(Epoch(1)));
     assert_eq!(rig.gate.logins(Epoch(1)), server.peers());
     drop(client);
-    until("its end", || rig.gate.logins(Epoch(1)).is_empty()).await;
+    wait_until("its end", || rig.gate.logins(Epoch(1)).is_empty()).await;
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn who_was_not_answered_is_served_by_the_new_primary() {
-    let (old, silent) = Rig::primary(Manners::Silent).await;
-    let (new, next) = (Rig::start(), Server::start(Manners::Normal).await);
-    let mut client = Client::starting(old.read_write).await;
-    until("the startup message", || silent.packets().len() == 1).await;
+async fn unanswered_client_is_served_by_the_new_primary() {
+    let (old, silent) = Rig::primary(Behavior::Silent).await;
+    let (new, next) = (Rig::start(), Server::start(Behavior::Normal).await);
+    let mut client = Client::begin_login(old.read_write).await;
+    wait_until("the startup message", || silent.packets().len() == 1).await;
     assert!(old.gate.drain_idle(Epoch(1)));
-    old.held(1).await;
+    old.wait_for_held(1).await;
     assert_eq!(old.gate.sessions(Epoch(1)), 0);
     assert!(old.gate.logins(Epoch(1)).is_empty());
     old.gate.close();
     new.serve(2, next.address);
     old.forward(2, new.read_write);
-    client.logged_in().await;
+    client.expect_login().await;
     old.stop().await;
     new.stop().await;
 }
 
 #[tokio::test]
-async fn an_aborted_handover_serves_those_who_waited() {
-    let (rig, _server) = Rig::primary(Manners::Normal).await;
+async fn aborted_handover_serves_held_clients() {
+    let (rig, _server) = Rig::primary(Behavior::Normal).await;
     assert!(rig.gate.hold_new(Epoch(1)));
-    let mut client = Client::starting(rig.read_write).await;
-    rig.held(1).await;
+    let mut client = Client::begin_login(rig.read_write).await;
+    rig.wait_for_held(1).await;
     assert!(rig.gate.resume(Epoch(1)));
-    client.logged_in().await;
+    client.expect_login().await;
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn stopping_the_ports_says_goodbye_to_the_idle_and_resets_the_busy() {
+async fn shutdown_drains_idle_sessions_and_resets_busy_ones() {
     let rig = Rig::with_limits(|limits| {
         limits.shutdown_grace = std::time::Duration::from_millis(200);
     });
-    let server = Server::start(Manners::Normal).await;
+    let server = Server::start(Behavior::Normal).await;
     rig.serve(1, server.address);
     let mut idle = Client::login(rig.read_write).await;
     let mut busy = Client::login(rig.read_write).await;
     busy.query("begin").await;
     rig.stop().await;
     assert!(idle.error().await.contains("57P01"));
-    busy.reset().await;
+    busy.expect_reset().await;
 }

@@ -15,11 +15,11 @@ async fn a_pooler_reaches_a_new_primary_only_once_allowed() {
         ] {
             Client::login(port).await;
             let before = server.connections();
-            let mut pooler = Client::starting((POOLED, port.port()).into()).await;
-            rig.held(1).await;
+            let mut pooler = Client::begin_login((POOLED, port.port()).into()).await;
+            rig.wait_for_held(1).await;
             assert_eq!(server.connections(), before);
             rig.pooler_fence.allow(kind, Epoch(1));
-            pooler.logged_in().await;
+            pooler.expect_login().await;
         }
     }
     other.stop().await;

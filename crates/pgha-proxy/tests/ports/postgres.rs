@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::common::{Rig, nobody, soon, until};
+use crate::common::{Rig, unused_address, wait_until, with_timeout};
 use nix::unistd::{Uid, User};
 use pgha_core::Epoch;
 use tempfile::TempDir;
@@ -21,7 +21,7 @@ struct Postgres {
 }
 
 /// Finds a binary in `PGHA_PG_BIN_DIR`, Debian's directory, or `PATH`.
-fn program(name: &str) -> PathBuf {
+fn binary_path(name: &str) -> PathBuf {
     if let Some(directory) = std::env::var_os("PGHA_PG_BIN_DIR") {
         return Path::new(&directory).join(name);
     }
@@ -40,7 +40,7 @@ fn user() -> Option<User> {
 }
 
 fn command(name: &str) -> Command {
-    let mut command = Command::new(program(name));
+    let mut command = Command::new(binary_path(name));
     if let Some(user) = user() {
         command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
     }
@@ -64,7 +64,7 @@ impl Postgres {
             .status()
             .unwrap();
         assert!(initialised.success());
-        let free = nobody();
+        let free = unused_address();
         let process = command("postgres")
             .arg("-D")
             .arg(&data)
@@ -98,7 +98,7 @@ fn parameters(port: SocketAddr) -> tokio_postgres::Config {
 }
 
 async fn connect(port: SocketAddr) -> tokio_postgres::Client {
-    let (client, connection) = soon(parameters(port).connect(NoTls)).await.unwrap();
+    let (client, connection) = with_timeout(parameters(port).connect(NoTls)).await.unwrap();
     tokio::spawn(connection);
     client
 }
@@ -131,7 +131,7 @@ async fn pgbench_runs_through_the_port() {
         pgbench.args(["-h", "127.0.0.1", "-U", "app", "-n", "-p", &port]);
         pgbench.args(arguments.split(' ')).arg("postgres");
         let run = tokio::task::spawn_blocking(move || pgbench.status().unwrap());
-        assert!(soon(run).await.unwrap().success(), "{arguments}");
+        assert!(with_timeout(run).await.unwrap().success(), "{arguments}");
     }
     let client = connect(rig.read_write).await;
     assert_eq!(rows(&client, "pgbench_history").await, 400);
@@ -146,11 +146,15 @@ async fn a_query_is_cancelled_through_the_port() {
     let sleeping = tokio::spawn(async move { client.batch_execute("select pg_sleep(60)").await });
     let observer = connect(rig.read_write).await;
     let active = "select 1 from pg_stat_activity where query like 'select pg_sleep%'";
-    while soon(observer.query(active, &[])).await.unwrap().is_empty() {
+    while with_timeout(observer.query(active, &[]))
+        .await
+        .unwrap()
+        .is_empty()
+    {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    soon(cancel.cancel_query(NoTls)).await.unwrap();
-    let error = soon(sleeping).await.unwrap().unwrap_err();
+    with_timeout(cancel.cancel_query(NoTls)).await.unwrap();
+    let error = with_timeout(sleeping).await.unwrap().unwrap_err();
     assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED));
     rig.stop().await;
 }
@@ -166,10 +170,10 @@ async fn a_drained_session_loses_no_transaction() {
     let insert = "insert into t values ($1)";
     transaction.execute(insert, &[&1]).await.unwrap();
     assert!(rig.gate.drain_idle(Epoch(1)));
-    until("the idle one's end", || idle.is_closed()).await;
+    wait_until("the idle one's end", || idle.is_closed()).await;
     transaction.execute(insert, &[&2]).await.unwrap();
     transaction.commit().await.unwrap();
-    until("the end after the commit", || client.is_closed()).await;
+    wait_until("the end after the commit", || client.is_closed()).await;
     assert!(rig.gate.resume(Epoch(1)));
     let again = connect(rig.read_write).await;
     assert_eq!(rows(&again, "t").await, 2);

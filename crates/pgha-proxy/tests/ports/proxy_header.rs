@@ -1,6 +1,6 @@
 //! Addresses in `proxy.trusted_proxies` must begin with a PROXY header.
 
-use crate::common::{Client, Manners, Rig, SSL, Server, startup};
+use crate::common::{Behavior, Client, Rig, SSL, Server, startup};
 use pgha_core::Epoch;
 use pgha_core::alias_address::POOLED;
 use pgha_proxy::PortKind;
@@ -10,7 +10,7 @@ const HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 127.0.0.1 40000 5432\r\n";
 async fn trusting_loopback() -> (Rig, Server) {
     let rig =
         Rig::with_limits(|limits| limits.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()]);
-    let server = Server::start(Manners::Normal).await;
+    let server = Server::start(Behavior::Normal).await;
     rig.serve(1, server.address);
     (rig, server)
 }
@@ -20,20 +20,22 @@ async fn exactly_one_header_must_come_first() {
     let (rig, server) = trusting_loopback().await;
     let login = [HEADER, &startup()].concat();
     for port in [rig.read_write, rig.read_only] {
-        let mut missing = Client::starting(port).await;
-        missing.told(&["127.0.0.1", "no PROXY header"]).await;
+        let mut missing = Client::begin_login(port).await;
+        missing
+            .expect_error(&["127.0.0.1", "no PROXY header"])
+            .await;
         let mut late = Client::connect(port).await;
-        assert_eq!(late.asks(SSL).await, b'N');
+        assert_eq!(late.request_encryption(SSL).await, b'N');
         late.send(&login).await;
-        late.closed().await;
+        late.expect_close().await;
         let mut twice = Client::connect(port).await;
         twice.send(&[HEADER, &login].concat()).await;
-        twice.closed().await;
+        twice.expect_close().await;
     }
     assert_eq!(server.connections(), 0);
     let mut client = Client::connect(rig.read_write).await;
     client.send(&login).await;
-    client.logged_in().await;
+    client.expect_login().await;
     rig.stop().await;
 }
 
@@ -47,7 +49,7 @@ async fn members_poolers_and_cancel_requests_need_no_header() {
     Client::login((POOLED, rig.read_write.port()).into()).await;
     let mut client = Client::connect(rig.read_write).await;
     client.cancel(b"pid, key").await;
-    rig.counts("the request", 1, |stats| &stats.cancels_total)
+    rig.wait_for_count("the request", 1, |stats| &stats.cancels_total)
         .await;
     member.stop().await;
     rig.stop().await;

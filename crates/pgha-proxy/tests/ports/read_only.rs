@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::common::{Client, Manners, Rig, Server, nobody};
+use crate::common::{Behavior, Client, Rig, Server, unused_address};
 use pgha_core::Epoch;
 use pgha_proxy::{ReadOnlyAddress, ReadOnlyTarget};
 
@@ -28,7 +28,7 @@ fn remote(name: &str, address: SocketAddr) -> ReadOnlyTarget {
 
 /// A member with a replica behind its read-only port.
 async fn replica() -> (Rig, Server) {
-    let (rig, server) = (Rig::start(), Server::start(Manners::Normal).await);
+    let (rig, server) = (Rig::start(), Server::start(Behavior::Normal).await);
     rig.route(|routes| {
         routes.epoch = Epoch(1);
         routes.read_only = vec![local(server.address)];
@@ -76,11 +76,11 @@ async fn sessions_of_one_address_stay_together() {
 }
 
 #[tokio::test]
-async fn a_failing_replica_is_passed_over() {
+async fn a_failing_replica_is_skipped() {
     let (here, server) = replica().await;
-    let nobody = nobody();
+    let unused = unused_address();
     here.route(|routes| {
-        routes.read_only.insert(0, remote("gone", nobody));
+        routes.read_only.insert(0, remote("gone", unused));
     });
     for _ in 0..4 {
         Client::login(here.read_only).await;
@@ -102,12 +102,12 @@ async fn withdrawn_admission_resets_sessions_and_holds_new_ones() {
         "an order of the past"
     );
     rig.admission.set(Epoch(2), false).unwrap();
-    client.reset().await;
-    let mut waiting = Client::starting(rig.read_only).await;
-    rig.held(1).await;
+    client.expect_reset().await;
+    let mut waiting = Client::begin_login(rig.read_only).await;
+    rig.wait_for_held(1).await;
     assert_eq!(server.connections(), 1);
     rig.admission.set(Epoch(2), true).unwrap();
-    waiting.logged_in().await;
+    waiting.expect_login().await;
     rig.stop().await;
 }
 
@@ -120,22 +120,22 @@ async fn without_a_replica_the_primary_reads_through_its_gate() {
     }
     assert_eq!(primary.count(|stats| &stats.forwarded_in_total), 1);
     primary
-        .counts("two sessions", 2, |stats| &stats.sessions_total)
+        .wait_for_count("two sessions", 2, |stats| &stats.sessions_total)
         .await;
     let mut client = Client::login(other.read_only).await;
     primary.gate.close();
-    client.reset().await;
+    client.expect_reset().await;
     primary.stop().await;
     other.stop().await;
 }
 
 #[tokio::test]
-async fn without_fallback_the_client_is_told_that_there_is_no_replica() {
-    let (rig, server) = Rig::primary(Manners::Normal).await;
+async fn without_fallback_a_missing_replica_is_an_error() {
+    let (rig, server) = Rig::primary(Behavior::Normal).await;
     rig.hold_for(std::time::Duration::from_millis(100));
     rig.route(|routes| routes.fallback_to_primary = false);
-    let mut client = Client::starting(rig.read_only).await;
-    client.told(&["57P03", "no replica"]).await;
+    let mut client = Client::begin_login(rig.read_only).await;
+    client.expect_error(&["57P03", "no replica"]).await;
     assert_eq!(server.connections(), 0);
     rig.stop().await;
 }
@@ -166,7 +166,7 @@ async fn cancel_requests_go_to_every_replica() {
     here.route(|routes| routes.read_only.push(remote("there", there.read_only)));
     let mut client = Client::connect(here.read_only).await;
     client.cancel(b"key+code").await;
-    client.closed().await;
+    client.expect_close().await;
     assert_eq!(
         (here_server.connections(), there_server.connections()),
         (1, 1)

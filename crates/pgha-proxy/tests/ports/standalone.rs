@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use crate::common::{Client, Manners, Rig, Server, nobody, startup};
+use crate::common::{Behavior, Client, Rig, Server, startup, unused_address};
 use pgha_core::{Epoch, MemberName};
 use pgha_proxy::{ReadOnlyAddress, ReadOnlyTarget, Route};
 
-fn lead(rig: &Rig, epoch: u64, ports: &[SocketAddr]) {
+fn route_to_members(rig: &Rig, epoch: u64, ports: &[SocketAddr]) {
     let reader = |port: &SocketAddr| ReadOnlyTarget {
         member: MemberName::from("member"),
         address: ReadOnlyAddress::Member { port: *port },
@@ -25,24 +25,24 @@ fn lead(rig: &Rig, epoch: u64, ports: &[SocketAddr]) {
 }
 
 #[tokio::test]
-async fn a_member_gets_what_the_client_said_and_nothing_else() {
+async fn a_member_receives_only_the_client_bytes() {
     let rig = Rig::start();
     let (former, next) = (
-        Server::start(Manners::Normal).await,
-        Server::start(Manners::Normal).await,
+        Server::start(Behavior::Normal).await,
+        Server::start(Behavior::Normal).await,
     );
-    lead(&rig, 1, &[nobody(), former.address]);
+    route_to_members(&rig, 1, &[unused_address(), former.address]);
     let mut client = Client::login(rig.read_write).await;
     assert_eq!(client.query("hello").await, "hello");
     assert_eq!(former.packets(), [startup()[4..].to_vec()]);
     // Reordering the ports within an epoch affects only new sessions.
-    lead(&rig, 1, &[next.address, former.address]);
+    route_to_members(&rig, 1, &[next.address, former.address]);
     let mut other = Client::login(rig.read_write).await;
     assert_eq!(next.connections(), 1);
     assert_eq!(client.query("again").await, "again");
-    lead(&rig, 2, &[next.address]);
-    client.reset().await;
-    other.reset().await;
+    route_to_members(&rig, 2, &[next.address]);
+    client.expect_reset().await;
+    other.expect_reset().await;
     let mut client = Client::login(rig.read_only).await;
     assert_eq!(client.query("read").await, "read");
     assert_eq!(next.queries(), ["read"]);
@@ -53,15 +53,15 @@ async fn a_member_gets_what_the_client_said_and_nothing_else() {
 async fn a_cancel_request_goes_to_the_first_member_that_takes_it() {
     let rig = Rig::start();
     let (first, second) = (
-        Server::start(Manners::Normal).await,
-        Server::start(Manners::Normal).await,
+        Server::start(Behavior::Normal).await,
+        Server::start(Behavior::Normal).await,
     );
-    lead(&rig, 1, &[nobody(), first.address, second.address]);
+    route_to_members(&rig, 1, &[unused_address(), first.address, second.address]);
     for (port, count) in [(rig.read_write, 1), (rig.read_only, 2)] {
         let mut client = Client::connect(port).await;
         client.cancel(b"pid, key").await;
-        client.closed().await;
-        rig.counts("the request", count, |stats| &stats.cancels_total)
+        client.expect_close().await;
+        rig.wait_for_count("the request", count, |stats| &stats.cancels_total)
             .await;
     }
     assert_eq!(first.connections() + second.connections(), 2);

@@ -11,7 +11,7 @@ use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
 use pgha_node::rundir;
 use pgha_postgres::session::CLIENTS_FILE;
-use pgha_proxy::{ClusterTag, Limits, Ports, Visits, Wiring};
+use pgha_proxy::{ClientMap, ClusterTag, Limits, Ports, Wiring};
 use pgha_raft::RaftService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -43,13 +43,13 @@ impl BoundPorts {
     }
 
     /// Starts recording each session's client address, for `pgha.clients()`.
-    pub(super) fn track_clients(&mut self, config: &Config) -> Option<Arc<Visits>> {
+    pub(super) fn track_clients(&mut self, config: &Config) -> Option<Arc<ClientMap>> {
         if config.witness {
             return None;
         }
         let file = config.postgres.socket_dir.join(CLIENTS_FILE);
-        match Visits::open(&file) {
-            Ok(visits) => Some(self.ports.note_in(Arc::new(visits))),
+        match ClientMap::open(&file) {
+            Ok(visits) => Some(self.ports.set_client_map(Arc::new(visits))),
             Err(error) => {
                 tracing::warn!(%error, "pgha.clients() cannot tell where sessions come from: {}", file.display());
                 None

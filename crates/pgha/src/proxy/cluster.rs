@@ -182,7 +182,7 @@ impl Cluster {
             hold_timeout: self.hold,
             fallback_to_primary: false,
             origins: Origins {
-                introduces: self.sends_proxy_header,
+                sends_proxy_header: self.sends_proxy_header,
                 ..Origins::default()
             },
         }

@@ -12,17 +12,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::super::Relay;
-use super::super::flow::{Flow, Step};
-use crate::gate::{Gate, Pass};
+use super::super::flow::{Flow, FlowStatus};
+use crate::gate::{Gate, Permit};
 use crate::limits::Limits;
-use crate::relay::{Reached, Visibility};
+use crate::relay::{Upstream, Visibility};
 use crate::routes::{Route, Routes};
 use crate::runtime::ProxyRuntime;
 use crate::shared::{Shared, Wiring};
 use crate::stats::Stats;
 
 const EPOCH: Epoch = Epoch(1);
-const LAST_WORDS: &[u8] = b"terminating connection due to administrator command";
+const FINAL_MESSAGE: &[u8] = b"terminating connection due to administrator command";
 
 /// Both ends of a connection.
 async fn connection() -> (TcpStream, TcpStream) {
@@ -35,31 +35,31 @@ async fn connection() -> (TcpStream, TcpStream) {
 
 /// What a client receives if its relay is not polled from before the server's exit until after
 /// `end`.
-async fn hears(pass: Pass, end: impl FnOnce()) -> std::io::Result<Vec<u8>> {
+async fn received_by_client(permit: Permit, end: impl FnOnce()) -> std::io::Result<Vec<u8>> {
     let (mut client, client_side) = connection().await;
     let (server_side, mut server) = connection().await;
     let stats = Arc::new(Stats::new(1));
     let runtime = ProxyRuntime::start(&stats, 1).unwrap();
-    let reached = Reached {
+    let upstream = Upstream {
         server: server_side,
         answer: Vec::new(),
-        pass,
+        permit,
         login: None,
         load: None,
-        visit: None,
+        client_entry: None,
     };
     let relay = Relay::new(
         client_side,
-        reached,
+        upstream,
         Visibility::Hidden,
         &runtime.workers()[0],
     );
-    server.write_all(LAST_WORDS).await.unwrap();
+    server.write_all(FINAL_MESSAGE).await.unwrap();
     drop(server);
     end();
     relay.await;
-    let mut heard = Vec::new();
-    client.read_to_end(&mut heard).await.map(|_| heard)
+    let mut received = Vec::new();
+    client.read_to_end(&mut received).await.map(|_| received)
 }
 
 fn open_gate() -> Gate {
@@ -74,28 +74,28 @@ fn open_gate() -> Gate {
 }
 
 #[tokio::test]
-async fn are_told_where_the_server_ended_before_its_epoch() {
+async fn delivered_if_the_server_exited_before_the_epoch_ended() {
     let gate = open_gate();
-    let heard = hears(gate.enter().unwrap(), || {
-        assert!(gate.server_ended(EPOCH));
+    let received = received_by_client(gate.enter().unwrap(), || {
+        assert!(gate.note_server_exit(EPOCH));
         gate.close();
     });
-    assert_eq!(heard.await.unwrap(), LAST_WORDS);
+    assert_eq!(received.await.unwrap(), FINAL_MESSAGE);
 }
 
 /// The final messages may acknowledge a commit that no other member has (P1).
 #[tokio::test]
-async fn are_not_told_where_the_epoch_ended_first() {
+async fn withheld_if_the_epoch_ended_first() {
     let gate = open_gate();
-    let heard = hears(gate.enter().unwrap(), || {
+    let received = received_by_client(gate.enter().unwrap(), || {
         gate.close();
-        assert!(!gate.server_ended(EPOCH));
+        assert!(!gate.note_server_exit(EPOCH));
     });
-    assert!(heard.await.is_err(), "a reset");
+    assert!(received.await.is_err(), "a reset");
 }
 
 #[tokio::test]
-async fn are_told_where_another_sidecar_has_the_gate() {
+async fn delivered_if_another_sidecar_has_the_gate() {
     let routes = |epoch, read_write| Routes {
         epoch,
         session_epoch: epoch,
@@ -122,31 +122,31 @@ async fn are_told_where_another_sidecar_has_the_gate() {
         Arc::default(),
     );
     shared.follow_routes(&routes(EPOCH, remote));
-    let pass = shared.enter_remote(EPOCH).unwrap();
+    let permit = shared.enter_remote(EPOCH).unwrap();
     let next = routes(EPOCH.next(), Route::Hold { why: String::new() });
-    let heard = hears(pass, || shared.follow_routes(&next));
-    assert_eq!(heard.await.unwrap(), LAST_WORDS);
+    let received = received_by_client(permit, || shared.follow_routes(&next));
+    assert_eq!(received.await.unwrap(), FINAL_MESSAGE);
 }
 
 /// The epoch ends between the read and the write.
 #[tokio::test]
-async fn that_were_read_already_are_kept() {
+async fn kept_if_already_read() {
     let (mut server, mut server_side) = connection().await;
     let (mut client_side, mut client) = connection().await;
-    server.write_all(LAST_WORDS).await.unwrap();
+    server.write_all(FINAL_MESSAGE).await.unwrap();
     drop(server);
     let (mut flow, mut scratch) = (Flow::default(), [0; 64]);
-    for (may_pass, expected) in [(false, Step::Shut), (true, Step::Finished)] {
+    for (may_pass, expected) in [(false, FlowStatus::GateShut), (true, FlowStatus::Finished)] {
         let step = poll_fn(|cx| {
             let sockets = (&mut server_side, &mut client_side);
             match flow.pump(cx, sockets, &|| may_pass, &mut scratch, |_| None) {
-                Step::Waiting => Poll::Pending,
+                FlowStatus::Waiting => Poll::Pending,
                 step => Poll::Ready(step),
             }
         });
         assert_eq!(step.await, expected);
     }
-    let mut heard = Vec::new();
-    client.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, LAST_WORDS);
+    let mut received = Vec::new();
+    client.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, FINAL_MESSAGE);
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::soon;
+use super::with_timeout;
 
 /// A message with its header.
 pub(crate) fn message(kind: u8, content: &[u8]) -> Vec<u8> {
@@ -38,12 +38,12 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
         Self {
-            stream: soon(TcpStream::connect(address)).await.unwrap(),
+            stream: with_timeout(TcpStream::connect(address)).await.unwrap(),
         }
     }
 
     /// Connects and sends the startup message.
-    pub(crate) async fn starting(address: SocketAddr) -> Self {
+    pub(crate) async fn begin_login(address: SocketAddr) -> Self {
         let mut client = Self::connect(address).await;
         client.send(&startup()).await;
         client
@@ -54,33 +54,33 @@ impl Client {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 1, number], 0).into()).unwrap();
         let mut client = Self {
-            stream: soon(socket.connect(address)).await.unwrap(),
+            stream: with_timeout(socket.connect(address)).await.unwrap(),
         };
         client.send(&startup()).await;
-        client.logged_in().await;
+        client.expect_login().await;
         client
     }
 
     /// Connects and logs in.
     pub(crate) async fn login(address: SocketAddr) -> Self {
-        let mut client = Self::starting(address).await;
-        client.logged_in().await;
+        let mut client = Self::begin_login(address).await;
+        client.expect_login().await;
         client
     }
 
-    pub(crate) async fn logged_in(&mut self) {
+    pub(crate) async fn expect_login(&mut self) {
         assert_eq!(self.message().await.0, b'R');
         assert_eq!(self.message().await, (b'Z', b"I".to_vec()));
     }
 
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
-        soon(self.stream.write_all(bytes)).await.unwrap();
+        with_timeout(self.stream.write_all(bytes)).await.unwrap();
     }
 
     /// Asks for encryption by TLS or GSSAPI, and returns the answer.
-    pub(crate) async fn asks(&mut self, request: u32) -> u8 {
+    pub(crate) async fn request_encryption(&mut self, request: u32) -> u8 {
         self.send(&packet(request, &[])).await;
-        soon(self.stream.read_u8()).await.unwrap()
+        with_timeout(self.stream.read_u8()).await.unwrap()
     }
 
     pub(crate) async fn cancel(&mut self, key: &[u8; 8]) {
@@ -88,7 +88,7 @@ impl Client {
     }
 
     pub(crate) async fn message(&mut self) -> (u8, Vec<u8>) {
-        soon(self.read_message()).await.unwrap()
+        with_timeout(self.read_message()).await.unwrap()
     }
 
     async fn read_message(&mut self) -> io::Result<(u8, Vec<u8>)> {
@@ -116,28 +116,28 @@ impl Client {
     }
 
     /// Asserts that the next message is an ErrorResponse containing all the given strings.
-    pub(crate) async fn told(&mut self, words: &[&str]) {
+    pub(crate) async fn expect_error(&mut self, words: &[&str]) {
         let error = self.error().await;
         assert!(words.iter().all(|word| error.contains(word)), "{error}");
     }
 
     /// Reads the remaining bytes. The result is `Ok` for a clean close.
-    pub(crate) async fn rest(&mut self) -> (Vec<u8>, io::Result<()>) {
+    pub(crate) async fn read_to_end(&mut self) -> (Vec<u8>, io::Result<()>) {
         let mut bytes = Vec::new();
-        let end = soon(self.stream.read_to_end(&mut bytes)).await;
+        let end = with_timeout(self.stream.read_to_end(&mut bytes)).await;
         (bytes, end.map(|_| ()))
     }
 
     /// Asserts that the peer closes cleanly without sending anything.
-    pub(crate) async fn closed(&mut self) {
-        let (bytes, end) = self.rest().await;
+    pub(crate) async fn expect_close(&mut self) {
+        let (bytes, end) = self.read_to_end().await;
         assert_eq!(bytes, b"");
         assert!(end.is_ok(), "{end:?}");
     }
 
     /// Asserts that the peer resets the connection without sending anything.
-    pub(crate) async fn reset(&mut self) {
-        let (bytes, end) = self.rest().await;
+    pub(crate) async fn expect_reset(&mut self) {
+        let (bytes, end) = self.read_to_end().await;
         assert_eq!(String::from_utf8_lossy(&bytes), "");
         assert_eq!(end.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }

@@ -23,22 +23,22 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use client::{Client, GSSAPI, SSL, message, startup};
-pub(crate) use server::{Manners, Server};
+pub(crate) use server::{Behavior, Server};
 
 /// Nothing in these tests takes longer than this unless it is broken.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const CLUSTER: &str = "test";
 
 /// Awaits `future`, panicking after a timeout.
-pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future)
+pub(crate) async fn with_timeout<F: Future>(future: F) -> F::Output {
+    tokio::time::timeout(TIMEOUT, future)
         .await
         .expect("it took too long")
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+pub(crate) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !condition() {
         assert!(tokio::time::Instant::now() < deadline, "never came: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -46,7 +46,7 @@ pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 /// An address on which nothing listens.
-pub(crate) fn nobody() -> SocketAddr {
+pub(crate) fn unused_address() -> SocketAddr {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap()
 }
@@ -111,22 +111,22 @@ impl Rig {
     }
 
     /// Starts the ports of the primary of epoch 1, and its mock server.
-    pub(crate) async fn primary(manners: Manners) -> (Self, Server) {
-        let (rig, server) = (Self::start(), Server::start(manners).await);
+    pub(crate) async fn primary(behavior: Behavior) -> (Self, Server) {
+        let (rig, server) = (Self::start(), Server::start(behavior).await);
         rig.serve(1, server.address);
         (rig, server)
     }
 
     /// Starts a primary, another member that forwards to it, and the mock server.
     pub(crate) async fn pair() -> (Self, Self, Server) {
-        let (primary, server) = Self::primary(Manners::Normal).await;
+        let (primary, server) = Self::primary(Behavior::Normal).await;
         let other = Self::start();
         other.forward(1, primary.read_write);
         (primary, other, server)
     }
 
     /// Starts the ports of a member that belongs to no cluster yet.
-    pub(crate) fn start_early() -> (Self, Arc<OnceLock<ClusterTag>>) {
+    pub(crate) fn start_without_cluster() -> (Self, Arc<OnceLock<ClusterTag>>) {
         let cluster = Arc::default();
         (Self::start_in(Arc::clone(&cluster), |_| {}), cluster)
     }
@@ -214,23 +214,23 @@ impl Rig {
     }
 
     /// Waits until a counter has come to `number`.
-    pub(crate) async fn counts(
+    pub(crate) async fn wait_for_count(
         &self,
         what: &str,
         number: u64,
         counter: impl Fn(&Stats) -> &AtomicU64,
     ) {
-        until(what, || self.count(&counter) == number).await;
+        wait_until(what, || self.count(&counter) == number).await;
     }
 
     /// Waits until `number` connections are held.
-    pub(crate) async fn held(&self, number: u64) {
-        self.counts("held connections", number, |stats| &stats.held_now)
+    pub(crate) async fn wait_for_held(&self, number: u64) {
+        self.wait_for_count("held connections", number, |stats| &stats.held_now)
             .await;
     }
 
     pub(crate) async fn stop(self) {
         self.shutdown.cancel();
-        soon(self.running).await.unwrap().unwrap();
+        with_timeout(self.running).await.unwrap().unwrap();
     }
 }

@@ -15,7 +15,7 @@ use super::message;
 
 /// How the server treats new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Manners {
+pub(crate) enum Behavior {
     /// Accepts encryption and closes at the next byte.
     AcceptsEncryption,
     /// Requests a password and accepts any.
@@ -35,7 +35,7 @@ pub(crate) enum Manners {
 }
 
 #[derive(Default)]
-struct Seen {
+struct Recorded {
     packets: Mutex<Vec<Vec<u8>>>,
     queries: Mutex<Vec<String>>,
     connections: AtomicUsize,
@@ -44,8 +44,8 @@ struct Seen {
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    seen: Arc<Seen>,
-    manners: Arc<Mutex<Manners>>,
+    recorded: Arc<Recorded>,
+    behavior: Arc<Mutex<Behavior>>,
     /// Lets a query "wait" be answered.
     pub(crate) answer: Arc<Notify>,
     task: JoinHandle<()>,
@@ -58,97 +58,101 @@ impl Drop for Server {
 }
 
 impl Server {
-    pub(crate) async fn start(manners: Manners) -> Self {
+    pub(crate) async fn start(behavior: Behavior) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let seen = Arc::new(Seen::default());
-        let manners = Arc::new(Mutex::new(manners));
+        let recorded = Arc::new(Recorded::default());
+        let behavior = Arc::new(Mutex::new(behavior));
         let answer = Arc::new(Notify::new());
-        let serving = (Arc::clone(&seen), Arc::clone(&manners), Arc::clone(&answer));
+        let serving = (
+            Arc::clone(&recorded),
+            Arc::clone(&behavior),
+            Arc::clone(&answer),
+        );
         let task = tokio::spawn(async move {
-            let (seen, manners, answer) = serving;
+            let (recorded, behavior, answer) = serving;
             while let Ok((stream, peer)) = listener.accept().await {
-                seen.peers.lock().push(peer);
-                seen.connections.fetch_add(1, Ordering::SeqCst);
-                let manners = *manners.lock();
-                let (seen, answer) = (Arc::clone(&seen), Arc::clone(&answer));
-                tokio::spawn(async move { serve(stream, manners, &seen, &answer).await });
+                recorded.peers.lock().push(peer);
+                recorded.connections.fetch_add(1, Ordering::SeqCst);
+                let behavior = *behavior.lock();
+                let (recorded, answer) = (Arc::clone(&recorded), Arc::clone(&answer));
+                tokio::spawn(async move { serve(stream, behavior, &recorded, &answer).await });
             }
         });
         Self {
             address,
-            seen,
-            manners,
+            recorded,
+            behavior,
             answer,
             task,
         }
     }
 
-    pub(crate) fn behave(&self, manners: Manners) {
-        *self.manners.lock() = manners;
+    pub(crate) fn set_behavior(&self, behavior: Behavior) {
+        *self.behavior.lock() = behavior;
     }
 
     pub(crate) fn connections(&self) -> usize {
-        self.seen.connections.load(Ordering::SeqCst)
+        self.recorded.connections.load(Ordering::SeqCst)
     }
 
     /// All first packets, without their lengths.
     pub(crate) fn packets(&self) -> Vec<Vec<u8>> {
-        self.seen.packets.lock().clone()
+        self.recorded.packets.lock().clone()
     }
 
     /// Where the connections came from.
     pub(crate) fn peers(&self) -> Vec<SocketAddr> {
-        self.seen.peers.lock().clone()
+        self.recorded.peers.lock().clone()
     }
 
     pub(crate) fn queries(&self) -> Vec<String> {
-        self.seen.queries.lock().clone()
+        self.recorded.queries.lock().clone()
     }
 }
 
-async fn read_packet(stream: &mut TcpStream, seen: &Seen) -> io::Result<Vec<u8>> {
+async fn read_packet(stream: &mut TcpStream, recorded: &Recorded) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await? as usize;
     let mut packet = vec![0; length - 4];
     stream.read_exact(&mut packet).await?;
-    seen.packets.lock().push(packet.clone());
+    recorded.packets.lock().push(packet.clone());
     Ok(packet)
 }
 
 async fn serve(
     mut stream: TcpStream,
-    manners: Manners,
-    seen: &Seen,
+    behavior: Behavior,
+    recorded: &Recorded,
     answer: &Notify,
 ) -> io::Result<()> {
-    let mut packet = read_packet(&mut stream, seen).await?;
+    let mut packet = read_packet(&mut stream, recorded).await?;
     let is_request = |packet: &[u8]| packet.len() == 4 && packet[..2] == 1234_u16.to_be_bytes();
-    match manners {
-        Manners::Normal => {}
-        Manners::AcceptsEncryption => {
+    match behavior {
+        Behavior::Normal => {}
+        Behavior::AcceptsEncryption => {
             stream.write_all(b"S").await?;
             return stream.read_u8().await.map(drop);
         }
-        Manners::Challenges => {
+        Behavior::Challenges => {
             stream.write_all(&message(b'R', &[0, 0, 0, 3])).await?;
             stream.read_u8().await?;
-            read_packet(&mut stream, seen).await?;
+            read_packet(&mut stream, recorded).await?;
         }
-        Manners::DeclinesEncryption | Manners::DeclinesThenCloses => {
+        Behavior::DeclinesEncryption | Behavior::DeclinesThenCloses => {
             while is_request(&packet) {
                 stream.write_all(b"N").await?;
-                packet = read_packet(&mut stream, seen).await?;
+                packet = read_packet(&mut stream, recorded).await?;
             }
-            if manners == Manners::DeclinesThenCloses {
+            if behavior == Behavior::DeclinesThenCloses {
                 return Ok(());
             }
         }
-        Manners::Closes => return Ok(()),
-        Manners::ShutsDown => {
+        Behavior::Closes => return Ok(()),
+        Behavior::ShutsDown => {
             let error = message(b'E', b"SFATAL\0C57P03\0Mshutting down\0\0");
             return stream.write_all(&error).await;
         }
-        Manners::Silent => return std::future::pending().await,
+        Behavior::Silent => return std::future::pending().await,
     }
     if packet[..4] == 80_877_102_u32.to_be_bytes() {
         return Ok(());
@@ -156,10 +160,14 @@ async fn serve(
     let mut hello = message(b'R', &[0; 4]);
     hello.extend(message(b'Z', b"I"));
     stream.write_all(&hello).await?;
-    answer_queries(stream, seen, answer).await
+    answer_queries(stream, recorded, answer).await
 }
 
-async fn answer_queries(mut stream: TcpStream, seen: &Seen, answer: &Notify) -> io::Result<()> {
+async fn answer_queries(
+    mut stream: TcpStream,
+    recorded: &Recorded,
+    answer: &Notify,
+) -> io::Result<()> {
     let mut state = b'I';
     loop {
         let kind = stream.read_u8().await?;
@@ -170,7 +178,7 @@ async fn answer_queries(mut stream: TcpStream, seen: &Seen, answer: &Notify) -> 
             return Ok(());
         }
         let text = String::from_utf8_lossy(&content).into_owned();
-        seen.queries.lock().push(text.clone());
+        recorded.queries.lock().push(text.clone());
         match text.as_str() {
             "begin" => state = b'T',
             "commit" => state = b'I',
