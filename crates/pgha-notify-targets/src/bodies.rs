@@ -84,7 +84,7 @@ pub(crate) fn pagerduty(messages: &[Message], routing_key: &str) -> Value {
             "source": message.cluster,
             "severity": severity,
             "timestamp": message.at,
-            "custom_details": { "way_out": one_line(&message.way_out) },
+            "custom_details": { "way_out": one_line(&message.hint) },
         },
     })
 }
@@ -103,14 +103,14 @@ mod tests {
     use crate::tests::message;
 
     #[test]
-    fn the_signature_is_that_of_other_programs() {
+    fn the_signature_matches_openssl() {
         // printf '%s' '{"a":1}' | openssl dgst -sha256 -hmac secret
         let expected = "sha256=aa9e2e3575f5d7098b6caccd790888c36d5fdb63342a73bada2d6a51747a8494";
         assert_eq!(signature("secret", "{\"a\":1}"), expected);
     }
 
     #[test]
-    fn a_name_is_no_call_in_slack() {
+    fn slack_mentions_are_escaped() {
         let called = slack(&[message(Topic::Problem("x".to_owned()), "<!channel> & co")]);
         let text = called["text"].as_str().unwrap_or_default();
         assert!(

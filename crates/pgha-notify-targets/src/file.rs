@@ -114,10 +114,10 @@ pub fn parse(text: &str, host: &str) -> Result<Vec<Target>, FileError> {
 
 fn target(node: Node, host: &str) -> Result<Target, String> {
     let mut entry = Entry::new(node)?;
-    let (word, channel) = channel(&mut entry, host)?;
+    let (channel_name, channel) = channel(&mut entry, host)?;
     let events = match entry.items("events")? {
         // An incident for a one-time event would never be resolved.
-        None if word == "pagerduty" => vec![NotificationKind::Problem],
+        None if channel_name == "pagerduty" => vec![NotificationKind::Problem],
         None => vec![
             NotificationKind::Primary,
             NotificationKind::Loss,
@@ -125,7 +125,9 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
         ],
         Some(texts) => kinds(texts)?,
     };
-    let name = entry.text("name")?.unwrap_or_else(|| word.to_owned());
+    let name = entry
+        .text("name")?
+        .unwrap_or_else(|| channel_name.to_owned());
     if name.is_empty() || name.len() > 63 || name.contains(char::is_control) {
         return Err(format!(
             "name {name:?}: expected 1 to 63 characters on one line"
@@ -136,7 +138,9 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
         .as_deref()
         .map_or(Ok(Duration::ZERO), pause)?;
     if let Some(key) = entry.0.keys().next() {
-        return Err(format!("`{key}` means nothing for {word}: leave it out"));
+        return Err(format!(
+            "`{key}` means nothing for {channel_name}: leave it out"
+        ));
     }
     Ok(Target {
         name,
@@ -155,26 +159,26 @@ fn kinds(texts: Vec<String>) -> Result<Vec<NotificationKind>, String> {
 }
 
 fn channel(entry: &mut Entry, host: &str) -> Result<(&'static str, Channel), String> {
-    let ways = CHANNELS
+    let channels = CHANNELS
         .into_iter()
         .filter(|key| entry.0.contains_key(*key));
-    let ways: Vec<&str> = ways.collect();
-    let [word] = ways[..] else {
+    let channels: Vec<&str> = channels.collect();
+    let [channel_name] = channels[..] else {
         let all = CHANNELS.join(", ");
-        let found = match &ways[..] {
+        let found = match &channels[..] {
             [] => "none".to_owned(),
-            ways => ways.join(" and "),
+            channels => channels.join(" and "),
         };
         return Err(format!("expected one of {all}, found {found}"));
     };
     if let Some(script) = entry.text("script")?.map(PathBuf::from) {
         return match script.is_absolute() {
-            true => Ok((word, Channel::Script(script))),
+            true => Ok((channel_name, Channel::Script(script))),
             false => Err(format!("script {script:?}: expected an absolute path")),
         };
     }
     if let Some(to) = entry.items("mail")? {
-        return Ok((word, Channel::Mail(mail(&to, entry, host)?)));
+        return Ok((channel_name, Channel::Mail(mail(&to, entry, host)?)));
     }
     let (url, form) = match (
         entry.text("slack")?,
@@ -195,11 +199,11 @@ fn channel(entry: &mut Entry, host: &str) -> Result<(&'static str, Channel), Str
     };
     if !url.starts_with("https://") && !url.starts_with("http://") {
         return Err(format!(
-            "{word} {url:?}: expected an address that begins with https://"
+            "{channel_name} {url:?}: expected an address that begins with https://"
         ));
     }
     let ca_file = entry.text("ca_file")?.map(PathBuf::from);
-    Ok((word, Channel::Hook(Hook { url, form, ca_file })))
+    Ok((channel_name, Channel::Hook(Hook { url, form, ca_file })))
 }
 
 fn mail(to: &[String], entry: &mut Entry, host: &str) -> Result<Mail, String> {
@@ -265,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_target_is_named_with_the_way_out() {
+    fn an_invalid_target_is_reported_with_a_hint() {
         let refused = |text: &str| parse(text, "db1").expect_err(text).to_string();
         for (text, words) in [
             (
@@ -293,9 +297,9 @@ mod tests {
             ("- {slak: 'https://a'}", "slak"),
             ("slack: https://a", "expected"),
         ] {
-            let said = refused(text);
-            assert!(said.contains(words), "{text}: {said}");
-            assert_eq!(said.lines().count(), 1, "{said}");
+            let error = refused(text);
+            assert!(error.contains(words), "{text}: {error}");
+            assert_eq!(error.lines().count(), 1, "{error}");
         }
         assert!(parse("", "db1").expect("empty").is_empty());
     }

@@ -1,5 +1,5 @@
 //! Delivers notifications by mail, to chats and pagers, and to webhooks and scripts. Sending blocks
-//! the thread for at most [`ANSWERS_WITHIN`] per response.
+//! the thread for at most [`RESPONSE_TIMEOUT`] per response.
 
 #![allow(
     missing_docs,
@@ -24,7 +24,7 @@ pub use mail::Mail;
 pub use web::Hook;
 
 /// How long a mail server may take for an answer, and a web server for a request.
-pub const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A recipient of notifications.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,13 +80,14 @@ pub struct Message {
     pub at: String,
     pub text: String,
     /// What to do; empty where there is nothing to do.
-    pub way_out: String,
+    #[serde(rename = "way_out")]
+    pub hint: String,
 }
 
 impl Message {
     /// The message for a notification. `id` is unique within the cluster.
-    pub fn new(cluster: &str, id: String, notice: &Notification) -> Self {
-        let (subject, stage) = match &notice.about {
+    pub fn new(cluster: &str, id: String, notification: &Notification) -> Self {
+        let (subject, stage) = match &notification.about {
             Topic::Primary(epoch) => (format!("epoch {epoch}"), Stage::Happened),
             Topic::Loss(epoch) => (format!("loss of epoch {epoch}"), Stage::Happened),
             Topic::Operation(index) => (format!("order {index}"), Stage::Happened),
@@ -96,12 +97,12 @@ impl Message {
         Self {
             id,
             cluster: cluster.to_owned(),
-            kind: notice.about.kind(),
+            kind: notification.about.kind(),
             subject,
             stage,
-            at: notice.at.clone(),
-            text: notice.text.clone(),
-            way_out: notice.hint.clone(),
+            at: notification.at.clone(),
+            text: notification.text.clone(),
+            hint: notification.hint.clone(),
         }
     }
 
@@ -118,9 +119,9 @@ impl Message {
     /// The message with its time and hint, on separate lines.
     fn lines(&self) -> String {
         let mut text = format!("{}\n{}", self.line(), self.at);
-        if !self.way_out.is_empty() {
+        if !self.hint.is_empty() {
             text.push_str("\n-> ");
-            text.push_str(&one_line(&self.way_out));
+            text.push_str(&one_line(&self.hint));
         }
         text
     }
@@ -159,10 +160,10 @@ pub enum SendError {
 impl Target {
     /// How many of the messages are sent at once: batched for human readers, one by one for
     /// applications.
-    pub fn takes(&self, messages: &[Message]) -> usize {
+    pub fn batch_size(&self, messages: &[Message]) -> usize {
         match &self.channel {
             Channel::Mail(_) => messages.len(),
-            Channel::Hook(hook) => hook.takes(messages),
+            Channel::Hook(hook) => hook.batch_size(messages),
             Channel::Script(_) => messages.len().min(1),
         }
     }
@@ -175,13 +176,13 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn message(about: Topic, text: &str) -> Message {
-        let notice = Notification {
+        let notification = Notification {
             about,
             at: "2026-12-24T18:00:00Z".to_owned(),
             text: text.to_owned(),
             hint: "start it".to_owned(),
         };
-        Message::new("<main> & \"co\"", "5a/17".to_owned(), &notice)
+        Message::new("<main> & \"co\"", "5a/17".to_owned(), &notification)
     }
 
     #[test]

@@ -12,10 +12,10 @@ use lettre::transport::smtp::client::{SmtpConnection, Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{SmtpTransport, Transport};
 
-use crate::{ANSWERS_WITHIN, Message, SendError, heading, trust};
+use crate::{Message, RESPONSE_TIMEOUT, SendError, heading, trust};
 
 /// The port that uses implicit TLS instead of STARTTLS.
-const WRAPPED_PORT: u16 = 465;
+const IMPLICIT_TLS_PORT: u16 = 465;
 
 /// Mail recipients and their SMTP server.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,34 +47,39 @@ impl Mail {
             .subject(heading(messages))
             .message_id(Some(message_id(id)))
             .header(ContentType::TEXT_PLAIN);
-        for reader in &self.to {
-            mail = mail.to(reader.clone());
+        for recipient in &self.to {
+            mail = mail.to(recipient.clone());
         }
         let mail = mail
             .body(texts.join("\n\n"))
             .map_err(|error| failed("the mail cannot be written: ", &error))?;
         let server = format!("{}:{}: ", self.host, self.port);
         let sent = match &self.ca_file {
-            Some(path) => self.send_trusting(&mail, path),
-            None => self.send_by_host(&mail),
+            Some(path) => self.send_with_ca_file(&mail, path),
+            None => self.send_with_system_roots(&mail),
         };
         match sent.map_err(|error| failed(&server, &error))? {
             Ok(()) => Ok(()),
-            Err(error) if is_late(&error) => {
-                let text = format!("it did not answer within {} s", ANSWERS_WITHIN.as_secs());
+            Err(error) if is_timeout(&error) => {
+                let text = format!("it did not answer within {} s", RESPONSE_TIMEOUT.as_secs());
                 Err(failed(&server, &text))
             }
-            Err(error) => Err(failed(&server, &full(&error))),
+            Err(error) => Err(failed(&server, &error_chain(&error))),
         }
     }
 
     /// Sends the mail, trusting the host's certificate authorities. The inner error is the
     /// server's.
-    fn send_by_host(&self, mail: &lettre::Message) -> Result<Result<(), SmtpError>, String> {
+    fn send_with_system_roots(
+        &self,
+        mail: &lettre::Message,
+    ) -> Result<Result<(), SmtpError>, String> {
         let tls = if self.tls {
             let parameters = TlsParameters::builder(self.host.clone());
-            let parameters = parameters.build_rustls().map_err(|error| full(&error))?;
-            if self.port == WRAPPED_PORT {
+            let parameters = parameters
+                .build_rustls()
+                .map_err(|error| error_chain(&error))?;
+            if self.port == IMPLICIT_TLS_PORT {
                 Tls::Wrapper(parameters)
             } else {
                 Tls::Required(parameters)
@@ -85,7 +90,7 @@ impl Mail {
         let mut transport = SmtpTransport::builder_dangerous(&self.host)
             .port(self.port)
             .tls(tls)
-            .timeout(Some(ANSWERS_WITHIN));
+            .timeout(Some(RESPONSE_TIMEOUT));
         if let Some(login) = self.credentials() {
             transport = transport.credentials(login);
         }
@@ -94,7 +99,7 @@ impl Mail {
 
     /// Sends the mail, trusting `ca_file`. The library cannot do that check, so it happens after
     /// the handshake and before the password or mail is sent.
-    fn send_trusting(
+    fn send_with_ca_file(
         &self,
         mail: &lettre::Message,
         ca_file: &Path,
@@ -103,35 +108,31 @@ impl Mail {
             .dangerous_accept_invalid_certs(true)
             .dangerous_accept_invalid_hostnames(true)
             .build_rustls()
-            .map_err(|error| full(&error))?;
+            .map_err(|error| error_chain(&error))?;
         let hello = ClientId::default();
-        let is_wrapped = self.port == WRAPPED_PORT;
-        let place = (self.host.as_str(), self.port);
-        let limit = Some(ANSWERS_WITHIN);
-        let first = (self.tls && is_wrapped).then_some(&parameters);
+        let is_implicit_tls = self.port == IMPLICIT_TLS_PORT;
+        let address = (self.host.as_str(), self.port);
+        let limit = Some(RESPONSE_TIMEOUT);
+        let first = (self.tls && is_implicit_tls).then_some(&parameters);
         let connect = || {
-            let mut server = SmtpConnection::connect(place, limit, &hello, first, None)?;
-            if self.tls && !is_wrapped {
+            let mut server = SmtpConnection::connect(address, limit, &hello, first, None)?;
+            if self.tls && !is_implicit_tls {
                 server.starttls(&parameters, &hello)?;
             }
-            let shown = self.tls.then(|| server.certificate_chain()).transpose()?;
-            Ok((server, shown))
+            let chain = self.tls.then(|| server.certificate_chain()).transpose()?;
+            Ok((server, chain))
         };
-        let (mut server, shown) = match connect() {
+        let (mut server, chain) = match connect() {
             Ok(connected) => connected,
             Err(error) => return Ok(Err(error)),
         };
-        if let Some(shown) = shown {
-            trust::check(ca_file, &self.host, &shown)?;
+        if let Some(chain) = chain {
+            trust::check(ca_file, &self.host, &chain)?;
         }
-        Ok(self.hand_over(&mut server, mail))
+        Ok(self.submit(&mut server, mail))
     }
 
-    fn hand_over(
-        &self,
-        server: &mut SmtpConnection,
-        mail: &lettre::Message,
-    ) -> Result<(), SmtpError> {
+    fn submit(&self, server: &mut SmtpConnection, mail: &lettre::Message) -> Result<(), SmtpError> {
         if let Some(login) = self.credentials() {
             server.auth(&[Mechanism::Plain, Mechanism::Login], &login)?;
         }
@@ -158,7 +159,7 @@ fn message_id(id: &str) -> String {
 }
 
 /// Whether the error is a timeout, which a socket reports as `WouldBlock`.
-fn is_late(error: &SmtpError) -> bool {
+fn is_timeout(error: &SmtpError) -> bool {
     let cause = error
         .source()
         .and_then(|cause| cause.downcast_ref::<io::Error>());
@@ -166,7 +167,7 @@ fn is_late(error: &SmtpError) -> bool {
 }
 
 /// The error with its causes. The top-level error only states that the connection failed.
-fn full(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -30,11 +30,11 @@ pub(crate) fn connector(ca_file: &Path) -> Result<SslConnector, String> {
 }
 
 /// Verifies that a server's chain leads to a certificate in `ca_file` and is valid for `host`.
-pub(crate) fn check(ca_file: &Path, host: &str, shown: &[Vec<u8>]) -> Result<(), String> {
+pub(crate) fn check(ca_file: &Path, host: &str, presented: &[Vec<u8>]) -> Result<(), String> {
     let store = store(ca_file, Some(host))?;
     let verdict = || {
         let mut chain = Stack::new()?;
-        for certificate in shown {
+        for certificate in presented {
             chain.push(X509::from_der(certificate)?)?;
         }
         let Some(first) = chain.iter().next().map(ToOwned::to_owned) else {
@@ -101,7 +101,7 @@ impl<In: Transport> Connector<In> for Trusting {
         let mut adapter = TransportAdapter::new(plain.boxed(), details.current_time.clone());
         adapter.set_timeout(details.timeout);
         let stream = self.0.connect(host.trim_matches(['[', ']']), adapter);
-        let stream = stream.map_err(|error| io::Error::other(why(error)))?;
+        let stream = stream.map_err(|error| io::Error::other(describe_handshake_error(error)))?;
         let (input, output) = (
             details.config.input_buffer_size(),
             details.config.output_buffer_size(),
@@ -111,7 +111,7 @@ impl<In: Transport> Connector<In> for Trusting {
     }
 }
 
-fn why(error: HandshakeError<TransportAdapter>) -> String {
+fn describe_handshake_error(error: HandshakeError<TransportAdapter>) -> String {
     let (HandshakeError::Failure(stream) | HandshakeError::WouldBlock(stream)) = error else {
         return "TLS cannot be prepared".to_owned();
     };

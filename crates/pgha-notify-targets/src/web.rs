@@ -10,7 +10,7 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, TcpConnector};
 
-use crate::{ANSWERS_WITHIN, Message, SendError, bodies, trust};
+use crate::{Message, RESPONSE_TIMEOUT, SendError, bodies, trust};
 
 /// Size limit of a request to a chat. Teams accepts 28 KB, Slack 40,000 characters.
 const CHAT_BYTES_MAX: usize = 24 * 1024;
@@ -40,15 +40,15 @@ pub enum Form {
 }
 
 impl Hook {
-    const fn is_read_by_people(&self) -> bool {
+    const fn is_chat(&self) -> bool {
         matches!(self.form, Form::Slack | Form::Teams)
     }
 
     /// How many messages fit into one request. A chat drops or truncates an oversized one;
     /// applications get one message at a time.
-    pub(crate) fn takes(&self, messages: &[Message]) -> usize {
+    pub(crate) fn batch_size(&self, messages: &[Message]) -> usize {
         let mut count = messages.len().min(1);
-        if !self.is_read_by_people() {
+        if !self.is_chat() {
             return count;
         }
         while count < messages.len() && self.body(&messages[..=count]).len() <= CHAT_BYTES_MAX {
@@ -85,20 +85,23 @@ impl Hook {
             .send(&body)
             .map_err(|error| failed(error.to_string()))?;
         let status = answer.status();
-        if status.is_success() && !self.is_read_by_people() {
+        if status.is_success() && !self.is_chat() {
             return Ok(());
         }
         let moved_to = answer.headers().get("Location");
-        let moved_to = moved_to.and_then(|place| place.to_str().ok());
+        let moved_to = moved_to.and_then(|location| location.to_str().ok());
         let moved_to = moved_to.filter(|_| status.is_redirection());
-        let moved_to = moved_to.map(|place| format!("its address is now {place}; "));
-        let said = answer.into_body().read_to_string().unwrap_or_default();
-        if status.is_success() && !is_refusal(&said) {
+        let moved_to = moved_to.map(|location| format!("its address is now {location}; "));
+        let response_body = answer.into_body().read_to_string().unwrap_or_default();
+        if status.is_success() && !is_refusal(&response_body) {
             return Ok(());
         }
-        let said = moved_to.unwrap_or_default() + &said;
-        let said: String = crate::one_line(&said).chars().take(SHOWN_MAX).collect();
-        let text = format!("the server answered {status}: {said}");
+        let response_body = moved_to.unwrap_or_default() + &response_body;
+        let response_body: String = crate::one_line(&response_body)
+            .chars()
+            .take(SHOWN_MAX)
+            .collect();
+        let text = format!("the server answered {status}: {response_body}");
         Err(match status.as_u16() {
             // The server rejects this particular body, so a retry would not help.
             400 | 413 | 422 => SendError::Refused(text),
@@ -108,7 +111,7 @@ impl Hook {
 
     fn agent(&self) -> Result<Agent, String> {
         let config = Agent::config_builder()
-            .timeout_global(Some(ANSWERS_WITHIN))
+            .timeout_global(Some(RESPONSE_TIMEOUT))
             .http_status_as_error(false)
             // A redirected request would be repeated without its body, as in a browser, and be
             // answered with 200.
@@ -132,10 +135,10 @@ impl Hook {
 }
 
 /// Some chats answer every request with 200, and report errors in the body.
-fn is_refusal(said: &str) -> bool {
-    let answer: Value = serde_json::from_str(said).unwrap_or_default();
+fn is_refusal(response_body: &str) -> bool {
+    let answer: Value = serde_json::from_str(response_body).unwrap_or_default();
     let is_false = |key: &str| answer.get(key) == Some(&Value::Bool(false));
-    is_false("ok") || is_false("success") || said.contains("message delivery failed")
+    is_false("ok") || is_false("success") || response_body.contains("message delivery failed")
 }
 
 /// The host's trusted CAs. They are read each time, because package updates change them.
@@ -156,7 +159,7 @@ mod tests {
 
     /// Teams drops a message of more than 28 KB after reporting success.
     #[test]
-    fn a_chat_gets_no_more_than_it_takes() {
+    fn a_batch_fits_the_size_limit_of_a_chat() {
         let long = "x".repeat(1000);
         let messages: Vec<Message> = (0..200)
             .map(|number| message(Topic::Problem(format!("member n{number}")), &long))
@@ -167,15 +170,15 @@ mod tests {
                 form,
                 ca_file: None,
             };
-            let count = hook.takes(&messages);
+            let count = hook.batch_size(&messages);
             assert!(expected.contains(&count), "{count}");
             assert!(hook.body(&messages[..count]).len() <= CHAT_BYTES_MAX);
-            assert_eq!(hook.takes(&messages[..1]), 1);
+            assert_eq!(hook.batch_size(&messages[..1]), 1);
         }
     }
 
     #[test]
-    fn a_refusal_with_a_good_status_is_one() {
+    fn a_refusal_is_detected_despite_a_success_status() {
         for refusal in [
             r#"{"ok":false,"error":"channel_is_archived"}"#,
             r#"{"success": false}"#,

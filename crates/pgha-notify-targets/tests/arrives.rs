@@ -77,20 +77,21 @@ fn mail_and_requests_arrive_with_every_character() {
         ca = directory.path().join("ca.crt").display(),
     );
     let targets = parse(&file, "db1").expect(&file);
-    let notice = |about, text: &str| Notification {
+    let notification = |about, text: &str| Notification {
         about,
         at: "2026-12-24T18:00:00Z".to_owned(),
         text: text.to_owned(),
         hint: "start it".to_owned(),
     };
     let messages = [
-        notice(
+        notification(
             Topic::Problem("member <n3>".to_owned()),
             "member \"<n3>\"\nBcc: x@example.com is — öfter — away",
         ),
-        notice(Topic::Primary(Epoch(3)), "n2 is primary"),
+        notification(Topic::Primary(Epoch(3)), "n2 is primary"),
     ];
-    let messages = messages.map(|notice| Message::new("main", "5a/17".to_owned(), &notice));
+    let messages =
+        messages.map(|notification| Message::new("main", "5a/17".to_owned(), &notification));
 
     send(&targets[0], &messages).expect("taken");
     let mail = sink.next();

@@ -125,14 +125,14 @@ fn leader_view(joined: &Joined) -> Option<Arc<pgha_raft::StateView>> {
 
 /// Sends as many messages as the target accepts at once, and returns their number.
 async fn send(target: &Target, messages: &[Message]) -> Result<usize, SendError> {
-    let count = target.takes(messages);
+    let count = target.batch_size(messages);
     let messages = messages[..count].to_vec();
     let result = match target.channel.clone() {
         Channel::Mail(mail) => blocking(move || mail.send(&messages)).await,
         Channel::Hook(hook) => blocking(move || hook.send(&messages)).await,
         Channel::Script(path) => {
             let json = serde_json::to_vec(&messages.first()).unwrap_or_default();
-            let timeout = pgha_notify_targets::ANSWERS_WITHIN;
+            let timeout = pgha_notify_targets::RESPONSE_TIMEOUT;
             let run = scripts::run_with_input(&path, json, timeout).await;
             run.map_err(|error| SendError::Failed(format!("{}: {error:#}", path.display())))
         }

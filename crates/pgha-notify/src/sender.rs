@@ -191,7 +191,7 @@ async fn test_one(node: &Node, target: &Target) -> Result<(), SendError> {
         stage,
         at: at.to_string(),
         text: format!("this is a test, sent from {}", node.config.name),
-        way_out: String::new(),
+        hint: String::new(),
     };
     // The second one closes the incident that the first one opens in a pager.
     let messages = [message(Stage::Began), message(Stage::Ended)];
@@ -266,6 +266,6 @@ fn outage_message(node: &Node, since: &str, is_over: bool) -> Message {
         stage,
         at: jiff::Timestamp::now().to_string(),
         text: format!("{text}, says {}", node.config.name),
-        way_out: hint.to_owned(),
+        hint: hint.to_owned(),
     }
 }
