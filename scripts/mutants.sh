@@ -156,7 +156,7 @@ layer() {
 
 # The rules that the simulator breaks: `Name: seed 6: ...`.
 run_simulator() {
-    local command="cargo test -p pgha-sim --test seeds a_rule_broken_on_purpose_is_seen -- --nocapture"
+    local command="cargo test -p pgha-sim --test seeds every_mutant_is_detected -- --nocapture"
     local to=$log/simulator started=$SECONDS passed=yes rows=0 expected name failure
     expected=$(sed -n 's/^ *pub const ALL: \[Self; \([0-9]*\)\].*/\1/p' "$tree/chaos-tests/sim/src/mutant.rs")
     say "the simulator's mutants"

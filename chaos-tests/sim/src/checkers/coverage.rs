@@ -30,10 +30,10 @@ pub const EVENTFUL: &str = "run with three changes of primary";
 /// Outcomes that the model cannot reach, with the reason; each has its own tests next to the code.
 /// Every table lists them, and reaching one fails the check.
 const NEVER: [(&str, &str); 14] = [
-    ("order Rehearsal", "it is a report, and decides nothing"),
-    ("order RestoreIdentity", "callers prove nothing here"),
-    ("order RevokeIdentity", "callers prove nothing here"),
-    ("order RotateSecret", "callers prove nothing here"),
+    ("operation Drill", "it is a report, and decides nothing"),
+    ("operation RestoreIdentity", "callers prove nothing here"),
+    ("operation RevokeIdentity", "callers prove nothing here"),
+    ("operation RotateSecret", "callers prove nothing here"),
     ("refusal Exists", "formation is not modelled"),
     ("refusal Timeline", "one state machine assigns and checks"),
     (
@@ -184,7 +184,7 @@ fn required_outcomes() -> impl Iterator<Item = String> {
         .chain(kinds::<Refusal>("refusal"))
         .chain(kinds::<RenewalRefusal>("renewal refused"))
         .chain(kinds::<Cause>("revoke"))
-        .chain(kinds::<Change>("order"))
+        .chain(kinds::<Change>("operation"))
         .chain(kinds::<Maintenance>("maintenance"))
         .filter(|what| NEVER.iter().all(|(never, _)| never != what));
     let faults = Fault::ALL.map(|fault| format!("fault {fault:?}"));

@@ -144,6 +144,8 @@ fn is_reply_to_broken_member(world: &World, action: &Action) -> bool {
     world.broken_member.is_some() && matches!(action, Action::GiveTurn(_))
 }
 
+/// Restarted voters do not support the primary until their earlier grants have expired, so it may
+/// still lose a long lease after the cluster appears healthy.
 fn settle_time(world: &World) -> Nanos {
     SETTLE_TIME.saturating_add(extra_lease_time(world).saturating_mul(2))
 }

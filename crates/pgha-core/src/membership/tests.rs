@@ -214,7 +214,7 @@ fn a_failing_change_does_not_starve_other_members() {
 }
 
 #[test]
-fn a_member_with_a_new_store_takes_the_place_of_its_old_self() {
+fn member_with_new_store_replaces_its_old_raft_id() {
     let mut scene = Scene::new(3, 3);
     scene.state = cluster(Level::SECOND, &[(1, 1), (2, 2), (3, 4)]);
     let replace = MembershipStep::Replace {

@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    const READER: &str = "nemesis::hands::rate::tests::a_program_with_another_clock";
+    const READER: &str = "nemesis::inject::rate::tests::a_program_with_another_clock";
     const SLOW_PPM: u32 = 250_000;
 
     fn now() -> anyhow::Result<Duration> {
