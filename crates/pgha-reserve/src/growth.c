@@ -62,9 +62,9 @@ static bool is_plain_vacuum(void) {
 }
 
 /* Returns true if `fd` is a temporary file, or a user's table or index, and has no space to grow. */
-bool lacks_room(int fd) {
-    enum room own = room_of(fd);
-    bool is_full = own >= FULL || room_of(WAL_DISK) >= FULL;
+bool lacks_space(int fd) {
+    enum space own = space_of(fd);
+    bool is_full = own >= FULL || space_of(WAL_DISK) >= FULL;
     if (own < SHORT && !is_full)
         return false;
     char path[PATH_BYTES];

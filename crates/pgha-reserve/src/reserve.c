@@ -2,8 +2,8 @@
  * Keeps PostgreSQL off the last free space of its disks (decision 0042). The dynamic linker loads this before the C library, so
  * PostgreSQL's writes pass through here. Two rules:
  *
- * - Below the floor a statement cannot grow a table, an index or a temporary file. It gets ENOSPC, as from a full disk.
- * - A write whose failure would stop the server waits for space, and logs that. WAL writes already wait briefly below the floor.
+ * - Below the reserve a statement cannot grow a table, an index or a temporary file. It gets ENOSPC, as from a full disk.
+ * - A write whose failure would stop the server waits for space, and logs that. WAL writes already wait briefly below the reserve.
  *
  * No byte is ever changed, and no write is reported that the kernel did not take. The few functions that this calls are the same
  * in glibc and musl, so it is linked against neither.
@@ -16,11 +16,11 @@
 
 _Static_assert(sizeof(long) == 8, "an offset has to fit one argument of a system call");
 
-/* TRUNCATE makes each index anew, and an empty one may take this much. */
+/* TRUNCATE recreates each index, and an empty one may take this much. */
 #define SMALL_FILE (128 << 10)
 #define WAIT_MS 100
 #define LOG_INTERVAL_MS 60000
-/* The pause after each step of WAL at the floor. It grows as the room shrinks. */
+/* The pause after each step of WAL at the reserve. It grows as the space shrinks. */
 #define STEP (4 << 20)
 #define PAUSE_MS 120
 #define PAUSE_MAX_MS 900
@@ -85,7 +85,7 @@ static bool is_vital(void) {
     return is_on && (CritSectionCount || is_process("startup") || is_process("checkpointer") || is_process("walreceiver"));
 }
 
-/* Whether a write up to `end` is refused. Replay is never refused: it waits before it takes the last room. */
+/* Whether a write up to `end` is refused. Replay is never refused: it waits before it takes the last space. */
 static bool is_refused(int fd, off_t end) {
     if (!is_on || end <= SMALL_FILE)
         return false;
@@ -95,10 +95,10 @@ static bool is_refused(int fd, off_t end) {
     int before = errno;
     struct stat file;
     if (!has_plenty(fd) && !syscall(SYS_fstat, (long)fd, &file) && end > file.st_size) {
-        bool is_lacking = lacks_room(fd);
+        bool is_lacking = lacks_space(fd);
         if (is_lacking && is_statement)
             return errno = ENOSPC, true;
-        while (is_lacking && room_of(fd) == EXHAUSTED)
+        while (is_lacking && space_of(fd) == EXHAUSTED)
             wait_for_space(fd);
         count_growth(fd, end - file.st_size);
     }
@@ -114,16 +114,16 @@ static void slow_wal(off_t from, off_t to) {
         return;
     int before = errno;
     struct disk disk = disk_of(WAL_DISK);
-    if (disk.left < disk.floor) {
+    if (disk.left < disk.reserve) {
         static int64_t next_log;
         log_wait(&next_log, "delaying writes to", WAL_DISK);
-        uint64_t ms = PAUSE_MS * (uint64_t)(to / STEP - from / STEP) * disk.floor / (disk.left + 1);
+        uint64_t ms = PAUSE_MS * (uint64_t)(to / STEP - from / STEP) * disk.reserve / (disk.left + 1);
         sleep_ms(ms < PAUSE_MAX_MS ? (long)ms : PAUSE_MAX_MS);
     }
     errno = before;
 }
 
-/* Waits after a call that lacked room, and says whether to call again. The log is not worth waiting for. */
+/* Waits after a call that lacked space, and says whether to call again. The log is not worth waiting for. */
 static bool waited(int fd, long result) {
     if (result >= 0 || errno != ENOSPC || fd <= STDERR_FILENO || !is_vital())
         return false;
@@ -185,14 +185,14 @@ int posix_fallocate(int fd, off_t offset, off_t length) {
     return result ? errno : 0;
 }
 
-/* PostgreSQL begins each new WAL file by removing what is left of an earlier try. The file must not take the last room. */
+/* PostgreSQL begins each new WAL file by removing what is left of an earlier try. The file must not take the last space. */
 int unlink(const char *path) {
     static const char NEW_SEGMENT[] = "pg_wal/xlogtemp.";
     bool is_new_segment = is_on && !strncmp(path, NEW_SEGMENT, sizeof NEW_SEGMENT - 1);
-    /* To remove such a file that is there makes room. */
+    /* To remove such a file that is there frees space. */
     is_new_segment = is_new_segment && syscall(SYS_faccessat, (long)AT_FDCWD, path, (long)F_OK);
     if (is_new_segment && is_vital()) {
-        while (room_of(WAL_DISK) == EXHAUSTED)
+        while (space_of(WAL_DISK) == EXHAUSTED)
             wait_for_space(WAL_DISK);
         count_growth(WAL_DISK, wal_segment_size);
     }

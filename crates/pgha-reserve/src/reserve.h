@@ -24,11 +24,11 @@ extern const char *debug_query_string __attribute__((weak));
 extern int MyBackendType __attribute__((weak));
 extern const char *GetBackendTypeDesc(int) __attribute__((weak));
 
-/* Temporary files stop at SHORT, half a floor before tables do: one query must not make the inserts of others fail. */
-enum room { PLENTY, ENOUGH, SHORT, FULL, EXHAUSTED };
+/* Temporary files stop at SHORT, half a reserve before tables do: one query must not make the inserts of others fail. */
+enum space { PLENTY, ENOUGH, SHORT, FULL, EXHAUSTED };
 
 struct disk {
-    uint64_t left, floor;
+    uint64_t left, reserve;
 };
 
 #pragma GCC visibility push(hidden)
@@ -36,13 +36,13 @@ struct disk {
 /* space.c */
 const char *init_space(const char *settings);
 struct disk disk_of(int fd);
-enum room room_of(int fd);
+enum space space_of(int fd);
 bool has_plenty(int fd);
 bool is_own_disk(int fd);
 void count_growth(int fd, off_t bytes);
 
 /* growth.c */
-bool lacks_room(int fd);
+bool lacks_space(int fd);
 
 #pragma GCC visibility pop
 

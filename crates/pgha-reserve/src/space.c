@@ -20,7 +20,7 @@
 /* The result of a scan is kept this many times as long as the scan took. */
 #define SCAN_PAUSE_FACTOR 10
 
-/* From PGHA_FLOOR, which `mod.rs` writes. */
+/* From PGHA_FLOOR, which `lib.rs` writes. */
 static struct {
     uint64_t min, max, part, part_max, last;
 } rule;
@@ -148,7 +148,7 @@ static int64_t left_on_xfs(int fd, struct statfs disk, int64_t tolerance) {
     return left > available(&disk) ? left : available(&disk);
 }
 
-/* Subtracts growth from the cached scan, so that a bulk load cannot pass the floor between two scans. */
+/* Subtracts growth from the cached scan, so that a bulk load cannot pass the reserve between two scans. */
 void count_growth(int fd, off_t bytes) {
     struct statfs disk;
     if (!stat_disk(fd, &disk))
@@ -163,21 +163,21 @@ struct disk disk_of(int fd) {
     struct statfs seen;
     if (!stat_disk(fd, &seen) || !seen.f_blocks)
         return (struct disk){UINT64_MAX, 0};
-    uint64_t total = seen.f_blocks * (uint64_t)seen.f_frsize, floor = total / rule.part;
-    floor = floor < rule.min ? rule.min : floor > rule.max ? rule.max : floor;
-    floor = floor > total / rule.part_max ? total / rule.part_max : floor;
+    uint64_t total = seen.f_blocks * (uint64_t)seen.f_frsize, reserve = total / rule.part;
+    reserve = reserve < rule.min ? rule.min : reserve > rule.max ? rule.max : reserve;
+    reserve = reserve > total / rule.part_max ? total / rule.part_max : reserve;
     uint64_t left = (uint64_t)available(&seen);
-    if (seen.f_type == XFS_MAGIC && left < floor + floor / 2)
-        left = (uint64_t)left_on_xfs(fd, seen, (int64_t)floor / 8);
-    return (struct disk){left, floor};
+    if (seen.f_type == XFS_MAGIC && left < reserve + reserve / 2)
+        left = (uint64_t)left_on_xfs(fd, seen, (int64_t)reserve / 8);
+    return (struct disk){left, reserve};
 }
 
-enum room room_of(int fd) {
+enum space space_of(int fd) {
     struct disk disk = disk_of(fd);
-    if (disk.left >= 2 * disk.floor + PLENTY_BYTES)
+    if (disk.left >= 2 * disk.reserve + PLENTY_BYTES)
         return PLENTY;
-    if (disk.left >= disk.floor)
-        return disk.left >= disk.floor + disk.floor / 2 ? ENOUGH : SHORT;
+    if (disk.left >= disk.reserve)
+        return disk.left >= disk.reserve + disk.reserve / 2 ? ENOUGH : SHORT;
     return disk.left < rule.last + (uint64_t)wal_segment_size ? EXHAUSTED : FULL;
 }
 
@@ -193,7 +193,7 @@ bool has_plenty(int fd) {
     if (known[place].fd != fd || ms >= known[place].until) {
         known[place].fd = fd;
         known[place].until = ms + CACHE_MS;
-        known[place].is_plenty = room_of(fd) == PLENTY && room_of(WAL_DISK) == PLENTY;
+        known[place].is_plenty = space_of(fd) == PLENTY && space_of(WAL_DISK) == PLENTY;
     }
     return known[place].is_plenty;
 }
