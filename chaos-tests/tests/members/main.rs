@@ -28,7 +28,7 @@ mod hiccups;
 mod interface;
 mod joining;
 mod lease;
-mod major;
+mod major_upgrade;
 mod manual_failover;
 mod migration;
 mod mix;
