@@ -2,7 +2,7 @@
 # Installs what building, testing, measuring or the demo need on Debian and Ubuntu, and says so
 # before it does. Silent and without any change when nothing is missing.
 #
-#   scripts/install.sh [build|cross|rpm|demo|test|bench]      (default: test)
+#   scripts/install.sh [build|cross|rpm|demo|test-main|test|bench]      (default: test)
 #   scripts/install.sh --packages NAME...           as root: only installs these, as above
 set -euo pipefail
 
@@ -95,9 +95,11 @@ missing() {
     have mkfs.ext4 || echo "e2fsprogs makes disks that can hang"
     have mkfs.xfs || echo "xfsprogs makes a disk that preallocates space"
     have_faketime || echo "libfaketime sets the wall clock of one process"
-    have haproxy || echo "haproxy what many put before Patroni (not started as a service)"
     have pgbouncer || echo "pgbouncer the pooler that members run (not started as a service)"
     have pgbackrest || echo "pgbackrest makes backups (nothing is scheduled)"
+    [ "$purpose" = test-main ] && return
+    have haproxy || echo "haproxy what many put before Patroni (not started as a service)"
+    have systemd-analyze || echo "systemd systemd-analyze checks the unit file"
     have setcap || echo "libcap2-bin gives members the right to hold a virtual address"
     have promtool || echo "prometheus promtool tests the alerts (not started as a service)"
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || echo "python3-aiosmtpd takes the mail of the tests"
@@ -200,14 +202,14 @@ install_missing() {
 
 main() {
     case "$purpose" in
-    build | cross | rpm | demo | test | bench) ;;
+    build | cross | rpm | demo | test-main | test | bench) ;;
     --packages)
         shift
         install_packages "$@"
         exit
         ;;
     *)
-        say "unknown purpose \`$purpose\`: expected build, cross, rpm, demo, test or bench" >&2
+        say "unknown purpose \`$purpose\`: expected build, cross, rpm, demo, test-main, test or bench" >&2
         exit 2
         ;;
     esac

@@ -1,100 +1,94 @@
 #!/usr/bin/env bash
-# Runs every test. Those with real members take longest and mostly wait, so they begin first. What they leave of the
-# processors builds the other tests, and runs the simulator and the model check: no member misses a deadline for those.
+# Runs one tier of the tests in .config/nextest.toml. Further arguments go to cargo-nextest.
+#
+#   scripts/test.sh quick|main|full [ARGUMENT]...
+#   scripts/test.sh only ARGUMENT...        for example: only failover::
+#
+# A test that cannot run here prints SKIPPED and passes. If CI is set, that fails the run.
 set -euo pipefail
 
 cd "$(dirname "$(readlink -f "$0")")/.."
 cargo=${CARGO:-cargo}
-# Tests wait by trying again, and each try that fails would walk the stack. A panic still prints it.
+tier=${1:-}
+threads=$(nproc)
+memory=/tmp/pgha-mem
+# Tests wait by retrying, and each failed attempt would capture a backtrace. Panics still print one.
 export RUST_LIB_BACKTRACE=0
-# All packages each time, and a choice among their tests: another selection of packages would unify the features
-# of their dependencies differently, and build everything again.
-selection=(--workspace --locked)
-computing=(--test model --test scripts --test seeds)
-others=(--lib --bins)
-shopt -s nullglob
-for file in {crates/*,chaos-tests,chaos-tests/*}/tests/{*.rs,*/main.rs}; do
-    name=$(basename "${file%/main.rs}" .rs)
-    case " members ${computing[*]} ${others[*]} " in
-    *" $name "*) ;;
-    *) others+=(--test "$name") ;;
-    esac
-done
+# Always the whole workspace: fewer packages would change the dependencies' features and rebuild them.
+workspace=(--workspace --locked)
+unit=(--lib --bins --test manual --test released --test scripts)
 
-# The programs that the tests start, and a test with them: without one, what the programs are made of has fewer features,
-# and cargo would build it twice.
-"$cargo" build "${selection[@]}" --bins --test members
-
-in_spare_time() {
-    # Not before the first tests run: they would wait for cargo's lock.
-    until [ -s "$logs/tested" ]; do sleep 1; done
-    chrt --idle 0 "$cargo" build "${selection[@]}" --all-targets &&
-        chrt --idle 0 "$cargo" test "${selection[@]}" --no-fail-fast "${computing[@]}"
-}
-
-# One cluster on a newer PostgreSQL than the distribution's: `make test-versions` runs more.
-on_newer_postgresql() {
-    local programs
-    if programs=$(scripts/postgres.sh 17); then
-        PGHA_PG_BIN_DIR=$programs "$cargo" test "${selection[@]}" --test members subscription::
+require_nextest() {
+    local prefix=$PWD/target/cargo-nextest
+    PATH=$PATH:$prefix/bin
+    command -v cargo-nextest >/dev/null && return
+    echo "test: installing cargo-nextest into $prefix" >&2
+    if command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge cargo-nextest >/dev/null
     else
-        echo "SKIPPED subscription: PostgreSQL 17 could not be fetched" >&2
+        "$cargo" install --locked --root "$prefix" --version 0.9.100 cargo-nextest
     fi
 }
 
-# The clusters lie in memory where this host has 8 GiB to spare and lets us mount it: the tests wait less for files. No
-# test here cuts a real disk's power, and `make proof` and `make chaos` run on the disk.
-memory=/tmp/pgha-mem
-in_memory() {
-    [ "$(id -u)" -eq 0 ] && [ "$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)" -gt $((8 << 20)) ] || return
-    mountpoint -q "$memory" || mount --mkdir -t tmpfs -o size=8g,huge=within_size pgha-tests "$memory" 2>/dev/null
+# With 8 GiB to spare, root keeps the clusters on a tmpfs. They then wait less, and one more can run.
+use_memory() {
+    [ -z "${PGHA_TEST_DIR:-}" ] && [ "$(id -u)" -eq 0 ] || return 0
+    [ "$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)" -gt $((8 << 20)) ] || return 0
+    mountpoint -q "$memory" ||
+        mount --mkdir -t tmpfs -o size=8g,huge=within_size pgha-tests "$memory" 2>/dev/null || return 0
+    export PGHA_TEST_DIR=$memory TMPDIR=$memory
+    threads=$((threads + 1))
+    trap release_memory EXIT
 }
 
-# Starts a function in a process group of its own. What it says is shown at the end.
-beside() {
-    echo "beside the others, and shown at the end: $2" >&2
-    set -m
-    "$1" </dev/null >"$logs/beside-$1" 2>&1 &
-    running+=($!)
-    set +m
-}
-
-end() {
-    cat "$logs"/beside-*
-    # Again at the very end: a long output is often cut in the middle.
-    grep -ah -A2 -E '^Error: |panicked at' "$logs"/* | cut -c1-1500 | head -40 || true
-    rm -r "$logs"
-    # With their whole process groups: cargo leaves the test program running.
-    for group in "${running[@]}"; do kill -- "-$group" 2>/dev/null || true; done
-    [ "${PGHA_TEST_DIR:-}" = "$memory" ] || return 0
+release_memory() {
     if compgen -G "$memory/*/kept" >/dev/null; then
-        echo "the logs of failed tests are in $memory until \`umount $memory\`" >&2
+        echo "test: the logs of failed tests are in $memory until \`umount $memory\`" >&2
     elif umount "$memory" 2>/dev/null; then
         rmdir "$memory"
     fi
 }
 
-logs=$(mktemp -d)
-running=()
-trap end EXIT
-# One cluster for each processor: with many more, members wait for a processor until their leases lapse. There is room
-# for one more where none of them waits for a disk.
-RUST_TEST_THREADS=$(nproc)
-if [ -z "${PGHA_TEST_DIR:-}" ] && in_memory; then
-    export PGHA_TEST_DIR=$memory TMPDIR=$memory
-    RUST_TEST_THREADS=$((RUST_TEST_THREADS + 1))
-fi
-export RUST_TEST_THREADS
+# Builds the binaries that cluster tests start. `--test` gives them the features of a test build.
+prepare_clusters() {
+    "$cargo" build "${workspace[@]}" --bins --test members "$@"
+    use_memory
+}
 
-failed=0
-beside in_spare_time "the build of the other tests, the simulator and the model check"
-"$cargo" test "${selection[@]}" --test members | tee "$logs/tested" || failed=$?
-# Also where no test began.
-echo >>"$logs/tested"
-beside on_newer_postgresql "PostgreSQL 17"
-"$cargo" test "${selection[@]}" --no-fail-fast "${others[@]}" | tee -a "$logs/tested" || failed=$?
-for group in "${running[@]}"; do
-    wait "$group" || failed=$?
-done
-running=()
-exit "$failed"
+# run PROFILE ARGUMENT...
+run() {
+    local report=target/nextest/$1/junit.xml
+    "$cargo" nextest run "${workspace[@]}" --test-threads "$threads" --profile "$@"
+    test -s "$report"
+    if grep -ao 'SKIPPED[^<]*' "$report" >&2 && [ -n "${CI:-}" ]; then
+        echo "test: a skipped test fails in CI; install what it needs" >&2
+        exit 1
+    fi
+}
+
+shift || true
+require_nextest
+case $tier in
+quick)
+    run quick "${unit[@]}" "$@"
+    ;;
+main)
+    prepare_clusters
+    run main "${unit[@]}" --test seeds --test members "$@"
+    ;;
+full)
+    postgres_17=$(scripts/postgres.sh 17)
+    prepare_clusters --examples
+    needs_17='test(=subscription::a_subscription_outlives_its_primary)'
+    run main --no-fail-fast --ignore-default-filter -E "not default() - $needs_17" "$@"
+    PGHA_PG_BIN_DIR=$postgres_17 run default --test members -E 'test(/^subscription::/)'
+    ;;
+only)
+    prepare_clusters --examples
+    run default "$@"
+    ;;
+*)
+    echo "test: unknown tier \`$tier\`: expected quick, main, full or only" >&2
+    exit 2
+    ;;
+esac

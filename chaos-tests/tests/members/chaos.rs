@@ -7,20 +7,12 @@ use std::time::Duration;
 use pgha_harness::campaign::{self, RoundRunner};
 use pgha_harness::nemesis::{self, Entry, FaultTarget, Intensity, Kind, Schedule};
 use pgha_harness::round::{Outcome, Verdict};
-use pgha_harness::skip::{BudgetGuard, TimeBudget};
 use pgha_harness::{Cluster, netns, skip, wait};
-use tokio::sync::Mutex;
 
 /// All schedules derive from this seed, so changing it changes the test.
 const SEED: u64 = 1;
 /// On a machine that is busy with other tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Keeps the test run short enough to wait for.
-static BUDGET: TimeBudget = TimeBudget::new("chaos", Duration::from_secs(4 * 60));
-/// One round keeps a processor busy. With two more running, the sampler stalls and the round is
-/// inconclusive.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// Runs one round of each kind, reusing the cluster while it is unmodified. The first round of a
 /// kind that can hit any member hits the primary.
@@ -58,10 +50,7 @@ fn runnable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
 async fn run_schedules(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec<Outcome>> {
     let (mut outcomes, mut runner) = (Vec::new(), RoundRunner::default());
     let supported = runnable(test, schedules);
-    let budget = (!supported.is_empty()).then(|| BUDGET.begin());
-    let _alone = ONE_AT_A_TIME.lock().await;
     for schedule in supported {
-        budget.iter().try_for_each(BudgetGuard::start_round)?;
         let kind = schedule.kind.name();
         eprintln!("{kind}, {schedule}");
         let outcome = runner.run_round(schedule).await;
@@ -134,8 +123,6 @@ async fn wal_moves_back_to_the_small_disk_after_a_reclone() -> anyhow::Result<()
         skip::report(test, reason);
         return Ok(());
     }
-    let budget = BUDGET.begin();
-    budget.start_round()?;
     let mut cluster = Cluster::start(3).await?;
     let mut schedule = Schedule::generate(Kind::WalDiskFull, SEED, 0);
     schedule.entries[0].place = FaultTarget::Replica(0);

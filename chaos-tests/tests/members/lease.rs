@@ -252,12 +252,8 @@ async fn heal(mut cluster: Cluster) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Two such loads at once would starve the processes under test.
-static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
-    let _turn = ONE_AT_A_TIME.lock().await;
     let mut cluster = cluster(None).await?;
     for parts in [
         &[Component::Postmaster][..],
@@ -285,7 +281,6 @@ async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
 /// doing anything else, while the grants still keep other members from serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guard_is_frozen_over_its_deadline() -> anyhow::Result<()> {
-    let _turn = ONE_AT_A_TIME.lock().await;
     let loaded = LoadedPrimary::begin(cluster(Some(LONG_LEASE)).await?).await?;
     let name = loaded.primary.clone();
     let member = loaded.cluster.member(&name)?;

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use parking_lot::Mutex;
 use pgha_harness::ctl::{CommandOutput, Ctl};
 use pgha_harness::member::Component;
 use pgha_harness::sql::Target;
@@ -34,10 +33,13 @@ const LEFTOVERS: &str = "SELECT (SELECT count(*) FROM pg_namespace WHERE nspname
 
 /// Returns the directory with a version's binaries. The members find the other versions beside it.
 fn bin_dir(test: &str, major: u32) -> Option<String> {
-    static FETCHING: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = FETCHING.lock();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/postgres.sh");
-    let fetched = Command::new(script).arg(major.to_string()).output().ok();
+    // Tests run as separate processes, and must not download the same version at once.
+    let fetched = Command::new("flock")
+        .args([&script, &script])
+        .arg(major.to_string())
+        .output()
+        .ok();
     let fetched = fetched.filter(|output| output.status.success());
     if fetched.is_none() {
         skip::report(test, format!("PostgreSQL {major} could not be fetched"));

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use pgha_harness::mix::{Activity, ClientClass, ClientMix, ClientOutcome, Driver};
 use pgha_harness::sql::Target;
-use pgha_harness::trial::{Fault, Impact};
-use pgha_harness::trial::{assert_survives, ports_for};
+use pgha_harness::trial::{Fault, Impact, assert_survives, ports_for};
 use pgha_harness::{Cluster, ClusterOptions, netns};
-use tokio::sync::Mutex;
+
+use ExpectedOutcome::{Cut, Kept, Terminated, TerminatedUnlessKilled, TerminatedUnlessSending};
 
 /// Longer than a failover, so that clients learn their outcome before the fault is healed.
 const FAULT_DURATION: Duration = Duration::from_secs(6);
@@ -29,8 +29,6 @@ enum ExpectedOutcome {
     /// reading it.
     TerminatedUnlessSending,
 }
-
-use ExpectedOutcome::{Cut, Kept, Terminated, TerminatedUnlessKilled, TerminatedUnlessSending};
 
 /// Idle, in a transaction, cancelling.
 const TABLE: [(Fault, [ExpectedOutcome; 3]); 13] = [
@@ -115,9 +113,6 @@ async fn ports(cluster: &Cluster, fault: Fault) -> anyhow::Result<Vec<Target>> {
 
 /// All faults in turn on one cluster, each with fifty clients of its own.
 async fn on_a_new_cluster(options: ClusterOptions, faults: &[Fault]) -> anyhow::Result<()> {
-    // On two processors, 100 clients starve the members for longer than Raft's timeout.
-    static ALONE: Mutex<()> = Mutex::const_new(());
-    let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start_with(options.with_tls()).await?;
     for (round, fault) in (1..).zip(faults) {
         let targets = ports(&cluster, *fault).await?;

@@ -92,7 +92,7 @@ where
 }
 
 #[test]
-#[ignore = "too long for make test: make proof"]
+#[ignore = "too long for CI: make proof"]
 fn three_epochs_and_two_restarts_of_three_voters() {
     let model = LeaseModel::large("3 voters, 3 epochs, 2 restarts");
     let all = [
@@ -240,7 +240,7 @@ fn a_membership_change_is_rolled_back() {
 }
 
 #[test]
-#[ignore = "too long for make test: make proof"]
+#[ignore = "too long for CI: make proof"]
 fn the_voters_change_slowly() {
     let model =
         LeaseModel::voters_change_slowly("3 of 4 voters, 2 epochs, joint while promises lapse");

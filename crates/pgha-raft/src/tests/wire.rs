@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -163,8 +165,14 @@ pub(super) fn free_address() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     loop {
         let drawn = u64::from(std::process::id()) * 61 + NEXT.fetch_add(1, Ordering::SeqCst);
-        let address = format!("127.0.0.1:{}", 4000 + drawn % 8000);
-        if TcpListener::bind(&address).is_ok() {
+        let port = 4000 + drawn % 8000;
+        let address = format!("127.0.0.1:{port}");
+        // Each test is a process. An abstract socket claims the port until that process exits.
+        let name = net::SocketAddr::from_abstract_name(format!("pgha-test-port-{port}")).unwrap();
+        if let Ok(claim) = net::UnixListener::bind_addr(&name)
+            && TcpListener::bind(&address).is_ok()
+        {
+            std::mem::forget(claim);
             return address;
         }
     }

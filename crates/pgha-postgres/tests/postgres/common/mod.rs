@@ -96,7 +96,7 @@ pub(crate) fn run_on_small_disk<Body: Future<Output = ()>>(body: Body) {
     }
     let test = test_of::<Body>();
     if !Uid::effective().is_root() {
-        eprintln!("{test}: not run, only root can mount a small disk");
+        eprintln!("SKIPPED {test}: only root can mount a small disk");
         return;
     }
     let disk = tempfile::tempdir().unwrap();
