@@ -20,13 +20,13 @@ MAJORS ?= 15
 ON ?= debian:bookworm-slim
 
 .DEFAULT_GOAL := help
-.PHONY: help build check fix test demo demo-failover bench soak chaos upgrade-test test-versions mutants proof members-long model-long deny test-deploy
+.PHONY: help build check fix test-quick test test-full demo demo-failover bench soak chaos upgrade-test test-versions mutants proof members-long model-long deny test-deploy
 .PHONY: release programs deb rpm static images chart recipes components checksums push test-package check-workflow
 .NOTPARALLEL:
 
 help:
 	@echo "make build              daemon and CLI (target/debug/pgha, target/debug/pgha-ctl)"
-	@echo "make check              formatting, circles of imports and clippy, changes nothing"
+	@echo "make check              formatting, imports, scripts and clippy, changes nothing"
 	@echo "make fix                formats, applies clippy's machine-applicable suggestions"
 	@echo "make deny               known flaws, licences and sources of all dependencies; reads RustSec's database on GitHub"
 	@echo "make release            all files of a release, in target/dist; ARCH=arm64 for that processor. Each part is a target:"
@@ -34,7 +34,9 @@ help:
 	@echo "make push TO=HOST/TEAM  sends the images in target/dist to a registry"
 	@echo "make test-package       installs the package in target/dist ON=$(ON), and starts a cluster there"
 	@echo "make check-workflow     actionlint on the workflow that publishes releases"
-	@echo "make test               installs what is missing, then every test"
+	@echo "make test-quick         the fast unit tests; needs neither PostgreSQL nor root"
+	@echo "make test               installs what is missing, then unit tests, simulator and the main cluster tests"
+	@echo "make test-full          all other tests that CI runs"
 	@echo "make demo               three members on this machine; Ctrl-C ends them"
 	@echo "make demo-failover      the same, kills the primary under load and prints the gap"
 	@echo "make bench ROUNDS=20    the table of figures; ONLY=a,b selects rows, ONLY=patroni the comparison with Patroni"
@@ -45,7 +47,7 @@ help:
 	@echo "make test-versions      the tests that drive PostgreSQL, with VERSIONS=\"$(VERSIONS)\""
 	@echo "make test-deploy        tries each way to install on real containers, for an hour; ONLY=a,b selects scripts of deploy/test"
 	@echo "make mutants            breaks each rule in a copy, prints which test saw it; ONLY=a,b selects"
-	@echo "make proof              what takes too long for make test: SEEDS=100000 of the simulator, larger worlds of the"
+	@echo "make proof              what takes too long for CI: SEEDS=100000 of the simulator, larger worlds of the"
 	@echo "                        model, more faults on real members"
 	@echo "make model-long         of that, the worlds of the model check alone"
 
@@ -85,6 +87,7 @@ check-workflow:
 check:
 	@! git grep -nE '\((design|faults) M?[0-9]' -- '*.rs' || { echo 'a comment cites what is not in the repository' >&2; exit 1; }
 	scripts/circles.py
+	scripts/lint.sh
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
@@ -95,9 +98,17 @@ fix:
 	$(CARGO) clippy --workspace --all-targets --locked --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
+test-quick:
+	@scripts/install.sh build
+	@CARGO="$(CARGO)" scripts/test.sh quick
+
 test:
+	@scripts/install.sh test-main
+	@CARGO="$(CARGO)" scripts/test.sh main
+
+test-full:
 	@scripts/install.sh test
-	@CARGO="$(CARGO)" scripts/test.sh
+	@CARGO="$(CARGO)" scripts/test.sh full
 
 demo:
 	@scripts/install.sh demo
@@ -153,8 +164,7 @@ proof: model-long members-long
 # Those of the tests with real members that take minutes.
 members-long:
 	@scripts/install.sh test
-	$(CARGO) build --workspace --all-targets --locked
-	$(CARGO) test --workspace --locked --test members -- --ignored
+	@CARGO="$(CARGO)" PGHA_TEST_DIR=$${PGHA_TEST_DIR:-/tmp} scripts/test.sh only --test members --run-ignored only
 
 model-long:
 	$(CARGO) test --release --locked -p pgha-model --test model -- --ignored
