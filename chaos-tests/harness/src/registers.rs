@@ -207,7 +207,7 @@ impl Client {
             match (operation.request, operation.response) {
                 (_, Response::Value(seen)) => known[index] = seen,
                 (Request::Write(to) | Request::Swap { to, .. }, Response::Done) => {
-                    known[index] = to
+                    known[index] = to;
                 }
                 _ => {}
             }

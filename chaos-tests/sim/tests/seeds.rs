@@ -119,7 +119,7 @@ fn every_mutant_is_detected() {
     for mutant in Mutant::ALL {
         match detecting_seed(mutant) {
             Some((seed, failure)) => {
-                print_uncaptured(&format!("{mutant:?}: seed {seed}: {failure}"))
+                print_uncaptured(&format!("{mutant:?}: seed {seed}: {failure}"));
             }
             None => undetected.push(mutant),
         }

@@ -54,7 +54,7 @@ pub async fn take_backup(
             Err(why) if hosts_repository(backups, &name) => result = Some(Err(why)),
             // The primary would wait for the same repository.
             Err(why) if backups.query_repository(REPOSITORY_TIMEOUT).await.is_err() => {
-                result = Some(Err(why))
+                result = Some(Err(why));
             }
             Err(why) => {
                 tracing::warn!(

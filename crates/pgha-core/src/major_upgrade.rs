@@ -3,9 +3,9 @@
 //! Each data member keeps a **shadow instance** beside its data: the same rows under the other
 //! version. The shadow of one member, the **subscriber**, follows the primary by logical
 //! replication, and the other shadows are its standbys. Once the primary has stopped and the
-//! subscriber has proved that its shadow has every commit (a [`CutoverProof`]), one entry makes the shadows
-//! the cluster's data. The former data directories then become the shadows and follow in the same
-//! way, which allows a rollback.
+//! subscriber has proved that its shadow has every commit (a [`CutoverProof`]), one entry makes the
+//! shadows the cluster's data. The former data directories then become the shadows and follow in
+//! the same way, which allows a rollback.
 
 use serde::{Deserialize, Serialize};
 

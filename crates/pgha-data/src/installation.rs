@@ -243,7 +243,8 @@ impl Version {
     /// The newest major version that pgha was made for.
     pub const MAJOR_MAX: u32 = 19;
 
-    /// Whether pgha was made for this version. A newer one has to pass [`crate::compatibility::check_formats`].
+    /// Whether pgha was made for this version. A newer one has to pass
+    /// [`crate::compatibility::check_formats`].
     pub const fn is_known(self) -> bool {
         Self::MAJOR_MIN <= self.major && self.major <= Self::MAJOR_MAX
     }

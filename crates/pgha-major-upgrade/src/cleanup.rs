@@ -40,7 +40,7 @@ impl Cleanup {
         };
         match self
             .remove(work_dir, state, &|text| {
-                send_report(ShadowState::Building, text)
+                send_report(ShadowState::Building, text);
             })
             .await
         {

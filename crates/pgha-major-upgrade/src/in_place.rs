@@ -1,7 +1,7 @@
 //! In-place major upgrade, for data that logical replication cannot handle. Each shadow instance is
 //! a physical standby until the primary has stopped. While clients wait, the subscriber runs
-//! `pg_upgrade` on its shadow, and the others reproduce the result from its [`catalog_archive`]. The live
-//! data stays untouched, and resumes service if the upgrade fails.
+//! `pg_upgrade` on its shadow, and the others reproduce the result from its [`catalog_archive`].
+//! The live data stays untouched, and resumes service if the upgrade fails.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Major upgrades of PostgreSQL: how a member runs its shadow instance. [`pgha_core::major_upgrade`] has
-//! the rules.
+//! Major upgrades of PostgreSQL: how a member runs its shadow instance.
+//! [`pgha_core::major_upgrade`] has the rules.
 
 #![allow(
     missing_docs,

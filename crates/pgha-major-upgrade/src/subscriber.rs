@@ -456,7 +456,7 @@ impl<'a> Subscriber<'a> {
                 // The primary may be stopping for this cutover.
                 Err(_) if worker.work_dir.state().cutover_in_progress().is_some() => {}
                 Err(error) => {
-                    worker.set_state(ShadowState::Building, format!("it waits: {error:#}"))
+                    worker.set_state(ShadowState::Building, format!("it waits: {error:#}"));
                 }
             }
         }

@@ -68,7 +68,7 @@ fn lock(path: &Path, key: &str, directory: &Path) -> anyhow::Result<GuardLock> {
     let taken = loop {
         match GuardLock::try_take(path) {
             Err(LockError::Held(_)) if clock::now() < deadline => {
-                std::thread::sleep(LOCK_RETRY_DELAY)
+                std::thread::sleep(LOCK_RETRY_DELAY);
             }
             taken => break taken,
         }

@@ -63,8 +63,8 @@ const POST_INIT_STALL_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const PORT: &str = "5432";
 
 /// Creates a cluster next to the data directory and renames it into place, so a crash never leaves
-/// a partial cluster, however far the [`PostInit`] scripts got. The data directory must be missing or
-/// empty.
+/// a partial cluster, however far the [`PostInit`] scripts got. The data directory must be missing
+/// or empty.
 pub async fn initdb(
     installation: &Installation,
     layout: &Layout,

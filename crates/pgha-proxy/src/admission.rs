@@ -73,8 +73,8 @@ impl ReadOnlyAdmission {
             .store(until.as_nanos(), Ordering::Release);
     }
 
-    /// Whether load balancers may send reads here now. This expires unless [`Self::advertise_until`]
-    /// is called again, so it never rests on stale state.
+    /// Whether load balancers may send reads here now. This expires unless
+    /// [`Self::advertise_until`] is called again, so it never rests on stale state.
     pub fn is_advertised(&self, now: Mono) -> bool {
         now.as_nanos() < self.advertised_until.load(Ordering::Acquire)
     }

@@ -1,5 +1,5 @@
-//! Gives PostgreSQL the library of `reserve.c`, which keeps it off the last free space of its
-//! disks.
+//! Builds and installs the C library that PostgreSQL preloads, so that tables cannot grow into the
+//! disk reserve. `reserve.c` has its rules.
 
 pub mod free_space;
 

@@ -131,7 +131,7 @@ impl ManagedAddress {
                         tracing::info!("virtual address {address}: taken, on {interface}");
                     }
                     AddressChange::Released => {
-                        tracing::info!("virtual address {address}: given back")
+                        tracing::info!("virtual address {address}: given back");
                     }
                 }
             }

@@ -1,8 +1,8 @@
 //! Compatibility check of this build against `docs/interface.txt`, which lists one guarantee per
 //! line.
 //!
-//! [`ObservedOutput`] checks the binaries' output and its types. [`BinaryRunner::assert_inputs_accepted`] checks the
-//! input that they accept.
+//! [`ObservedOutput`] checks the binaries' output and its types.
+//! [`BinaryRunner::assert_inputs_accepted`] checks the input that they accept.
 
 mod accepts;
 mod help;

@@ -90,8 +90,8 @@ impl Member {
             .collect()
     }
 
-    /// Returns the processes of a component. Fails with [`NoSuchProcess`] if there are none, because
-    /// the fault would have no effect.
+    /// Returns the processes of a component. Fails with [`NoSuchProcess`] if there are none,
+    /// because the fault would have no effect.
     pub fn processes_of(&self, part: Component) -> anyhow::Result<Vec<Process>> {
         // A component that has exited has no pid, or a stale one.
         let one = |pid: anyhow::Result<i32>| pid.ok().and_then(Process::of).into_iter().collect();

@@ -29,7 +29,8 @@ pub const READ_WRITE: u16 = 5432;
 /// The read-only port in every namespace.
 pub const READ_ONLY: u16 = 7432;
 
-/// Returns why namespaces are unavailable here, if so. Tests print it and return: see [`skip_if_unavailable`].
+/// Returns why namespaces are unavailable here, if so. Tests print it and return: see
+/// [`skip_if_unavailable`].
 pub fn unavailable_reason() -> Option<String> {
     static FOUND: OnceLock<Option<String>> = OnceLock::new();
     FOUND.get_or_init(probe_support).clone()

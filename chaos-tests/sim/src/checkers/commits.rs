@@ -40,7 +40,7 @@ impl Checkers {
                 self.flush_positions.note_promotion(primary);
             }
             Command::Operation(operation) => {
-                self.count(&format!("operation {}", operation.change.kind()))
+                self.count(&format!("operation {}", operation.change.kind()));
             }
             Command::Opened(_) => self.openings.note_committed(),
             _ => {}

@@ -81,7 +81,7 @@ impl World {
             NodeEvent::Renew(nonce, epoch) if nonce == me => self.renew(node, epoch),
             NodeEvent::Adopted(nonce, epoch) if nonce == me => self.on_adopted(node, epoch),
             NodeEvent::PositionPersisted(nonce, position) if nonce == me => {
-                self.on_position_persisted(node, position)
+                self.on_position_persisted(node, position);
             }
             NodeEvent::SendReport(nonce) if nonce == me => self.send_report(node),
             NodeEvent::Probe(nonce) if nonce == me => self.probe(node),
@@ -95,7 +95,7 @@ impl World {
                 self.apply_queued_upstream(node, number, upstream);
             }
             NodeEvent::Proposed(nonce, number) if nonce == me => {
-                self.on_proposal_result(node, number)
+                self.on_proposal_result(node, number);
             }
             NodeEvent::Started(nonce) if nonce == me => self.on_started(node),
             NodeEvent::Synchronized(nonce, id, set, barrier) if nonce == me => {

@@ -31,7 +31,7 @@ impl World {
                 self.set_marker(node);
             }
             JobKind::Rewind { from, .. } if self.is_reachable_primary(node, from) => {
-                self.set_marker(node)
+                self.set_marker(node);
             }
             JobKind::Clone { .. } | JobKind::Rewind { .. } | JobKind::Exchange => {}
             JobKind::Promote { .. } | JobKind::DetachAndReadEnd | JobKind::Checkpoint { .. } => {}

@@ -52,7 +52,8 @@ pub struct Node {
     pub straggler: Option<(Epoch, Nanos)>,
     /// Whether it was ever wiped.
     pub wiped: bool,
-    /// When its data was last removed. What that data held is unknown since, unless `wal_held_open`.
+    /// When its data was last removed. What that data held is unknown since, unless
+    /// `wal_held_open`.
     pub destroyed_at: Option<Nanos>,
     /// An operator ran `pg_ctl promote` on it.
     pub promoted_manually: bool,

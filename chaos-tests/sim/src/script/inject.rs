@@ -175,7 +175,7 @@ impl ScriptRunner {
             Component::Postgres => {
                 self.simulation
                     .world
-                    .signal(node, StopMode::Kill, "killed by somebody")
+                    .signal(node, StopMode::Kill, "killed by somebody");
             }
         }
         self.report_incomplete_data(node)

@@ -34,7 +34,7 @@ impl ScriptRunner {
             }
             Directive::RevokeLate => self.simulation.world.revoke_late(),
             Directive::TransferLeadership(who) => {
-                self.simulation.world.raft.transfer = Some(self.resolve(&who)?)
+                self.simulation.world.raft.transfer = Some(self.resolve(&who)?);
             }
             Directive::StreamFrom(who, from) => {
                 let (node, from) = (self.resolve(&who)?, self.resolve(&from)?);

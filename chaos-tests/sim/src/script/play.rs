@@ -65,7 +65,7 @@ impl ScriptRunner {
                     (true, None) => {
                         self.simulation
                             .world
-                            .schedule_sidecar(node, MS, NodeEvent::SidecarStarts)
+                            .schedule_sidecar(node, MS, NodeEvent::SidecarStarts);
                     }
                     (true, Some(_)) => return Ok(vec![format!("{who} runs already")]),
                 }

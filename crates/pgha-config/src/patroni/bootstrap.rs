@@ -151,7 +151,7 @@ fn callbacks_and_binaries(file: &mut Translator) {
                 file.set_key("scripts.callback_max_ms", "3600000");
             }
             Err(why) => {
-                file.warn_unsupported(&patroni_key, format!("{command:?} cannot be run: {why}"))
+                file.warn_unsupported(&patroni_key, format!("{command:?} cannot be run: {why}"));
             }
         }
     }

@@ -32,7 +32,8 @@ const CLUSTER_WIDE_PARAMETERS: [&str; 8] = [
 const MERGED_SECTION_PREFIX: &str = "parameters";
 
 /// Merges the variables and the dynamic configuration into the file; the dynamic `postgresql`
-/// section ends up in the top-level one. Also returns why [`DYNAMIC_CONFIG_FILE`] could not be read.
+/// section ends up in the top-level one. Also returns why [`DYNAMIC_CONFIG_FILE`] could not be
+/// read.
 pub(super) fn merged(
     mut file: Node,
     variables: &BTreeMap<String, String>,

@@ -87,7 +87,7 @@ pub(super) fn translate(file: &mut Translator) {
         for (name, value) in of_section(file, &patroni_key) {
             match UserParameters::from_override(&name, &value) {
                 Ok(_) => {
-                    file.set_initial(&patroni_key, &format!("{ROLE_PREFIX}{role}.{name}"), &value)
+                    file.set_initial(&patroni_key, &format!("{ROLE_PREFIX}{role}.{name}"), &value);
                 }
                 Err(error) => file.report_unsupported(
                     &format!("{patroni_key}.{name}"),

@@ -158,8 +158,8 @@ impl ReceivedReport {
         now < self.at + within && self.refused_at.is_none_or(|at| at < self.at)
     }
 
-    /// The new [`ReceivedReport::since`] of a member that answers at `now`. `at` is the previous contact,
-    /// and `refused` is whether its address has refused connections since.
+    /// The new [`ReceivedReport::since`] of a member that answers at `now`. `at` is the previous
+    /// contact, and `refused` is whether its address has refused connections since.
     pub fn since_after(since: Mono, at: Mono, refused: bool, now: Mono) -> Mono {
         if refused || now.since(at) > Self::CONTACT_GAP_MAX {
             now

@@ -109,7 +109,7 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
         }
         StartKind::Promotion => match &input.local.data {
             Data::Cluster(cluster) => {
-                start_standby(input, pinned_timeline(input, cluster), decision)
+                start_standby(input, pinned_timeline(input, cluster), decision);
             }
             // The data is being read, to find out whether the standby has to be pinned to its
             // timeline.

@@ -38,7 +38,7 @@ pub(super) fn reconcile(input: &Input<'_>, revoked: &Revoked, decision: &mut Dec
     match &input.local.tree {
         Tree::Unknown => {}
         Tree::Primary { .. } => {
-            decision.set_state(Role::None, MemberState::Fenced, Reason::Superseded)
+            decision.set_state(Role::None, MemberState::Fenced, Reason::Superseded);
         }
         Tree::Empty if wait_for_restart(input, revoked, decision) => {}
         Tree::Empty => start_standby(input, None, decision),

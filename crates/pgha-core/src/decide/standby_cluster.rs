@@ -123,7 +123,7 @@ fn reconcile_running(input: &Input<'_>, source: &Source, decision: &mut Decision
             decision.set_state(Role::None, MemberState::Stopping, Reason::Diverged);
         }
         Verdict::Diverged { .. } | Verdict::Impostor { .. } => {
-            wait_for_source(input, source, decision)
+            wait_for_source(input, source, decision);
         }
     }
 }

@@ -103,8 +103,8 @@ pub struct LossBound {
 /// P3: how much an asynchronous failover may lose. Unless an operator accepted the loss, a lost
 /// write was one of the last `max_lag` bytes before the highest flush position that a quorum of the
 /// voters knew; or it came after that, and was acknowledged within two thirds of the lease, one
-/// renewal interval and [`LeaseTiming::flush_lsn_max_age`] from when that position was read. Both hold for
-/// the clocks that P1 allows.
+/// renewal interval and [`LeaseTiming::flush_lsn_max_age`] from when that position was read. Both
+/// hold for the clocks that P1 allows.
 pub fn check_loss_bounded(missing: &MissingWrite, bound: &LossBound) -> Result<(), Violation> {
     let behind = missing.end.bytes_behind(bound.reported_flush);
     let timing = bound.timing;

@@ -65,10 +65,10 @@ impl AdoptedSettings {
                 _ if name.starts_with("include") => {}
                 SettingOwnership::Unmanaged if stays => {}
                 SettingOwnership::Unmanaged => {
-                    drop(adopted.local.insert(name.to_owned(), given.value.clone()))
+                    drop(adopted.local.insert(name.to_owned(), given.value.clone()));
                 }
                 SettingOwnership::Tuned(pgha_value) => {
-                    adopted.add_tuned(name, &given.value, &pgha_value)
+                    adopted.add_tuned(name, &given.value, &pgha_value);
                 }
                 SettingOwnership::Owned => adopted.add_owned(name, &given.value),
             }

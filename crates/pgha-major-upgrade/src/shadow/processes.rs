@@ -23,7 +23,7 @@ const ENV_KEPT: [&str; 6] = [
 /// Maximum number of lines reported from a process's output, and from each of its report files.
 const LINES_MAX: usize = 12;
 
-/// One of PostgreSQL's programs. It runs in a directory of the twin, by which
+/// A command for a PostgreSQL binary. It runs in a shadow directory, so that
 /// [`pgha_postgres::shadow_processes::kill_processes`] finds it.
 pub(super) fn pg_command(installation: &Installation, name: &str, directory: &Path) -> Command {
     let mut command = Command::new(installation.binary(name));

@@ -115,7 +115,7 @@ pub(crate) enum ShadowRole {
     Standby(Option<(Conninfo, Option<String>)>),
 }
 
-/// A twin that runs. Dropping it leaves it running: see
+/// A running shadow instance. Dropping it leaves it running: see
 /// [`pgha_postgres::shadow_processes::kill_processes`].
 pub(crate) struct Shadow {
     postmaster: Child,

@@ -4,8 +4,8 @@
 //! PostgreSQL replicates table rows. [`publish`] prepares the source and blocks schema changes, and
 //! [`subscribe`] sets up the subscriber. [`sequences`] and [`globals`] copy sequences and roles,
 //! [`consumers`] the users' slots, and [`obstacles`] reports what cannot be replicated. [`compare`]
-//! checks the result. [`migration`] does the same for a logical migration of one database to or from
-//! an external server.
+//! checks the result. [`migration`] does the same for a logical migration of one database to or
+//! from an external server.
 
 pub(crate) mod baseline;
 pub(crate) mod compare;

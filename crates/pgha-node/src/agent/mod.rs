@@ -167,8 +167,8 @@ impl Agent {
         self.catch_up = Some(catch_up);
     }
 
-    /// Creates an agent for a node with no PostgreSQL processes. Use [`Self::adopt_running_standby`] to add a
-    /// standby that is still running.
+    /// Creates an agent for a node with no PostgreSQL processes. Use
+    /// [`Self::adopt_running_standby`] to add a standby that is still running.
     pub fn new(
         context: Arc<Context>,
         joined: Arc<Joined>,

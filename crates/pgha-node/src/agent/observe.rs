@@ -94,7 +94,7 @@ impl Agent {
             // Without a deadline, a guard starved of CPU on a busy host is harmless.
             Some(Health::Stalled { .. }) if self.joined.grants.is_unbounded() => {}
             Some(Health::Suspect { check_at }) => {
-                self.next_guard_check = self.next_guard_check.min(check_at)
+                self.next_guard_check = self.next_guard_check.min(check_at);
             }
             Some(Health::Stalled { silent }) => {
                 if !self.in_flight.killing_guard {

@@ -25,8 +25,8 @@ const LEADER_ATTEMPTS_MAX: u32 = 5;
 
 impl Node {
     /// The Raft leader, or `None` if this member is the leader. Waits for an election, for
-    /// [`LEADER_TIMEOUT`] at the most, or [`REPEATED_ELECTIONS_TIMEOUT`] while all voters answer, and fails without
-    /// a quorum.
+    /// [`LEADER_TIMEOUT`] at the most, or [`REPEATED_ELECTIONS_TIMEOUT`] while all voters answer,
+    /// and fails without a quorum.
     pub async fn leader(&self) -> Result<Option<PeerConnection>, Status> {
         let joined = self.require_joined()?;
         let began = clock::now();

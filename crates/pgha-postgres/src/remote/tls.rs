@@ -36,8 +36,8 @@ pub(super) struct LibpqTls {
 }
 
 impl LibpqTls {
-    /// With `requires_binding`, a certificate that does not support channel binding is rejected with a
-    /// specific error.
+    /// With `requires_binding`, a certificate that does not support channel binding is rejected
+    /// with a specific error.
     pub(super) const fn new(requires_binding: bool) -> Self {
         Self {
             verifier: None,

@@ -105,7 +105,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Wraps a connection to a server outside the cluster. [`Self::connect_to_database`] does not work on it.
+    /// Wraps a connection to a server outside the cluster. [`Self::connect_to_database`] does not
+    /// work on it.
     pub(crate) async fn with_client(
         client: Client,
         (role, database): (&str, &str),
@@ -239,7 +240,8 @@ const UNPINNED_SETTINGS: &str = "'search_path', 'session_replication_role', 'jit
      'client_encoding', 'application_name', 'synchronous_commit', 'transaction_isolation', 'transaction_read_only', \
      'transaction_deferrable', 'event_triggers', 'max_stack_depth'";
 
-/// The settings in [`STARTUP_SETTINGS`] and [`VERSIONED_STARTUP_SETTINGS`] that only a superuser may set.
+/// The settings in [`STARTUP_SETTINGS`] and [`VERSIONED_STARTUP_SETTINGS`] that only a superuser
+/// may set.
 const SUPERUSER_SETTINGS: [&str; 4] = [
     "event_triggers",
     "session_preload_libraries",

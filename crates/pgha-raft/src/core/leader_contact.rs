@@ -67,8 +67,8 @@ impl LeaderPresence {
 }
 
 impl LeaderContact {
-    /// `leader` is the leader recorded in the store; `listening_since` is zero if this member is new to
-    /// Raft.
+    /// `leader` is the leader recorded in the store; `listening_since` is zero if this member is
+    /// new to Raft.
     pub(crate) fn new(leader: Option<u64>, listening_since: Mono) -> Self {
         Self(watch::Sender::new(ContactState {
             leader,

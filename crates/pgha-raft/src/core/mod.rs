@@ -146,7 +146,8 @@ impl Core {
         LeaderPresence::until(acked.map_or(Mono::ZERO, |acked| acked + lease), now)
     }
 
-    /// Checks the identity of a message. Notes a newer generation, for [`Transport::generation_seen`].
+    /// Checks the identity of a message. Notes a newer generation, for
+    /// [`Transport::generation_seen`].
     pub(crate) fn check_identity(
         &self,
         identity: Option<&v1::Identity>,

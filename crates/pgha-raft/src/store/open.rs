@@ -106,7 +106,7 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
             Err(TryLockError::Error(error)) => return Err(host(error)),
             // After a restart the old process may not have exited yet.
             Err(TryLockError::WouldBlock) if clock::now() < deadline => {
-                thread::sleep(LOCK_RETRY_INTERVAL)
+                thread::sleep(LOCK_RETRY_INTERVAL);
             }
             Err(TryLockError::WouldBlock) => {
                 return Err(StoreError::Locked {
@@ -200,8 +200,8 @@ fn read_content(
     let image =
         image::from_records(records, durable_sequence, snapshot_end).map_err(|invalid| {
             match &invalid {
-                // This happens after a downgrade. If each member in turn quarantined its store, the quorum
-                // would be lost.
+                // This happens after a downgrade. If each member in turn quarantined its store, the
+                // quorum would be lost.
                 ImageError::Record(error) if error.is_newer() => {
                     Failure::Newer(invalid.to_string())
                 }

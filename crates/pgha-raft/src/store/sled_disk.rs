@@ -128,7 +128,7 @@ fn await_closed(data_file: &Path) -> Result<(), DiskError> {
             // Unlock explicitly: a child that is being spawned may briefly inherit the descriptor.
             Ok(()) => return file.unlock().map_err(DiskError::Host),
             Err(TryLockError::WouldBlock) if clock::now() < deadline => {
-                thread::sleep(CLOSE_POLL_INTERVAL)
+                thread::sleep(CLOSE_POLL_INTERVAL);
             }
             Err(error) => return Err(DiskError::Host(error.into())),
         }

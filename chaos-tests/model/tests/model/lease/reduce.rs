@@ -15,8 +15,8 @@
 //! - **Releases reach all voters at once.** A released voter grants everything that it would grant
 //!   otherwise. For the same reason, a holder releases as soon as its lease expires.
 //! - **An epoch ends when the next primary is named, which is promoted as soon as it has its
-//!   lease**, unless [`separate_steps`](LeaseModel::apart) is set. No node can do more between these steps
-//!   than before or after them, and a gate that opens later is open for less time.
+//!   lease**, unless [`separate_steps`](LeaseModel::apart) is set. No node can do more between
+//!   these steps than before or after them, and a gate that opens later is open for less time.
 //! - **The log is applied only where it enables something**: a primary applies up to the entry that
 //!   names it. Learning only that an epoch has ended makes a node refuse more, and a voter adopts
 //!   the epoch anyway at its first renewal. Entries that are irrelevant to a node count as applied.

@@ -77,10 +77,10 @@ impl World {
         };
         match request {
             GuardRequest::Assume(_) => {
-                self.schedule_sidecar(node, 0, NodeEvent::AssumeRefused(nonce))
+                self.schedule_sidecar(node, 0, NodeEvent::AssumeRefused(nonce));
             }
             GuardRequest::Start(..) => {
-                self.schedule_sidecar(node, 0, NodeEvent::StartRefused(nonce))
+                self.schedule_sidecar(node, 0, NodeEvent::StartRefused(nonce));
             }
             GuardRequest::Ack | GuardRequest::Stop(_) => {}
         }

@@ -44,8 +44,8 @@ pub struct BrokenMember {
 }
 
 impl World {
-    /// Injects the permanent fault once all others have healed. `has_pending_writes` marks nodes whose data
-    /// is about to change because their disk had stalled.
+    /// Injects the permanent fault once all others have healed. `has_pending_writes` marks nodes
+    /// whose data is about to change because their disk had stalled.
     pub(crate) fn inject_permanent_fault(&mut self, has_pending_writes: &[bool]) {
         let Some(fault) = self.profile.permanent_fault else {
             return;

@@ -135,7 +135,7 @@ impl World {
                 self.fork_timeline_of(&primary.node);
             }
             Command::Primary(primary) if primary.late_opening.is_some() => {
-                self.on_opening_committed()
+                self.on_opening_committed();
             }
             Command::Opened(_) => self.on_opening_committed(),
             Command::Operation(operation) => match operation.change {

@@ -1,4 +1,4 @@
-// The parts of the page, each made anew from what the member told.
+// The parts of the web UI, rendered from the member's data.
 
 import { element, sentence } from "./dom.js";
 import { bytes, count, moment, span } from "./words.js";

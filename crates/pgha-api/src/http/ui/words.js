@@ -1,4 +1,4 @@
-// Numbers and times for people.
+// Formats numbers and times.
 
 /** Bytes, as `pgha-ctl` writes them. */
 export function bytes(count) {

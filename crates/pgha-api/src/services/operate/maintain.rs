@@ -264,7 +264,7 @@ impl LocalMember {
         while let Some(update) = updates.recv().await {
             match update {
                 ScrubUpdate::Progress(text) => {
-                    send_progress(&self.sender, format!("{name} {text}")).await
+                    send_progress(&self.sender, format!("{name} {text}")).await;
                 }
                 ScrubUpdate::Clean(text) => return done(format!("{name} {text}")),
                 ScrubUpdate::Failed(text) => return (Kind::Failed, format!("{name} {text}")),

@@ -34,7 +34,7 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
         Phase::Bootstrap { node, .. } => propose_initial_primary(input, &reports, node, decision),
         Phase::Revoked(revoked) => match &input.state.source {
             Some(source) => {
-                standby_cluster::adopt_source_history(input, &reports, source, decision)
+                standby_cluster::adopt_source_history(input, &reports, source, decision);
             }
             None if major_upgrade::cut_over(input, &reports, revoked, decision) => {}
             None => elect::elect(input, &reports, revoked, decision),

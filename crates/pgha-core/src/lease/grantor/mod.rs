@@ -228,8 +228,8 @@ impl<M: PartialEq + Clone> Grantor<M> {
     }
 
     /// Makes the promise to the local holder of `epoch` unlimited, like its lease, because this is
-    /// the only voter. It lasts until [`Self::limit_promise`]. Returns false if this voter no longer
-    /// supports that epoch.
+    /// the only voter. It lasts until [`Self::limit_promise`]. Returns false if this voter no
+    /// longer supports that epoch.
     pub fn make_promise_unlimited(&mut self, epoch: Epoch) -> bool {
         let supports = self.adopted <= epoch && !self.is_released(epoch);
         let promise = self.promise.as_mut();

@@ -114,7 +114,7 @@ mod tests {
                 }
                 GrantorEvent::Adopt(epoch) => grantor.adopt(Epoch(epoch)),
                 GrantorEvent::Membership(membership) => {
-                    grantor.set_membership(membership, now, WAIT)
+                    grantor.set_membership(membership, now, WAIT);
                 }
             }
         }

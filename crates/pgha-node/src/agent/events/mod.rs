@@ -17,7 +17,7 @@ impl Agent {
         }
         match event {
             Event::Guard(number, event) if number == self.guard_number => {
-                self.handle_guard_event(event)
+                self.handle_guard_event(event);
             }
             Event::Guard(_, event) => tracing::debug!(?event, "a guard of the past says something"),
             Event::Emptied(outcome) => self.handle_guard_killed(outcome),
@@ -55,7 +55,7 @@ impl Agent {
                 self.handle_tree_empty();
             }
             Event::StartDiagnosed(failures, diagnosis) => {
-                self.handle_start_diagnosis(failures, diagnosis)
+                self.handle_start_diagnosis(failures, diagnosis);
             }
             Event::LeftOutUsable => {
                 self.left_out.clear();
@@ -89,7 +89,7 @@ impl Agent {
                 self.probe_now();
             }
             Event::SlotCopiesCompared(upstream, outcome) => {
-                self.handle_slot_comparison(upstream, outcome)
+                self.handle_slot_comparison(upstream, outcome);
             }
             Event::RolesTried(epoch) => self.in_flight.roles = Some((epoch, true)),
             Event::Proposed => self.in_flight.proposing = false,
@@ -122,7 +122,7 @@ impl Agent {
             Event::Profile(hash) => self.profile = Some(hash),
             Event::Shadow(shadow) => self.local.shadow = shadow,
             Event::LocalOperations(operations) => {
-                self.update_silently(|published| published.local_operations = operations)
+                self.update_silently(|published| published.local_operations = operations);
             }
             Event::PoolExited { read_only } => self.local.remove_pool_report(read_only),
             Event::Source(index, answer) => self.handle_source_reply(index, answer),

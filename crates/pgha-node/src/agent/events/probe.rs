@@ -50,7 +50,7 @@ impl Agent {
             // On a full disk recovery polls for space.
             ProbeReport::RecoveryProgress(_) if self.local.free_space == FreeSpace::Exhausted => {}
             ProbeReport::RecoveryProgress(step) => {
-                self.local.health.record_progress(Some(step), clock::now())
+                self.local.health.record_progress(Some(step), clock::now());
             }
             ProbeReport::LeftRecovery => {
                 self.local.record_recovery_exit(clock::now());
