@@ -60,7 +60,7 @@ pub(crate) async fn worker_error(
 ) -> Result<Option<String>, SessionError> {
     let tail = format!(
         "SELECT encode(pg_read_binary_file(path, greatest(size - {LOG_BYTES}, 0), {LOG_BYTES}), 'escape') \
-         FROM coalesce(pg_current_logfile('stderr'), '/proc/session/fd/2') AS path, pg_stat_file(path) WHERE size > 0"
+         FROM coalesce(pg_current_logfile('stderr'), '/proc/self/fd/2') AS path, pg_stat_file(path) WHERE size > 0"
     );
     let log = session.value(&tail, SHORT_TIMEOUT).await.ok().flatten();
     if let Some(error) = log.and_then(|log| worker_errors(&log).pop()) {
