@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use jiff::{Span, SpanRelativeTo};
+use jiff::SignedDuration;
 
 /// Parses a duration with units, such as `500ms`, `90min`, `1h 30m` or `7d`. A day has 24 hours.
 pub fn parse(text: &str) -> Option<Duration> {
-    let span: Span = text.parse().ok()?;
-    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours());
-    duration.ok()?.try_into().ok()
+    if let Some(Ok(days)) = text
+        .strip_suffix('d')
+        .map(|it| it.trim_end().parse::<u64>())
+    {
+        return days.checked_mul(86_400).map(Duration::from_secs);
+    }
+    text.parse::<SignedDuration>().ok()?.try_into().ok()
 }
 
 /// Parses a command-line flag, where a bare number means seconds.
@@ -46,6 +50,8 @@ mod tests {
             ("1h 30m", 5_400_000),
             ("PT5M", 300_000),
             ("1d", 86_400_000),
+            ("99999999d", 99_999_999 * 86_400_000),
+            ("18446744073709551615ms", u64::MAX),
         ] {
             for parser in [parse, parse_flag, parse_setting] {
                 assert_eq!(parser(text), Some(Duration::from_millis(ms)), "{text}");
