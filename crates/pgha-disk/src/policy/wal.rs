@@ -154,8 +154,8 @@ mod tests {
 
     #[test]
     fn an_absent_member_does_not_lower_the_limit_of_other_slots() {
-        assert_eq!(cutoff(slot("pgha_n2", false, 500, SPACE)), None);
-        assert_eq!(cutoff(slot("pgha_n2", false, 601, SPACE)), Some(595));
+        assert_eq!(cutoff(slot("pgha_t1_n2", false, 500, SPACE)), None);
+        assert_eq!(cutoff(slot("pgha_t1_n2", false, 601, SPACE)), Some(595));
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         let named = |member_bytes| {
             let slots = [
                 slot("cdc", false, 590, SPACE),
-                slot("pgha_n2", false, member_bytes, SPACE),
+                slot("pgha_t1_n2", false, member_bytes, SPACE),
             ];
             first_at_risk(slots.iter().flatten()).map(|it| it.retainer)
         };
