@@ -6,11 +6,14 @@ use jiff::SignedDuration;
 
 /// Parses a duration with units, such as `500ms`, `90min`, `1h 30m` or `7d`. A day has 24 hours.
 pub fn parse(text: &str) -> Option<Duration> {
-    if let Some(Ok(days)) = text
-        .strip_suffix('d')
-        .map(|it| it.trim_end().parse::<u64>())
-    {
-        return days.checked_mul(86_400).map(Duration::from_secs);
+    // `SignedDuration` has no days, and reads fewer milliseconds than a setting can hold.
+    for (unit, millis) in [("d", 86_400_000), ("ms", 1)] {
+        if let Some(Ok(count)) = text
+            .strip_suffix(unit)
+            .map(|it| it.trim_end().parse::<u64>())
+        {
+            return count.checked_mul(millis).map(Duration::from_millis);
+        }
     }
     text.parse::<SignedDuration>().ok()?.try_into().ok()
 }
