@@ -228,3 +228,26 @@ async fn logs_name_a_failover_and_a_new_raft_id() -> anyhow::Result<()> {
     cluster.finish();
     Ok(())
 }
+
+/// A member that was started without peers knows the others only from its saved member list.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_without_peers_rejoins_after_losing_its_store() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(1);
+    let mut cluster = Cluster::start_with(options.clone()).await?;
+    for name in ["n2", "n3"] {
+        cluster
+            .ctl_of("n1")?
+            .run_ok(&["member", "add", name])
+            .await?;
+        cluster.add_member(&options)?;
+        cluster.member_mut(name)?.start()?;
+    }
+    cluster.wait_healthy(TIMEOUT).await?;
+    let founder = cluster.member_mut("n1")?;
+    founder.stop(TIMEOUT).await?;
+    founder.remove_raft_directory()?;
+    founder.start()?;
+    assert_eq!(cluster.wait_healthy(TIMEOUT).await?.raft.voters.len(), 3);
+    cluster.finish();
+    Ok(())
+}

@@ -46,13 +46,13 @@ impl Formation {
     ) -> anyhow::Result<()> {
         let replies = ask_peers(seeds, request, HELLO_TIMEOUT).await;
         let (seed, cluster_id) = self.find_cluster(&replies)?;
-        let admitted = self.rejoin(&seed, cluster_id, &replies).await;
-        admitted.map_err(|error| refused(&seed, &error).into())
+        let admitted = self.rejoin(&seeds[&seed], cluster_id, &replies).await;
+        admitted.map_err(|error| refused(seed.as_str(), &error).into())
     }
 
-    /// The single cluster found at the addresses, and the address of a member that reaches a
+    /// The single cluster found at the addresses, and the seed of a member that reaches a
     /// quorum.
-    fn find_cluster(&self, replies: &Replies) -> anyhow::Result<(String, ClusterId)> {
+    fn find_cluster(&self, replies: &Replies) -> anyhow::Result<(MemberName, ClusterId)> {
         let answers = replies.iter();
         let answers = answers.filter_map(|(seed, reply)| Some((seed, reply.as_ref()?)));
         let answers: Vec<_> = answers.map(|(seed, reply)| (seed, hello(reply))).collect();
@@ -97,7 +97,7 @@ impl Formation {
         }
         let confirmed = members.iter().find(|(_, _, confirmed)| *confirmed);
         match (confirmed, members.first()) {
-            (Some((seed, id, _)), _) => Ok((seed.to_string(), (*id).clone())),
+            (Some((seed, id, _)), _) => Ok(((*seed).clone(), (*id).clone())),
             (None, Some((seed, ..))) => {
                 refuse!(
                     NoQuorum,
