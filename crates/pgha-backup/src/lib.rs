@@ -53,15 +53,10 @@ use tokio::time::Instant;
 use recovery::RecoveryInstance;
 
 pub use catch_up::catch_up;
-pub use create::{RemotePrimary, take_backup, take_backup_on_replica};
 pub use fetch::repository_cloner;
-pub use in_place::{accept_restore, cancel_restore, stage_restore};
-pub use list::{check, list};
 pub use receive::{ReceiveArgs, main as receive};
-pub use remote::{RemoteArgs, main as connect_remote, serve as serve_remote};
-pub use repository::ensure_stanza;
+pub use remote::{RemoteArgs, main as connect_remote};
 pub use restore::{RestoreArgs, main as restore};
-pub use restore_test::run_restore_test;
 pub use service::BackupService;
 
 const BACKUP_RUNNING: &str = "a backup runs";

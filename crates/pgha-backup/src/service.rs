@@ -19,7 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use crate::{Backups, BoxedProgressFn, RemotePrimary};
+use crate::create::{self, RemotePrimary};
+use crate::{Backups, BoxedProgressFn, in_place, list, remote, repository, restore_test};
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -102,12 +103,12 @@ async fn run(
     match (what, request.primary.zip(request.primary_data_dir)) {
         (What::Backup, None) => {
             let job = backups.queue_backup(&on_progress).await;
-            crate::ensure_stanza(&backups, &on_progress).await?;
-            crate::take_backup(&node, &backups, job, kind, on_progress).await
+            repository::ensure_stanza(&backups, &on_progress).await?;
+            create::take_backup(&node, &backups, job, kind, on_progress).await
         }
         (What::Backup, Some((primary, data_dir))) => {
             let remote = RemotePrimary { primary, data_dir };
-            crate::take_backup_on_replica(
+            create::take_backup_on_replica(
                 &node,
                 &backups,
                 kind.unwrap_or_default(),
@@ -116,14 +117,14 @@ async fn run(
             )
             .await
         }
-        (What::Check, _) => crate::check(&backups).await,
-        (What::Proof, _) => crate::run_restore_test(&node, &backups, on_progress).await,
+        (What::Check, _) => list::check(&backups).await,
+        (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
         (What::Restore, _) => {
             let timeline = request.timeline.map(TimelineId);
-            crate::stage_restore(&node, &backups, &request.target, timeline, on_progress).await
+            in_place::stage_restore(&node, &backups, &request.target, timeline, on_progress).await
         }
-        (What::Place, _) => crate::accept_restore(&node, &backups).await,
-        (What::GiveUp, _) => crate::cancel_restore(&node, &backups).await,
+        (What::Place, _) => in_place::accept_restore(&node, &backups).await,
+        (What::GiveUp, _) => in_place::cancel_restore(&node, &backups).await,
         (What::Unspecified, _) => Err("what to do is not known here".to_owned()),
     }
 }
@@ -137,7 +138,7 @@ impl Backup for BackupService {
         &self,
         _request: Request<v1::ListBackupsRequest>,
     ) -> RpcResult<v1::ListBackupsReply> {
-        let listed = crate::list(self.backups()?, self.node.require_joined()?).await;
+        let listed = list::list(self.backups()?, self.node.require_joined()?).await;
         Ok(Response::new(listed.map_err(Status::failed_precondition)?))
     }
 
@@ -199,6 +200,6 @@ impl Backup for BackupService {
         let first = first.ok_or_else(|| Status::invalid_argument("no command was sent"))?;
         let raft = &self.node.require_joined()?.raft;
         raft.check_sender(sender.names(), first.identity.as_ref())?;
-        crate::serve_remote(self.backups()?, &first.arguments, requests)
+        remote::serve(self.backups()?, &first.arguments, requests)
     }
 }

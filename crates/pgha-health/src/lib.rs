@@ -4,7 +4,7 @@
 
 #![allow(
     missing_docs,
-    reason = "the sidecar alone uses this, and most names say all there is to say"
+    reason = "only the sidecar uses this crate, and most names explain themselves"
 )]
 
 pub mod checks;

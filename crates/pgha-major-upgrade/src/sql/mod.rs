@@ -39,8 +39,7 @@ pub(crate) use publish::GeneratedColumns;
 pub(crate) use sequences::Sequences;
 pub(crate) use subscribe::sender_options;
 pub(crate) use trial::TrialRows;
-pub(crate) use workers::Workers;
-pub(crate) use workers::worker_errors;
+pub(crate) use workers::{Workers, worker_errors};
 
 /// Makes all versions print values and names alike, until the end of the transaction. Row security
 /// fails instead of hiding rows.
@@ -57,14 +56,8 @@ pub(crate) async fn replicated_databases(session: &Session) -> Result<Vec<Databa
             "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
              WHERE c.oid >= 16384 AND relkind IN ('r', 'S') AND nspname <> '{OBJECT_NAME}'"
         );
-        if !has_any(
-            &session
-                .connect_to_database("template1", SHORT_TIMEOUT)
-                .await?,
-            &sql,
-        )
-        .await?
-        {
+        let template = session.connect_to_database("template1", SHORT_TIMEOUT);
+        if !has_any(&template.await?, &sql).await? {
             databases.remove(at);
         }
     }

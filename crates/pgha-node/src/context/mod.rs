@@ -26,7 +26,6 @@ use crate::postgres::LocalPostgres;
 use crate::store_rollback::RollbackDetector;
 
 pub use agent::{Binaries, Event, Published, StandbysApplied};
-
 pub use node::Node;
 
 /// Timeout for a Raft proposal, and for confirming a quorum.
