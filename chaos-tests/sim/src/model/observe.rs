@@ -49,7 +49,7 @@ impl World {
         if local.has_failed_to_start(now) {
             local.record_start_failure(why.clone(), now);
         }
-        if let Some(epoch) = local.note_planned_stop(&n.disk.state, &n.name) {
+        if let Some(epoch) = local.record_planned_stop(&n.disk.state, &n.name) {
             let clean = n.disk.data.as_ref().filter(|data| data.clean);
             n.disk.clean_stop = clean.map(|data| (epoch, data.end()));
         }

@@ -91,7 +91,7 @@ impl MemberService {
 
     /// If the sidecar that exited with the primary was the Raft leader, the election need not wait
     /// for a timeout.
-    fn note_dead_leader(joined: &Joined, request: &v1::ReleaseRequest) {
+    fn record_dead_leader(joined: &Joined, request: &v1::ReleaseRequest) {
         let sidecar_gone = request.cause == pgha_guard::EmptyCause::SidecarGone.as_str();
         let leader = joined.raft.leader();
         if let Some(leader) = leader.filter(|l| sidecar_gone && l.name.as_str() == request.holder) {
@@ -226,7 +226,7 @@ impl Member for MemberService {
         if release == Release::First {
             let holder = &request.holder;
             tracing::info!(epoch = epoch.0, holder, "an epoch was released");
-            Self::note_dead_leader(joined, &request);
+            Self::record_dead_leader(joined, &request);
             if !request.relayed {
                 self.relay_release(&request);
             }

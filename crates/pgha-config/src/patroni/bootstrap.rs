@@ -20,8 +20,8 @@ pub(super) fn translate(file: &mut Translator) {
     initdb(file);
     bootstrap_method(file);
     replica_methods(file);
-    callbacks_and_binaries(file);
-    tags(file);
+    translate_callbacks_and_binaries(file);
+    translate_tags(file);
 }
 
 /// Translates the `initdb` options, a list of names with optional values.
@@ -133,7 +133,7 @@ fn size(rate: &str) -> String {
     }
 }
 
-fn callbacks_and_binaries(file: &mut Translator) {
+fn translate_callbacks_and_binaries(file: &mut Translator) {
     for pgha_key in [
         "scripts.on_start",
         "scripts.on_stop",
@@ -179,7 +179,7 @@ fn callbacks_and_binaries(file: &mut Translator) {
 
 /// Reports the command that sets the tags. pgha stores them in the cluster state, as they can
 /// change at any time.
-fn tags(file: &mut Translator) {
+fn translate_tags(file: &mut Translator) {
     let mut assignments = Vec::new();
     for (patroni_key, pgha_key) in TAGS {
         if file.boolean(patroni_key) == Some(true) {

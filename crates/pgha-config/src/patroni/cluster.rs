@@ -23,13 +23,13 @@ pub(super) fn translate(file: &mut Translator) {
     if let Some(false) = file.boolean("postgresql.use_slots") {
         file.set_initial("postgresql.use_slots", "use_slots", "false");
     }
-    synchronous(file);
-    slots(file);
-    timeouts(file);
+    translate_synchronous(file);
+    translate_slots(file);
+    translate_timeouts(file);
     refuse_unsupported_topology(file);
 }
 
-fn synchronous(file: &mut Translator) {
+fn translate_synchronous(file: &mut Translator) {
     const MODE: &str = "bootstrap.dcs.synchronous_mode";
     const COUNT: &str = "bootstrap.dcs.synchronous_node_count";
     let mode = file.number(MODE).unwrap_or_default().to_ascii_lowercase();
@@ -51,7 +51,7 @@ fn synchronous(file: &mut Translator) {
     }
 }
 
-fn slots(file: &mut Translator) {
+fn translate_slots(file: &mut Translator) {
     let Some(Node::Map(slots)) = file.take(SLOTS) else {
         return;
     };
@@ -73,7 +73,7 @@ fn slots(file: &mut Translator) {
     }
 }
 
-fn timeouts(file: &mut Translator) {
+fn translate_timeouts(file: &mut Translator) {
     for key in [
         "bootstrap.dcs.primary_start_timeout",
         "bootstrap.dcs.master_start_timeout",

@@ -76,8 +76,8 @@ pub(super) fn translate(file: &mut Translator) {
         let beside = beside.trim_end_matches('/');
         file.set_key("data_dir", format!("{beside}.pgha"));
     }
-    ports(file, relative.is_some());
-    https(file);
+    translate_ports(file, relative.is_some());
+    translate_https(file);
     api_access(file);
     log(file);
     watchdog(file);
@@ -92,7 +92,7 @@ fn has_store_in_default_dir(name: Option<&str>) -> bool {
 /// Translates the ports. Applications keep the port they know, which now routes to the primary.
 /// PostgreSQL moves to the next port, or further away if several nodes share the host and that port
 /// belongs to another.
-fn ports(file: &mut Translator, is_trial: bool) {
+fn translate_ports(file: &mut Translator, is_trial: bool) {
     const KEY: &str = "postgresql.listen";
     let next = if is_trial { 100 } else { 1 };
     if let Some(text) = file.text(KEY) {
@@ -172,7 +172,7 @@ fn listen(text: &str, port: u16) -> (SocketAddr, bool) {
 }
 
 /// Patroni's REST API uses TLS if it has a certificate. The key may be in the same file.
-fn https(file: &mut Translator) {
+fn translate_https(file: &mut Translator) {
     let key = file.text("restapi.keyfile");
     let password = file.text("restapi.keyfile_password");
     if let Some(certificate) = file.text("restapi.certfile") {

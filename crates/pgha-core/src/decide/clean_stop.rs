@@ -17,7 +17,7 @@ impl Local {
     /// Call this when PostgreSQL has exited, before [`Self::ends`]. If it was a primary that was to
     /// stay down, returns the epoch to store with its shutdown checkpoint. The data may be replaced
     /// while it is down, so only that record proves it later.
-    pub fn note_planned_stop(&mut self, state: &ClusterState, me: &MemberName) -> Option<Epoch> {
+    pub fn record_planned_stop(&mut self, state: &ClusterState, me: &MemberName) -> Option<Epoch> {
         let is_stopped = state.members.get(me).is_some_and(|it| it.tags.stopped);
         self.planned_stop = match self.tree {
             Tree::Primary { epoch, .. } if self.shutting_down || is_stopped => Some(epoch),

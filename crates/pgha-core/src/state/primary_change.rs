@@ -190,7 +190,7 @@ impl ClusterState {
         }
         record.opened = true;
         let node = record.node.clone();
-        self.note_opening(node, opened);
+        self.record_opening(node, opened);
         Ok(())
     }
 
@@ -207,11 +207,11 @@ impl ClusterState {
         if primary.kind != StartKind::Reinstatement || !previous.is_some_and(fits) {
             return Err(self.out_of_phase("this opening"));
         }
-        self.note_opening(primary.node.clone(), opened);
+        self.record_opening(primary.node.clone(), opened);
         Ok(())
     }
 
-    fn note_opening(&mut self, node: MemberName, opened: &Opened) {
+    fn record_opening(&mut self, node: MemberName, opened: &Opened) {
         self.last_primary = Some(LastPrimary {
             node,
             epoch: opened.epoch,

@@ -148,7 +148,7 @@ impl Gate {
     /// Records that PostgreSQL has exited. If the gate is still open for `epoch`, its final
     /// messages were sent in time and may reach clients briefly after the gate closes. Returns
     /// whether the gate was open.
-    pub fn note_server_exit(&self, epoch: Epoch) -> bool {
+    pub fn record_server_exit(&self, epoch: Epoch) -> bool {
         self.apply_if_open(epoch, GateCell::allow_final_messages)
     }
 

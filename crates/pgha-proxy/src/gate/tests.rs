@@ -67,7 +67,7 @@ fn final_messages_pass_briefly_but_never_after_the_deadline() {
     gate.set(setting(1, 200, 1000)).unwrap();
     let permit = gate.enter().unwrap();
     assert!(!permit.may_finish());
-    assert!(gate.note_server_exit(Epoch(1)));
+    assert!(gate.record_server_exit(Epoch(1)));
     gate.close();
     assert!(permit.may_finish() && !permit.may_pass());
     clock.set(200);
@@ -77,7 +77,7 @@ fn final_messages_pass_briefly_but_never_after_the_deadline() {
     );
 
     gate.set(setting(2, 200, 250)).unwrap();
-    assert!(gate.note_server_exit(Epoch(2)));
+    assert!(gate.record_server_exit(Epoch(2)));
     clock.set(250);
     assert!(!gate.cell().may_finish());
 }

@@ -158,7 +158,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
         self.record_flush_lsn(renewal);
         match self.refusal(now, renewal) {
             Some(refusal) => {
-                self.note_return(now, renewal);
+                self.record_return(now, renewal);
                 Answer::Refused(refusal)
             }
             None => {
@@ -218,7 +218,7 @@ impl<M: PartialEq + Clone> Grantor<M> {
 
     /// A holder whose epoch was revoked is back. It is not silent any more, so the election waits
     /// for its report.
-    fn note_return(&mut self, now: Mono, renewal: &Renewal<M>) {
+    fn record_return(&mut self, now: Mono, renewal: &Renewal<M>) {
         if let Some(promise) = &mut self.promise
             && (promise.epoch, promise.nonce) == (renewal.epoch, renewal.nonce)
             && renewal.epoch < self.adopted

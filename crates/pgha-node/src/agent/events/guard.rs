@@ -104,7 +104,7 @@ impl Agent {
             fenced_us = report.seen_to_fenced_us, empty_us = report.seen_to_empty_us,
             "no process of PostgreSQL is left"
         );
-        self.context.gate.note_server_exit(report.epoch);
+        self.context.gate.record_server_exit(report.epoch);
         self.check_failed_start();
         if report.secret.is_some() {
             let cause = self.local.health_cause();

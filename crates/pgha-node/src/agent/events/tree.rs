@@ -109,7 +109,7 @@ impl Agent {
         self.last_primary_run = self.exited_primary_run();
         self.unrecorded_stop = self
             .local
-            .note_planned_stop(&self.state.borrow().state, &self.me.name);
+            .record_planned_stop(&self.state.borrow().state, &self.me.name);
         self.local.record_exit();
         self.in_flight.assuming = None;
         self.in_flight.stuck = false;

@@ -77,7 +77,7 @@ fn open_gate() -> Gate {
 async fn delivered_if_the_server_exited_before_the_epoch_ended() {
     let gate = open_gate();
     let received = received_by_client(gate.enter().unwrap(), || {
-        assert!(gate.note_server_exit(EPOCH));
+        assert!(gate.record_server_exit(EPOCH));
         gate.close();
     });
     assert_eq!(received.await.unwrap(), FINAL_MESSAGE);
@@ -89,7 +89,7 @@ async fn withheld_if_the_epoch_ended_first() {
     let gate = open_gate();
     let received = received_by_client(gate.enter().unwrap(), || {
         gate.close();
-        assert!(!gate.note_server_exit(EPOCH));
+        assert!(!gate.record_server_exit(EPOCH));
     });
     assert!(received.await.is_err(), "a reset");
 }
