@@ -108,7 +108,7 @@ impl Status {
             .or_else(|| (voters != *names).then(|| format!("voters are {voters:?}, not {names:?}")))
     }
 
-    /// Like `ailment`, for the named members while the others are down.
+    /// Like `unhealthy_reason`, for the named members while the others are down.
     pub fn unhealthy_reason_among(&self, names: &BTreeSet<String>) -> Option<String> {
         let Some(primary) = &self.primary else {
             return Some(format!(

@@ -22,7 +22,7 @@ impl Level {
     /// numbered 7; the levels in between were never released.
     pub const SECOND: Self = Self(7);
     /// The level of release 0.3.0: `pg_hba.conf` rules match proxied clients by their own addresses
-    /// ([`crate::stand_in`]), the settings for pages, vacuum and locks, and major upgrades.
+    /// ([`crate::alias_address`]), the settings for pages, vacuum and locks, and major upgrades.
     pub const THIRD: Self = Self(8);
     /// The level of release 0.4.0: `failover_delay_ms`, the reason for which a primary gave up its
     /// lease, openings that a Revoke overtook, and the comparison and rehearsal of a major upgrade.

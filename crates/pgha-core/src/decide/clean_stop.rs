@@ -14,7 +14,7 @@ use crate::{ClusterState, Epoch, MemberName, Phase, Reason};
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Local {
-    /// Call this when PostgreSQL has exited, before [`Self::ends`]. If it was a primary that was to
+    /// Call this when PostgreSQL has exited, before [`Self::record_exit`]. If it was a primary that was to
     /// stay down, returns the epoch to store with its shutdown checkpoint. The data may be replaced
     /// while it is down, so only that record proves it later.
     pub fn record_planned_stop(&mut self, state: &ClusterState, me: &MemberName) -> Option<Epoch> {

@@ -15,7 +15,7 @@ const SERVER_PATHS_SQL: &str = "RESET dynamic_library_path;
     (SELECT setting FROM pg_config WHERE name = 'SHAREDIR') AS sharedir,
     (SELECT string_agg(setting, ',') FROM pg_file_settings WHERE applied AND name ~ '^(session|local)_preload_libraries$') AS preload";
 
-/// What [`Session::inventory`] returns. Relative paths start at the data directory.
+/// What [`inventory`] returns. Relative paths start at the data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
     /// Libraries and the files of foreign tables, each with the paths at which PostgreSQL looks for

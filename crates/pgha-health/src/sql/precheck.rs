@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgha_postgres::session::collation::{COLLATION_RECORD, DATABASE_COLLATIONS};
 use pgha_postgres::session::{Session, SessionError};
 
-/// What [`Session::glance`] returns.
+/// What [`precheck`] returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Precheck {
     /// The server is a standby.

@@ -119,7 +119,7 @@ pub(crate) async fn sync_globals(
     })
 }
 
-/// As [`Session::sync_globals`], for some of the facts.
+/// As [`sync_globals`], for some of the facts.
 pub(super) async fn sync_selected(
     session: &Session,
     (wanted, mut found): (&Globals, Globals),

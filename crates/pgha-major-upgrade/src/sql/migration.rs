@@ -101,7 +101,7 @@ pub(crate) async fn set_read_only(session: &Session, read_only: bool) -> Result<
 }
 
 /// Returns true if an interrupted `--finish` has left the database read-only.
-/// [`Session::last_commit`] writes the comment.
+/// [`flush_final_commit`] writes the comment.
 pub(crate) async fn has_stopped_writes(session: &Session) -> Result<bool, SessionError> {
     super::has_any(session, &format!(
             "SELECT FROM pg_publication p, pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \

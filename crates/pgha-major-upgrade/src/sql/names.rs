@@ -7,7 +7,7 @@ use pgha_postgres::session::logical::SHORT_TIMEOUT;
 /// Maximum number of names shown per check.
 const NAMES_MAX: usize = 10;
 
-/// As [`Session::names`], with the name of the database.
+/// As [`run_check`], with the name of the database.
 pub(super) async fn run_database_check(
     session: &Session,
     question: (&str, &str),

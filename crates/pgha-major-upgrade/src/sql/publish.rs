@@ -41,7 +41,7 @@ pub(super) const KEYLESS: &str = "pg_class c WHERE relkind = 'r' AND relpersiste
      AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident ELSE false END)";
 
 /// Puts the guard into this session's database. It acts once there is a slot: see
-/// [`Session::freeze_schemas`].
+/// [`freeze_schemas`].
 pub(crate) async fn guard_schema(session: &Session, dialect: Dialect) -> Result<(), SessionError> {
     if has_schema_guard(session).await? {
         return Ok(());

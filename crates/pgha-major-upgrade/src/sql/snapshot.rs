@@ -37,7 +37,7 @@ pub(crate) async fn open_snapshot_at_position(session: &Session) -> Result<Lsn, 
     position.parse().map_err(|_| wrong())
 }
 
-/// Terminates the senders of abandoned calls of [`Session::open_snapshot_at_position`]. They keep
+/// Terminates the senders of abandoned calls of [`open_snapshot_at_position`]. They keep
 /// their slots while they wait.
 pub(crate) async fn abandon_snapshots(session: &Session) -> Result<(), SessionError> {
     let sql = format!(

@@ -195,7 +195,7 @@ impl Store {
     }
 
     /// The typical duration of recent fsyncs, or that of a running one if it has lasted longer.
-    /// [`Self::probe`] refreshes it.
+    /// [`Self::probe_fsync`] refreshes it.
     pub fn fsync_time(&self) -> Option<Duration> {
         self.inner.times.typical(clock::now())
     }

@@ -10,7 +10,7 @@ use crate::state::PrimaryRecord;
 use crate::{Lsn, MemberName, Reason, TimelineId};
 
 /// If the primary's slot keeps less WAL than is needed, this member tries to follow for this long
-/// all the same. Longer than `DETACHED_MAX`, so that it has tried once.
+/// all the same. Longer than `DETACHED_TIMEOUT`, so that it has tried once.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Rewound data is re-cloned after this many consecutive inspections fail because it is not
 /// consistent. The WAL that it needs may be gone everywhere.

@@ -79,7 +79,7 @@ impl RowComparison {
     }
 
     /// Compares tables until new snapshots are due. Both sessions need snapshots with the same
-    /// commits, from [`Session::open_snapshot`]; this closes them.
+    /// commits, from [`snapshot::open_snapshot`]; this closes them.
     pub(crate) async fn advance(
         &mut self,
         sessions: (&Session, &Session),
