@@ -25,13 +25,13 @@ const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The primary on whose behalf a replica takes a backup.
-pub struct RemotePrimary {
+pub(crate) struct RemotePrimary {
     pub primary: String,
     pub data_dir: String,
 }
 
 /// Takes a backup of this primary and returns a description of the result.
-pub async fn take_backup(
+pub(crate) async fn take_backup(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     job: BackupJob,
@@ -89,7 +89,7 @@ pub async fn take_backup(
 }
 
 /// Takes a backup on this replica at the primary's request.
-pub async fn take_backup_on_replica(
+pub(crate) async fn take_backup_on_replica(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     kind: Kind,

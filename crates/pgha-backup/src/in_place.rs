@@ -95,7 +95,7 @@ fn fork_row_after(lineage: &Lineage, history: &TimelineHistory, end: Lsn) -> Opt
 
 /// Restores next to the data directory while the cluster keeps running, and opens the result for
 /// reading.
-pub async fn stage_restore(
+pub(crate) async fn stage_restore(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     target: &str,
@@ -188,7 +188,10 @@ pub async fn stage_restore(
 
 /// Replaces the data directory with the restored data. An operator must have stopped this member's
 /// PostgreSQL.
-pub async fn accept_restore(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
+pub(crate) async fn accept_restore(
+    node: &Arc<Node>,
+    backups: &Arc<Backups>,
+) -> Result<String, String> {
     let (name, server) = (&node.config.name, server(node)?);
     let mut restore_record =
         load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;
@@ -227,7 +230,10 @@ pub async fn accept_restore(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<
 }
 
 /// Discards the restored data, and puts the former data back if it was replaced.
-pub async fn cancel_restore(node: &Arc<Node>, backups: &Arc<Backups>) -> Result<String, String> {
+pub(crate) async fn cancel_restore(
+    node: &Arc<Node>,
+    backups: &Arc<Backups>,
+) -> Result<String, String> {
     let (name, server) = (&node.config.name, server(node)?);
     let restore_record =
         load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;

@@ -15,7 +15,10 @@ use crate::{Backups, now, repository};
 pub(crate) const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Queries the repository and adds the members' reports.
-pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsReply, String> {
+pub(crate) async fn list(
+    backups: &Backups,
+    joined: &Joined,
+) -> Result<v1::ListBackupsReply, String> {
     backups.set_cluster(&joined.raft.state().borrow().state);
     let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await;
     let stanza =
@@ -80,7 +83,7 @@ pub async fn list(backups: &Backups, joined: &Joined) -> Result<v1::ListBackupsR
 }
 
 /// Writes a WAL file and waits until the repository has it.
-pub async fn check(backups: &Backups) -> Result<String, String> {
+pub(crate) async fn check(backups: &Backups) -> Result<String, String> {
     // A repository that was just repaired may lack the cluster's stanza.
     if !backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
         repository::lost_repository_error(backups).map_or(Ok(()), Err)?;

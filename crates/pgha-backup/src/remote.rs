@@ -164,7 +164,7 @@ async fn start_remote_command(
 }
 
 /// Runs the command here, for another member.
-pub fn serve(
+pub(crate) fn serve(
     backups: &Backups,
     arguments: &[String],
     requests: Streaming<v1::RemoteBytes>,

@@ -151,7 +151,10 @@ pub(crate) async fn create_stanza(backups: &Backups) -> Result<(), String> {
 
 /// Creates a missing stanza for a manual backup, without waiting any longer for a lost repository
 /// to return.
-pub async fn ensure_stanza(backups: &Backups, on_progress: &BoxedProgressFn) -> Result<(), String> {
+pub(crate) async fn ensure_stanza(
+    backups: &Backups,
+    on_progress: &BoxedProgressFn,
+) -> Result<(), String> {
     if backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
         return Ok(());
     }

@@ -56,7 +56,7 @@ pub(crate) async fn run_on_best_member(
 }
 
 /// Runs a restore test on this member and records the outcome.
-pub async fn run_restore_test(
+pub(crate) async fn run_restore_test(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
     on_progress: BoxedProgressFn,

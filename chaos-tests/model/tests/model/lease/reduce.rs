@@ -28,7 +28,7 @@
 //! - **Clocks are rebased** when ticks are unbounded: all times are shifted back to the start
 //!   ([`Grantor::rebased`](pgha_core::lease::Grantor::rebased), whose own test shows that no answer
 //!   changes). States that differ only in what has expired are thus merged.
-//! - **Coverage facts are recorded outside the states** ([`Seen`](super::properties::Seen)).
+//! - **Coverage facts are recorded outside the states** ([`Coverage`](super::properties::Coverage)).
 //!
 //! The reductions of messages and log application are also tested: in a small model, everything
 //! observable without them is observable with them.
