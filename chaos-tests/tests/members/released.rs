@@ -35,14 +35,13 @@ async fn commit_tokens_collations_and_corrupt_pages_of_0_3_are_kept() -> anyhow:
     port.run(&fixture("0.3.0", "pgha_commits.sql")?).await?;
     port.run(&ctl.run_ok(&["commit-status-sql"]).await?.stdout)
         .await?;
-    let mut answers: Vec<String> = Vec::new();
-    for token in fixture("0.3.0", "tokens")?.lines() {
-        answers.push(
-            port.value(&format!("SELECT pgha_commits.status('{token}')"))
-                .await?,
-        );
+    let tokens = fixture("0.3.0", "tokens")?;
+    assert_eq!(tokens.lines().count(), 2);
+    for (token, expected) in tokens.lines().zip(["committed", "rolled back"]) {
+        // A new primary answers `not known` until it has set `pgha.opened`.
+        let status = format!("SELECT pgha_commits.status('{token}')");
+        until_value(&port, &status, expected).await?;
     }
-    assert_eq!(answers, ["committed", "rolled back"]);
 
     // An unreadable comment is silently replaced, so only a hash that differs shows that it was
     // read.
