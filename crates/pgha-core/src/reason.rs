@@ -46,109 +46,109 @@ macro_rules! reasons {
 
 reasons! {
     /// Waiting for peers before the cluster exists.
-    Forming => "forming", "the cluster is not formed yet: every listed peer has to answer with the same list";
+    Forming => "forming", "the cluster is not formed yet: start all peers with the same peer list";
     /// A listed peer does not answer.
-    PeerMissing => "peer_missing", "a listed peer does not answer: start it, or correct its address in the peer list";
+    PeerMissing => "peer_missing", "could not connect to a peer: check that pgha is running there with the same cluster secret, and that its address in `peers` is correct";
     /// Peer lists differ.
-    PeerListsDiffer => "peer_lists_differ", "the members were started with different peer lists: make them equal";
+    PeerListsDiffer => "peer_lists_differ", "the members have different peer lists: set the same `peers` on all of them";
     /// Data directories of different clusters.
-    SystemIdentifiersDiffer => "system_identifiers_differ", "data directories of different clusters were found: move the wrong one away";
+    SystemIdentifiersDiffer => "system_identifiers_differ", "the members have data directories of different clusters: move the wrong one away";
     /// The peer belongs to another cluster.
-    ForeignCluster => "foreign_cluster", "the address belongs to another cluster: correct the peer list";
+    ForeignCluster => "foreign_cluster", "a peer address belongs to a different cluster: correct `peers`";
     /// Another sidecar has this member's name.
-    NameTaken => "name_taken", "another sidecar has this name: give each member a name of its own, and list each where it is reached";
+    NameTaken => "name_taken", "another member already uses this name: give each member a unique name and its own address in `peers`";
     /// The Raft store was quarantined.
-    StoreDamaged => "store_damaged", "the raft store is damaged and was moved aside: the member returns under a new raft id";
+    StoreDamaged => "store_damaged", "the Raft store is corrupt and was moved aside: check the disk; the member rejoins automatically with a new Raft ID";
     /// The binary does not support the cluster's feature level.
-    VersionTooOld => "version_too_old", "the cluster has features that this member's program does not know: install the version that the other members run";
+    VersionTooOld => "version_too_old", "this pgha version is too old for the cluster's feature level: install the version that the other members run";
     /// No quorum answers.
-    NoQuorum => "no_quorum", "no quorum of members answers: start the missing ones, fix the network, or list their new addresses in `peers` and restart pgha; only if most of them are lost for ever: `pgha-ctl quorum recover` on the member that is to go on";
+    NoQuorum => "no_quorum", "the cluster has no quorum and cannot accept writes: start the missing members or fix the network; if their addresses changed, update `peers` and restart pgha; only if a majority is permanently lost, run `pgha-ctl quorum recover` on a surviving member";
     /// A quorum recovery excluded this member.
-    RuledOut => "ruled_out", "the quorum was lost and recovered without this member: it has no vote, and comes back by itself under a new raft id once it is started and reaches the others";
+    RuledOut => "ruled_out", "a quorum recovery excluded this member, so it has no vote: start pgha on it; it rejoins automatically with a new Raft ID";
     /// No member is known to hold the lease.
-    NoPrimary => "no_primary", "no member holds the lease: a primary is being chosen";
+    NoPrimary => "no_primary", "the cluster has no primary: wait for the election to finish";
     /// Commits wait for unavailable standbys.
-    AwaitsStandbys => "awaits_standbys", "commits wait for synchronous standbys, and too few of them are there: start them, or lower sync.count";
+    AwaitsStandbys => "awaits_standbys", "commits are blocked because too few synchronous standbys are connected: start them, or lower sync.count";
     /// The members that may have the last commits are unreachable.
-    StandbysMissing => "standbys_missing", "an acknowledged commit may be on a member that does not answer: start the old primary or the missing standbys, or accept the loss";
+    StandbysMissing => "standbys_missing", "failover is blocked because only unreachable members may have the last acknowledged commits: start the old primary or the missing standbys, or accept the loss with `pgha-ctl failover --allow-data-loss --to MEMBER`";
     /// The cluster follows another one.
-    StandbyCluster => "standby_cluster", "the cluster follows another one and has no primary of its own: `pgha-ctl promote-cluster` gives it one";
+    StandbyCluster => "standby_cluster", "this is a standby cluster and has no primary: `pgha-ctl promote-cluster` makes it accept writes";
     /// Replicas lag too far.
-    LagTooHigh => "lag_too_high", "no replica is known to be within max_lag_on_failover: start the old primary, or accept the loss";
+    LagTooHigh => "lag_too_high", "failover is blocked because no replica is known to be within max_lag_on_failover: start the old primary, or accept the loss with `pgha-ctl failover --allow-data-loss --to MEMBER`";
     /// No member can be promoted.
-    NoCandidate => "no_candidate", "no member can be promoted: start a data member that has the cluster's data";
+    NoCandidate => "no_candidate", "no member can be promoted: start a member that has the cluster's data";
     /// Waiting for grants.
-    LeaseWait => "lease_wait", "waiting until a quorum grants the lease: promises to the old primary have to lapse first";
+    LeaseWait => "lease_wait", "waiting for a quorum to grant the lease";
     /// The lease ran out.
-    LeaseLost => "lease_lost", "the lease was not renewed by a quorum in time: PostgreSQL was stopped";
+    LeaseLost => "lease_lost", "PostgreSQL was fenced because the lease expired: check the network between the members";
     /// The lease has lapsed, and PostgreSQL may still be resumed.
-    Suspended => "suspended", "the primary has lost contact with a quorum: PostgreSQL is suspended, and resumes with its sessions unless another member is promoted";
+    Suspended => "suspended", "the primary lost contact with a quorum and is suspended: check the network; its sessions resume unless another member is promoted";
     /// A newer epoch is known.
-    Superseded => "superseded", "a newer epoch was decided: this member is no longer primary";
+    Superseded => "superseded", "this member is no longer the primary: `pgha-ctl explain` shows why; it rejoins automatically";
     /// PostgreSQL was promoted manually.
-    ManualPromotion => "manual_promotion", "PostgreSQL was promoted by hand: it was stopped and will rejoin";
+    ManualPromotion => "manual_promotion", "PostgreSQL was promoted outside of pgha and has been fenced: it rejoins automatically; use `pgha-ctl switchover` to change the primary";
     /// PostgreSQL starts.
     Starting => "starting", "PostgreSQL is starting";
     /// Initialising.
     Initializing => "initializing", "initdb is running";
     /// Clone in progress.
-    Cloning => "cloning", "the data is being copied from another member";
+    Cloning => "cloning", "cloning the data from another member";
     /// Waiting for another member's clone to finish.
-    WaitingToClone => "waiting_to_clone", "the data will be copied from another member: one copy runs in the cluster at a time, and another member has its turn";
+    WaitingToClone => "waiting_to_clone", "waiting to clone, because only one base backup runs at a time";
     /// Rewind in progress.
-    Rewinding => "rewinding", "data that the primary does not have is being rewound";
+    Rewinding => "rewinding", "pg_rewind is removing changes that the primary does not have";
     /// Promotion in progress.
     Promoting => "promoting", "PostgreSQL is being promoted";
     /// The WAL receiver is being stopped.
-    Revoking => "revoking", "the old epoch was revoked: receivers are being cut and positions reported";
+    Revoking => "revoking", "replication is stopped while a primary is elected";
     /// Waiting for a checkpoint.
-    WaitingForCheckpoint => "waiting_for_checkpoint", "waiting until the new primary has checkpointed on its timeline: only then can diverged data be rewound";
+    WaitingForCheckpoint => "waiting_for_checkpoint", "waiting for the new primary's first checkpoint, which pg_rewind needs";
     /// Waiting for the primary.
-    WaitingForPrimary => "waiting_for_primary", "waiting until the primary serves";
+    WaitingForPrimary => "waiting_for_primary", "waiting for the primary";
     /// Lineage differs.
-    Diverged => "diverged", "the data here has writes that the primary does not have: it will be rewound or copied anew";
+    Diverged => "diverged", "the data has diverged from the primary: pgha will rewind or re-clone it";
     /// Not attached.
-    NotStreaming => "not_streaming", "the replica is not connected to its primary: see PostgreSQL's log, run/postgres.log under data_dir";
+    NotStreaming => "not_streaming", "the replica is not streaming from the primary: check run/postgres.log under data_dir";
     /// The settings of the replica are lower than those that the primary runs with.
-    SettingsTooLow => "settings_too_low", "the primary runs with higher settings, so the replica has paused its replay: its PostgreSQL is restarted with the settings of the cluster";
+    SettingsTooLow => "settings_too_low", "WAL replay is paused because a parameter is lower than on the primary: pgha restarts this replica with the cluster's settings";
     /// The data directory was lost.
-    DataMissing => "data_missing", "there is no data directory: the data will be copied from another member";
+    DataMissing => "data_missing", "the data directory is missing: pgha will clone it from another member";
     /// The data directory cannot be read.
-    DataUnreadable => "data_unreadable", "the data directory cannot be read: pgha changes nothing and tries again every 5 s; the log has the system's error";
+    DataUnreadable => "data_unreadable", "the data directory cannot be read: fix the error shown in pgha's log; pgha changes nothing and retries every 5 s";
     /// The directory is not usable.
-    DataForeign => "data_foreign", "the data directory belongs to another cluster: move it away or correct postgres.data_dir";
+    DataForeign => "data_foreign", "the data directory belongs to a different cluster: move it away or correct postgres.data_dir";
     /// The major version differs.
-    MajorVersionDiffers => "major_version_differs", "the data directory is of another major version than the PostgreSQL found: install that version or set postgres.bin_dir";
+    MajorVersionDiffers => "major_version_differs", "the data directory needs a different major version of PostgreSQL: install that version or set postgres.bin_dir";
     /// The cutover to another major version is in progress.
-    VersionChanges => "version_changes", "another major version of PostgreSQL takes over: new connections are held";
+    VersionChanges => "version_changes", "cutover to another major version is in progress, and new connections wait";
     /// The host has a collation mismatch.
-    SortsDifferently => "sorts_differently", "this host sorts text in another order than the indexes have, so it serves no clients: `pgha-ctl doctor` names the indexes and the ways out";
+    SortsDifferently => "sorts_differently", "this member serves no clients because of a collation mismatch: `pgha-ctl doctor` lists the affected indexes and how to fix them";
     /// Pages have wrong checksums.
-    DamagedPages => "damaged_pages", "pages are damaged here, so it serves no readers: the data is copied anew once the primary has proved clean";
+    DamagedPages => "damaged_pages", "this member serves no reads because it has corrupt pages: check its disk; pgha re-clones it after the primary has passed a scrub";
     /// The last job failed.
-    JobFailed => "job_failed", "the last step failed and will be tried again: see detail";
+    JobFailed => "job_failed", "the last operation on the data directory failed: fix the reported error; pgha retries automatically";
     /// PostgreSQL could not be started.
-    StartFailed => "start_failed", "PostgreSQL does not start: see its log, run/postgres.log under data_dir";
+    StartFailed => "start_failed", "PostgreSQL failed to start: check run/postgres.log under data_dir";
     /// PostgreSQL does not answer, its disk hangs, or logins fail with a system error.
-    Hung => "hung", "PostgreSQL has not answered, flushed to disk or let clients log in for primary_hang_ms: pgha restarts or replaces a primary if that can help; check the member's disks and run/postgres.log";
+    Hung => "hung", "PostgreSQL has not responded, flushed to disk or accepted logins for primary_hang_ms: check the member's disks and run/postgres.log; pgha restarts or replaces a primary if that can help";
     /// Handover in progress.
-    Handover => "handover", "a switchover is under way: new connections are held";
+    Handover => "handover", "a switchover is in progress, and new connections wait";
     /// The member cannot be reached.
-    Unreachable => "unreachable", "the member does not answer: start it or mend the network";
+    Unreachable => "unreachable", "pgha is not responding: check that pgha is running on NAME and that its Raft port is reachable";
     /// An operator removed the member.
-    Removed => "removed", "an operator took this member out of the cluster: `pgha-ctl member add NAME` on another member lets it join anew, and its data stays until then";
+    Removed => "removed", "an operator removed this member from the cluster: to let it rejoin, run `pgha-ctl member add NAME` on another member; its data is kept until then";
     /// The cluster does not expect a new member of this name.
-    NotAdmitted => "not_admitted", "the cluster does not expect a new member of this name: run `pgha-ctl member add NAME` on one of its members";
+    NotAdmitted => "not_admitted", "this member has not been added to the cluster: run `pgha-ctl member add NAME` on an existing member";
     /// An operator stopped PostgreSQL.
-    StoppedByOperator => "stopped_by_operator", "an operator stopped PostgreSQL here: `pgha-ctl start NAME` starts it again";
+    StoppedByOperator => "stopped_by_operator", "an operator stopped PostgreSQL: start it with `pgha-ctl start NAME`";
     /// An operator restarts PostgreSQL.
-    RestartOrdered => "restart_ordered", "an operator ordered a restart of PostgreSQL";
+    RestartOrdered => "restart_ordered", "PostgreSQL is restarting at an operator's request";
     /// A restart to install copies of logical slots.
-    TakesSlots => "takes_slots", "PostgreSQL restarts to take over a copy of a logical slot, so that its consumer can go on after a failover";
+    TakesSlots => "takes_slots", "PostgreSQL is restarting to load a copy of a logical replication slot";
     /// The cluster is paused.
-    Paused => "paused", "PostgreSQL ended while the cluster is paused, so it is left as it is: `pgha-ctl restart NAME` starts a replica, `pgha-ctl failover --to NAME` a primary, and `pgha-ctl resume` ends the pause";
+    Paused => "paused", "PostgreSQL exited and is not restarted because the cluster is paused: run `pgha-ctl restart NAME` for a replica, `pgha-ctl failover --to NAME` for a primary, or `pgha-ctl resume`";
     /// Shutting down.
-    ShuttingDown => "shutting_down", "the sidecar was asked to stop";
+    ShuttingDown => "shutting_down", "pgha is shutting down";
 }
 
 impl Reason {
