@@ -291,6 +291,10 @@ pub struct JournalEntry {
     /// How many of its commits no standby had confirmed when the wait for them was cancelled.
     #[serde(default, skip_serializing_if = "crate::member::is_zero")]
     pub unconfirmed: u64,
+    /// Whether the promoted replica was known to have every synchronous commit (P2). Written from
+    /// [`crate::Level::FOURTH`] on.
+    #[serde(default, skip_serializing_if = "crate::member::is_false")]
+    pub is_synchronous: bool,
     /// The reports that the choice was made from.
     pub evidence: Vec<Evidence>,
     /// The steps of the change, with their times.
@@ -317,10 +321,25 @@ impl JournalEntry {
             lost: None,
             lost_commits: None,
             unconfirmed: 0,
+            is_synchronous: false,
             evidence: Vec::new(),
             steps: Vec::new(),
             opened: false,
         }
+    }
+
+    /// Whether this kind of change cannot lose an acknowledged commit: a restart, a reinstatement,
+    /// a switchover or a synchronous failover.
+    pub fn keeps_acknowledged_commits(&self) -> bool {
+        let in_place = matches!(
+            self.kind,
+            Some(StartKind::Restart | StartKind::Reinstatement)
+        );
+        // If the old primary did not report, or its disk has filled meanwhile, the switchover has
+        // become a failover.
+        let is_eligible = |report: &Evidence| report.former_primary && report.refused.is_none();
+        let planned = self.cause == Cause::Switchover && self.evidence.iter().any(is_eligible);
+        in_place || planned || self.is_synchronous
     }
 
     /// Whether the entry only records an in-place restart that never came to serve.

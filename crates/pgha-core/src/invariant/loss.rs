@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Violation;
-use crate::journal::{Cause, Evidence, JournalEntry, LostRange};
+use crate::journal::{JournalEntry, LostRange};
 use crate::lease::LeaseTiming;
-use crate::{Epoch, Lsn, StartKind, TimelineId};
+use crate::{Epoch, Lsn, TimelineId};
 
 /// An acknowledged write that is missing from the cluster's timeline history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,21 +64,13 @@ pub fn check_loss_reported(
     })
 }
 
-/// A restart, a reinstatement and a switchover lose no acknowledged write.
+/// A change of primary that reports no data loss loses no acknowledged write.
 pub fn check_no_loss_in_place(
     entry: &JournalEntry,
     missing: &[MissingWrite],
 ) -> Result<(), Violation> {
-    let in_place = matches!(
-        entry.kind,
-        Some(StartKind::Restart | StartKind::Reinstatement)
-    );
-    // If the old primary did not report, or its disk has filled meanwhile, the switchover has
-    // become a failover.
-    let may_go_on = |e: &Evidence| e.former_primary && e.refused.is_none();
-    let planned = matches!(entry.cause, Cause::Switchover) && entry.evidence.iter().any(may_go_on);
     match missing.first() {
-        Some(write) if in_place || planned => Err(Violation::LostInPlace {
+        Some(write) if entry.keeps_acknowledged_commits() => Err(Violation::LostInPlace {
             epoch: entry.epoch,
             how: format!("{:?} after {}", entry.kind, entry.cause.code()),
             lsn: write.end,

@@ -6,7 +6,7 @@ use super::{ClusterState, Handover, LastPrimary, Phase, PrimaryRecord, Revoked};
 use crate::command::{Opened, Primary, Revoke};
 use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry};
 use crate::lineage::{Fork, Lineage};
-use crate::{Epoch, MemberName, StartKind};
+use crate::{Epoch, Level, MemberName, StartKind};
 
 /// After this many consecutive attempts that did not open, other members go first.
 const FAILED_ATTEMPTS_MAX: u32 = 2;
@@ -118,7 +118,9 @@ impl ClusterState {
                 primary.at.clone(),
             ));
         }
+        let is_synchronous = primary.kind == StartKind::Promotion && self.is_synchronous_election();
         if let Some(entry) = self.journal_entry(primary.epoch) {
+            entry.is_synchronous = is_synchronous;
             entry.primary = Some(primary.node.clone());
             entry.timeline = Some(primary.timeline);
             entry.kind = Some(primary.kind);
@@ -147,6 +149,16 @@ impl ClusterState {
             index,
         });
         Ok(())
+    }
+
+    /// Whether every election since a primary last served had to keep all synchronous commits.
+    fn is_synchronous_election(&self) -> bool {
+        let mut attempts = self.journal.iter().rev().take_while(|entry| !entry.opened);
+        self.level >= Level::FOURTH
+            && self.guaranteed_sets().is_some()
+            && attempts.all(|entry| {
+                entry.cause.accepts_loss_for().is_none() && entry.cause != Cause::ClusterPromoted
+            })
     }
 
     /// The number of a timeline is used up when it is assigned, whether the promotion succeeds or
