@@ -124,21 +124,18 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Formation => f.write_str("the cluster was formed"),
-            Self::Released { why } => write!(f, "the holder released its lease: {why}"),
+            Self::Released { why } => write!(f, "the primary released its lease: {why}"),
             Self::Expired { why: Some(why), .. } => {
                 write!(f, "the primary stopped renewing its lease: {why}")
             }
-            Self::Expired { reporters, .. } => {
-                let names: Vec<_> = reporters.iter().map(MemberName::as_str).collect();
-                write!(f, "no lease renewal reached {}", names.join(", "))
-            }
-            Self::HolderRestarted => f.write_str("the holder's sidecar was restarted"),
-            Self::Switchover => f.write_str("an operator asked for a switchover"),
+            Self::Expired { .. } => f.write_str("the primary stopped responding"),
+            Self::HolderRestarted => f.write_str("pgha restarted on the primary"),
+            Self::Switchover => f.write_str("a switchover was requested"),
             Self::OperatorFailover {
                 target,
                 allow_data_loss,
             } => {
-                write!(f, "an operator ordered a failover to {target}")?;
+                write!(f, "an operator requested a failover to {target}")?;
                 if *allow_data_loss {
                     f.write_str(", accepting data loss")
                 } else {
@@ -146,18 +143,17 @@ impl fmt::Display for Cause {
                 }
             }
             Self::PromotionFailed { why } => write!(f, "the promotion failed: {why}"),
-            Self::ClusterDemoted => f.write_str("the cluster follows another one"),
-            Self::ClusterPromoted => f.write_str("the cluster follows no other one any more"),
+            Self::ClusterDemoted => f.write_str("the cluster was demoted to a standby cluster"),
+            Self::ClusterPromoted => f.write_str("the standby cluster was promoted"),
             Self::VersionChanged { from, to } => {
-                write!(f, "PostgreSQL {to} took the place of PostgreSQL {from}")
+                write!(f, "cutover from PostgreSQL {from} to {to}")
             }
             Self::QuorumRecovered {
                 survivor,
                 generation,
             } => write!(
                 f,
-                "an operator went on with {survivor} alone, as the quorum was lost for ever: \
-                 generation {generation} began"
+                "an operator recovered the quorum from {survivor} (generation {generation})"
             ),
         }
     }

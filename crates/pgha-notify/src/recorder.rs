@@ -8,10 +8,11 @@ use std::time::Duration;
 use pgha_core::journal::JournalEntry;
 use pgha_core::notification::{Notification, Notifications, Topic};
 use pgha_core::report::Finding;
-use pgha_core::{ClusterState, Command, MemberName, StartKind};
+use pgha_core::{ClusterState, Command, MemberName};
 use pgha_node::context::{Joined, Node, PROPOSE_TIMEOUT};
 use pgha_node::findings::CORRUPT_PAGES;
 use pgha_node::operations::describe;
+use pgha_node::operations::summary::Summary;
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
@@ -78,7 +79,7 @@ async fn record(joined: &Joined, about: Topic, text: &str, hint: String) {
         .propose(Command::Notification(notification), PROPOSE_TIMEOUT)
         .await;
     if let Err(error) = recorded {
-        tracing::debug!(%error, "a notice is not noted yet");
+        tracing::debug!(%error, "could not record a notification");
     }
 }
 
@@ -89,8 +90,17 @@ fn journal_notifications(state: &ClusterState) -> Vec<PendingNotification> {
     let changes = notifications
         .unnotified_changes(&state.journal)
         .map(|entry| {
-            let (text, hint) = describe_change(entry);
-            (Topic::Primary(entry.epoch), text, hint)
+            let summary = Summary::new(&state.journal, entry);
+            let hint = if summary.is_planned() {
+                ""
+            } else {
+                CHANGE_HINT
+            };
+            (
+                Topic::Primary(entry.epoch),
+                summary.to_string(),
+                hint.to_owned(),
+            )
         });
     let losses = state.journal.iter().filter_map(|entry| {
         let about = Topic::Loss(entry.epoch);
@@ -160,39 +170,12 @@ impl ProblemTimers {
     }
 }
 
-pub(crate) const LOSS_HINT: &str =
-    "`pgha-ctl history` has the range, and docs/replication.md how to lose nothing";
+const CHANGE_HINT: &str = "run `pgha-ctl explain` for details";
+const LOSS_HINT: &str = "`pgha-ctl explain` shows the lost WAL; synchronous replication prevents data loss (docs/replication.md)";
 
-/// The text and hint for a change of primary.
-pub(crate) fn describe_change(entry: &JournalEntry) -> (String, String) {
-    let primary = entry.primary.as_ref();
-    let previous = entry
-        .previous_primary
-        .as_ref()
-        .filter(|name| Some(*name) != primary);
-    let primary = primary.map_or("no member", MemberName::as_str);
-    let mut text = match (entry.kind, previous) {
-        (Some(StartKind::Initial), _) => format!("{primary} is the first primary"),
-        (_, Some(previous)) => format!("{primary} is primary in the place of {previous}"),
-        (_, None) => format!("{primary} is primary again"),
-    };
-    if let Some(ms) = entry.steps.iter().map(|step| step.ms).max() {
-        text.push_str(&format!(" after {}.{} s", ms / 1000, ms % 1000 / 100));
-    }
-    text.push_str(&format!(": {}", entry.cause));
-    if let Some(by) = &entry.by {
-        text.push_str(&format!(" ({by})"));
-    }
-    let is_expected = entry.cause.is_manual() || entry.kind == Some(StartKind::Initial);
-    let hint = match is_expected {
-        true => String::new(),
-        false => "`pgha-ctl explain` has the details".to_owned(),
-    };
-    (text, hint)
-}
-
-/// Describes the commits lost with an earlier primary, once its data has been read.
-pub(crate) fn describe_loss(entry: &JournalEntry) -> Option<String> {
+/// Describes the commits lost with an earlier primary, once its data has been read. Duplicates are
+/// recognized by this text, so rewording it would notify old losses again after an upgrade.
+fn describe_loss(entry: &JournalEntry) -> Option<String> {
     let lost = entry
         .lost
         .filter(|lost| lost.is_final && lost.bytes() > 0)?;
@@ -214,7 +197,7 @@ pub(crate) fn describe_loss(entry: &JournalEntry) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use pgha_core::journal::{Cause, LostRange, TimedStep};
+    use pgha_core::journal::{Cause, LostRange};
     use pgha_core::{Epoch, Lsn};
 
     use super::*;
@@ -254,24 +237,17 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_one_sentence() {
+    fn only_lost_commits_are_notified() {
         let cause = Cause::Released {
             why: "postmaster_exited".to_owned(),
         };
         let mut entry = JournalEntry {
             primary: Some("n2".into()),
             previous_primary: Some("n1".into()),
-            kind: Some(StartKind::Promotion),
-            steps: vec![TimedStep {
-                name: "routed".to_owned(),
-                ms: 1430,
-            }],
+
             ..JournalEntry::new(Epoch(3), cause, "2026-12-24T18:00:00Z".to_owned())
         };
-        assert_eq!(
-            describe_change(&entry).0,
-            "n2 is primary in the place of n1 after 1.4 s: the holder released its lease: postmaster_exited"
-        );
+
         assert_eq!(describe_loss(&entry), None);
         entry.lost = Some(LostRange {
             from: Lsn(8),

@@ -1,6 +1,5 @@
 //! `pgha-ctl history` and `explain`: every failover and switchover, and its cause.
 
-use pgha_core::Lsn;
 use pgha_proto::json::outcome::Explanation;
 use pgha_proto::v1;
 use pgha_proto::v1::HistoryEntry;
@@ -23,27 +22,28 @@ pub(super) async fn fetch(session: &Session) -> Result<Vec<HistoryEntry>> {
 
 fn text(entries: &[HistoryEntry]) -> String {
     if entries.is_empty() {
-        return "no primary yet, so no history\n".to_owned();
+        return "no history: the cluster has not had a primary yet\n".to_owned();
     }
-    format_entries(entries)
-}
-
-/// Formats entries as a table, which also heads the output of `explain`.
-pub(crate) fn format_entries(entries: &[HistoryEntry]) -> String {
     let headings = [
-        "EPOCH", "TL", "PRIMARY", "BEFORE", "CAUSE", "AT", "TOOK", "LOST", "BY",
+        "EPOCH",
+        "TL",
+        "TIME",
+        "FROM",
+        "TO",
+        "DURATION",
+        "DATA LOSS",
+        "CAUSE",
     ];
     let row = |entry: &HistoryEntry| {
         [
             entry.epoch.to_string(),
             entry.timeline.to_string(),
-            entry.primary.clone(),
-            output::cell(entry.previous_primary.as_ref()),
-            entry.cause.clone(),
             entry.at.clone(),
+            output::cell(entry.previous_primary.as_ref()),
+            entry.primary.clone(),
             format_duration(entry),
             format_loss(entry),
-            output::cell(entry.by.as_ref()),
+            format_cause(entry),
         ]
     };
     output::format_table(&headings, entries.iter().map(row))
@@ -55,14 +55,24 @@ fn format_duration(entry: &HistoryEntry) -> String {
     output::cell(longest.map(|ms| format!("{ms} ms")))
 }
 
+/// Members before 0.4 send only the cause's code.
+pub(super) fn format_cause(entry: &HistoryEntry) -> String {
+    match (entry.cause_text.as_str(), &entry.by) {
+        ("", Some(by)) => format!("{} ({by})", entry.cause),
+        ("", None) => entry.cause.clone(),
+        (text, _) => text.to_owned(),
+    }
+}
+
+/// Members before 0.4 send only the numbers.
 fn format_loss(entry: &HistoryEntry) -> String {
+    if !entry.loss_text.is_empty() {
+        return entry.loss_text.clone();
+    }
     let Some(bytes) = entry.lost_bytes else {
         return "-".to_owned();
     };
-    let range = match (entry.lost_from_lsn, entry.lost_to_lsn) {
-        (Some(from), Some(to)) => format!(" ({} to {})", Lsn(from), Lsn(to)),
-        _ => String::new(),
-    };
+
     let known = match entry.lost_final {
         Some(false) => "at least ",
         _ => "",
@@ -72,7 +82,7 @@ fn format_loss(entry: &HistoryEntry) -> String {
         Some(number) => format!("{number} commits, "),
         None => String::new(),
     };
-    format!("{commits}{known}{}{range}", human_bytes(bytes))
+    format!("{commits}{known}{} of WAL", human_bytes(bytes))
 }
 
 pub(crate) async fn explain(session: &Session, epoch: Option<u64>) -> Result {
@@ -99,20 +109,16 @@ pub(super) async fn fetch_explanation(
 
 fn format_explanation(explanation: &Explanation) -> String {
     let mut text = String::new();
-    if let Some(entry) = &explanation.entry {
-        text.push_str(&format_entries(std::slice::from_ref(entry)));
-        text.push('\n');
-    }
-    // The steps are among the lines.
+
     text.extend(explanation.lines.iter().map(|line| format!("{line}\n")));
     if !explanation.wrong.is_empty() {
-        text.push_str("\nnow:\n");
+        text.push_str("\nCurrent problems:\n");
     }
     text.extend(
         explanation
             .wrong
             .iter()
-            .map(|sentence| format!("{sentence}\n")),
+            .map(|sentence| format!("  {sentence}\n")),
     );
     text
 }

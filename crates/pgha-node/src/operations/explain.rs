@@ -1,14 +1,20 @@
 //! History and explanations, from the replicated journal.
 
 use pgha_core::journal::{Cause, JournalEntry, TimedStep};
-use pgha_core::report::Hiccup;
+use pgha_core::report::{Hiccup, MemberState};
 use pgha_core::text::human_seconds;
-use pgha_core::{ClusterState, StartKind};
+use pgha_core::{ClusterState, MemberName, StartKind};
 use pgha_proto::v1;
 
+use super::summary::{Summary, cause};
+use crate::peers::LatestReports;
+
 /// One change of primary for the wire. Epochs that ended without a primary are part of the next.
-pub fn entry(entry: &JournalEntry) -> v1::HistoryEntry {
+pub(super) fn entry(entry: &JournalEntry, summary: &Summary<'_>) -> v1::HistoryEntry {
     v1::HistoryEntry {
+        event_text: summary.event(),
+        cause_text: summary.cause(),
+        loss_text: summary.data_loss(),
         epoch: entry.epoch.0,
         timeline: entry.timeline.map_or(0, |timeline| timeline.0),
         primary: entry.primary.clone().unwrap_or_default().0,
@@ -39,40 +45,92 @@ fn step(step: &TimedStep) -> v1::Step {
 }
 
 /// Every change that named a primary, oldest first.
-pub fn history(state: &ClusterState) -> Vec<v1::HistoryEntry> {
+pub fn history(state: &ClusterState, reports: &LatestReports) -> Vec<v1::HistoryEntry> {
     let changes = state.journal.iter().filter(|entry| entry.primary.is_some());
-    changes.map(entry).collect()
+    changes
+        .map(|it| entry(it, &summarize(state, it, reports)))
+        .collect()
 }
 
-fn commits(number: Option<u64>) -> String {
-    match number {
-        Some(1) => ", 1 commit".to_owned(),
-        Some(number) => format!(", {number} commits"),
-        None => String::new(),
+fn summarize<'a>(
+    state: &'a ClusterState,
+    entry: &'a JournalEntry,
+    reports: &LatestReports,
+) -> Summary<'a> {
+    Summary::new(&state.journal, entry).with_streaming(|name| {
+        let report = reports.report(name);
+        report.is_some_and(|it| it.state == MemberState::Streaming)
+    })
+}
+
+/// Explains why `change` happened and how it went.
+pub fn explain(
+    state: &ClusterState,
+    change: &JournalEntry,
+    reports: &LatestReports,
+) -> v1::ExplainReply {
+    let summary = summarize(state, change, reports);
+    let previous = summary.first().previous_primary.as_ref();
+    let report = previous.and_then(|name| reports.report(name));
+    let hiccups = report.map_or(&[][..], |report| &report.facts.hiccups);
+    let mut lines = overview(change, &summary, hiccups);
+    let timing = change.steps.iter();
+    let timing = timing.map(|step| format!("{:>6} ms  {}", step.ms, step_label(&step.name)));
+    for (title, section) in [
+        ("Election:", election(change)),
+        ("Timing:", timing.collect()),
+    ] {
+        if !section.is_empty() {
+            lines.extend([String::new(), title.to_owned()]);
+            lines.extend(section.iter().map(|line| format!("  {line}")));
+        }
+    }
+    v1::ExplainReply {
+        entry: Some(entry(change, &summary)),
+        lines,
     }
 }
 
-/// The text for an epoch without a known loss. A replica promoted without a report from the old
-/// primary may lack what that primary wrote after its last renewal, which shows only once its data
-/// is back.
-fn no_known_loss_text(entry: &JournalEntry) -> String {
-    let has_reported = entry.evidence.iter().any(|report| report.former_primary);
-    match &entry.previous_primary {
-        Some(previous) if entry.kind == Some(StartKind::Promotion) && !has_reported => format!(
-            "nothing is known to be lost; were the host of {previous} lost for ever, what it wrote \
-             after its last renewal would be missing, and not told here"
+fn overview(entry: &JournalEntry, summary: &Summary<'_>, hiccups: &[Hiccup]) -> Vec<String> {
+    let first = summary.first();
+    let retry = (first.epoch != entry.epoch && !entry.cause.is_manual())
+        .then(|| format!("{} (first attempt: epoch {})", cause(entry), first.epoch));
+    let fork = entry.timeline.zip(entry.fork_lsn);
+    let rows = [
+        ("Event:", Some(summary.event())),
+        (
+            "Time:",
+            Some(format!("{} (epoch {})", entry.at, entry.epoch)),
         ),
-        _ => "nothing is known to be lost".to_owned(),
-    }
+        ("Cause:", Some(summary.cause())),
+        ("Detection:", detection(first, hiccups)),
+        ("Retried:", retry),
+        ("Data loss:", Some(summary.data_loss())),
+        (
+            "Lost WAL:",
+            entry
+                .lost
+                .map(|lost| format!("{} to {}", lost.from, lost.to)),
+        ),
+        (
+            "Timeline:",
+            fork.map(|(timeline, lsn)| format!("{timeline}, forked at {lsn}")),
+        ),
+    ];
+    let rows = rows.into_iter();
+    rows.filter_map(|(label, text)| Some(format!("{label:<11}{}", text?)))
+        .collect()
 }
 
-/// The cause of an epoch. After a lease expiry it includes how long the previous primary was out of
-/// contact: as measured by that member, or else as long as the others waited.
-fn cause(entry: &JournalEntry, hiccups: &[Hiccup]) -> String {
-    let (Cause::Expired { why: None, .. }, Some(previous)) =
-        (&entry.cause, &entry.previous_primary)
+/// How long a silent primary was out of contact: as it measured in `hiccups`, or else as long as the
+/// others waited.
+fn detection(entry: &JournalEntry, hiccups: &[Hiccup]) -> Option<String> {
+    let Cause::Expired {
+        reporters,
+        why: None,
+    } = &entry.cause
     else {
-        return entry.cause.to_string();
+        return None;
     };
     let waited = entry.steps.iter().find(|step| step.name == "seen");
     let waited = waited.map_or(0, |step| step.ms);
@@ -81,89 +139,72 @@ fn cause(entry: &JournalEntry, hiccups: &[Hiccup]) -> String {
         Some(hiccup) => human_seconds(hiccup.ms),
         None => format!("at least {}", human_seconds(waited)),
     };
-    format!("{previous} lost contact for {time}: {}", entry.cause)
+    let reporters: Vec<_> = reporters.iter().map(MemberName::as_str).collect();
+    let (previous, reporters) = (entry.previous_primary.as_ref()?, reporters.join(", "));
+    Some(format!(
+        "{previous} lost contact for {time} (reported by {reporters})"
+    ))
 }
 
-/// Why an epoch began and how it went, a line each. `hiccups` are those of the previous primary.
-pub fn lines(entry: &JournalEntry, hiccups: &[Hiccup]) -> Vec<String> {
-    let cause = cause(entry, hiccups);
-    let mut lines = vec![format!(
-        "{}: epoch {} began: {cause}",
-        entry.at, entry.epoch
-    )];
-    if let Some(by) = &entry.by {
-        lines.push(format!("{by} ordered it"));
-    }
-    if let Some(leader) = &entry.leader {
-        let text = format!("the Raft leader {leader} revoked the epoch before it");
-        lines.push(text);
-    }
-    if let Some(previous) = &entry.previous_primary {
-        lines.push(format!("until then {previous} was primary"));
-    }
-    for report in &entry.evidence {
-        let what = match report.former_primary {
-            true => "the fenced primary",
-            false => "replica",
+fn election(entry: &JournalEntry) -> Vec<String> {
+    let candidates = entry.evidence.iter().map(|report| {
+        let role = if report.former_primary {
+            "old primary"
+        } else {
+            "replica"
         };
         let verdict = match &report.refused {
-            None => "could be promoted".to_owned(),
-            Some(why) => format!("was refused: {why}"),
+            None => "eligible".to_owned(),
+            Some(why) => format!("not eligible: {why}"),
         };
-        lines.push(format!(
-            "{} ({what}) reported timeline {}, end of WAL {}: {verdict}",
+        format!(
+            "{} ({role}): timeline {}, WAL position {}, {verdict}",
             report.member, report.timeline, report.end_of_wal
-        ));
+        )
+    });
+    let chosen = entry
+        .primary
+        .as_ref()
+        .zip(entry.kind)
+        .map(|(primary, kind)| {
+            let why = match kind {
+                StartKind::Initial => "it has the initial data directory",
+                StartKind::Promotion if entry.cause.is_manual() => {
+                    "it was the requested or best eligible replica"
+                }
+                StartKind::Promotion => "it was the best eligible replica",
+                StartKind::Restart => "a restart in place loses no data",
+                StartKind::Reinstatement => "it was still running and had all its data",
+            };
+            format!("{primary} was chosen: {why}")
+        });
+    let leader = entry.leader.as_ref();
+    let leader = leader.map(|leader| format!("the Raft leader was {leader}"));
+    candidates.chain(chosen).chain(leader).collect()
+}
+
+/// Describes a step. JSON keeps the short names.
+fn step_label(name: &str) -> &str {
+    match name {
+        "seen" => "failure or shutdown detected",
+        "fenced" => "old primary fenced",
+        "released" => "old primary released its lease",
+        "sealed" => "new major version confirmed every commit",
+        "revoked" => "quorum revoked the old primary",
+        "reported" => "members reported their WAL positions",
+        "committed" => "new primary elected",
+        "leased" => "lease acquired",
+        "promoted" => "PostgreSQL promoted",
+        "routed" => "accepting writes",
+        other => other,
     }
-    match (&entry.primary, entry.kind) {
-        (Some(primary), Some(kind)) => lines.push(format!(
-            "{primary} was chosen: {}",
-            match kind {
-                StartKind::Initial => "it holds the first data directory",
-                StartKind::Promotion => "the highest end of WAL among those that could be promoted",
-                StartKind::Restart => "a restart in place loses nothing and is the faster way",
-                StartKind::Reinstatement => "it was alive and had lost nothing",
-            }
-        )),
-        _ => lines.push("no member became primary in this epoch".to_owned()),
-    }
-    if let Some(fork) = entry.fork_lsn {
-        let timeline = entry.timeline.unwrap_or_default();
-        lines.push(format!("timeline {timeline} leaves its parent at {fork}"));
-    }
-    match &entry.lost {
-        Some(lost) => lines.push(format!(
-            "WAL from {} to {} of the old line is not in the new one: {} bytes{} ({})",
-            lost.from,
-            lost.to,
-            lost.bytes(),
-            commits(entry.lost_commits),
-            if lost.is_final {
-                "read from the old primary"
-            } else {
-                "as far as is known: the old primary's own data was not read, or does not tell exactly"
-            }
-        )),
-        None if matches!(entry.cause, Cause::QuorumRecovered { .. }) => {
-            let text = "what the lost members had beyond that is known only once they are back";
-            lines.push(text.to_owned());
-        }
-        None => lines.push(no_known_loss_text(entry)),
-    }
-    for step in &entry.steps {
-        lines.push(format!("{:>6} ms {}", step.ms, step.name));
-    }
-    if !entry.opened {
-        lines.push("its gate has not opened".to_owned());
-    }
-    lines
 }
 
 #[cfg(test)]
 mod tests {
+    use pgha_core::Epoch;
+
     use super::*;
-    use pgha_core::journal::Evidence;
-    use pgha_core::{Epoch, Lsn, TimelineId};
 
     #[test]
     fn a_silence_is_explained_with_its_length() {
@@ -185,42 +226,10 @@ mod tests {
             ..Hiccup::default()
         };
         assert_eq!(
-            cause(&entry, &[hiccup(1, 1230), hiccup(2, 4000)]),
-            "db1 lost contact for 1.2 s: no lease renewal reached db2, db3"
+            detection(&entry, &[hiccup(1, 1230), hiccup(2, 4000)]).as_deref(),
+            Some("db1 lost contact for 1.2 s (reported by db2, db3)")
         );
-        assert!(
-            cause(&entry, &[hiccup(1, 500)]).starts_with("db1 lost contact for at least 1.1 s")
-        );
-    }
-
-    #[test]
-    fn possible_loss_is_mentioned_if_the_old_primary_did_not_report() {
-        let report = |former_primary| Evidence {
-            member: "n2".into(),
-            timeline: TimelineId(1),
-            end_of_wal: Lsn(100),
-            former_primary,
-            refused: None,
-        };
-        let loss = |kind, former_primary| {
-            let cause = Cause::Released {
-                why: "postmaster_exited".to_owned(),
-            };
-            let entry = JournalEntry {
-                previous_primary: Some("n1".into()),
-                primary: Some("n2".into()),
-                kind: Some(kind),
-                evidence: vec![report(former_primary)],
-                ..JournalEntry::new(Epoch(2), cause, String::new())
-            };
-            let mut output = lines(&entry, &[]).into_iter();
-            output.find(|line| line.contains("known to be lost"))
-        };
-        let unreported = loss(StartKind::Promotion, false).unwrap_or_default();
-        assert!(unreported.contains("the host of n1"), "{unreported}");
-        for (kind, has_reported) in [(StartKind::Promotion, true), (StartKind::Restart, false)] {
-            let output = loss(kind, has_reported);
-            assert_eq!(output.as_deref(), Some("nothing is known to be lost"));
-        }
+        let unmeasured = detection(&entry, &[hiccup(1, 500)]).unwrap_or_default();
+        assert!(unmeasured.starts_with("db1 lost contact for at least 1.1 s"));
     }
 }

@@ -5,6 +5,7 @@ pub mod describe;
 pub mod explain;
 pub mod local_operations;
 pub mod primary_change;
+pub mod summary;
 mod switchover;
 pub mod target;
 

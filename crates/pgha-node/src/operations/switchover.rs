@@ -12,6 +12,7 @@ use pgha_proto::v1::outcome::Kind;
 use pgha_raft::ProposeError;
 use tonic::Status;
 
+use super::summary::Summary;
 use super::target::Targets;
 use super::{explain, new_operation, timeout_or_default_ms};
 use crate::context::{Joined, Node, PROPOSE_TIMEOUT, wall_clock};
@@ -204,7 +205,7 @@ async fn follow_change(
         let mut journal = view.state.journal.iter().rev();
         let last = journal.find(|entry| entry.epoch > from);
         if let Some(entry) = last.filter(|entry| entry.opened) {
-            return send_change_outcome(entry, wanted, sender).await;
+            return send_change_outcome(&view.state.journal, entry, wanted, sender).await;
         }
         if last.is_none() && view.state.epoch == from && view.state.handover.is_none() {
             let text = "the handover was given up; the primary stays".to_owned();
@@ -264,12 +265,13 @@ fn check_seen_epoch(state: &ClusterState, seen: Option<u64>) -> Result<(), Chang
 }
 
 async fn send_change_outcome(
+    journal: &[JournalEntry],
     entry: &JournalEntry,
     wanted: &ExpectedPrimary,
     sender: &ProgressSender,
 ) {
     let primary = entry.primary.clone().unwrap_or_default();
-    let wire = Some(explain::entry(entry));
+    let wire = Some(explain::entry(entry, &Summary::new(journal, entry)));
     let timeline = entry.timeline.unwrap_or_default();
     let epoch = entry.epoch;
     let text = format!("{primary} is primary of epoch {epoch}, timeline {timeline}");
@@ -354,7 +356,7 @@ mod tests {
             (this("n2"), Kind::Done, "n2 is primary of epoch 4"),
         ] {
             let (sender, mut receiver) = mpsc::channel(1);
-            send_change_outcome(&entry, &wanted, &sender).await;
+            send_change_outcome(&[], &entry, &wanted, &sender).await;
             let last = receiver.recv().await.expect("a word").expect("no failure");
             let outcome = last.outcome.expect("the end");
             assert_eq!(outcome.kind(), kind);

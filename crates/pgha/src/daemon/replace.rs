@@ -107,6 +107,7 @@ async fn switch_over(
     let request = v1::SwitchoverRequest {
         to: Some(to.to_string()),
         seen_epoch: Some(epoch.0),
+        by: format!("a reload of pgha on {}", context.node.config.name),
         ..v1::SwitchoverRequest::default()
     };
     let failed = |status: tonic::Status| anyhow!("{}", status.message());

@@ -33,7 +33,7 @@ pub(super) struct Data {
     checks: Option<CheckSummary>,
     lag: LagHistory,
     /// The newest first.
-    changes: Vec<HistoryRow>,
+    changes: Vec<HistoryEntry>,
     /// Null before there is a cluster.
     settings: Option<SettingsReply>,
     /// Null where no member has a repository.
@@ -41,14 +41,6 @@ pub(super) struct Data {
     /// The start time and result of the last failover drill.
     #[serde(rename = "rehearsal")]
     drill: Option<(u64, String)>,
-}
-
-#[derive(Debug, Serialize)]
-struct HistoryRow {
-    #[serde(flatten)]
-    entry: HistoryEntry,
-    /// The cause in words.
-    why: String,
 }
 
 impl WebUi {
@@ -71,23 +63,10 @@ impl WebUi {
         Some(settings)
     }
 
-    async fn changes(&self) -> Vec<HistoryRow> {
+    async fn changes(&self) -> Vec<HistoryEntry> {
         let reply = self.service.history(Request::new(v1::HistoryRequest {}));
-        let (Ok(reply), Some(joined)) = (reply.await, self.context.node.joined()) else {
-            return Vec::new();
-        };
-        let view = joined.raft.state().borrow().clone();
-        let why = |epoch: u64| {
-            let mut journal = view.state.journal.iter();
-            let entry = journal.find(|entry| entry.epoch.0 == epoch);
-            entry.map_or_else(String::new, |entry| entry.cause.to_string())
-        };
-        let newest = reply.into_inner().entries.into_iter().rev();
-        let changes = newest.take(CHANGES_MAX).map(|entry| HistoryRow {
-            why: why(entry.epoch),
-            entry,
-        });
-        changes.collect()
+        let reply = reply.await.map(Response::into_inner).unwrap_or_default();
+        reply.entries.into_iter().rev().take(CHANGES_MAX).collect()
     }
 }
 

@@ -70,29 +70,14 @@ export function members({ status, reasons }) {
   });
 }
 
-function lost(change) {
-  if (change.lost_bytes === null) return "nothing known to be lost";
-  const commits = change.lost_commits === null ? "" : `${count(change.lost_commits, "commit")}, `;
-  return `lost ${commits}${change.lost_final === false ? "at least " : ""}${bytes(change.lost_bytes)} of WAL`;
-}
-
-function change(entry) {
-  const steps = Object.values(entry.steps_ms);
-  const first = entry.previous_primary === null;
-  const again = entry.previous_primary === entry.primary;
-  return element("li", {}, [
-    element("time", { datetime: entry.at, title: entry.at }, moment(entry.at)),
-    element("p", { class: "what" }, [
-      element("strong", {}, entry.primary),
-      element("span", {}, first ? "was the first" : again ? "started again" : `after ${entry.previous_primary}`),
-    ]),
-    element("p", {}, entry.by ? `${entry.why}: ${entry.by}` : entry.why),
-    element("p", { class: "figures" }, [
-      steps.length > 0 && element("span", {}, `took ${span(Math.max(...steps))}`),
-      !first && element("span", { class: entry.lost_bytes > 0 ? "bad" : null }, lost(entry)),
-    ]),
-  ]);
-}
+const change = (entry) => element("li", {}, [
+  element("time", { datetime: entry.at, title: entry.at }, moment(entry.at)),
+  element("p", { class: "what" }, [element("strong", {}, entry.event_text)]),
+  element("p", {}, entry.cause_text),
+  entry.cause !== "formation" && element("p", { class: "figures" }, [
+    element("span", { class: entry.loss_text.startsWith("none") ? null : "bad" }, `Data loss: ${entry.loss_text}`),
+  ]),
+]);
 
 export const changes = (data) => (data.changes.length > 0
   ? data.changes.map(change)

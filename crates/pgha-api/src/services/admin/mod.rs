@@ -81,16 +81,10 @@ impl Admin for AdminService {
     }
 
     async fn history(&self, _request: Request<v1::HistoryRequest>) -> RpcResult<v1::HistoryReply> {
-        let view = self
-            .context
-            .node
-            .require_joined()?
-            .raft
-            .state()
-            .borrow()
-            .clone();
+        let joined = self.context.node.require_joined()?;
+        let view = joined.raft.state().borrow().clone();
         Ok(Response::new(v1::HistoryReply {
-            entries: explain::history(&view.state),
+            entries: explain::history(&view.state, &joined.latest_reports()),
         }))
     }
 
@@ -107,13 +101,11 @@ impl Admin for AdminService {
             let what = wanted.map_or_else(String::new, |epoch| format!(" of epoch {epoch}"));
             Status::not_found(format!("the journal has no change of primary{what}"))
         })?;
-        let previous = entry.previous_primary.as_ref();
-        let report = previous.and_then(|name| reports.report(name));
-        let hiccups = report.map_or(&[][..], |report| &report.facts.hiccups);
-        Ok(Response::new(v1::ExplainReply {
-            entry: Some(explain::entry(entry)),
-            lines: explain::lines(entry, hiccups),
-        }))
+        Ok(Response::new(explain::explain(
+            &view.state,
+            entry,
+            &reports,
+        )))
     }
 
     async fn doctor(&self, _request: Request<v1::DoctorRequest>) -> RpcResult<v1::DoctorReply> {

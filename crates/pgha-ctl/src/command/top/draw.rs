@@ -4,6 +4,7 @@ use comfy_table::{ContentArrangement, Table, presets};
 use pgha_proto::v1::HistoryEntry;
 
 use super::snapshot::{Row, Snapshot};
+use crate::command::history::format_cause;
 use crate::output;
 use crate::output::{human_bytes, on_one_line};
 
@@ -120,7 +121,9 @@ fn last_change(entry: &HistoryEntry) -> String {
     let before = before.map_or_else(String::new, |before| format!(" after {before}"));
     format!(
         "{} is primary{before} since {}: {}",
-        entry.primary, entry.at, entry.cause
+        entry.primary,
+        entry.at,
+        format_cause(entry)
     )
 }
 
