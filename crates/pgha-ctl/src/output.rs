@@ -13,15 +13,15 @@ use crate::error::{CtlError, Result};
 
 pub(crate) use pgha_core::text::human_bytes;
 
-/// The form of a command's result.
+/// The output format of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(crate) enum Output {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
-    /// For programs and people.
+    /// YAML, both human- and machine-readable.
     Yaml,
 }
 

@@ -18,28 +18,28 @@ pub(crate) enum AnyCommand {
     Foreign(ForeignCommand),
 }
 
-/// Names of other tools.
+/// Command names from other tools.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ForeignCommand {
-    /// The same as `settings show`.
+    /// Show all settings (alias for `settings show`).
     #[command(hide = true, alias = "spec")]
     ShowConfig,
-    /// The same as `settings edit`.
+    /// Edit the settings (alias for `settings edit`).
     #[command(hide = true)]
     EditConfig(EditArgs),
-    /// The names that pg_autoctl uses.
+    /// Show the status or a connection URI (pg_autoctl aliases).
     #[command(hide = true)]
     Show {
         #[command(subcommand)]
         command: ShowCommand,
     },
-    /// The name that pg_autoctl uses.
+    /// Perform a switchover (pg_autoctl alias).
     #[command(hide = true)]
     Perform {
         #[command(subcommand)]
         command: PerformCommand,
     },
-    /// The name that repmgr uses.
+    /// Show the cluster status (repmgr alias).
     #[command(hide = true)]
     Cluster {
         #[command(subcommand)]
@@ -50,23 +50,23 @@ pub(crate) enum ForeignCommand {
 /// `show` of pg_autoctl.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShowCommand {
-    /// The same as `status`.
+    /// Show the cluster status (alias for `status`).
     State(StatusArgs),
-    /// The same as `dsn --notation uri`.
+    /// Print a connection URI (alias for `dsn --notation uri`).
     Uri(DsnArgs),
 }
 
 /// `perform` of pg_autoctl.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PerformCommand {
-    /// The same as `switchover`.
+    /// Switch over to another member (alias for `switchover`).
     Switchover(SwitchoverArgs),
 }
 
 /// `cluster` of repmgr.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// The same as `status`.
+    /// Show the cluster status (alias for `status`).
     Show(StatusArgs),
 }
 

@@ -7,13 +7,13 @@ use pgha_tls::Role;
 
 use super::{DryRun, WaitArgs};
 
-/// On a member's own host root and the account that runs pgha need none of it.
+/// Credentials. On a member's host, root and the account that runs pgha need none.
 #[derive(Debug, Args)]
 pub(crate) struct CredentialArgs {
-    /// An identity for a cluster that has a secret, as `identity new` writes it.
+    /// Identity file from `identity new`, for a cluster that has a secret.
     #[arg(long, value_name = "FILE", env = "PGHA_IDENTITY", global = true)]
     pub(crate) identity: Option<PathBuf>,
-    /// The cluster's secret itself, which can do everything.
+    /// File containing the cluster secret, which grants full access.
     #[arg(long, value_name = "FILE", env = "PGHA_SECRET_FILE", global = true)]
     pub(crate) secret_file: Option<PathBuf>,
 }
@@ -21,16 +21,18 @@ pub(crate) struct CredentialArgs {
 /// The cluster's secret.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
-    /// Show which one each member proves itself by and which it accepts, while it is changed.
+    /// Show which secrets each member uses and accepts during a rotation.
     Status,
-    /// Replace it on every member, in steps that interrupt nothing. What stopped half way goes on.
+    /// Rotate the cluster secret on all members without downtime.
+    ///
+    /// Resumes an interrupted rotation.
     Rotate(RotateArgs),
 }
 
 /// A new secret for all members.
 #[derive(Debug, Args)]
 pub(crate) struct RotateArgs {
-    /// Leave this member out, as it will not answer. It comes back once it has the new file.
+    /// Skip this unreachable member. It rejoins once it has the new secret file.
     #[arg(long, value_name = "NAME")]
     pub(crate) without: Vec<String>,
     #[command(flatten)]
@@ -42,11 +44,13 @@ pub(crate) struct RotateArgs {
 /// Identities.
 #[derive(Debug, Subcommand)]
 pub(crate) enum IdentityCommand {
-    /// Write a new identity into a file; needs the cluster's secret.
+    /// Create an identity file.
+    ///
+    /// Requires the cluster secret.
     New(NewIdentityArgs),
-    /// Refuse all identities of this name from now on.
+    /// Revoke all identities with the given name.
     Revoke(IdentityNameArgs),
-    /// Accept them again.
+    /// Reinstate the revoked identities with the given name.
     #[command(alias = "restore")]
     Unrevoke(IdentityNameArgs),
 }
@@ -54,10 +58,10 @@ pub(crate) enum IdentityCommand {
 /// The identities of one name.
 #[derive(Debug, Args)]
 pub(crate) struct IdentityNameArgs {
-    /// As `events` shows it.
+    /// Identity name, as shown by `events`.
     #[arg(value_name = "NAME", value_parser = parse_name)]
     pub(crate) name: String,
-    /// Taken as by every order; nothing is asked.
+    /// Accepted for consistency; this command never prompts.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -67,16 +71,17 @@ pub(crate) struct IdentityNameArgs {
 /// A new identity.
 #[derive(Debug, Args)]
 pub(crate) struct NewIdentityArgs {
-    /// Who or what uses it; stands in `events` beside every order.
+    /// Name of the operator or application; `events` shows it for each operation.
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub(crate) name: String,
-    /// viewer sees everything, operator also changes the primary and restarts, admin does everything.
+    /// Access level: viewer (read-only), operator (also switchover, failover and restart) or admin
+    /// (full access).
     #[arg(long, value_name = "ROLE")]
     pub(crate) role: Role,
-    /// After how many days it ends.
+    /// Days until the identity expires.
     #[arg(long, value_name = "N", default_value_t = 90, value_parser = clap::value_parser!(u64).range(1..=3650))]
     pub(crate) days: u64,
-    /// The file to write; `NAME.identity` if left out.
+    /// File to write [default: NAME.identity].
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 }

@@ -12,7 +12,7 @@ use super::time::parse_span;
 /// How to show the status.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// Show it again whenever it changed, until interrupted.
+    /// Print the status again whenever it changes, until interrupted.
     #[arg(long, short = 'W')]
     pub(crate) watch: bool,
 }
@@ -20,37 +20,37 @@ pub(crate) struct StatusArgs {
 /// The live view.
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
-    /// Time between two pictures, from 200ms to 1h.
+    /// Refresh interval, from 200ms to 1h.
     #[arg(long, value_name = "TIME", default_value = "1", value_parser = parse_interval)]
     pub(crate) interval: Duration,
 }
 
-/// Which orders to list.
+/// Arguments of `events`.
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
-    /// Go on, and print each order as it comes.
+    /// Keep running and print new events as they occur.
     #[arg(long, short)]
     pub(crate) follow: bool,
 }
 
-/// What a bug report needs.
+/// Arguments of `bundle`.
 #[derive(Debug, Args)]
 pub(crate) struct BundleArgs {
-    /// The archive to write; `pgha-CLUSTER-TIME.tar.gz` if left out. A file that exists is refused.
+    /// Archive to write; must not already exist [default: pgha-CLUSTER-TIME.tar.gz].
     #[arg(value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 }
 
-/// Where a session goes.
+/// The connection target.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetArgs {
-    /// Database.
+    /// Database name.
     #[arg(long, value_name = "NAME", default_value = "postgres")]
     pub(crate) dbname: String,
-    /// Role to log in as; left out unless given.
+    /// Role to connect as; omitted from the connection string by default.
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// The ports that spread reads over the replicas.
+    /// Use the read-only ports, which balance reads across the replicas.
     #[arg(long)]
     pub(crate) read_only: bool,
 }
@@ -60,10 +60,10 @@ pub(crate) struct TargetArgs {
 pub(crate) struct DsnArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
-    /// For sessions whose commits readers have to find at once.
+    /// Print a connection string for writers whose commits must be visible to readers immediately.
     #[arg(long, conflicts_with = "read_only")]
     pub(crate) read_your_writes: bool,
-    /// Print only this one, bare.
+    /// Print only the connection string, in this notation.
     #[arg(long, value_enum)]
     pub(crate) notation: Option<Notation>,
 }
@@ -77,12 +77,12 @@ pub(crate) enum Notation {
     Uri,
 }
 
-/// A session.
+/// Arguments of `psql`.
 #[derive(Debug, Args)]
 pub(crate) struct PsqlArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
-    /// For psql, as `-c 'SELECT 1'`.
+    /// Arguments to pass to psql, such as `-c 'SELECT 1'`.
     #[arg(
         value_name = "ARGUMENT",
         trailing_var_arg = true,
@@ -91,16 +91,16 @@ pub(crate) struct PsqlArgs {
     pub(crate) arguments: Vec<OsString>,
 }
 
-/// What monitoring is to be told.
+/// Arguments of `check`.
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Warn where a replica is further behind, as 64MB.
+    /// Report WARNING if a replica's lag exceeds this size, for example 64MB.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(crate) lag_warning: Option<u64>,
-    /// The same as a critical state.
+    /// Report CRITICAL if a replica's lag exceeds this size.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub(crate) lag_critical: Option<u64>,
-    /// Leave out what `doctor` finds under this name, as `access` where the cluster is open on purpose.
+    /// Ignore this `doctor` check, for example `access` if the cluster intentionally has no secret.
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     pub(crate) ignore: Vec<String>,
 }

@@ -30,23 +30,23 @@ pub(crate) use inspect::{
 pub(crate) use settings::{ApplyArgs, EditArgs, FileArgs, SetArgs, SettingsCommand, parse_pair};
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 done, 1 refused or failed, 2 wrong usage or not confirmed, 3 nobody reachable,
+Exit codes: 0 success, 1 refused or failed, 2 usage error or not confirmed, 3 no member reachable,
 4 timed out (the outcome is unknown).
 
 Coming from another tool:
   patronictl list, stolonctl status          -> status
   patronictl list -W, pg_autoctl watch       -> watch
-  pg_autoctl show state, repmgr cluster show -> show state, cluster show: the same as status
-  patronictl show-config, stolonctl spec     -> show-config, spec: the same as settings show
-  patronictl edit-config                     -> edit-config: the same as settings edit
-  pg_autoctl show uri                        -> show uri: the same as dsn --notation uri
-  pg_autoctl perform switchover              -> perform switchover: the same as switchover";
+  pg_autoctl show state, repmgr cluster show -> show state, cluster show: same as status
+  patronictl show-config, stolonctl spec     -> show-config, spec: same as settings show
+  patronictl edit-config                     -> edit-config: same as settings edit
+  pg_autoctl show uri                        -> show uri: same as dsn --notation uri
+  pg_autoctl perform switchover              -> perform switchover: same as switchover";
 
-/// Shows and changes a pgha cluster; any living member will do.
+/// Inspect and manage a pgha cluster through any running member.
 #[derive(Debug, Parser)]
 #[command(name = "pgha-ctl", version, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
-    /// Members to ask, the next one if one is down.
+    /// Members to connect to; if one is down, the next is tried.
     #[arg(
         long = "endpoint",
         value_name = "HOST:PORT",
@@ -56,10 +56,11 @@ pub(crate) struct Cli {
         global = true
     )]
     pub(crate) endpoints: Vec<Endpoint>,
-    /// The form of the result.
+    /// Output format.
     #[arg(long, short, value_enum, default_value_t, global = true)]
     pub(crate) output: Output,
-    /// How long to wait for the outcome: seconds, or with a unit such as 500ms or 2m [default: 60, more for long operations].
+    /// How long to wait for the result, in seconds or with a unit such as 500ms or 2m
+    /// [default: 60, more for long operations].
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, global = true)]
     pub(crate) timeout: Option<Duration>,
     #[command(flatten)]
@@ -68,151 +69,194 @@ pub(crate) struct Cli {
     pub(crate) command: AnyCommand,
 }
 
-/// What to do.
+/// The subcommand to run.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show members, roles, lag, and why anything is not as it should be.
+    /// Show members, roles, replication lag and problems.
     #[command(visible_alias = "list")]
     Status(StatusArgs),
-    /// The same as `status --watch`.
+    /// Show the status whenever it changes (same as `status --watch`).
     Watch,
-    /// Show members, lag, sessions and what is wrong now, drawn anew every second.
+    /// Show a live view of members, lag, sessions and problems.
+    ///
+    /// Refreshes every second by default.
     Top(TopArgs),
-    /// Show which member streams from which, as a tree.
+    /// Show the replication topology as a tree.
     Topology,
-    /// Wait until the cluster is healthy or has a primary, for at most `--timeout`.
+    /// Wait until the cluster is healthy or has a primary.
+    ///
+    /// Waits for at most `--timeout`.
     Wait(WaitForArgs),
-    /// Make another member primary while both live; nothing is lost.
+    /// Switch over to another member without data loss.
+    ///
+    /// Both the current primary and the new one must be running.
     Switchover(SwitchoverArgs),
-    /// Make a member primary in the place of one that may be gone.
+    /// Force a failover to a member, even if the primary is down.
     Failover(FailoverArgs),
-    /// Move the primary to each replica and back, and report what did not work; exit code 1 if anything did not.
+    /// Run a failover drill.
+    ///
+    /// Switches over to each replica and back, and reports any failures. Exits with code 1 if
+    /// anything failed.
     Rehearse(RehearseArgs),
-    /// Go on with one member after most were lost for ever.
+    /// Recover from a permanent loss of quorum.
+    ///
+    /// Continues with a single member after a majority of the members is permanently lost.
     Quorum {
         #[command(subcommand)]
         command: QuorumCommand,
     },
-    /// Show the connection poolers of members, and how busy they are.
+    /// Show the connection poolers (PgBouncer) and their load.
     Pool,
-    /// List every change of primary.
+    /// List past failovers and switchovers.
     History,
-    /// Show or change the settings of the whole cluster.
+    /// Show or change cluster-wide settings.
     Settings {
         #[command(subcommand)]
         command: SettingsCommand,
     },
-    /// Make settings, tags, roles and databases as a file says; shows the difference first.
+    /// Apply settings, tags, roles and databases from a file.
+    ///
+    /// Shows the differences first.
     Apply(FileArgs),
-    /// Tell why the primary changed.
+    /// Explain why a failover or switchover happened.
     Explain(ExplainArgs),
-    /// Check the cluster for what is wrong or soon will be; exit code 1 if there is a problem.
+    /// Check the cluster for current and upcoming problems.
+    ///
+    /// Exits with code 1 if there is a problem.
     Doctor,
-    /// The same as a plugin of Nagios or Icinga tells it.
+    /// Run the `doctor` checks as a Nagios or Icinga plugin.
     Check(CheckArgs),
-    /// Open psql at the primary, or at a replica.
+    /// Connect to the primary or a replica with psql.
     Psql(PsqlArgs),
     /// List, add, remove and tag members.
     Member {
-        /// What to do.
+        /// The subcommand to run.
         #[command(subcommand)]
         command: MemberCommand,
     },
-    /// Restart PostgreSQL of one member, or of all without an outage.
+    /// Restart PostgreSQL on one member, or do a rolling restart.
+    ///
+    /// A rolling restart covers all members without an outage.
     Restart(RestartArgs),
     #[command(flatten)]
     Work(MaintenanceCommand),
-    /// Replace a replica's data by a copy.
+    /// Reinitialize (re-clone) a replica, replacing its data.
     #[command(visible_alias = "rebuild")]
     Reinit(OneMember),
-    /// Let a member become primary despite a collation mismatch, and list the indexes to rebuild.
+    /// Allow a member to become primary despite a collation mismatch.
+    ///
+    /// Also lists the indexes to rebuild.
     #[command(alias = "accept-sorting")]
     AcceptCollation(OneMember),
-    /// Prepare a member for work on its host: it serves nothing that another member can serve.
+    /// Drain a member for host maintenance.
+    ///
+    /// A drained member serves no traffic that another member can serve. Draining the primary
+    /// causes a switchover.
     Drain(NameArgs),
-    /// Put a drained member back to work.
+    /// Return a drained member to service.
     Undrain(NameArgs),
-    /// Stop PostgreSQL of members until `start`.
+    /// Stop PostgreSQL on one or more members.
+    ///
+    /// It stays stopped until you run `start`.
     #[command(alias = "fence")]
     Stop(StopArgs),
-    /// Start PostgreSQL that was stopped.
+    /// Start PostgreSQL on stopped members.
     #[command(alias = "unfence")]
     Start(NamesArgs),
-    /// Turn automatic changes of primary off.
+    /// Pause automatic failover (maintenance mode).
     Pause(PauseArgs),
-    /// Turn automatic changes of primary on again.
+    /// Resume automatic failover.
     Resume {
-        /// Taken as by every order; nothing is asked.
+        /// Accepted for consistency; this command never prompts.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Let the whole cluster follow another one, or a plain server, as its standby.
+    /// Demote this cluster to a standby cluster.
+    ///
+    /// It then replicates from another cluster or from a standalone PostgreSQL server.
     DemoteCluster(DemoteArgs),
-    /// Let a standby cluster choose a primary of its own.
+    /// Promote a standby cluster so that it elects its own primary.
     PromoteCluster(PromoteArgs),
-    /// List what operators ordered, and who did.
+    /// Show the audit log of operations and who requested them.
     Events(EventsArgs),
-    /// List, make and try backups.
+    /// List, take and test backups.
     Backup {
         #[command(subcommand)]
         command: BackupCommand,
     },
-    /// Go back to the data of an earlier time: a replica restores it beside its own, you look, and decide.
+    /// Restore to a point in time (PITR).
+    ///
+    /// A replica restores the data alongside its own. Inspect the result, then run `restore accept`
+    /// or `restore cancel`.
     Restore(RestoreArgs),
-    /// Write what a bug report needs into one archive, without secrets.
+    /// Create a support bundle for a bug report.
+    ///
+    /// Writes a single archive, with secrets masked.
     Bundle(BundleArgs),
-    /// Notifications by mail, chat, pager, webhook and script.
+    /// Test email, chat, pager, webhook and script notifications.
     Notify {
         #[command(subcommand)]
         command: NotifyCommand,
     },
     /// Print connection strings for applications.
     Dsn(DsnArgs),
-    /// Print the SQL of the functions that tell a client whether its last commit counts.
+    /// Print the SQL for the commit status functions.
+    ///
+    /// A client calls these functions to find out whether its last commit took effect.
     CommitStatusSql,
-    /// Make and revoke identities for people and programs, where the cluster has a secret.
+    /// Create and revoke identities for operators and applications.
+    ///
+    /// Applies to clusters that have a secret.
     Identity {
         #[command(subcommand)]
         command: IdentityCommand,
     },
-    /// Replace the cluster's secret, or show which one each member has.
+    /// Rotate the cluster secret, or show which one each member has.
     Secret {
         #[command(subcommand)]
         command: SecretCommand,
     },
-    /// Say which member gets the new version of pgha next, or change the major version of PostgreSQL.
+    /// Upgrade PostgreSQL, or check a rolling upgrade of pgha.
+    ///
+    /// `upgrade --check` shows which member to upgrade pgha on next. `upgrade postgres` changes the
+    /// PostgreSQL version.
     Upgrade(upgrade::UpgradeArgs),
-    /// Print a completion script.
+    /// Print a shell completion script.
     Completions {
-        /// The shell that is to complete.
+        /// Shell to generate the script for.
         shell: Shell,
     },
-    /// Write the manual pages of all commands to a directory, for packages.
+    /// Write man pages for all commands to a directory, for packaging.
     #[command(hide = true)]
     Manual {
-        /// Where to.
+        /// Output directory.
         directory: std::path::PathBuf,
     },
     /// Print the version.
     Version,
 }
 
-/// After the loss of the quorum.
+/// Subcommands of `quorum`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuorumCommand {
-    /// Show what one member has, and whether it could go on alone; changes nothing.
+    /// Show one member's state and whether it could continue alone.
+    ///
+    /// Changes nothing.
     Show,
-    /// Go on with the one member at --endpoint alone, where most are lost for ever.
+    /// Force a new quorum from a single surviving member.
+    ///
+    /// The cluster continues with only the member at --endpoint. Use this when a majority of the
+    /// members is permanently lost.
     Recover(RecoverArgs),
 }
 
 /// The recovery of a lost quorum.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// The id of the cluster, as `quorum show` and `status --output json` have it.
+    /// Cluster ID, as shown by `quorum show` and `status --output json`.
     #[arg(long, value_name = "CLUSTER_ID")]
     pub(crate) confirm: String,
-    /// Do it even if another member answers and has more data: that is given up.
+    /// Proceed even if another reachable member has more data; that data is lost.
     #[arg(long)]
     pub(crate) allow_data_loss: bool,
     #[command(flatten)]
@@ -222,17 +266,19 @@ pub(crate) struct RecoverArgs {
 /// Notifications.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyCommand {
-    /// Send a test message to each target; exit code 1 if one does not arrive.
+    /// Send a test notification to each target.
+    ///
+    /// Exits with code 1 if any delivery fails.
     Test,
 }
 
 /// What to wait for.
 #[derive(Debug, Args)]
 pub(crate) struct WaitForArgs {
-    /// What the cluster has to reach.
+    /// Cluster state to wait for.
     #[arg(value_enum, default_value_t)]
     pub(crate) goal: Goal,
-    /// Another member than this one has to be primary.
+    /// Also wait until a member other than this one is primary.
     #[arg(long, value_name = "NAME")]
     pub(crate) not: Option<String>,
 }
@@ -240,28 +286,28 @@ pub(crate) struct WaitForArgs {
 /// A state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(crate) enum Goal {
-    /// A primary serves, and every other member replicates and votes.
+    /// A primary is accepting writes, and every other member is replicating and voting.
     #[default]
     Healthy,
-    /// A primary serves.
+    /// A primary is accepting writes.
     Primary,
 }
 
 /// Whether to ask before a change, and to wait after it.
 #[derive(Debug, Args)]
 pub(crate) struct WaitArgs {
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// Leave as soon as a member has taken the order.
+    /// Return as soon as the request is accepted.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
-/// Whether to ask what would happen, and to change nothing.
+/// The `--dry-run` flag.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct DryRun {
-    /// Only say whether it is possible; nothing is changed.
+    /// Check whether the operation is possible, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -269,7 +315,7 @@ pub(crate) struct DryRun {
 /// A planned change of primary.
 #[derive(Debug, Args)]
 pub(crate) struct SwitchoverArgs {
-    /// The next primary; the best replica if left out.
+    /// Member to promote [default: the best replica].
     #[arg(long, value_name = "NAME")]
     pub(crate) to: Option<String>,
     #[command(flatten)]
@@ -280,16 +326,16 @@ pub(crate) struct SwitchoverArgs {
     pub(crate) wait: WaitArgs,
 }
 
-/// A rehearsal of the failover.
+/// Arguments of `rehearse`.
 #[derive(Debug, Args)]
 pub(crate) struct RehearseArgs {
-    /// Only show the report of the last one.
+    /// Show the report of the last drill instead of running one.
     #[arg(long)]
     pub(crate) last: bool,
-    /// Return once it has begun.
+    /// Return as soon as the drill has started.
     #[arg(long, conflicts_with = "last")]
     pub(crate) no_wait: bool,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
 }
@@ -297,10 +343,10 @@ pub(crate) struct RehearseArgs {
 /// A forced change of primary.
 #[derive(Debug, Args)]
 pub(crate) struct FailoverArgs {
-    /// The next primary.
+    /// Member to promote.
     #[arg(long, value_name = "NAME")]
     pub(crate) to: String,
-    /// Do it even if more committed data is lost than the settings allow.
+    /// Proceed even if more committed data would be lost than the settings allow.
     #[arg(long)]
     pub(crate) allow_data_loss: bool,
     #[command(flatten)]
@@ -312,7 +358,7 @@ pub(crate) struct FailoverArgs {
 /// Which change to explain.
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// The epoch that it began; the last one if left out.
+    /// Epoch that the failover or switchover started [default: the latest].
     #[arg(long, value_name = "N")]
     pub(crate) epoch: Option<u64>,
 }
@@ -323,7 +369,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let span = time::parse_span(text)?;
     if span > TIMEOUT_MAX {
-        return Err(format!("`{text}` is more than a day"));
+        return Err(format!("`{text}` exceeds the maximum of 24h"));
     }
     Ok(span)
 }

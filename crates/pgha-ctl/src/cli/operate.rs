@@ -15,22 +15,30 @@ use super::{DryRun, WaitArgs, parse_pair};
 pub(crate) enum MemberCommand {
     /// List members with their roles and tags.
     List,
-    /// Let a new member of this name join: start it with `pgha run --join`.
+    /// Allow a new member to join the cluster.
+    ///
+    /// Then start the member under this name with `pgha run --join`.
     Add(NameArgs),
-    /// Take a member out of the cluster for good; its data stays on its host.
+    /// Remove a member from the cluster permanently.
+    ///
+    /// Its data is left on its host.
     Remove(RemoveArgs),
-    /// Set tags of a member, such as priority=0.
+    /// Set a member's tags, such as priority=0.
     Set(TagArgs),
 }
 
-/// Work on PostgreSQL of one member, or of all.
+/// PostgreSQL maintenance on one member or all.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MaintenanceCommand {
-    /// Have PostgreSQL read its configuration again, on one member or all.
+    /// Reload the PostgreSQL configuration on one member or all.
     Reload(OneOrAll),
-    /// Have PostgreSQL write everything to disk, on one member or all: a restart or switchover after it is short.
+    /// Run a checkpoint on one member or all.
+    ///
+    /// This shortens a subsequent restart or switchover.
     Checkpoint(OneOrAll),
-    /// Read every page now to find damaged ones, on one member or all; it ends with 1 if there are any.
+    /// Check for corrupt pages (scrub) on one member or all.
+    ///
+    /// Reads every page now. Exits with code 1 if any page is corrupt.
     Verify(OneOrAll),
 }
 
@@ -48,7 +56,7 @@ impl MaintenanceCommand {
 /// Which members.
 #[derive(Debug, Args)]
 pub(crate) struct OneOrAll {
-    /// The member; all if left out.
+    /// Member name [default: all members].
     #[arg(value_name = "NAME")]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -58,23 +66,23 @@ pub(crate) struct OneOrAll {
 /// One member.
 #[derive(Debug, Args)]
 pub(crate) struct NameArgs {
-    /// The member.
+    /// Member name.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Taken as by every order; nothing is asked.
+    /// Accepted for consistency; this command never prompts.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
     pub(crate) dry: DryRun,
 }
 
-/// A member to take out.
+/// Arguments of `member remove`.
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// The member.
+    /// Member name.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
     #[command(flatten)]
@@ -84,13 +92,14 @@ pub(crate) struct RemoveArgs {
 /// Tags to set.
 #[derive(Debug, Args)]
 pub(crate) struct TagArgs {
-    /// The member.
+    /// Member name.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Tags with their new values: priority, no_load_balance, no_sync, clone_from, replicate_from, no_fallback, apply_delay, site. Nothing takes one away: site=.
+    /// Tags to set: priority, no_load_balance, no_sync, clone_from, replicate_from, no_fallback,
+    /// apply_delay, site. An empty value, as in `site=`, removes the tag.
     #[arg(value_name = "KEY=VALUE", value_parser = parse_pair, required = true)]
     pub(crate) tags: Vec<(String, String)>,
-    /// Taken as by every order; nothing is asked.
+    /// Accepted for consistency; this command never prompts.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -100,10 +109,10 @@ pub(crate) struct TagArgs {
 /// A pause.
 #[derive(Debug, Args)]
 pub(crate) struct PauseArgs {
-    /// End it by itself after this time, for example 2h.
+    /// Resume automatically after this time, for example 2h.
     #[arg(long = "for", value_name = "TIME", value_parser = parse_span)]
     pub(crate) span: Option<std::time::Duration>,
-    /// Taken as by every order; nothing is asked.
+    /// Accepted for consistency; this command never prompts.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -113,16 +122,17 @@ pub(crate) struct PauseArgs {
 /// What to restart.
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
-    /// The member.
+    /// Member name.
     #[arg(value_name = "NAME", required_unless_present_any = ["rolling", "pending"])]
     pub(crate) name: Option<String>,
-    /// Every member: replicas first, then a switchover, then the old primary.
+    /// Restart all members: replicas first, then a switchover, then the old primary.
     #[arg(long, conflicts_with = "name")]
     pub(crate) rolling: bool,
-    /// The same for those members alone whose settings or binaries wait for a restart.
+    /// Like --rolling, but only for members with a restart pending for new settings or binaries.
     #[arg(long, conflicts_with = "name")]
     pub(crate) pending: bool,
-    /// Restart the primary where it is, which interrupts writes for longer than a switchover and keeps unlogged tables.
+    /// Restart the primary without a switchover. This interrupts writes for longer, but preserves
+    /// unlogged tables.
     #[arg(long)]
     pub(crate) in_place: bool,
     #[command(flatten)]
@@ -131,10 +141,10 @@ pub(crate) struct RestartArgs {
     pub(crate) dry: DryRun,
 }
 
-/// Work on one member that needs a yes.
+/// An operation on one member that requires confirmation.
 #[derive(Debug, Args)]
 pub(crate) struct OneMember {
-    /// The member.
+    /// Member name.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
     #[command(flatten)]
@@ -146,13 +156,13 @@ pub(crate) struct OneMember {
 /// Which members to stop or start.
 #[derive(Debug, Args)]
 pub(crate) struct NamesArgs {
-    /// The members.
+    /// Member names.
     #[arg(value_name = "NAME", required_unless_present = "all")]
     pub(crate) names: Vec<String>,
-    /// All of them, the primary first.
+    /// All members, starting with the primary.
     #[arg(long, conflicts_with = "names")]
     pub(crate) all: bool,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
     #[command(flatten)]
@@ -164,7 +174,7 @@ pub(crate) struct NamesArgs {
 pub(crate) struct StopArgs {
     #[command(flatten)]
     pub(crate) members: NamesArgs,
-    /// Leave as soon as a member has taken the order.
+    /// Return as soon as the request is accepted.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
@@ -172,43 +182,44 @@ pub(crate) struct StopArgs {
 /// When a switchover is to begin.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// Begin at this time, for example 2027-01-31T03:00 or 03:00; without a zone it is this host's local time.
+    /// Schedule the switchover for this time, for example 2027-01-31T03:00 or 03:00; the time zone
+    /// defaults to this host's.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) at: Option<Timestamp>,
-    /// Give up what was planned with --at.
+    /// Cancel a switchover scheduled with --at.
     #[arg(long, conflicts_with_all = ["at", "to"])]
     pub(crate) cancel: bool,
 }
 
-/// What the cluster is to follow.
+/// Arguments of `demote-cluster`.
 #[derive(Debug, Args)]
 pub(crate) struct DemoteArgs {
-    /// The read-write port of the other cluster or server; several, where one may be down.
+    /// Read-write address of the source cluster or server; list several in case one is down.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub(crate) source: Vec<String>,
-    /// A role there that may replicate.
+    /// Role on the source with the REPLICATION privilege.
     #[arg(long, value_name = "NAME")]
     pub(crate) user: String,
-    /// The file with its password; otherwise PGHA_SOURCE_PASSWORD has it.
+    /// File containing the role's password; otherwise it is read from PGHA_SOURCE_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
-    /// The source keeps WAL for members that are away, by a slot for each.
+    /// Use one replication slot per member on the source, to retain WAL while a member is down.
     #[arg(long)]
     pub(crate) slots: bool,
-    /// Log in there by TLS alone.
+    /// Require TLS for connections to the source.
     #[arg(long)]
     pub(crate) require_tls: bool,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) dry: DryRun,
 }
 
-/// The end of a standby cluster.
+/// Arguments of `promote-cluster`.
 #[derive(Debug, Args)]
 pub(crate) struct PromoteArgs {
-    /// You know that the source takes no writes any more, although it cannot say so.
+    /// Assert that the source no longer accepts writes, when pgha cannot verify this.
     #[arg(long)]
     pub(crate) source_is_down: bool,
     #[command(flatten)]
@@ -220,57 +231,66 @@ pub(crate) struct PromoteArgs {
 /// Backups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// List the backups in the repository, and from when on one can go back.
+    /// List the backups in the repository and the recovery window.
     List,
-    /// Show one backup, the last one if none is named.
+    /// Show the details of a backup.
     Show {
-        /// Its label, as `list` has it.
+        /// Backup label, as shown by `backup list` [default: the latest backup].
         #[arg(value_name = "LABEL")]
         label: Option<String>,
     },
-    /// Make a backup now; --timeout does not end it.
+    /// Take a backup now.
+    ///
+    /// --timeout does not cancel the backup.
     Now(BackupArgs),
-    /// Write WAL and see that it reaches the repository.
+    /// Check that WAL archiving works.
+    ///
+    /// Writes WAL and verifies that it reaches the repository.
     Check,
-    /// Restore the last backup beside the data of the member that is asked, read it and throw it away.
+    /// Run a test restore of the latest backup.
+    ///
+    /// The member you connect to restores the backup alongside its own data, reads it, then deletes
+    /// the restored copy.
     Prove,
 }
 
-/// To an earlier time.
+/// Arguments of `restore`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct RestoreArgs {
-    /// A time such as 18:00 or `2026-12-24 18:00`, a position in the WAL, a backup's label, or the name of a restore point.
+    /// Recovery target: a time such as 18:00 or `2026-12-24 18:00`, a WAL position (LSN), a backup
+    /// label or a restore point name.
     #[arg(long, value_name = "TARGET", required = true, value_parser = str::parse::<Target>)]
     pub(crate) to: Option<Target>,
-    /// What the cluster had before it went back in time: the timeline that it left. The newest one if left out.
+    /// Timeline to recover along, such as one abandoned by an earlier point-in-time recovery
+    /// [default: the latest].
     #[arg(long, value_name = "NUMBER")]
     pub(crate) timeline: Option<u32>,
-    /// The replica that restores; the first one if left out.
+    /// Replica to restore on [default: the first replica].
     #[arg(long, value_name = "NAME")]
     pub(crate) on: Option<String>,
     #[command(subcommand)]
     pub(crate) word: Option<RestoreCommand>,
 }
 
-/// What becomes of restored data.
+/// Subcommands of `restore`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RestoreCommand {
-    /// Go on with it: all that was written later is lost.
+    /// Switch the cluster to the restored data, losing all later writes.
     Accept {
-        /// Do not ask.
+        /// Do not prompt for confirmation.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Give it up, and go on with the data as it is.
+    /// Discard the restored data and keep the current data.
     #[command(alias = "back")]
     Cancel,
 }
 
-/// What to copy.
+/// Arguments of `backup now`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// How much to copy; what the schedule would choose if left out.
+    /// Backup type [default: the type that the schedule would choose].
     #[arg(long, value_enum)]
     pub(crate) kind: Option<BackupKind>,
     #[command(flatten)]
@@ -280,12 +300,12 @@ pub(crate) struct BackupArgs {
 /// How much a backup copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum BackupKind {
-    /// Everything.
+    /// All data.
     Full,
-    /// What has changed since the last full one.
+    /// Changes since the last full backup.
     #[value(alias = "diff")]
     Differential,
-    /// What has changed since the last one.
+    /// Changes since the last backup of any type.
     #[value(alias = "incr")]
     Incremental,
 }

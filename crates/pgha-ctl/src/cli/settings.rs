@@ -10,27 +10,33 @@ use super::WaitArgs;
 /// Settings.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingsCommand {
-    /// Print all settings, and where each member's sizes of memory come from.
+    /// Show all settings.
+    ///
+    /// Also shows the source of each member's memory settings.
     Show,
-    /// Change settings; all of them, or none.
+    /// Change one or more settings atomically.
     Set(SetArgs),
-    /// Change settings in $VISUAL or $EDITOR.
+    /// Edit the settings in $VISUAL or $EDITOR.
     Edit(EditArgs),
-    /// Make the settings those of a file, as `show` prints or `edit` opens them.
+    /// Replace the settings with those in a file.
+    ///
+    /// The file uses the format of `settings show` or `settings edit`.
     Apply(ApplyArgs),
-    /// Propose sizes of memory that fit each member, and take them if you agree.
+    /// Suggest memory settings tuned to each member.
+    ///
+    /// Applies them if you confirm.
     Suggest(EditArgs),
-    /// List who changed which setting, from what to what.
+    /// List setting changes with their author and old and new values.
     History,
 }
 
 /// Settings to change.
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
-    /// Settings with their new values.
+    /// Settings to change, with their new values.
     #[arg(value_name = "KEY=VALUE", value_parser = parse_pair, required_unless_present = "unset")]
     pub(crate) values: Vec<(String, String)>,
-    /// Set back to the default; can be given several times.
+    /// Reset a setting to its default; can be repeated.
     #[arg(long, value_name = "KEY")]
     pub(crate) unset: Vec<String>,
     #[command(flatten)]
@@ -47,10 +53,10 @@ pub(crate) struct EditArgs {
 /// A file with settings.
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
-    /// The file; - for standard input. What it leaves out goes back to its default.
+    /// File to apply, or - for standard input. Omitted settings are reset to their defaults.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Show what would change and have every member try it; change nothing.
+    /// Show the changes and validate them on every member, without applying them.
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
@@ -60,16 +66,16 @@ pub(crate) struct ApplyArgs {
 /// A file with settings, tags, roles and databases.
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
-    /// The file; - for standard input. What it leaves out stays as it is.
+    /// File to apply, or - for standard input. Anything omitted is left unchanged.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Show what would change; change nothing.
+    /// Show the changes without applying them.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Stay, and apply the file whenever it or one of its passwords changes.
+    /// Keep running and reapply the file whenever it or one of its passwords changes.
     #[arg(long, requires = "yes", conflicts_with = "dry_run")]
     pub(crate) watch: bool,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
 }

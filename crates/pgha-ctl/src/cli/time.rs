@@ -10,7 +10,7 @@ use pgha_core::duration;
 
 /// A number of seconds, or a number with its unit.
 pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
-    let expected = || format!("`{text}` is not a time above 0, for example 60, 500ms or 2m");
+    let expected = || format!("`{text}` is not a positive duration such as 60, 500ms or 2m");
     duration::parse_flag(text)
         .filter(|span| !span.is_zero())
         .ok_or_else(expected)
@@ -39,7 +39,7 @@ fn parse_time_at(text: &str, now: &Zoned) -> Result<Timestamp, String> {
         Some(next.timestamp())
     });
     instant.ok_or_else(|| {
-        format!("`{text}` is not a time, for example 03:00, 2027-01-31T03:00 or 2027-01-31T03:00Z")
+        format!("`{text}` is not a time such as 03:00, 2027-01-31T03:00 or 2027-01-31T03:00Z")
     })
 }
 

@@ -11,7 +11,8 @@ use super::time::parse_span;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct UpgradeArgs {
-    /// Look only; programs are replaced by the package manager of each node.
+    /// Show which member to upgrade pgha on next. Changes nothing: install the binaries with each
+    /// host's package manager.
     #[arg(long, required = true)]
     pub(crate) check: bool,
     #[command(subcommand)]
@@ -20,47 +21,52 @@ pub(crate) struct UpgradeArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeTarget {
-    /// Change the minor or major version of PostgreSQL; without options, show how far a major upgrade is.
+    /// Upgrade PostgreSQL to a new minor or major version.
+    ///
+    /// Without options, shows the progress of a major upgrade.
     Postgres(PostgresArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("target").args(["to", "minor"]))]
 pub(crate) struct PostgresArgs {
-    /// The new major version.
+    /// Major version to upgrade to.
     #[arg(long, value_name = "VERSION")]
     pub(crate) to: Option<u32>,
     /// Restart the members with the minor version that is installed on their hosts, replicas first.
     #[arg(long, conflicts_with_all = ["rehearse", "on", "no_wait"])]
     pub(crate) minor: bool,
-    /// Run the upgrade on a copy without the cutover, and report on it. Schema changes are refused meanwhile.
+    /// Test the upgrade on a copy, without the cutover, and print a report. Schema changes are
+    /// rejected while it runs.
     #[arg(long, requires = "to")]
     pub(crate) rehearse: bool,
-    /// How long the rehearsal follows the primary's changes [default: 30s].
+    /// How long --rehearse replicates changes from the primary [default: 30s].
     #[arg(long, value_name = "TIME", requires = "rehearse", conflicts_with = "in_place", value_parser = parse_follow)]
     pub(crate) follow: Option<Duration>,
-    /// Only check whether it is possible.
+    /// Check whether the operation is possible, without changing anything.
     #[arg(long, requires = "target", conflicts_with = "rehearse")]
     pub(crate) dry_run: bool,
-    /// Without logical replication: clients wait for pg_upgrade, and there is no way back. With --minor: no switchover.
+    /// Upgrade without logical replication: clients wait for pg_upgrade, and rollback is not
+    /// possible. With --minor: restart without a switchover.
     #[arg(long, requires = "target")]
     pub(crate) in_place: bool,
-    /// The member that converts the data, and becomes the primary; a replica if left out.
+    /// Member that converts the data and becomes primary [default: a replica].
     #[arg(long, value_name = "NAME", requires = "to")]
     pub(crate) on: Option<String>,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(long, short, global = true)]
     pub(crate) yes: bool,
-    /// Return once the order is given.
+    /// Return as soon as the request is accepted.
     #[arg(long, global = true)]
     pub(crate) no_wait: bool,
     /// How to compare the rows of large tables [default: checksum].
     #[arg(long, value_name = "METHOD", global = true, value_parser = ["checksum", "sample", "count"])]
     pub(crate) large_tables: Option<String>,
-    /// The size from which a table is large [default: 1GiB].
+    /// Size at which a table counts as large [default: 1GiB].
     #[arg(long, value_name = "SIZE", global = true, value_parser = size)]
     pub(crate) large_from: Option<u64>,
-    /// How much the comparison may read per second on each server; 0 for no limit [default: 100MiB].
+    /// Maximum bytes per second that the comparison reads on each server; 0 for no limit
+    /// [default: 100MiB].
     #[arg(long, value_name = "SIZE", global = true, value_parser = parse_rate)]
     pub(crate) compare_rate: Option<u64>,
     #[command(subcommand)]
@@ -69,21 +75,28 @@ pub(crate) struct PostgresArgs {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum PostgresCommand {
-    /// Return to the former version, with all that was written since.
+    /// Roll back to the old major version.
+    ///
+    /// Keeps all data written since the upgrade.
     Back {
-        /// For an urgent rollback: compare only the catalogs, and do not wait for the former version's replicas.
+        /// For an urgent rollback: compare only the catalogs, and do not wait for the old version's
+        /// replicas.
         #[arg(long)]
         skip_rows: bool,
     },
-    /// Compare the catalogs and rows of both versions; exit code 1 if they differ.
+    /// Compare the catalogs and rows of the old and new versions.
+    ///
+    /// Exits with code 1 if they differ.
     Compare {
         /// Compare only the catalogs.
         #[arg(long)]
         skip_rows: bool,
     },
-    /// Give the way back up, and its room free.
+    /// Finalize the upgrade, after which rollback is not possible.
+    ///
+    /// Frees the disk space kept for a rollback.
     Accept,
-    /// Go on with the version that serves.
+    /// Cancel the version change and keep the version now in service.
     Cancel,
 }
 
