@@ -147,157 +147,157 @@ macro_rules! keys {
 
 keys! {
     "cluster", Given::Flag("cluster"), Text, "NAME", "main",
-        "Name of the cluster: letters, digits, `.`, `_` and `-`, at most 63";
-    "name", Given::Flag("name"), Text, "NAME", "as at its last start, at first the host name",
-        "Name of this member, unique in the cluster: letters, digits, `.`, `_` and `-`, at most 40";
+        "Cluster name: up to 63 letters, digits, `.`, `_` and `-`";
+    "name", Given::Flag("name"), Text, "NAME", "the name last used, else the host name",
+        "Member name, unique in the cluster: up to 40 letters, digits, `.`, `_` and `-`";
     "data_dir", Given::Flag("data-dir"), Text, "DIR", "/var/lib/pgha",
-        "Directory of the sidecar: Raft store, run files and, unless set otherwise, PostgreSQL";
+        "Directory for the sidecar's Raft store, runtime files and, by default, the PostgreSQL data";
     "listen", Given::Flag("listen"), Text, "IP:PORT", "0.0.0.0:7400",
-        "Where peers and `pgha-ctl` reach this sidecar (gRPC)";
+        "Listen address for other members and `pgha-ctl` (gRPC)";
     "advertise", Given::Flag("advertise"), Text, "HOST:PORT", "own entry in `peers`, else `listen`",
-        "The same as seen by others; its host also serves the other ports, unless these have their own";
-    "peers", Given::Flag("peers"), Peers, "NAME=HOST:PORT,...", "none: a cluster of one",
-        "All members of a new cluster, this one included, in any order; the same set everywhere";
+        "Address that others use to reach `listen`; its host also applies to the other ports, unless they specify their own";
+    "peers", Given::Flag("peers"), Peers, "NAME=HOST:PORT,...", "none: single-member cluster",
+        "All members of a new cluster, including this one, in any order; must be the same on every member";
     "join", Given::Flag("join"), Hosts, "HOST:PORT,...", "none",
-        "Members of a running cluster that this new member joins; any of them will do";
+        "Members of a running cluster to join; any one is enough";
     "discover", Given::Flag("discover"), Text, "NAME:PORT", "none",
-        "A name that resolves to the addresses of all members, in the place of `peers`";
+        "DNS name that resolves to the addresses of all members; an alternative to `peers`";
     "expect", Given::Flag("expect"), Text, "N", "3",
-        "With `discover`: how many members form the cluster; those that come later join it";
+        "With `discover`: number of members that bootstrap the cluster; later members join it";
     "witness", Given::Flag("witness"), Switch, "BOOL", "false",
-        "Vote without a PostgreSQL";
-    "secret_file", Given::Flag("secret-file"), Text, "FILE", "none: the cluster is open",
-        "File with the cluster's secret, as `pgha secret new` prints it; the same on every member";
+        "Run as a witness, which votes but does not run PostgreSQL";
+    "secret_file", Given::Flag("secret-file"), Text, "FILE", "none: unauthenticated",
+        "File containing the cluster secret from `pgha secret new`; must be the same on every member";
     "secret", Given::Variable("PGHA_SECRET"), Secret, "SECRET", "none",
-        "The secret itself";
+        "Cluster secret, as an alternative to `secret_file`";
     "tls.ca_file", Given::Flag("tls-ca-file"), Text, "FILE", "none",
-        "The authority that has signed the certificates of all members (PEM), beside the secret or in its place";
+        "Certificate of the CA that signed all member certificates (PEM); used with or instead of the cluster secret";
     "tls.cert_file", Given::Flag("tls-cert-file"), Text, "FILE", "none",
-        "The certificate of this member, with its name as a DNS name, and those of the authorities between it and `tls.ca_file` (PEM)";
+        "This member's certificate, with the member name as a DNS name, and any intermediate certificates up to `tls.ca_file` (PEM)";
     "tls.key_file", Given::Flag("tls-key-file"), Text, "FILE", "none",
-        "The key of `tls.cert_file` (PEM)";
+        "Private key for `tls.cert_file` (PEM)";
     "http.listen", Given::Flag("http-listen"), Text, "IP:PORT", "0.0.0.0:8008",
-        "Health checks for load balancers, and metrics";
+        "Listen address for load balancer health checks and metrics";
     "http.tls", Given::Flag("http-tls"), Switch, "BOOL", "false",
-        "Answer by TLS only";
-    "http.cert_file", Given::Flag("http-cert-file"), Text, "FILE", "`tls.cert_file`, else pgha makes one",
-        "With `http.tls`: the certificate to show (PEM), and those of the authorities between it and the root";
+        "Require TLS (HTTPS) on the HTTP port";
+    "http.cert_file", Given::Flag("http-cert-file"), Text, "FILE", "`tls.cert_file`, else generated",
+        "With `http.tls`: the server certificate and any intermediate certificates (PEM)";
     "http.key_file", Given::Flag("http-key-file"), Text, "FILE", "none",
-        "The key of `http.cert_file` (PEM)";
-    "http.token_file", Given::Flag("http-token-file"), Text, "FILE", "none: every host may ask",
-        "File with the token that callers show for everything but health checks";
+        "Private key for `http.cert_file` (PEM)";
+    "http.token_file", Given::Flag("http-token-file"), Text, "FILE", "none: no token required",
+        "File containing the token required for all HTTP requests except health checks";
     "http.postgres_metrics", Given::Flag("http-postgres-metrics"), Switch, "BOOL", "true",
-        "Whether the metrics have PostgreSQL's own statistics, as `postgres_exporter` names them";
+        "Include PostgreSQL statistics in the metrics, under the names that `postgres_exporter` uses";
     "proxy.read_write", Given::Flag("proxy-rw"), Text, "IP:PORT", "0.0.0.0:5432",
-        "The port for applications that always is the primary";
+        "Listen address of the read-write port, which always routes applications to the primary";
     "proxy.read_only", Given::Flag("proxy-ro"), Text, "IP:PORT", "port of `proxy.read_write` + 2000",
-        "The port for applications that spreads reads over the replicas; sessions of one client address stay together";
+        "Listen address of the read-only port, which balances reads across the replicas; sessions from one client address go to the same replica";
     "proxy.trusted_proxies", Given::Flag("proxy-trusted-proxies"), Hosts, "IP[/PREFIX],...", "none",
-        "Load balancers in front of both ports. Their connections must begin with a PROXY protocol header";
+        "Load balancers in front of the read-write and read-only ports. Their connections must begin with a PROXY protocol header";
     "pooler.listen", Given::Flag("pooler-listen"), Text, "IP:PORT", "none: no pooler",
-        "A port for applications with many short sessions: PgBouncer in front of the read-write port, usually on port 6432";
+        "Listen address for PgBouncer in front of the read-write port, usually port 6432; for applications with many short sessions";
     "pooler.read_only", Given::Flag("pooler-ro"), Text, "IP:PORT", "none",
-        "The same in front of the read-only port";
+        "Listen address for PgBouncer in front of the read-only port";
     "pooler.mode", Given::Flag("pooler-mode"), Text, "MODE", "transaction",
-        "When a client gives its session of PostgreSQL back: transaction, session, statement";
+        "Pool mode, which determines when a server connection returns to the pool: transaction, session or statement";
     "pooler.size", Given::Flag("pooler-size"), Text, "N", "20",
-        "Sessions of PostgreSQL for each user and database (1 to 10000)";
+        "Server connections per user and database (1 to 10000)";
     "pooler.clients", Given::Flag("pooler-clients"), Text, "N", "1000",
-        "Clients at a time (1 to 100000)";
+        "Maximum concurrent client connections to the pooler (1 to 100000)";
     "pooler.parameters", Given::Flag("pooler-parameter"), Pairs, "KEY=VALUE", "none",
-        "More settings of PgBouncer, as its manual has them";
+        "Additional PgBouncer settings, named as in its manual";
     "backup.repository", Given::Flag("backup-repository"), Text, "PLACE", "none: no backups",
-        "Where backups and WAL go, the same on every member: a directory, `MEMBER:/DIR`, `s3://BUCKET/PATH`, `azure://CONTAINER/PATH` or `gs://BUCKET/PATH`; docs/backup.md";
+        "Repository for backups and archived WAL: a directory, `MEMBER:/DIR`, `s3://BUCKET/PATH`, `azure://CONTAINER/PATH` or `gs://BUCKET/PATH`. Must be the same on every member; see docs/backup.md";
     "backup.credentials_file", Given::Flag("backup-credentials-file"), Text, "FILE", "none",
-        "File with the keys for it, as options of pgBackRest";
+        "File containing the repository credentials, as pgBackRest options";
     "backup.options", Given::Flag("backup-option"), Pairs, "NAME=VALUE", "none",
-        "More options of pgBackRest, as its manual has them";
+        "Additional pgBackRest options, named as in its manual";
     "backup.full", Given::Flag("backup-full"), Text, "TIMES", "0 1 * * 0",
-        "When everything is copied, as for cron, or none";
+        "Cron schedule for full backups, or none";
     "backup.differential", Given::Flag("backup-differential"), Text, "TIMES", "none",
-        "When all is copied that has changed since the last full backup";
+        "Cron schedule for differential backups (changes since the last full backup)";
     "backup.incremental", Given::Flag("backup-incremental"), Text, "TIMES", "0 1 * * 1-6",
-        "When all is copied that has changed since the last backup";
+        "Cron schedule for incremental backups (changes since the last backup)";
     "backup.keep", Given::Flag("backup-keep"), Text, "N", "14d",
-        "How many full backups are kept (`4`), or how far one can go back (`14d`)";
+        "Backup retention: a number of full backups (`4`) or a recovery window (`14d`)";
     "backup.proof", Given::Flag("backup-proof"), Text, "TIMES", "0 5 * * 0",
-        "When the last backup is restored beside the data, read and thrown away, to prove that it can be";
+        "Cron schedule for test restores: the latest backup is restored alongside the live data, then the copy is read and deleted";
     "backup.wal_max", Given::Flag("backup-wal-max"), Text, "SIZE", "16GiB",
-        "WAL that waits for a repository that cannot be reached; what comes then is given up. Unless this is given, a small disk lowers it";
+        "Maximum WAL queued while the repository is unreachable; further WAL is dropped without being archived. The default is lowered on small disks";
     "backup.clone_min", Given::Flag("backup-clone-min"), Text, "SIZE", "10GiB",
-        "From this size on a new copy of the data comes from the repository, where otherwise the primary would have to send it";
+        "Minimum data size at which a replica is cloned from the repository instead of from the primary";
     "virtual_ip", Given::Flag("virtual-ip"), Text, "IP/PREFIX", "none",
-        "An address that is always at the primary's host, for applications that know one address only: docs/connect.md; the same on every data member";
+        "Virtual IP that follows the primary, for applications that support only one address. Must be the same on every data member; see docs/connect.md";
     "virtual_ip_read_only", Given::Flag("virtual-ip-read-only"), Text, "IP/PREFIX", "none",
-        "The same at the host of a replica";
-    "virtual_ip_interface", Given::Flag("virtual-ip-interface"), Text, "NAME", "the one that has an address in the same network",
-        "The interface that gets both";
+        "Virtual IP assigned to a replica's host";
+    "virtual_ip_interface", Given::Flag("virtual-ip-interface"), Text, "NAME", "the interface with an address in the same subnet",
+        "Network interface for both virtual IPs";
     "postgres.listen", Given::Flag("pg-listen"), Text, "IP:PORT", "0.0.0.0:5433",
-        "Where PostgreSQL itself listens: replication, and the sidecar's proxy";
+        "Listen address of PostgreSQL itself, used by replication and the sidecar's proxy";
     "postgres.advertise", Given::Flag("pg-advertise"), Text, "HOST:PORT", "host of `advertise`, port of `postgres.listen`",
-        "Where the other members reach this PostgreSQL";
+        "Address that other members use to reach PostgreSQL on this member";
     "postgres.direct", Given::Flag("pg-direct"), Switch, "BOOL", "false",
-        "Admit logins from other hosts straight to PostgreSQL, past the gate";
+        "Allow other hosts to connect directly to PostgreSQL, bypassing the gate";
     "postgres.data_dir", Given::Flag("pg-data-dir"), Text, "DIR", "`data_dir`/postgres",
-        "PostgreSQL's data directory";
+        "PostgreSQL data directory";
     "postgres.socket_dir", Given::Flag("pg-socket-dir"), Text, "DIR", "`data_dir`/run",
-        "Directory of PostgreSQL's unix socket, where the sidecar's user is the superuser";
-    "postgres.bin_dir", Given::Flag("pg-bin-dir"), Text, "DIR", "found",
-        "Directory of the PostgreSQL programs";
+        "Directory of PostgreSQL's Unix socket, on which the sidecar's OS user connects as the superuser";
+    "postgres.bin_dir", Given::Flag("pg-bin-dir"), Text, "DIR", "auto-detected",
+        "Directory containing the PostgreSQL binaries";
     "postgres.superuser", Given::Flag("pg-superuser"), Text, "ROLE", "postgres",
-        "The superuser that is made at the first initialisation";
-    "postgres.superuser_password", Given::Variable("PGHA_PG_SUPERUSER_PASSWORD"), Secret, "PASSWORD", "drawn, written under `data_dir`",
-        "Its password, set at the first initialisation";
+        "Name of the superuser created when the cluster is initialized";
+    "postgres.superuser_password", Given::Variable("PGHA_PG_SUPERUSER_PASSWORD"), Secret, "PASSWORD", "random, saved under `data_dir`",
+        "Superuser password, set when the cluster is initialized";
     "postgres.superuser_password_file", Given::Flag("pg-superuser-password-file"), Text, "FILE", "none",
-        "File that holds this password in its only line";
+        "File containing the superuser password as its only line";
     "postgres.replication_user", Given::Flag("pg-replication-user"), Text, "ROLE", "pgha_replication",
-        "The role that replicas stream as";
+        "Role used for streaming replication";
     "postgres.hba", Given::Flag("pg-hba"), Lines, "LINES", "none",
-        "Lines of your own for `pg_hba.conf`, after the generated ones that replication needs";
+        "Additional `pg_hba.conf` rules, placed after the generated replication rules";
     "postgres.server_hba", Given::Flag("pg-server-hba"), Lines, "LINES", "none",
-        "The lines of a `pg_hba.conf` as a server without pgha has them: whom none of them means stays out";
+        "Complete `pg_hba.conf` rules, as on a server without pgha: clients that match no rule are rejected";
     "postgres.parameters", Given::Flag("pg-parameters"), Pairs, "NAME=VALUE", "none",
-        "A parameter of this member's PostgreSQL, in the place of the cluster's";
+        "PostgreSQL parameter for this member; overrides the cluster-wide value";
     "postgres.client_auth", Given::Flag("pg-client-auth"), Text, "METHOD", "scram-sha-256",
-        "How clients of the ports log in, where no line of `pg_hba.conf` says more: scram-sha-256, md5 (also takes passwords of the older kind), trust (everybody is let in as any user)";
+        "Authentication method on the proxy ports unless a `pg_hba.conf` rule applies: scram-sha-256, md5 (also accepts legacy MD5 passwords) or trust (anyone can connect as any user)";
     "postgres.local_trust", Given::Flag("pg-local-trust"), Switch, "BOOL", "false",
-        "Trust clients of the unix socket unless a rule says otherwise, as is usual in a container";
+        "Use trust authentication on the Unix socket unless a rule overrides it, as is usual in containers";
     "initdb.args", Given::Flag("initdb-args"), Text, "ARGS", "none",
-        "More arguments for `initdb`, quoted as for a shell";
+        "Additional `initdb` arguments, with shell quoting";
     "initdb.database", Given::Flag("initdb-database"), Text, "NAME", "none",
-        "A database that a new cluster begins with";
+        "Database to create in a new cluster";
     "initdb.scripts", Given::Flag("initdb-scripts"), Text, "DIR", "none",
-        "Scripts that fill a new cluster before anybody else can see it: `*.sh`, `*.sql`, `*.sql.gz`, `*.sql.xz` and `*.sql.zst`, in the order of their names";
+        "Directory of init scripts, run in name order before a new cluster accepts clients: `*.sh`, `*.sql`, `*.sql.gz`, `*.sql.xz` and `*.sql.zst`";
     "initial", Given::Flag("initial"), Pairs, "KEY=VALUE", "none",
-        "A cluster-wide setting of a new cluster; ignored once the cluster exists";
+        "Initial value of a cluster-wide setting; ignored once the cluster exists";
     "scripts.before_stop", Given::Flag("scripts-before-stop"), Text, "FILE", "none",
-        "A program that runs on the primary before it hands over as planned, while it still serves; `pgha-ctl stop` does not run it";
+        "Script to run on the primary before a switchover, while it still accepts writes; not run by `pgha-ctl stop`";
     "scripts.pre_promote", Given::Flag("scripts-pre-promote"), Text, "FILE", "none",
-        "A program that runs before this member becomes primary; where it fails, this member does not";
+        "Script to run before promoting this member; if it fails, the member is not promoted";
     "scripts.on_role_change", Given::Flag("scripts-on-role-change"), Text, "COMMAND", "none",
-        "Runs after this member has begun to serve as primary or as replica, if that is its first role or another one";
+        "Command to run after this member starts serving in its first role or changes role (primary or replica)";
     "scripts.on_start", Given::Flag("scripts-on-start"), Text, "COMMAND", "none",
-        "Runs after its PostgreSQL has begun to serve";
+        "Command to run after PostgreSQL on this member starts serving";
     "scripts.on_stop", Given::Flag("scripts-on-stop"), Text, "COMMAND", "none",
-        "Runs after its PostgreSQL has ceased to serve";
+        "Command to run after PostgreSQL on this member stops serving";
     "scripts.primary_role", Given::Flag("scripts-primary-role"), Text, "WORD", "primary",
-        "What these three scripts get as the role of a primary: `master` for scripts that were written for Patroni before version 4";
+        "Role name passed to `on_start`, `on_stop` and `on_role_change` for a primary; use `master` for scripts written for Patroni before version 4";
     "scripts.max_ms", Given::Flag("scripts-max-ms"), Text, "MS", "10000",
-        "How long each script may take (100 to 25000)";
+        "Timeout for each script (100 to 25000)";
     "scripts.callback_max_ms", Given::Flag("scripts-callback-max-ms"), Text, "MS", "`scripts.max_ms`",
-        "How long `on_start`, `on_stop` and `on_role_change` may take while no other script is waiting (100 to 86400000)";
+        "Timeout for `on_start`, `on_stop` and `on_role_change` while no other script is waiting (100 to 86400000)";
     "notify_file", Given::Flag("notify-file"), Text, "FILE", "none",
-        "Who hears of changes of primary, losses and problems: docs/monitoring.md has an example";
+        "File listing the targets to notify of failovers, switchovers, data loss and problems; see docs/monitoring.md for an example";
     "disk.reserve", Given::Flag("disk-reserve"), Text, "SIZE", "auto",
-        "Room on each disk that tables may not take, so that a full disk stops only growth: `auto` for 1/32 of the disk within 128MiB and 1GiB, a size from 128MiB on, or 0 for none";
+        "Space on each disk that tables cannot use, so that a full disk only stops growth: `auto` (1/32 of the disk, between 128MiB and 1GiB), a size of at least 128MiB, or 0 to disable";
     "watchdog.device", Given::Flag("watchdog-device"), Text, "FILE", "none",
-        "A watchdog device, `/dev/watchdog`, that resets this host where the PostgreSQL of a primary that lost its lease does not end";
+        "Watchdog device, such as `/dev/watchdog`, that resets this host if PostgreSQL does not stop after the primary loses its lease";
     "agent_stall_ms", Given::Flag("agent-stall-ms"), Text, "MS", "3000",
-        "The lease is not renewed once the sidecar's loop stood still for so long (500 to 60000)";
+        "Stop renewing the lease if the sidecar's main loop stalls for this long (500 to 60000)";
     "primary_hang_ms", Given::Flag("primary-hang-ms"), Text, "MS", "10000",
-        "PostgreSQL counts as hung once it has not answered, its disk has completed no write, or logins have failed with a system error, for so long (1000 to 600000)";
+        "Treat PostgreSQL as hung if, for this long, it does not respond, its disk completes no write, or logins fail with a system error (1000 to 600000)";
     "log_format", Given::Flag("log-format"), Text, "FORMAT", "human",
-        "Log lines for people or for programs: human, json";
+        "Log format: human or json";
     "log_level", Given::Flag("log-level"), Text, "LEVEL", "info",
-        "error, warn, info, debug or trace, or directives such as `info,pgha_raft=debug`";
+        "Log level: error, warn, info, debug or trace, or filter directives such as `info,pgha_raft=debug`";
 }

@@ -226,10 +226,10 @@ fn unexpanded_shell_syntax(text: &str) -> Option<&'static str> {
         .then_some("variables are not replaced here: write the path")
 }
 
-/// How the report looks.
+/// The output format of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum ReportFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
     /// One JSON object.

@@ -10,22 +10,24 @@ use pgha_core::{Reason, Settings};
 
 const BEGIN: &str = "<!-- settings: begin -->\n";
 const END: &str = "<!-- settings: end -->\n";
-/// Each heading with the prefixes of its keys. The last takes all remaining keys.
-const SECTIONS: [(&str, &[&str]); 6] = [
+/// Each heading with the prefixes of its keys. Every key needs a section.
+const SECTIONS: [(&str, &[&str]); 10] = [
     (
-        "Failover",
+        "Failover and fencing",
         &[
+            "failover.",
             "failover_delay_ms",
             "lease_ms",
             "max_lag_on_failover",
             "on_primary_crash",
         ],
     ),
-    ("Commits that wait for replicas", &["sync."]),
-    ("Reads", &["read."]),
-    ("Ports for applications", &["proxy."]),
+    ("Failover drills", &["rehearse"]),
+    ("Synchronous replication", &["sync."]),
+    ("Read routing", &["read."]),
+    ("Proxy ports", &["proxy."]),
     (
-        "Members that are away",
+        "Membership, WAL retention and cloning",
         &[
             "member_ttl",
             "slot_ttl",
@@ -34,7 +36,10 @@ const SECTIONS: [(&str, &[&str]); 6] = [
             "clone.",
         ],
     ),
-    ("Security and others", &[]),
+    ("Memory and prewarming", &["sizes", "prewarm."]),
+    ("Vacuum and locks", &["vacuum.", "lock_queue_max"]),
+    ("Corruption checks", &["verify."]),
+    ("Security", &["require_secret"]),
 ];
 
 /// `PGHA_UPDATE_GOLDEN=1` regenerates the table instead of comparing it; review the diff.
@@ -61,7 +66,7 @@ const HEAD: &str = "| key | default | accepted | meaning |\n|---|---|---|---|";
 fn section(name: &str) -> usize {
     let is_in = |(_, begins): &(&str, &[&str])| begins.iter().any(|begin| name.starts_with(begin));
     let found = SECTIONS.iter().position(is_in);
-    found.unwrap_or(SECTIONS.len() - 1)
+    found.unwrap_or_else(|| panic!("add {name} to SECTIONS"))
 }
 
 fn table() -> String {
@@ -77,13 +82,13 @@ fn table() -> String {
             writeln!(text, "| `{name}` | {default} | {accepted} | {help} |").expect("a string");
         }
     }
-    writeln!(text, "\n## PostgreSQL, slots and logins\n\n{HEAD}").expect("a string");
+    writeln!(text, "\n## PostgreSQL configuration\n\n{HEAD}").expect("a string");
     writeln!(
         text,
-        "| `{SLOT_PREFIX}NAME` | - | physical, synchronous, or logical:DATABASE:PLUGIN | A replication slot that every member keeps |\n\
-         | `{PARAMETER_PREFIX}NAME` | - | see below | A parameter of PostgreSQL on every member |\n\
-         | `{MEMBER_PREFIX}MEMBER.NAME` | - | see below | The same for one member |\n\
-         | `{ROLE_PREFIX}primary.NAME`, `{ROLE_PREFIX}replica.NAME` | - | see below | The same for the primary, or for the replicas |\n\
+        "| `{SLOT_PREFIX}NAME` | - | physical, synchronous, or logical:DATABASE:PLUGIN | Replication slot maintained on every member |\n\
+         | `{PARAMETER_PREFIX}NAME` | - | see below | PostgreSQL parameter for every member |\n\
+         | `{MEMBER_PREFIX}MEMBER.NAME` | - | see below | PostgreSQL parameter for one member |\n\
+         | `{ROLE_PREFIX}primary.NAME`, `{ROLE_PREFIX}replica.NAME` | - | see below | PostgreSQL parameter for the primary or the replicas |\n\
          | `{HBA_PREFIX}NAME` | - | a line | A line for `pg_hba.conf` on every member |\n\
          | `{IDENT_PREFIX}NAME` | - | a line | A line for `pg_ident.conf` on every member |\n"
     )

@@ -11,20 +11,21 @@ use crate::keys::{KEYS, Key};
 const BEGIN: &str = "<!-- keys: begin -->\n";
 const END: &str = "<!-- keys: end -->\n";
 /// The first key of each section, and the heading above it.
-const SECTIONS: [(&str, &str); 13] = [
-    ("cluster", "Node and members"),
+const SECTIONS: [(&str, &str); 14] = [
+    ("cluster", "Cluster membership"),
     ("secret_file", "Security"),
     ("http.listen", "HTTP port"),
-    ("proxy.read_write", "Ports for applications"),
+    ("proxy.read_write", "Proxy ports"),
     ("pooler.listen", "Pooler"),
     ("backup.repository", "Backups"),
-    ("virtual_ip", "Virtual address"),
+    ("virtual_ip", "Virtual IP"),
     ("postgres.listen", "PostgreSQL"),
-    ("initdb.args", "First start"),
+    ("initdb.args", "Bootstrap"),
     ("scripts.before_stop", "Scripts and notifications"),
-    ("disk.reserve", "Disks"),
-    ("watchdog.device", "Patience"),
-    ("log_format", "Log"),
+    ("disk.reserve", "Disk space"),
+    ("watchdog.device", "Fencing"),
+    ("agent_stall_ms", "Timeouts"),
+    ("log_format", "Logging"),
 ];
 
 /// `PGHA_UPDATE_GOLDEN=1` regenerates the table, to be reviewed as a diff.

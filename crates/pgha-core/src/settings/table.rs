@@ -130,39 +130,39 @@ settings! {
     version: u64 = 0;
     lease_ms: u64 = 1500,
         "lease_ms", LeaseTime, Level::FIRST,
-        "How long the right to be primary lasts without renewal";
+        "How long the primary's lease stays valid without renewal";
     /// The longest lease for which a promise may have been given that has not lapsed yet, in
     /// milliseconds.
     lease_ceiling_ms: u64 = 1500;
     max_lag_on_failover: u64 = 16 << 20,
         "max_lag_on_failover", Size, Level::FIRST,
-        "How much of the WAL that a quorum knows of a replica may lack and be promoted without an order";
+        "Maximum lag of a replica that can be promoted automatically, measured against the WAL position known to a quorum";
     proxy_hold_ms: u64 = 10_000,
         "proxy.hold_ms", Milliseconds(600_000), Level::FIRST,
-        "How long a new connection waits while there is no primary";
+        "How long to hold a new connection while there is no primary";
     read_fallback_to_primary: bool = true,
         "read.fallback_to_primary", Switch, Level::FIRST,
-        "Whether the read-only port serves from the primary where there is no replica";
+        "Whether the read-only port falls back to the primary when no replica is available";
     read_max_lag: u64 = 16 << 20,
         "read.max_lag", Size, Level::FIRST,
-        "How much WAL a replica may be behind and still serve reads";
+        "Maximum lag, in bytes of WAL, at which a replica still serves reads";
     on_primary_crash: OnPrimaryCrash = OnPrimaryCrash::Auto,
         "on_primary_crash", Word(OnPrimaryCrash::WORDS), Level::FIRST,
-        "What to do when PostgreSQL crashes and its node lives";
+        "Action to take when PostgreSQL on the primary crashes but its host stays up";
     /// PostgreSQL parameters of every member.
     postgres_parameters: BTreeMap<String, String> = BTreeMap::new();
     #[serde(skip_serializing_if = "is_zero")]
     member_ttl_ms: u64 = 0,
         "member_ttl", LongSpan, Level::SECOND,
-        "After which time without an answer a member is taken out, 0 for never; it joins again by itself";
+        "How long a member can be unreachable before it is removed; 0 for never. It rejoins automatically when it returns";
     #[serde(skip_serializing_if = "is::<SLOT_TTL_MS>")]
     slot_ttl_ms: u64 = SLOT_TTL_MS,
         "slot_ttl", LongSpan, Level::SECOND,
-        "How long the primary keeps WAL for a member that does not answer, 0 for ever";
+        "How long the primary retains WAL for an unreachable member; 0 for no limit";
     #[serde(skip_serializing_if = "is::<MAX_SLOT_WAL>")]
     max_slot_wal: u64 = MAX_SLOT_WAL,
         "max_slot_wal", SizeOrNone { min: 64 << 20, max: 1 << 50 }, Level::SECOND,
-        "How much WAL a slot keeps at most, 0 for any amount; a member that needs more copies the data anew. With the default a small disk lowers it";
+        "Maximum WAL retained by a replication slot; 0 for no limit. A member that needs more is re-cloned. The default is lowered on small disks";
     /// Slots that the users declared, by name. None: it was declared once, and the replicas have to
     /// drop it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -170,11 +170,11 @@ settings! {
     #[serde(skip_serializing_if = "is_zero")]
     clone_max_rate: u64 = 0,
         "clone.max_rate", SizeOrNone { min: 32 << 10, max: 1 << 30 }, Level::SECOND,
-        "How many bytes a second a member copies at most when it clones another one, 0 for any number";
+        "Maximum transfer rate when cloning a member, in bytes per second; 0 for no limit";
     #[serde(skip_serializing_if = "is_true")]
     use_slots: bool = true,
         "use_slots", Switch, Level::SECOND,
-        "Whether the primary keeps WAL in slots for members that are away; if not, `wal_keep_size` says how much it keeps";
+        "Whether the primary uses replication slots to retain WAL for disconnected members; otherwise `wal_keep_size` sets the amount retained";
     /// Lines for `pg_hba.conf` and `pg_ident.conf` of every member, by key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     lines: BTreeMap<String, String> = BTreeMap::new();
@@ -184,85 +184,85 @@ settings! {
     #[serde(skip_serializing_if = "is_false")]
     require_secret: bool = false,
         "require_secret", Switch, Level::SECOND,
-        "Whether members and `pgha-ctl` have to prove that they belong to the cluster; true from the start where it was formed with a secret";
+        "Whether members and `pgha-ctl` must authenticate; initially true if the cluster was created with a secret";
     #[serde(skip_serializing_if = "is_false")]
     client_addresses: bool = false,
         "proxy.client_addresses", Switch, Level::THIRD,
-        "Whether lines of `pg_hba.conf` judge the clients of the ports by their own addresses, as a server without pgha does; true in new clusters, and it stays true";
+        "Whether `pg_hba.conf` rules match the real address of clients on the proxy ports, as they would without pgha. True in new clusters; cannot be turned off again";
     #[serde(skip_serializing_if = "is_default")]
     sync_mode: SyncMode = SyncMode::Async,
         "sync.mode", Word(SyncMode::WORDS), Level::FIRST,
-        "Whether a commit waits for replicas: `async` never, `sync` while there is one, `strict` always";
+        "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always)";
     #[serde(skip_serializing_if = "is_default")]
     read_mode: ReadMode = ReadMode::Any,
         "read.mode", Word(ReadMode::WORDS), Level::SECOND,
-        "Which members serve the read-only port: `any` replica, `sync` those that every commit waits for, or the `primary`";
+        "Members that serve the read-only port: `any` (any replica), `sync` (standbys that must confirm every commit) or `primary`";
     #[serde(skip_serializing_if = "is_zero")]
     read_max_age_ms: u64 = 0,
         "read.max_age", ShortSpan, Level::SECOND,
-        "How old the data of a replica may be that still serves reads, 0 for any age";
+        "Maximum lag, as a duration, at which a replica still serves reads; 0 for no limit";
     #[serde(skip_serializing_if = "is_default")]
     sync_site: SyncSite = SyncSite::Any,
         "sync.site", Word(SyncSite::WORDS), Level::SECOND,
-        "Where these replicas stand: `any` site, or an `other` one than the primary";
+        "Location of synchronous standbys: `any` (any site) or `other` (a different site from the primary)";
     #[serde(skip_serializing_if = "is::<1>")]
     sync_count: u64 = 1,
         "sync.count", Number { min: 1, max: 8 }, Level::SECOND,
-        "How many replicas a commit waits for, where it waits for any";
+        "Number of synchronous standbys that must confirm a commit, if synchronous replication is on";
     #[serde(skip_serializing_if = "is_default")]
     sync_method: Method = Method::Quorum,
         "sync.method", Word(METHODS), Level::SECOND,
-        "Which replicas these are: `quorum` the first that confirm, `priority` those with the highest priority";
+        "How synchronous standbys are chosen: `quorum` (the first to confirm) or `priority` (those with the highest priority)";
     #[serde(skip_serializing_if = "is::<VERIFY_EVERY_MS>")]
     verify_every_ms: u64 = VERIFY_EVERY_MS,
         "verify.every", LongSpan, Level::THIRD,
-        "How often each member reads all of its pages to find damaged ones, 0 for never";
+        "Interval between scrubs, in which each member checks all its pages for corruption; 0 to disable";
     #[serde(skip_serializing_if = "is::<VERIFY_RATE>")]
     verify_max_rate: u64 = VERIFY_RATE,
         "verify.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::THIRD,
-        "How many bytes a second it reads for that at most, 0 for half of what the disk gives";
+        "Maximum read rate of a scrub, in bytes per second; 0 for half of the disk's throughput";
     #[serde(skip_serializing_if = "is_zero")]
     vacuum_hold_max: u64 = 0,
         "vacuum.hold_max", NumberOrNone { min: 10_000, max: 2_000_000_000 }, Level::THIRD,
-        "By how many transactions something may hold vacuum back before pgha ends it, 0 for any number";
+        "How far, in transactions, vacuum can be held back before pgha removes the blocker (see `vacuum.ends`); 0 for no limit";
     #[serde(skip_serializing_if = "is_default")]
     vacuum_ends: HolderKind = HolderKind::Session,
         "vacuum.ends", Word(HolderKind::WORDS), Level::THIRD,
-        "What pgha ends then: `sessions`, `prepared` transactions too, or `all`, which includes slots without a reader";
+        "Blockers that pgha removes at `vacuum.hold_max`: `sessions`, `prepared` (also prepared transactions) or `all` (also inactive replication slots)";
     #[serde(skip_serializing_if = "is_zero")]
     lock_queue_max_ms: u64 = 0,
         "lock_queue_max", ShortSpan, Level::THIRD,
-        "How long a schema change may wait for a table while others queue behind it before pgha cancels it, 0 for any time";
+        "How long a schema change can wait for a table lock, with other sessions queued behind it, before pgha cancels it; 0 for no limit";
     #[serde(skip_serializing_if = "is_default")]
     failover_prefer: Preferred = Preferred::Site,
         "failover.prefer", Word(Preferred::WORDS), Level::THIRD,
-        "What counts first among replicas that lose nothing: the `site` of the last primary, or `priority`";
+        "First criterion for choosing among replicas that would lose no data: `site` (the same site as the last primary) or `priority`";
     #[serde(skip_serializing_if = "is_default")]
     rehearse: DrillInterval = DrillInterval::Never,
         "rehearse", Word(DrillInterval::WORDS), Level::THIRD,
-        "How often the primary goes to each replica and back by itself, in a quiet minute";
+        "How often to run an automatic failover drill: a switchover to each replica and back, during a quiet minute";
     #[serde(skip_serializing_if = "is::<QUIET_WRITES>")]
     rehearse_max_writes: u64 = QUIET_WRITES,
         "rehearse.max_writes", Number { min: 1, max: 1_000_000 }, Level::THIRD,
-        "How many writing transactions a second a quiet minute has at most";
+        "Maximum write transactions per second for a minute to count as quiet enough for an automatic failover drill";
     #[serde(skip_serializing_if = "is::<RETURN_MS>")]
     rehearse_wait_ms: u64 = RETURN_MS,
         "rehearse.wait", ShortSpan, Level::THIRD,
-        "How long a rehearsal waits for programs to connect again after each switchover, 0 to leave them out";
+        "How long a failover drill waits for applications to reconnect after each switchover; 0 to skip this check";
     #[serde(skip_serializing_if = "is::<PREWARM_EVERY_MS>")]
     prewarm_every_ms: u64 = PREWARM_EVERY_MS,
         "prewarm.every", ShortSpan, Level::THIRD,
-        "How often replicas read the pages that the primary has in memory, 0 for never";
+        "How often replicas prewarm their cache with the pages cached on the primary; 0 to disable";
     #[serde(skip_serializing_if = "is::<PREWARM_RATE>")]
     prewarm_max_rate: u64 = PREWARM_RATE,
         "prewarm.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::THIRD,
-        "How many bytes a second a replica reads from its disk for that at most, 0 for any number";
+        "Maximum disk read rate of a replica while prewarming, in bytes per second; 0 for no limit";
     #[serde(skip_serializing_if = "is_default")]
     sizes: Sizes = Sizes::Postgres,
         "sizes", Word(Sizes::WORDS), Level::THIRD,
-        "Where sizes of memory come from that are set nowhere: the defaults of `postgres`, or each member's `host`; `host` in new clusters";
+        "Source of memory settings that are not set explicitly: `postgres` (PostgreSQL's defaults) or `host` (auto-tuned for each member's host). New clusters use `host`";
     #[serde(skip_serializing_if = "is_zero")]
     failover_delay_ms: u64 = 0,
         "failover_delay_ms", Milliseconds(FAILOVER_DELAY_MS_MAX), Level::FOURTH,
-        "How long the other members wait for a silent primary before they replace it; at least 3/4 of `lease_ms`. A longer wait loses no more writes";
+        "How long the other members wait for an unreachable primary before failing over; they always wait at least 3/4 of `lease_ms`. A longer delay does not increase data loss";
 }
