@@ -360,17 +360,18 @@ pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Its command line. PostgreSQL has it from an earlier start, also after an upgrade: it has to stay as it is.
+/// Arguments of `pgha archive-wal`. They must not change: a running PostgreSQL keeps its command
+/// line across a pgha upgrade.
 #[derive(Args)]
 pub struct ArchiveArgs {
     #[arg(long)]
     stanza: String,
-    /// Bytes that may wait.
+    /// Maximum bytes of WAL waiting to be archived.
     #[arg(long)]
     wal_max: u64,
-    /// Where pgBackRest's configuration is.
+    /// Directory containing the pgBackRest configuration.
     directory: PathBuf,
-    /// Below PostgreSQL's data directory, in which it runs.
+    /// WAL file, relative to the PostgreSQL data directory (the working directory).
     file: PathBuf,
 }
 

@@ -26,10 +26,10 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Its command line.
+/// Arguments of `pgha receive`.
 #[derive(Args)]
 pub struct ReceiveArgs {
-    /// Read-write ports of members, separated by commas.
+    /// Comma-separated read-write addresses of the members.
     #[arg(
         long,
         value_name = "HOST:PORT,...",
@@ -37,16 +37,17 @@ pub struct ReceiveArgs {
         required = true
     )]
     from: Vec<HostPort>,
-    /// Where the WAL is kept.
+    /// Directory to store WAL in.
     #[arg(long, value_name = "DIR")]
     directory: PathBuf,
-    /// A role that may replicate. Its password comes from PGPASSWORD, or the file in PGPASSFILE.
+    /// Role with the REPLICATION privilege. The password is read from PGPASSWORD or PGPASSFILE.
     #[arg(long, value_name = "ROLE")]
     user: String,
-    /// The slot that keeps WAL for this process, as declared by `pgha-ctl settings set slots.receive=synchronous`, or `physical` if no commit is to wait.
+    /// Replication slot to use. Declare it with `pgha-ctl settings set slots.receive=synchronous`,
+    /// or as `physical` if commits should not wait for it.
     #[arg(long, value_name = "NAME", default_value = "receive")]
     slot: String,
-    /// WAL that is older than so many days is removed. The repository has it by then.
+    /// Remove WAL older than this many days; by then it is in the backup repository.
     #[arg(long, value_name = "DAYS", default_value = "7", value_parser = clap::value_parser!(u32).range(1..=3650))]
     keep: u32,
 }

@@ -31,12 +31,12 @@ pub(crate) fn socket(config: &Config) -> PathBuf {
     config.run_dir().join("backup")
 }
 
-/// The command line by which pgBackRest would call ssh.
+/// The arguments that pgBackRest would pass to ssh.
 #[derive(Args)]
 pub struct RemoteArgs {
-    /// The sidecar's.
+    /// Path of the sidecar's socket.
     socket: PathBuf,
-    /// Options of ssh, the user and host, and the command.
+    /// The ssh options, user and host, and command.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     ssh: Vec<String>,
 }

@@ -20,19 +20,21 @@ use crate::list::REPOSITORY_TIMEOUT;
 use crate::recovery::{Purpose, Recovery};
 use crate::{conf, run_main};
 
-/// Its command line.
+/// Arguments of `pgha restore`.
 #[derive(Args)]
 pub struct RestoreArgs {
-    /// Up to when: latest, a time, a position in the WAL, a backup's label, or the name of a restore point.
+    /// Recovery target: latest, a time, a WAL position (LSN), a backup label or a restore point
+    /// name.
     #[arg(long, value_name = "TARGET", value_parser = str::parse::<Target>)]
     to: Target,
-    /// What the cluster had before it went back in time: the timeline that it left. The newest one if left out.
+    /// Timeline to recover along, such as one abandoned by an earlier point-in-time recovery
+    /// [default: the latest].
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
-    /// The cluster that the backups are of, where the new one has another name.
+    /// Name of the cluster that was backed up, if the new cluster has a different name.
     #[arg(long, value_name = "CLUSTER")]
     of: Option<String>,
-    /// WAL that `pgha receive` has kept, and the repository may lack.
+    /// Directory of WAL stored by `pgha receive`, which may be missing from the repository.
     #[arg(long, value_name = "DIR")]
     wal: Option<PathBuf>,
     #[command(flatten)]

@@ -20,7 +20,7 @@ use pgha_runtime::{environment, logging};
 /// Exit code for an invalid configuration or command line.
 const EXIT_USAGE: u8 = 2;
 
-/// Keeps one PostgreSQL cluster writable: one sidecar per node.
+/// Run a high-availability PostgreSQL cluster with one sidecar per host.
 #[derive(Parser)]
 #[command(name = "pgha", version)]
 struct Cli {
@@ -30,82 +30,107 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run the sidecar of this node.
+    /// Run the sidecar on this host.
     Run(ConfigArgs),
-    /// Make this host a member: write the configuration of the installed service, and start it.
+    /// Set up this host as a cluster member.
+    ///
+    /// Writes the configuration for the installed service and starts it.
     Setup(Box<setup::SetupArgs>),
-    /// Print the configuration in force and where each value comes from; refuse it if it is wrong.
+    /// Validate and print the effective configuration.
+    ///
+    /// Shows the source of each value. Fails if the configuration is invalid.
     CheckConfig {
         #[command(flatten)]
         config: ConfigArgs,
-        /// How to print it.
+        /// Output format.
         #[arg(long, value_enum, default_value_t)]
         output: ReportFormat,
     },
-    /// Say what it takes to run a PostgreSQL that is there already under pgha; without --dry-run, do it.
+    /// Adopt an existing PostgreSQL server or database.
+    ///
+    /// Shows the changes needed to run the server under pgha, then makes them unless --dry-run is
+    /// given.
     Adopt {
         #[command(flatten)]
         args: adopt::AdoptArgs,
-        /// Move this database of another server into the running cluster, by logical replication; its password may be in
-        /// PGHA_SOURCE_PASSWORD.
+        /// Migrate this database from another server into the running cluster, using logical
+        /// replication. The password can be set in PGHA_SOURCE_PASSWORD.
         #[arg(long, value_name = "DSN")]
         from: Option<String>,
         #[command(flatten)]
         step: pgha_major_upgrade::migration::StepArgs,
     },
-    /// Move a database to any other PostgreSQL, by logical replication.
+    /// Migrate a database to another server using logical replication.
+    ///
+    /// The target can be any PostgreSQL server.
     Move(pgha_major_upgrade::migration::MoveArgs),
-    /// Run as the first command of a container, with the arguments and variables of the official image of PostgreSQL.
+    /// Run as a container entrypoint.
+    ///
+    /// Accepts the arguments and environment variables of the official PostgreSQL image.
     Container {
-        /// Parameters of PostgreSQL (`-c NAME=VALUE`), or another program with its arguments.
+        /// PostgreSQL parameters (`-c NAME=VALUE`), or a different command and its arguments.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<OsString>,
     },
-    /// Start three members on this machine to try things out; Ctrl-C ends and removes them.
+    /// Start a three-member demo cluster on this host.
+    ///
+    /// Ctrl-C stops and removes it.
     Demo(demo::DemoArgs),
-    /// Bring data back from a backup, on a host without a running sidecar.
+    /// Restore from a backup on a host with no running sidecar.
     Restore(Box<pgha_backup::RestoreArgs>),
-    /// Keep the cluster's WAL on another host, up to the last commit.
+    /// Stream the cluster's WAL to a separate host, up to the last commit.
     Receive(pgha_backup::ReceiveArgs),
-    /// Run the cluster's ports on the host of an application, which then connects to localhost.
+    /// Run a proxy to the cluster on an application host.
+    ///
+    /// The application then connects to localhost.
     Proxy(proxy::ProxyArgs),
-    /// Make the secret by which the members of a cluster prove themselves.
+    /// Generate the cluster secret that members authenticate with.
     Secret {
         #[command(subcommand)]
         command: SecretCommand,
     },
-    /// Print a completion script.
+    /// Print a shell completion script.
     Completions {
-        /// The shell that is to complete.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages of all commands to a directory, for packages.
+    /// Write man pages for all commands to a directory, for packaging.
     #[command(hide = true)]
     Manual {
-        /// Where to.
+        /// Output directory.
         directory: std::path::PathBuf,
     },
-    /// Bring a WAL file into the repository; started by PostgreSQL.
+    /// Archive a WAL file to the backup repository.
+    ///
+    /// Called by PostgreSQL.
     #[command(hide = true)]
     ArchiveWal(pgha_backup::ArchiveArgs),
-    /// Run pgBackRest on another member; started by pgBackRest in the place of ssh.
+    /// Run pgBackRest on another member.
+    ///
+    /// Called by pgBackRest instead of ssh.
     #[command(hide = true)]
     BackupRemote(pgha_backup::RemoteArgs),
-    /// Say by the exit code whether this program may run in a cluster at this feature level. A sidecar asks the program
-    /// that is to take its place, which may be of any version: this has to stay as it is.
+    /// Check whether this binary supports a cluster feature level.
+    ///
+    /// The exit code is the result. A sidecar runs this on its replacement binary, which can be any
+    /// version, so this interface must not change.
     #[command(hide = true)]
     KnowsLevel {
-        /// The cluster's.
+        /// Feature level of the cluster.
         level: u32,
     },
-    /// Send the release of an emptied tree; started by `pgha guard`.
+    /// Release the lease after all PostgreSQL processes have exited.
+    ///
+    /// Called by `pgha guard`.
     #[command(hide = true)]
     Release,
 }
 
 #[derive(Subcommand)]
 enum SecretCommand {
-    /// Print a new one. Every member gets the same, by `secret_file`.
+    /// Generate and print a new cluster secret.
+    ///
+    /// Give every member the same secret through `secret_file`.
     New,
 }
 
@@ -169,7 +194,7 @@ fn main() -> ExitCode {
             match clap_mangen::generate_to(Cli::command(), directory) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {
-                    eprintln!("pgha: the manual cannot be written: {error}");
+                    eprintln!("pgha: could not write the man pages: {error}");
                     ExitCode::FAILURE
                 }
             }
@@ -220,7 +245,7 @@ fn run(args: &ConfigArgs) -> Result<ExitCode, ConfigError> {
     postgres::check_own_parameters(&config)?;
     logging::start(&config.log);
     if let Err(error) = pgha_guard::forbid_core_dumps() {
-        tracing::warn!(%error, "a core dump of the sidecar would hold its secrets");
+        tracing::warn!(%error, "could not disable core dumps, which would contain the sidecar's secrets");
     }
     for warning in &config.warnings {
         tracing::warn!("{warning}");

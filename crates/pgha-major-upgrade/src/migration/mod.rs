@@ -26,22 +26,23 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default name of pgha's replication role, which is not migrated.
 const REPLICATION_USER: &str = "pgha_replication";
 
-/// Which step.
+/// Options that select the migration step.
 #[derive(Args)]
 pub struct StepArgs {
-    /// Stop the writes on the source, carry the rest over, and end the move.
+    /// Cut over: stop writes on the source, replicate the remaining changes and finish the
+    /// migration.
     #[arg(long, requires = "from")]
     finish: bool,
-    /// End the move, and leave the source as it was.
+    /// Cancel the migration and leave the source as it was.
     #[arg(long, requires = "from", conflicts_with = "finish")]
     cancel: bool,
     /// How --finish compares the rows of large tables: checksum, sample or count [default: checksum].
     #[arg(long, value_name = "METHOD", requires = "finish")]
     large_tables: Option<RowMethod>,
-    /// The size from which a table is large [default: 1GiB].
+    /// Size at which a table counts as large [default: 1GiB].
     #[arg(long, value_name = "SIZE", requires = "finish", value_parser = |text: &str| parse_size(text).ok_or("expected a size such as 64MB"))]
     large_from: Option<u64>,
-    /// Move although columns store transaction IDs, which may be lower on the target.
+    /// Migrate even if columns store transaction IDs, which may be lower on the target.
     #[arg(long, requires = "from")]
     allow_lower_xids: bool,
 }
@@ -81,18 +82,19 @@ impl Outcome {
 /// The command line of `pgha move`.
 #[derive(Args)]
 pub struct MoveArgs {
-    /// The database, at an address that the target reaches too; its password may be in PGHA_SOURCE_PASSWORD.
+    /// Source database, at an address that the target can also reach. The password can be set in
+    /// PGHA_SOURCE_PASSWORD.
     #[arg(long, value_name = "DSN")]
     from: String,
-    /// Any database of the target; its password may be in PGHA_TARGET_PASSWORD.
+    /// Any database on the target server. The password can be set in PGHA_TARGET_PASSWORD.
     #[arg(long, value_name = "DSN")]
     to: String,
     #[command(flatten)]
     step: StepArgs,
-    /// Only check whether it is possible.
+    /// Check whether the operation is possible, without changing anything.
     #[arg(long, conflicts_with_all = ["finish", "cancel"])]
     dry_run: bool,
-    /// How to print the result.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: ReportFormat,
 }

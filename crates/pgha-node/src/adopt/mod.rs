@@ -22,10 +22,10 @@ pub use running::{describe_foreign_server, refuse_running};
 /// The command line of `pgha adopt`.
 #[derive(Args)]
 pub struct AdoptArgs {
-    /// Only say what would be done and what would change.
+    /// Show the planned steps and changes without applying them.
     #[arg(long)]
     pub dry_run: bool,
-    /// How to print it.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     pub output: ReportFormat,
     #[command(flatten)]

@@ -22,11 +22,11 @@ const FORMATION_TIMEOUT_SECONDS: &str = "90";
 /// Time between two checks of the sidecars.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What to do with the cluster.
+/// Arguments of `pgha demo`.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// Run this against the cluster and end with its exit code, instead of waiting for Ctrl-C. `psql` and `pgha-ctl` find the
-    /// cluster by the environment.
+    /// Run this command against the cluster and exit with its exit code, instead of waiting for
+    /// Ctrl-C. Environment variables point `psql` and `pgha-ctl` to the cluster.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }

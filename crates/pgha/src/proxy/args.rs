@@ -14,10 +14,11 @@ use super::variables::{self, HTTP_LISTEN, LISTEN, LOG_LEVEL, LOG_LEVELS};
 const READ_ONLY_PORT: &str = "7432";
 const HEALTH_PORT: &str = "8008";
 
-/// Where to listen, and where the members are.
+/// Arguments of `pgha proxy`.
 #[derive(Debug, Args)]
 pub(crate) struct ProxyArgs {
-    /// The members: names or addresses, separated by commas. A port after one is that of its read-write port.
+    /// Comma-separated host names or addresses of the members, each optionally with its read-write
+    /// port.
     #[arg(
         long,
         visible_alias = "endpoints",
@@ -26,7 +27,7 @@ pub(crate) struct ProxyArgs {
         value_name = "HOST[:PORT],..."
     )]
     servers: Vec<String>,
-    /// Where applications connect to write, or `none`.
+    /// Listen address for read-write connections, or `none`.
     #[arg(
         long,
         env = variables::name(LISTEN),
@@ -34,7 +35,7 @@ pub(crate) struct ProxyArgs {
         default_value = "127.0.0.1:5432"
     )]
     listen: ListenAddress,
-    /// Where applications connect to read from the replicas, or `none`.
+    /// Listen address for read-only connections to the replicas, or `none`.
     #[arg(
         long,
         env = "PGHA_LISTEN_READ_ONLY",
@@ -42,22 +43,24 @@ pub(crate) struct ProxyArgs {
         default_value = "127.0.0.1:7432"
     )]
     listen_read_only: ListenAddress,
-    /// Offer the read-write port as a unix socket in this directory too. Nothing is encrypted on the way to the members then.
+    /// Also accept read-write connections on a Unix socket in this directory. These connections
+    /// reach the members unencrypted.
     #[arg(long, env = "PGHA_SOCKET_DIR", value_name = "DIRECTORY")]
     pub(super) socket_dir: Option<PathBuf>,
-    /// How many milliseconds a new connection waits while there is no primary.
+    /// How long to hold a new connection while there is no primary, in milliseconds.
     #[arg(long, env = "PGHA_HOLD_MS", value_name = "MS", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(0..=600_000))]
     hold_ms: u64,
-    /// The same in seconds, which goes before it.
+    /// Like --hold-ms, but in seconds; takes precedence over it.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=600))]
     hold: Option<u64>,
-    /// Tell the members where clients are, by the PROXY protocol. Each member needs this host in proxy.trusted_proxies.
+    /// Pass client addresses to the members using the PROXY protocol. Each member must list this
+    /// host in proxy.trusted_proxies.
     #[arg(long, env = "PGHA_SEND_PROXY")]
     pub(super) send_proxy: bool,
-    /// Where this process answers GET /health and /metrics; not at all without it.
+    /// Listen address for GET /health and /metrics; disabled by default.
     #[arg(long, visible_alias = "http", env = variables::name(HTTP_LISTEN), value_name = "IP:PORT", value_parser = parse_address)]
     pub(super) http_listen: Option<SocketAddr>,
-    /// The read-only port of the members: one for all, or one for each server, separated by commas.
+    /// Read-only port of the members: one for all, or a comma-separated list with one per server.
     #[arg(
         long,
         env = "PGHA_READ_ONLY_PORT",
@@ -65,7 +68,7 @@ pub(crate) struct ProxyArgs {
         default_value = READ_ONLY_PORT
     )]
     read_only_port: String,
-    /// The port where the members answer health checks: one for all, or one for each server.
+    /// Health check port of the members: one for all, or one per server.
     #[arg(
         long,
         env = "PGHA_HEALTH_PORT",
@@ -73,7 +76,7 @@ pub(crate) struct ProxyArgs {
         default_value = HEALTH_PORT
     )]
     health_port: String,
-    /// How much to log.
+    /// Log level.
     #[arg(long, env = variables::name(LOG_LEVEL), value_name = "LEVEL", default_value = "info", value_parser = LOG_LEVELS)]
     pub(super) log_level: String,
 }

@@ -29,13 +29,13 @@ const ACCOUNT: &str = "postgres";
 /// The command line of `pgha setup`.
 #[derive(Args)]
 pub(crate) struct SetupArgs {
-    /// Only say what would be done, and show the file that would be written.
+    /// Show the planned steps and the configuration file without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Ask nothing: flags give what has no default.
+    /// Do not prompt; values that have no default must be given as flags.
     #[arg(short, long)]
     yes: bool,
-    /// Set this host up anew. The configuration that is there is kept beside the new one.
+    /// Set up this host again. The old configuration file is kept next to the new one.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
