@@ -25,7 +25,8 @@ impl ServiceManager {
         match Self::connect(&socket) {
             Ok(manager) => Some(manager),
             Err(error) => {
-                tracing::warn!(%error, ?socket, "the service manager's socket cannot be used: it may end this sidecar");
+                tracing::warn!(%error, ?socket, "could not connect to the notification socket: \
+                    the service manager may terminate this sidecar");
                 None
             }
         }
@@ -56,7 +57,7 @@ impl ServiceManager {
     pub(crate) fn notify(&self, state: &NotifyState<'_>) {
         let message = state.to_string();
         if let Err(error) = self.0.send(message.as_bytes()) {
-            tracing::debug!(%error, message, "the service manager does not hear this");
+            tracing::debug!(%error, message, "could not notify the service manager");
         }
     }
 }

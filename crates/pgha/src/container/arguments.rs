@@ -49,7 +49,7 @@ pub(super) fn parse(command: &[OsString]) -> anyhow::Result<Invocation> {
     while let Some(word) = words.next() {
         let value = |words: &mut dyn Iterator<Item = _>| {
             let next = words.next();
-            next.with_context(|| format!("pgha: {word} has no value"))
+            next.with_context(|| format!("pgha: option {word} requires a value"))
         };
         let short = SHORT_OPTIONS.iter().find(|(option, _)| *option == word);
         let pair = if let Some((_, name)) = short {
@@ -59,13 +59,11 @@ pub(super) fn parse(command: &[OsString]) -> anyhow::Result<Invocation> {
         } else if let Some(pair) = word.strip_prefix("-c").or_else(|| word.strip_prefix("--")) {
             pair.to_owned()
         } else {
-            bail!(
-                "pgha: option {word} of postgres is not taken: give its parameter as -c NAME=VALUE"
-            );
+            bail!("pgha: postgres option {word} is not supported: use -c NAME=VALUE instead");
         };
         let (name, value) = pair
             .split_once('=')
-            .with_context(|| format!("pgha: {pair:?} is no parameter: expected -c NAME=VALUE"))?;
+            .with_context(|| format!("pgha: invalid parameter {pair:?}: expected -c NAME=VALUE"))?;
         let name = name.trim().to_ascii_lowercase().replace('-', "_");
         given.push((name, value.to_owned()));
     }
@@ -77,7 +75,7 @@ pub(super) fn port(given: &[(String, String)]) -> anyhow::Result<Option<u16>> {
     let port = given.iter().rfind(|(name, _)| name == "port");
     port.map(|(_, port)| port.parse())
         .transpose()
-        .context("pgha: port is no number from 1 to 65535")
+        .context("pgha: invalid port: expected a number from 1 to 65535")
 }
 
 type Pairs = BTreeMap<String, String>;
@@ -123,7 +121,7 @@ pub(super) fn classify_parameters(
     for error in refused {
         let (name, value) = (error.name, error.value);
         if name.starts_with("ssl") || name == "password_encryption" {
-            bail!("pgha: {name}={value:?} is refused: {}", error.why);
+            bail!("pgha: cannot apply {name}={value:?}: {}", error.why);
         }
         eprintln!("pgha: {name}={value} has no effect ({})", error.why);
     }
@@ -144,7 +142,7 @@ fn rules(file: &Path) -> anyhow::Result<Vec<String>> {
     let lines = read_access(file).context("pgha: hba_file")?;
     if lines.is_empty() {
         bail!(
-            "pgha: {} has no rule, so nobody could log in: write one into it",
+            "pgha: {} contains no rules, so no client could log in: add at least one rule",
             file.display()
         );
     }

@@ -105,7 +105,7 @@ impl Compat {
         if NATIVE_DISCOVERY_VARIABLES.iter().any(is_given) {
             if !compat.no_load_balance.is_empty() {
                 compat.warn(format!(
-                    "the hosts and weights in BACKENDS have no effect beside {}",
+                    "the hosts and weights in BACKENDS have no effect when any of these is set: {}",
                     NATIVE_DISCOVERY_VARIABLES.join(", ")
                 ));
             }
@@ -127,7 +127,7 @@ impl Compat {
             address = address.or_else(|| node.address());
             ensure!(
                 address.is_some(),
-                "pgha: {} has no address by which other nodes reach it: give CLUSTER_NODE_NETWORK_NAME",
+                "pgha: {} has no address that other nodes can reach: set CLUSTER_NODE_NETWORK_NAME",
                 node.host
             );
         } else {
@@ -156,8 +156,8 @@ impl Compat {
             self.missing_secret_variable = Some(name);
         } else if self.password == default {
             self.warn(format!(
-                "everybody knows the default of {name}, by which the nodes prove themselves to each other: give all of them \
-                 another one"
+                "{name}, which authenticates the nodes to each other, has its publicly known \
+                 default value: set the same new value on all nodes"
             ));
         }
         if self.role.is_none() {

@@ -24,7 +24,8 @@ const MEMBERS_MAX: u32 = 64;
 /// Makes the `postgres` user the owner of the mounted directories. Requires root.
 pub(super) fn chown_to_postgres(variables: &Variables) -> anyhow::Result<User> {
     let account = User::from_name(ACCOUNT)?;
-    let account = account.context("pgha: there is no account postgres: add one, or give --user")?;
+    let account =
+        account.context("pgha: user postgres does not exist: create it, or specify --user")?;
     for directory in std::iter::once(variables.data()).chain(variables.wal()) {
         let given = (|| {
             fs::create_dir_all(&directory)?;
@@ -33,7 +34,7 @@ pub(super) fn chown_to_postgres(variables: &Variables) -> anyhow::Result<User> {
         })();
         given.with_context(|| {
             let directory = directory.display();
-            format!("pgha: {directory} cannot be given to the account postgres")
+            format!("pgha: could not change the owner of {directory} to postgres")
         })?;
     }
     // On a read-only file system, the image's directory needs no change.
@@ -84,9 +85,11 @@ pub(super) fn claim(variables: &Variables) -> anyhow::Result<(MemberDir, Flock<F
     let volume = volume.display();
     ensure!(
         !shares,
-        "pgha: all {MEMBERS_MAX} members of {volume} run already"
+        "pgha: all {MEMBERS_MAX} member directories in {volume} are already in use"
     );
-    bail!("pgha: another container uses {volume}: stop that one, or mount another volume")
+    bail!(
+        "pgha: {volume} is in use by another container: stop that container, or mount a different volume"
+    )
 }
 
 /// Returns true if this is the name of a member's directory.
@@ -104,7 +107,7 @@ fn try_lock(directory: &Path) -> anyhow::Result<Option<Flock<File>>> {
         .and_then(|()| OpenOptions::new().create(true).append(true).open(&lock));
     let file = file.with_context(|| {
         let (directory, user) = (directory.display(), nix::unistd::geteuid());
-        format!("pgha: {directory} cannot be used by user {user}: give the volume to it, or leave --user out")
+        format!("pgha: user {user} cannot write to {directory}: make that user the owner of the volume, or omit --user")
     })?;
     Ok(Flock::lock(file, FlockArg::LockExclusiveNonblock).ok())
 }
@@ -128,7 +131,7 @@ pub(super) fn link_socket(settings: &BTreeMap<String, String>) -> anyhow::Result
     symlink(socket("PGHA_PG_LISTEN"), &link).with_context(|| {
         let link = link.display();
         format!(
-            "pgha: cannot write {link}: on a read-only file system mount a tmpfs at its directory"
+            "pgha: could not create {link}: if the file system is read-only, mount a tmpfs on its directory"
         )
     })
 }
@@ -144,7 +147,7 @@ pub(super) fn switch_user(account: &User) -> anyhow::Result<()> {
     setgroups(&groups)
         .and_then(|()| setgid(account.gid))
         .and_then(|()| setuid(account.uid))
-        .with_context(|| format!("pgha: cannot go on as the account {}", account.name))
+        .with_context(|| format!("pgha: could not switch to user {}", account.name))
 }
 
 #[cfg(test)]

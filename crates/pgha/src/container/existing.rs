@@ -50,12 +50,13 @@ impl Database {
         let (directory, found) = (self.directory.display(), &self.major);
         match self.matches_major(major) {
             true => format!(
-                "pgha: {directory} has a database, and may be a copy: set PGDATA to that directory to serve it, or move it out \
-                 of the volume"
+                "pgha: {directory} contains a database that may be a copy: set PGDATA to that \
+                 directory to use it, or move it out of the volume"
             ),
             false => format!(
-                "pgha: {directory} has a database of PostgreSQL {found}, and this image has PostgreSQL {major}: run the image \
-                 with PostgreSQL {found}, or one built with PG_FORMER={found}, in which `pgha-ctl upgrade postgres` converts it"
+                "pgha: {directory} contains a PostgreSQL {found} database, but this image has \
+                 PostgreSQL {major}: use the image for PostgreSQL {found}, or use one built with \
+                 PG_FORMER={found} and run `pgha-ctl upgrade postgres`"
             ),
         }
     }
@@ -113,14 +114,14 @@ pub(super) fn move_existing_data(
         let old = match (&usable[..], found.first()) {
             ([], Some(other)) => bail!(other.refusal(major)),
             ([one, another, ..], _) => bail!(
-                "pgha: there is a database in {} and in {}: set PGDATA to the directory with the one that is to be served",
+                "pgha: found databases in both {} and {}: set PGDATA to the directory to use",
                 one.directory.display(),
                 another.directory.display()
             ),
             (usable, _) => usable.first().map(|old| old.directory.as_path()),
         };
         move_to(old, &data)
-            .with_context(|| format!("pgha: cannot move the data of {}", volume.display()))?;
+            .with_context(|| format!("pgha: could not move the data in {}", volume.display()))?;
     }
     Ok(data.join(VERSION).exists())
 }
@@ -136,12 +137,12 @@ fn move_to(old: Option<&Path>, data: &Path) -> std::io::Result<()> {
         });
         if let Some(point) = mounted {
             return Err(std::io::Error::other(format!(
-                "{} is mounted on its own, and would stay behind: mount it elsewhere, and let a link lead there",
+                "{} is a separate mount and cannot be moved: mount it elsewhere and create a symbolic link to it",
                 point.display()
             )));
         }
         let (from, to) = (old.display(), data.display());
-        println!("pgha: moving the data of {from} to {to}");
+        println!("pgha: moving data from {from} to {to}");
         fs::create_dir_all(&staging)?;
         for entry in fs::read_dir(old)? {
             let name = entry?.file_name();

@@ -45,12 +45,13 @@ pub(super) fn create(volume: &Path, data: &Path) -> anyhow::Result<()> {
             move_file(&link, is_edit.then_some(file))
                 .and_then(|()| symlink(Path::new(DATA).join(target), &link))
         };
-        updated.with_context(|| format!("pgha: cannot link {}", link.display()))?;
+        updated
+            .with_context(|| format!("pgha: could not create symbolic link {}", link.display()))?;
     }
     // The runtime has followed the link, and mounted the file over one that pgha writes.
     ensure!(
         mounted.is_empty(),
-        "pgha: {} was mounted over a link in {}. The link is removed now: start the container again",
+        "pgha: {} was mounted over a symbolic link in {}. The link has been removed: restart the container",
         mounted.join(", "),
         volume.display()
     );

@@ -37,10 +37,10 @@ const EXIT_CANNOT_RUN: u8 = 126;
 /// Prefix of commands that are built into pgha and have no binary of their own.
 const BUILTIN_PREFIX: &str = "pgha:";
 
-const MISSING_PASSWORD: &str =
-    "Error: Database is uninitialized and superuser password is not specified.
-       Set POSTGRES_PASSWORD to a non-empty value, for example by \"-e POSTGRES_PASSWORD=password\"
-       on \"docker run\". POSTGRES_HOST_AUTH_METHOD=trust lets everybody in without a password.";
+const MISSING_PASSWORD: &str = "Error: Database is uninitialized and superuser password is not \
+    specified.\n       Set POSTGRES_PASSWORD to a non-empty value, for example with \"-e \
+    POSTGRES_PASSWORD=password\"\n       on \"docker run\". POSTGRES_HOST_AUTH_METHOD=trust \
+    allows all connections without a password.";
 
 /// Runs the container's command: a built-in tool, another binary, or the server.
 pub(crate) fn main(command: &[OsString]) -> ExitCode {
@@ -64,7 +64,7 @@ pub(crate) fn main(command: &[OsString]) -> ExitCode {
 fn exec_command(command: &[OsString]) -> ExitCode {
     let (program, arguments) = command.split_first().expect("a program");
     let error = Command::new(program).args(arguments).envs(hidden()).exec();
-    eprintln!("pgha: cannot run {}: {error}", program.display());
+    eprintln!("pgha: could not run {}: {error}", program.display());
     ExitCode::from(match error.kind() {
         io::ErrorKind::NotFound => EXIT_NOT_FOUND,
         _ => EXIT_CANNOT_RUN,
@@ -76,7 +76,7 @@ fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::R
     let mut variables = Variables::from_env()?;
     variables.read_files(compat::file_variable_names(&variables))?;
     variables.set_data(&volume::find(&variables)?);
-    let binary = std::env::current_exe().context("cannot find pgha")?;
+    let binary = std::env::current_exe().context("could not locate the pgha binary")?;
     let is_root = nix::unistd::geteuid().is_root();
     // PID 1 must reap orphans, and receives only signals that it handles. tini solves both. It
     // starts after the switch of user, because with `cap_drop: ALL` root may not signal `postgres`.
@@ -95,7 +95,7 @@ fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::R
             reexec.env("HOME", &account.dir);
         }
         let error = reexec.arg("container").args(command).exec();
-        return Err(error).context("cannot go on as the account postgres");
+        return Err(error).context("could not restart as user postgres");
     }
     let compat = Compat::detect(&variables)?.unwrap_or_default();
     variables.set_defaults(compat.variables.clone());
@@ -111,7 +111,7 @@ fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::R
     }
     if !has_data && variables.get("POSTGRES_HOST_AUTH_METHOD") == Some("trust") {
         eprintln!(
-            "pgha: POSTGRES_HOST_AUTH_METHOD=trust: every client that reaches the port logs in without a password"
+            "pgha: POSTGRES_HOST_AUTH_METHOD=trust: any client that can reach the port can log in without a password"
         );
     }
     let data = member_dir.directory.join("postgres");
@@ -131,7 +131,7 @@ fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::R
     if !wanted.rules.is_empty() {
         if variables.get(HBA_VARIABLE).is_some() {
             bail!(
-                "pgha: {HBA_VARIABLE} and hba_file both give rules for logins: leave out one of them"
+                "pgha: both {HBA_VARIABLE} and hba_file specify authentication rules: remove one of them"
             );
         }
         settings.insert(HBA_VARIABLE.to_owned(), wanted.rules.join("\n"));
@@ -152,7 +152,7 @@ fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::R
         .env_clear()
         .envs(settings)
         .exec();
-    Err(error).context("cannot run pgha")
+    Err(error).context("could not run pgha")
 }
 
 /// Copies PostgreSQL's log file to stderr, so that it appears in the container's log.
@@ -168,7 +168,7 @@ fn tail_postgres_log(directory: &Path) -> anyhow::Result<()> {
     tail.arg(log).stdin(Stdio::null()).stderr(Stdio::null());
     tail.stdout(errors)
         .spawn()
-        .context("cannot run tail, which shows PostgreSQL's log")?;
+        .context("could not run tail to forward the PostgreSQL log")?;
     Ok(())
 }
 

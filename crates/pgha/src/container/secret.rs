@@ -33,8 +33,8 @@ pub(super) fn find_or_create(
         if !file.exists() {
             if let Some(name) = compat.missing_secret_variable {
                 bail!(
-                    "pgha: {name} is missing, by which the nodes prove themselves to each other: everybody knows its default. Give \
-                     all nodes the same one"
+                    "pgha: {name} is not set: it authenticates the nodes to each other, and its \
+                     default is publicly known. Set it to the same value on all nodes"
                 );
             }
             write(&file, &ClusterSecret::from_password(password))?;
@@ -44,7 +44,8 @@ pub(super) fn find_or_create(
     if !variables.shares_volume() && !variables.is_standalone() {
         return Ok(None);
     }
-    let lock = File::create(file.with_extension("lock")).context("pgha: cannot lock the secret")?;
+    let lock = File::create(file.with_extension("lock"))
+        .context("pgha: could not lock the cluster secret file")?;
     let _held = Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
     if !file.exists() {
         write(&file, &ClusterSecret::generate())?;
@@ -89,9 +90,9 @@ fn default_secret_finding(fingerprints: &[String]) -> Option<Finding> {
         .iter()
         .find(|(fingerprint, _)| fingerprints.iter().any(|own| own == fingerprint))?;
     Some(Finding {
-        text: format!("everybody knows the secret of this cluster: it is the default of {whose}"),
+        text: format!("the cluster secret is publicly known: it is derived from the default value of {whose}"),
         hint:
-            "`pgha-ctl secret rotate` draws another one. Nodes that are added later need its file"
+            "generate a new secret with `pgha-ctl secret rotate`; nodes added later need the new secret file"
                 .to_owned(),
     })
 }

@@ -271,7 +271,7 @@ fn read_variable_file(variable: &str, file: &str) -> anyhow::Result<String> {
             .and_then(|bytes| std::io::read_to_string(bytes.as_slice())),
         _ => read_text(path, SECRET_BYTES_MAX),
     };
-    let text = text.with_context(|| format!("pgha: {variable} = {file} cannot be read"))?;
+    let text = text.with_context(|| format!("pgha: could not read {variable} = {file}"))?;
     Ok(text.trim_end_matches('\n').to_owned())
 }
 

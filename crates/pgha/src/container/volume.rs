@@ -105,8 +105,8 @@ impl VolumeSearch {
             .find(|candidate| self.is_data_path(candidate) && self.has_usable_database(candidate))
         {
             bail!(
-                "pgha: PGDATA = {} has no database, and the volume at {} has one: set PGDATA to the directory that has it, \
-                 or mount another volume",
+                "pgha: PGDATA = {} contains no database, but the volume at {} does: set PGDATA to \
+                 that database's directory, or mount a different volume",
                 requested.display(),
                 other.display()
             );
@@ -140,8 +140,7 @@ impl VolumeSearch {
         }
         if let [one, another, ..] = used[..] {
             bail!(
-                "pgha: there is a database in {} and in {}: mount only the volume with the one that is to be served, or set \
-                 PGDATA to its directory",
+                "pgha: found databases in both {} and {}: mount only the volume to use, or set PGDATA to its data directory",
                 one.display(),
                 another.display()
             );
@@ -196,8 +195,9 @@ impl VolumeSearch {
         };
         if let Some(mount) = self.mounts.iter().find(is_meant) {
             bail!(
-                "pgha: a new database in {} would go with the container, and there is a volume at {}: mount it at {}, or set \
-                 PGDATA to a directory in it",
+                "pgha: a new database in {} would be lost when the container is removed, but a \
+                 volume is mounted at {}: mount it at {} instead, or set PGDATA to a directory on \
+                 it",
                 candidate.display(),
                 mount.point.display(),
                 self.default_pgdata().display()

@@ -47,8 +47,8 @@ impl Claimed {
     /// Claims the node, failing before anything is changed. Then starts to clean up after an
     /// earlier sidecar.
     pub(super) async fn claim(config: &Arc<Config>) -> anyhow::Result<Self> {
-        tree::become_subreaper().context("cannot become a subreaper")?;
-        tree::reap_inherited().context("cannot see the end of earlier children")?;
+        tree::become_subreaper().context("could not become a subreaper")?;
+        tree::reap_inherited().context("could not reap inherited child processes")?;
         let server = local_postgres(config)?;
         let bound = BoundPorts::bind(config)?;
         let (store, was_quarantined) = open_store(config)?;
@@ -152,8 +152,9 @@ fn open_store(config: &Config) -> anyhow::Result<(Store, bool)> {
         .filter(|last| !was_there && is_old_quarantine(last))
     {
         tracing::warn!(
-            "the Raft store {} is new, and this is a member: the store was deleted, or is on another disk. {} is an earlier \
-             one, which is not used. This member joins the cluster anew from the others, under a new raft id",
+            "Raft store {} is new, but this node was already a member: its store was deleted or \
+             is on a different disk. Ignoring the older store {} and rejoining the cluster with a \
+             new Raft ID",
             dir.display(),
             last.display()
         );

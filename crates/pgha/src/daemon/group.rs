@@ -36,7 +36,9 @@ impl RaftGroup {
     ) -> anyhow::Result<Self> {
         let raft = RaftNode::start(store.clone(), entry.in_doubt, service).await?;
         tokio::spawn(log_primary_changes(raft.state()));
-        let binding = store.binding().context("the store is bound by now")?;
+        let binding = store
+            .binding()
+            .context("the Raft store is not bound to a cluster")?;
         if entry.initialize {
             raft.initialize(&binding.members)
                 .await
@@ -111,7 +113,7 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
                 adopted: agreed.adopted,
             };
             if let Err(error) = raft.propose(Command::Create(create), CREATE_TIMEOUT).await {
-                tracing::debug!(%error, "the cluster's first entry was not written");
+                tracing::debug!(%error, "could not write the cluster's first Raft entry");
             }
         }
         tokio::select! {
@@ -165,7 +167,7 @@ impl Lease {
             let has_others = log.voters.iter().flatten().any(|id| *id != me);
             own.set_has_other_voters(has_others);
         });
-        let holder = thread.start().context("no thread for the lease")?;
+        let holder = thread.start().context("could not start the lease thread")?;
         Ok(Self { grants, holder })
     }
 }

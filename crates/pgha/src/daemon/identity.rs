@@ -24,7 +24,7 @@ pub(super) fn check(config: &Config, binding: &Binding) -> anyhow::Result<()> {
     let dir = dir.display();
     if binding.cluster != config.cluster {
         bail!(
-            "{dir} belongs to cluster {:?}, --cluster is {:?}: correct the name, or use another --data-dir",
+            "{dir} belongs to cluster {:?}, but --cluster is {:?}: correct the name, or use a different --data-dir",
             binding.cluster,
             config.cluster
         );
@@ -33,7 +33,7 @@ pub(super) fn check(config: &Config, binding: &Binding) -> anyhow::Result<()> {
     let mut own = listed.filter(|member| member.raft_id == binding.raft_id);
     if let Some(own) = own.find(|member| member.name != config.name) {
         bail!(
-            "{dir} belongs to member {}, --name is {}: correct the name, or use another --data-dir",
+            "{dir} belongs to member {}, but --name is {}: correct the name, or use a different --data-dir",
             own.name,
             config.name
         );
@@ -72,7 +72,7 @@ pub(super) async fn wait_for_mismatch(
             let unsupported =
                 || unsupported_address_change(&known, config, member).filter(|_| is_moved);
             if let Some(what) = kind_mismatch(config, member).or_else(unsupported) {
-                return format!("{name} is known to the others with {what}");
+                return format!("{name} is registered in the cluster with {what}");
             }
             if is_moved {
                 admission::announce_addresses(context, &known).await;
@@ -93,8 +93,8 @@ fn unsupported_address_change(
     let changed = changed_addresses(&known.addresses, &config.addresses());
     (state.level < Level::SECOND).then(|| {
         format!(
-            "other addresses: {}. Start it as before, or, to have it come back with the new ones, move {} \
-             away first while the others run",
+            "different addresses: {}. Start it with the previous addresses or, to rejoin with the \
+             new ones, first move {} aside while the other members are running",
             changed.join(", "),
             config.raft_dir().display()
         )
@@ -105,7 +105,7 @@ fn kind_mismatch(config: &Config, known: &Member) -> Option<String> {
     let was_witness = known.kind == MemberKind::Witness;
     (config.witness != was_witness).then(|| {
         format!(
-            "witness = {was_witness}, and was started with {}: start it as before",
+            "witness = {was_witness}, but was started with witness = {}: restore the previous setting",
             config.witness
         )
     })
@@ -123,6 +123,6 @@ fn changed_addresses(known: &Addresses, now: &Addresses) -> Vec<String> {
     ]
     .into_iter()
     .filter(|(_, (known, now))| known != now)
-    .map(|(what, (known, now))| format!("{what} {known}, and was started with {now}"))
+    .map(|(what, (known, now))| format!("{what} {known} (now configured as {now})"))
     .collect()
 }

@@ -103,7 +103,7 @@ async fn adopt_standby(server: &LocalPostgres, epoch: Epoch) -> Option<AdoptedSt
             let why = format!("{why:#}");
             tracing::info!(
                 why,
-                "the PostgreSQL of an earlier sidecar is stopped and started anew"
+                "restarting the PostgreSQL server left by the previous sidecar"
             );
             None
         }
@@ -121,7 +121,7 @@ fn stop_processes(config: &Config, server: &LocalPostgres, votes: bool) -> anyho
     let taken = loop {
         match pgha_guard::take_over(&request) {
             Err(error) if votes && !is_shutdown_requested() => {
-                tracing::error!(%error, "what an earlier sidecar left does not end: it is tried again");
+                tracing::error!(%error, "could not stop the processes left by the previous sidecar; retrying");
                 std::thread::sleep(RETRY_INTERVAL);
             }
             taken => break taken?,
@@ -130,10 +130,10 @@ fn stop_processes(config: &Config, server: &LocalPostgres, votes: bool) -> anyho
     if let Some(device) = &options.watchdog
         && let Err(error) = pgha_guard::stop_watchdog(device)
     {
-        tracing::warn!(%error, device = %device.display(), "the watchdog device cannot be stopped");
+        tracing::warn!(%error, device = %device.display(), "could not disarm the watchdog device");
     }
     if let Err(refused) = &taken.retired {
-        tracing::warn!(%refused, "the guard of an earlier sidecar was killed");
+        tracing::warn!(%refused, "killed the guard of the previous sidecar");
     }
     // The old PostgreSQL has released the port by now.
     rundir::check_port(config)

@@ -61,10 +61,11 @@ pub(super) async fn check_watchdog_device(context: Arc<Context>) {
     loop {
         let finding = watchdog_obstacle(device).map(|why| Finding {
             text: format!(
-                "watchdog.device = {}: {why}. This member does not become primary",
+                "watchdog.device = {}: {why}; this member cannot become primary",
                 device.display()
             ),
-            hint: "load the module of the device, for example `modprobe softdog`, and let this user write to it"
+            hint: "load the device's kernel module, for example with `modprobe softdog`, and \
+                   grant this user write permission on the device"
                 .to_owned(),
         });
         context.node.findings.set("watchdog", finding);

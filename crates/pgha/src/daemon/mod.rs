@@ -62,7 +62,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
         .worker_threads(1)
         .enable_all()
         .build();
-    let runtime = match runtime.context("no threads") {
+    let runtime = match runtime.context("could not start runtime threads") {
         Ok(runtime) => runtime,
         Err(error) => return log_failure(&error).into(),
     };
@@ -136,7 +136,7 @@ async fn run_member(
         file.watch(move |secrets| context.node.use_secrets(secrets))?;
     }
     if let Some(why) = config.initial_error.as_ref().filter(|_| is_new) {
-        bail!("{why}; no cluster is formed with it");
+        bail!("{why}; cannot form a cluster with this setting");
     }
     let outcome = tokio::select! {
         outcome = context.formation.run(&context.node.waiting) => outcome?,
@@ -180,7 +180,7 @@ async fn run_member(
     frontend.clients.set_cluster(&binding.cluster_id);
     set_waiting(
         Reason::Starting,
-        "PostgreSQL of an earlier sidecar is being ended",
+        "starting: stopping leftover PostgreSQL processes, if any",
     );
     let running = claimed.leftovers.wait().await?;
     let mut agent = build_agent(context, raft, own_store, lease, running, shutdown.clone())?;

@@ -38,7 +38,9 @@ pub(super) async fn wait_for_peer_quorum(joined: &Joined, me: &MemberName) -> an
             PeerQuorum::Reached => successes += 1,
             PeerQuorum::NotYet => successes = 0,
             PeerQuorum::Impossible => {
-                tracing::warn!("without this member no quorum supports a primary: writes may wait");
+                tracing::warn!(
+                    "there is no quorum for a primary without this member: writes may stall"
+                );
                 return Ok(());
             }
         }
@@ -50,7 +52,7 @@ pub(super) async fn wait_for_peer_quorum(joined: &Joined, me: &MemberName) -> an
             let has_primary = joined.raft.state().borrow().state.primary().is_some();
             anyhow::ensure!(
                 !has_primary,
-                "the primary would lose its lease: not enough of the other members support it"
+                "the primary would lose its lease: too few other members are renewing it"
             );
             return Ok(());
         }

@@ -51,7 +51,7 @@ impl BoundPorts {
         match ClientMap::open(&file) {
             Ok(visits) => Some(self.ports.set_client_map(Arc::new(visits))),
             Err(error) => {
-                tracing::warn!(%error, "pgha.clients() cannot tell where sessions come from: {}", file.display());
+                tracing::warn!(%error, "could not open {}: pgha.clients() cannot report client addresses", file.display());
                 None
             }
         }
@@ -92,7 +92,7 @@ impl ClientPorts {
             cancel,
             running: tokio::spawn(async move {
                 if let Err(error) = running.await {
-                    tracing::error!(%error, "the ports accept no client any more: restart the sidecar");
+                    tracing::error!(%error, "the client ports are no longer accepting connections: restart the sidecar");
                 }
             }),
         }

@@ -33,19 +33,22 @@ pub(super) fn listen_for_sigusr2() -> anyhow::Result<Signal> {
 /// logs the reason.
 pub(super) async fn watch(mut requests: Signal, context: Arc<Context>) {
     while requests.recv().await.is_some() {
-        tracing::info!("SIGUSR2: asked to make room for the program that is installed now");
+        tracing::info!("received SIGUSR2: restarting the sidecar with the installed binary");
         if let Err(why) = replace_process(&context).await {
             let why = format!("{why:#}");
             tracing::error!(
                 why,
-                "the sidecar is not replaced and stays as it is; SIGUSR2 asks again"
+                "could not restart the sidecar, so the current process keeps running; send SIGUSR2 to retry"
             );
         }
     }
 }
 
 async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
-    let joined = context.node.joined().context("it has no cluster yet")?;
+    let joined = context
+        .node
+        .joined()
+        .context("this member has not joined a cluster yet")?;
     let level = joined.raft.state().borrow().state.level;
     restart::check(level).await?;
     let me = &context.node.config.name;
@@ -58,10 +61,10 @@ async fn replace_process(context: &Arc<Context>) -> anyhow::Result<()> {
     await_replica(joined, was_primary).await?;
     wait_for_peer_quorum(joined, me).await?;
     hand_over_leadership(joined, me).await;
-    ensure!(!is_shutdown_requested(), "it was asked to end");
+    ensure!(!is_shutdown_requested(), "the sidecar is shutting down");
     ensure!(
         primary_epoch(joined, me).is_none(),
-        "it has just become primary"
+        "this member has just become primary"
     );
     restart::reexec()
 }
@@ -82,7 +85,7 @@ async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()
         .filter(|report| report.state == MemberState::Streaming)
         .collect();
     replicas.sort_by_key(|report| Reverse(report.received));
-    let mut refused = "no replica streams".to_owned();
+    let mut refused = "no replica is streaming".to_owned();
     for replica in replicas {
         // Another member has already taken over.
         let Some(epoch) = primary_epoch(joined, &context.node.config.name) else {
@@ -95,7 +98,7 @@ async fn hand_over(context: &Arc<Context>, joined: &Joined) -> anyhow::Result<()
             _ => bail!("{}", outcome.text),
         }
     }
-    bail!("no other member can take over: {refused}")
+    bail!("no other member can be promoted: {refused}")
 }
 
 /// Requests a switchover from the primary of `epoch`, never from a later one.
@@ -119,15 +122,15 @@ async fn switch_over(
         // The transport's message would not help the operator: the connection was to the Raft
         // leader, which may be in the middle of its own replacement.
         let progress = progress.map_err(|status| {
-            tracing::debug!(%status, "the order to hand over broke off");
-            anyhow!("the Raft leader went away before it said whether {to} takes over")
+            tracing::debug!(%status, "the switchover request was interrupted");
+            anyhow!("lost the connection to the Raft leader; the result of the switchover to {to} is unknown")
         })?;
         match progress.outcome {
             Some(outcome) => return Ok(outcome),
             None => tracing::info!("{}", progress.text),
         }
     }
-    bail!("no member says whether {to} takes over")
+    bail!("no member reported the result of the switchover to {to}")
 }
 
 /// Waits until this replica may be replaced: not during a clone or rewind, which would start over.
@@ -141,6 +144,8 @@ async fn await_replica(joined: &Joined, was_primary: bool) -> anyhow::Result<()>
         _ => !was_primary,
     });
     let ready = tokio::time::timeout(FOLLOW_TIMEOUT, ready).await;
-    ready.with_context(|| format!("it does not follow within {FOLLOW_TIMEOUT:?}"))??;
+    ready.with_context(|| {
+        format!("this member did not start streaming within {FOLLOW_TIMEOUT:?}")
+    })??;
     Ok(())
 }

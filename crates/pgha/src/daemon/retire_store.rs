@@ -43,29 +43,29 @@ pub(super) async fn keep_or_retire(
         Outcome::Superseded(newer) => {
             tracing::error!(
                 generation = %newer,
-                "the quorum was lost and recovered without this member: it stops, moves its Raft store aside \
-                 and comes back under a new raft id"
+                "quorum was lost and recovered without this member: stopping, moving the Raft \
+                 store aside and rejoining with a new Raft ID"
             );
             ruled_out = Some(newer);
         }
         // The next process requests admission again, and logs what an operator must do to allow it.
         Outcome::Removed(was) => tracing::error!(
             %was,
-            "this member was taken out of the cluster: its PostgreSQL stops, its data stays where it is"
+            "this member was removed from the cluster: stopping PostgreSQL and leaving its data in place"
         ),
         Outcome::RolledBack(StoreRollback { reported, actual }) => tracing::error!(
             told = reported,
             is = actual,
-            "the Raft store is older than what this member told others of it: an old copy was put back, or \
-             the disk lost what it had acknowledged. It is moved aside, and this member comes back under a \
-             new raft id"
+            "the Raft store is older than this member previously reported: an old copy was \
+             restored, or the disk lost acknowledged writes. Moving the store aside and rejoining \
+             with a new Raft ID"
         ),
         // No other member calls it by the old id any more.
         Outcome::Replaced { was, by } => tracing::error!(
             %was,
             %by,
-            "the Raft store is one that this member had before it came back under another raft id: an old copy \
-             was put back. It is moved aside, and this member comes back under a new raft id"
+            "the Raft store belongs to a previous Raft ID of this member: an old copy was \
+             restored. Moving the store aside and rejoining with a new Raft ID"
         ),
     }
     let aside = move || match ruled_out {
@@ -75,15 +75,15 @@ pub(super) async fn keep_or_retire(
     match tokio::time::timeout(within, tokio::task::spawn_blocking(aside)).await {
         Ok(Ok(Ok(moved_to))) => {
             let moved_to = moved_to.display();
-            tracing::warn!("the Raft store was moved to {moved_to}, nothing was deleted");
+            tracing::warn!("moved the Raft store to {moved_to}; nothing was deleted");
             if shutdown::is_shutdown_requested() {
                 restart::exit(0);
             }
             restart::reexec();
         }
-        Ok(Ok(Err(error))) => tracing::error!(%error, "the Raft store could not be moved aside"),
-        Ok(Err(error)) => tracing::error!(%error, "the Raft store could not be moved aside"),
-        Err(_) => tracing::error!("the Raft store was not moved aside within {within:?}"),
+        Ok(Ok(Err(error))) => tracing::error!(%error, "could not move the Raft store aside"),
+        Ok(Err(error)) => tracing::error!(%error, "could not move the Raft store aside"),
+        Err(_) => tracing::error!("could not move the Raft store aside within {within:?}"),
     }
     restart::exit(1);
 }

@@ -40,10 +40,10 @@ pub(super) fn handle_signals() -> anyhow::Result<(watch::Receiver<bool>, watch::
             }
             SHUTDOWN_REQUESTED.store(true, Ordering::Release);
             if shutdown.send_replace(true) {
-                tracing::warn!("asked again to end");
+                tracing::warn!("received another shutdown request");
                 repeats.send_modify(|count| *count += 1);
             } else {
-                tracing::info!("asked to end");
+                tracing::info!("received shutdown request");
             }
         }
     });
@@ -78,9 +78,9 @@ pub(super) async fn run_until_exit(
     let mut fatal = raft.fatal();
     let mut agent = tokio::spawn(agent.run());
     let outcome = tokio::select! {
-        outcome = &mut agent => return outcome.context("the agent ended")?,
+        outcome = &mut agent => return outcome.context("the agent exited unexpectedly")?,
         () = async { wait_for_shutdown(shutdown).await; tokio::time::sleep(SHUTDOWN_TIMEOUT).await } => {
-            tracing::warn!("no other member took over, or PostgreSQL did not stop, within {SHUTDOWN_TIMEOUT:?}: the sidecar ends all the same");
+            tracing::warn!("switchover or PostgreSQL shutdown did not complete within {SHUTDOWN_TIMEOUT:?}: exiting anyway");
             Ok(())
         }
         why = wait_for_fatal_error(&mut fatal) => Err(anyhow!("{why}")),
@@ -123,13 +123,14 @@ pub(super) async fn reload_on_sighup(mut requests: Signal, context: Arc<Context>
         {
             Some(agent) => {
                 tracing::info!(
-                    "SIGHUP: PostgreSQL reads its files again; the sidecar's own configuration acts from its next start on"
+                    "received SIGHUP: reloading the PostgreSQL configuration; changes to the \
+                     sidecar's configuration require a sidecar restart"
                 );
                 let _ = agent.send(Event::Reload);
             }
-            None => tracing::info!(
-                "SIGHUP: there is no PostgreSQL here that could read its files again"
-            ),
+            None => {
+                tracing::info!("received SIGHUP: no PostgreSQL server to reload on this member")
+            }
         }
     }
 }

@@ -29,10 +29,10 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
             continue;
         }
         let what = match runs {
-            Some(_) => "stands still",
-            None => "does not run yet",
+            Some(_) => "is stalled",
+            None => "has not started yet",
         };
-        tracing::error!("the agent {what}: the Raft lead is handed over");
+        tracing::error!("the agent {what}: transferring Raft leadership");
         let last_seen = runs
             .map(|joined| joined.peers.reports())
             .unwrap_or_default();
@@ -43,7 +43,7 @@ pub(super) async fn watch(raft: Arc<RaftNode>, me: RaftId, context: Arc<Context>
         for other in others {
             match raft.transfer_leadership(other, TRANSFER_TIMEOUT).await {
                 Ok(()) => break,
-                Err(error) => tracing::warn!(%other, %error, "it does not take the lead"),
+                Err(error) => tracing::warn!(%other, %error, "could not transfer Raft leadership"),
             }
         }
     }

@@ -27,21 +27,21 @@ impl Directory {
         let name = path.display();
         match DirBuilder::new().mode(0o711).create(&path) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                return Err(error).with_context(|| format!("cannot make {name}"));
+                return Err(error).with_context(|| format!("could not create directory {name}"));
             }
             Ok(()) | Err(_) => {}
         }
         let found = fs::symlink_metadata(&path)?;
         ensure!(
             found.is_dir() && found.uid() == geteuid().as_raw(),
-            "{name} is not a directory of this user: move it away"
+            "{name} is not a directory owned by this user: move it aside"
         );
         // The members' user must be able to traverse it, whatever the umask.
         fs::set_permissions(&path, Permissions::from_mode(0o711))?;
         let lock = File::open(&path)?;
         if lock.try_lock().is_err() {
             bail!(
-                "a demo of this user runs already, in {name}: end it with Ctrl-C in its terminal"
+                "a demo is already running for this user in {name}: stop it with Ctrl-C in its terminal"
             );
         }
         let directory = Self { path, _lock: lock };
@@ -52,7 +52,7 @@ impl Directory {
                 true => fs::remove_dir_all(&path),
                 false => fs::remove_file(&path),
             };
-            removed.with_context(|| format!("cannot remove {}", path.display()))?;
+            removed.with_context(|| format!("could not remove {}", path.display()))?;
         }
         Ok(directory)
     }
@@ -67,7 +67,7 @@ impl Directory {
 
     pub(super) fn remove(&self) -> anyhow::Result<()> {
         fs::remove_dir_all(&self.path)
-            .with_context(|| format!("cannot remove {}", self.path.display()))
+            .with_context(|| format!("could not remove {}", self.path.display()))
     }
 
     /// Kills the processes that run on the data in this directory, as the data is thrown away.
@@ -80,7 +80,7 @@ impl Directory {
             }
             ensure!(
                 Instant::now() < deadline,
-                "these processes do not end: {left:?}"
+                "could not stop these processes: {left:?}"
             );
             for pid in left {
                 // The process may have exited already.

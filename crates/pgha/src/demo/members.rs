@@ -150,7 +150,7 @@ impl Members {
         command.stdin(Stdio::null());
         command.stdout(log.try_clone()?).stderr(log);
         let started = command.spawn();
-        started.context("cannot run setpriv, which comes with util-linux")
+        started.context("could not run setpriv (part of util-linux)")
     }
 
     /// Restarts sidecars that have exited, like a service manager. Fails if one repeatedly cannot
@@ -165,10 +165,10 @@ impl Members {
             let lived = sidecar.since.elapsed() >= UPTIME_MIN;
             sidecar.failed_starts = if lived { 0 } else { sidecar.failed_starts + 1 };
             if sidecar.failed_starts == FAILED_STARTS_MAX {
-                bail!("n{number} does not start: {}", self.last_log_line(number));
+                bail!("could not start n{number}: {}", self.last_log_line(number));
             }
             print_text(&format!(
-                "the sidecar of n{number} has ended: it is started again, as by a service manager\n"
+                "the sidecar on n{number} exited: restarting it, as a service manager would\n"
             ));
             let process = self.start(number)?;
             let sidecar = &mut self.running[index];
@@ -247,15 +247,16 @@ fn account() -> anyhow::Result<Option<User>> {
         return Ok(None);
     }
     let user = User::from_name("postgres")?.context(
-        "PostgreSQL refuses root, and there is no user postgres to run it: adduser --system --group postgres",
+        "PostgreSQL cannot run as root, and user postgres does not exist: create it with `adduser \
+         --system --group postgres`",
     )?;
-    print_text("PostgreSQL refuses root: the members run as the user postgres\n");
+    print_text("PostgreSQL cannot run as root: running the members as user postgres\n");
     Ok(Some(user))
 }
 
 fn log_file(path: &PathBuf) -> anyhow::Result<File> {
     let log = OpenOptions::new().create(true).append(true).open(path);
-    log.with_context(|| format!("cannot write {}", path.display()))
+    log.with_context(|| format!("could not write {}", path.display()))
 }
 
 /// The first offset at which all ports are free.
@@ -269,6 +270,7 @@ fn free_offset() -> anyhow::Result<u16> {
         ports.into_iter().all(is_free)
     };
     (0..100).step_by(10).find(all_free).context(
-        "too many ports from 5500, 6500, 6600, 7400 or 8100 on are taken: `ss -ltnp` shows by which programs",
+        "too many ports are in use in the ranges starting at 5500, 6500, 6600, 7400 and 8100: run \
+         `ss -ltnp` to see which processes use them",
     )
 }

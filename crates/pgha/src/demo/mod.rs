@@ -37,7 +37,7 @@ pub(crate) fn main(args: &DemoArgs) -> ExitCode {
         .enable_all()
         .build();
     let result = runtime
-        .context("no runtime")
+        .context("could not start the runtime")
         .and_then(|runtime| runtime.block_on(run(args)));
     result.unwrap_or_else(|error| {
         eprintln!("pgha demo: {error:#}");
@@ -53,12 +53,12 @@ async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     print_text(&format!("starting three members in {shown}\n"));
     let mut members = Members::prepare(directory)?;
     let shown = run_cluster(args, &ctl, &mut members, &mut interrupts).await;
-    print_text("ending the members\n");
+    print_text("stopping the members\n");
     members.stop().await?;
     let directory = &members.directory;
     match &shown {
         Ok(_) => directory.remove()?,
-        Err(_) => print_text(&format!("the logs are kept: {}\n", directory.logs())),
+        Err(_) => print_text(&format!("logs were kept in {}\n", directory.logs())),
     }
     shown
 }
@@ -78,7 +78,9 @@ async fn run_cluster(
         members.set_client_env(command.args(words).kill_on_drop(true));
         match wait_for_child(command.spawn()?, members, interrupts).await? {
             None => return Ok(ExitCode::SUCCESS),
-            Some(status) if !status.success() => bail!("the members formed no healthy cluster"),
+            Some(status) if !status.success() => {
+                bail!("the members did not form a healthy cluster")
+            }
             Some(_) => {}
         }
     }
@@ -92,7 +94,7 @@ async fn run_cluster(
     let child = command
         .env("PGHA_DEMO_DIR", members.directory.path())
         .spawn()
-        .with_context(|| format!("cannot run {}", program.display()))?;
+        .with_context(|| format!("could not run {}", program.display()))?;
     let status = wait_for_child(child, members, interrupts).await?;
     let code = status.and_then(|status| status.code()).unwrap_or(1);
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
@@ -122,7 +124,7 @@ struct Interrupts([Signal; 3]);
 
 impl Interrupts {
     fn listen() -> anyhow::Result<Self> {
-        let listen = |kind| signal(kind).context("cannot listen for signals");
+        let listen = |kind| signal(kind).context("could not install signal handlers");
         Ok(Self([
             listen(SignalKind::interrupt())?,
             listen(SignalKind::terminate())?,
@@ -151,7 +153,7 @@ fn find_ctl() -> anyhow::Result<PathBuf> {
     let in_path = std::env::split_paths(&path).map(|dir| dir.join("pgha-ctl"));
     let mut programs = std::iter::once(beside).chain(in_path);
     let program = programs.find(|program| program.is_file());
-    program.context("pgha-ctl is neither beside pgha nor in the PATH: install it as well")
+    program.context("could not find pgha-ctl next to pgha or in PATH: install it")
 }
 
 /// Prints to stdout. A closed pipe (`pgha demo | head`) is ignored, so that the demo still cleans
@@ -172,23 +174,17 @@ fn suggestions(ctl: &Path, members: &Members) -> String {
         ""
     };
     format!(
-        "
-Connect to the primary through any member's read-write port, to a replica through any read-only port:
-  psql 'postgresql://postgres:{password}@{}/postgres'
-  psql 'postgresql://postgres:{password}@{}/postgres'
-
-Try, in another terminal{as_root}:
-  export PGHA_ENDPOINTS={}
-  alias pgha-ctl={ctl}
-  pgha-ctl status --watch                                # watch what happens
-  kill -9 $(head -n 1 {home}/n1/postgres/postmaster.pid)  # kill PostgreSQL of n1
-  pgha-ctl explain                                       # why the primary changed
-  pgha-ctl switchover --yes                              # change it as planned
-  kill -9 $(cat {home}/n1/run/pgha.pid)                   # kill a sidecar
-Logs: {}
-
-Ctrl-C ends the demo and removes {home}.
-",
+        "\nConnect to the primary through any member's read-write port, or to a replica through \
+         any read-only port:\n  psql 'postgresql://postgres:{password}@{}/postgres'\n  psql \
+         'postgresql://postgres:{password}@{}/postgres'\n\n\
+         Try, in another terminal{as_root}:\n  export PGHA_ENDPOINTS={}\n  alias \
+         pgha-ctl={ctl}\n  pgha-ctl status --watch                                # watch what \
+         happens\n  kill -9 $(head -n 1 {home}/n1/postgres/postmaster.pid)  # kill PostgreSQL on \
+         n1\n  pgha-ctl explain                                       # why the primary \
+         changed\n  pgha-ctl switchover --yes                              # planned \
+         switchover\n  kill -9 $(cat {home}/n1/run/pgha.pid)                   # kill a sidecar\n\
+         Logs: {}\n\n\
+         Ctrl-C stops the demo and removes {home}.\n",
         members.addresses(READ_WRITE),
         members.addresses(READ_ONLY),
         members.addresses(GRPC),

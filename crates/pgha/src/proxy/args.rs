@@ -135,12 +135,13 @@ impl ProxyArgs {
     pub(super) fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
         if self.listeners() == [None, None] {
             return Err(
-                "--listen and --listen-read-only are both `none`: leave one of them on".to_owned(),
+                "--listen and --listen-read-only are both `none`: enable at least one of them"
+                    .to_owned(),
             );
         }
         if self.socket_dir.is_some() && self.listen.0.is_none() {
             return Err(
-                "--socket-dir needs --listen, as its connections take that port".to_owned(),
+                "--socket-dir requires --listen, because socket connections are forwarded to that port".to_owned(),
             );
         }
         let read_only_port = ignore_service_link(&self.read_only_port, READ_ONLY_PORT);
@@ -155,7 +156,7 @@ impl ProxyArgs {
         match own {
             None => Ok(endpoints),
             Some(own) => Err(format!(
-                "--servers leads back to --listen {own}: name the members, or listen on another port"
+                "--servers points to this proxy (--listen {own}): specify the cluster members, or listen on a different port"
             )),
         }
     }

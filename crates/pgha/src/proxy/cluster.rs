@@ -168,7 +168,7 @@ impl Cluster {
         };
         let readers =
             |members: Vec<&Member>| members.into_iter().map(Member::read_only_target).collect();
-        let (why, epoch) = ("no member answers".to_owned(), self.epoch);
+        let (why, epoch) = ("no member is reachable".to_owned(), self.epoch);
         let read_write = match ports.is_empty() {
             true => Route::Hold { why },
             false => Route::Members { ports, epoch },
@@ -193,7 +193,9 @@ impl Cluster {
     pub(super) fn describe_target(&self) -> Option<String> {
         if let Some((member, health)) = self.primaries().first() {
             let (name, address) = (&health.name, &member.address);
-            return Some(format!("connections go to the primary {name} at {address}"));
+            return Some(format!(
+                "routing connections to the primary {name} at {address}"
+            ));
         }
         if self
             .members
@@ -208,10 +210,11 @@ impl Cluster {
         };
         Some(match open(true).or_else(|| open(false)) {
             Some(member) => format!(
-                "no member says that it is primary: connections go to {}, which leads on to the primary or waits for it",
+                "no member reports being primary: routing connections to {}, which forwards them \
+                 to the primary or waits for one",
                 member.address
             ),
-            None => "no member answers: connections wait".to_owned(),
+            None => "no member is reachable: holding new connections".to_owned(),
         })
     }
 

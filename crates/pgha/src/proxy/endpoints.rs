@@ -26,12 +26,14 @@ pub(super) fn parse(
     let items = texts.iter().flat_map(|text| text.split(separators));
     let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
     if items.is_empty() {
-        return Err("--servers names no member, expected for example db1,db2,db3".to_owned());
+        return Err(
+            "--servers is empty: expected a list of members, for example db1,db2,db3".to_owned(),
+        );
     }
     if items.len() > ENDPOINTS_MAX {
         let count = items.len();
         return Err(format!(
-            "--servers has {count} members, at most {ENDPOINTS_MAX} are possible: name some of them"
+            "--servers lists {count} members, but the maximum is {ENDPOINTS_MAX}: specify a subset"
         ));
     }
     let read_only = parse_ports("--read-only-port", read_only, items.len())?;
@@ -58,21 +60,19 @@ fn parse_member(item: &str) -> Result<HostPort, String> {
     let found = address(item.to_owned()).or_else(without_port);
     let found = found.ok_or_else(|| {
         format!(
-            "--servers: {item:?} is no member, expected a name or an address, with a port if it is not {DEFAULT_READ_WRITE_PORT}: db1, \
-             db1:5432, 10.0.0.1 or [2001:db8::1]:5432"
+            "--servers: invalid member {item:?}: expected a host name or IP address with an \
+             optional port (default {DEFAULT_READ_WRITE_PORT}), for example db1, db1:5432, \
+             10.0.0.1 or [2001:db8::1]:5432"
         )
     })?;
-    let others = [
-        (7400, "the members talk to each other"),
-        (8008, "they answer health checks"),
-    ];
+    let others = [(7400, "traffic between members"), (8008, "health checks")];
     match others
         .iter()
         .find(|(port, _)| found == found.with_port(*port))
     {
         None => Ok(found),
         Some((_, other)) => Err(format!(
-            "--servers: {item:?} has the port where {other}: leave it out, or give the port where applications write"
+            "--servers: {item:?} uses the port for {other}: omit the port, or specify the read-write port"
         )),
     }
 }
@@ -86,7 +86,7 @@ fn parse_ports(flag: &str, text: &str, count: usize) -> Result<Vec<u16>, String>
         Some([port]) => Ok(vec![*port; count]),
         Some(ports) if ports.len() == count => Ok(ports.to_vec()),
         _ => Err(format!(
-            "{flag} {text:?}: expected one port from 1 to 65535, or one for each of the {count} endpoints"
+            "invalid {flag} {text:?}: expected one port from 1 to 65535, or one for each of the {count} servers"
         )),
     }
 }

@@ -74,7 +74,7 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
         .enable_all()
         .build();
     let result = runtime
-        .context("no runtime")
+        .context("could not start the runtime")
         .and_then(|runtime| runtime.block_on(run(args, endpoints)));
     logging::shutdown();
     match result {
@@ -102,7 +102,7 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     let hold = args.hold();
     let first = Routes {
         hold_timeout: hold,
-        ..Routes::hold("no member was reached yet")
+        ..Routes::hold("no member has been reached yet")
     };
     let (routes, receiver) = tokio::sync::watch::channel(Arc::new(first));
     if let Some(address) = args.http_listen {
@@ -136,7 +136,7 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
         _ = interrupt.recv() => {}
     }
     tracing::info!(
-        "asked to end: sessions end after their transactions, within {SHUTDOWN_GRACE:?}"
+        "received shutdown request: disconnecting sessions as their transactions finish, within {SHUTDOWN_GRACE:?}"
     );
     if let Some(manager) = &manager {
         manager.notify(&NotifyState::Stopping);
@@ -160,8 +160,8 @@ async fn start_http(
     routes: RoutesReceiver,
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
-    let listener =
-        listener.with_context(|| format!("cannot listen on --http {address}: change it"))?;
+    let listener = listener
+        .with_context(|| format!("could not listen on {address} (change --http-listen)"))?;
     let router = Router::new()
         .route(
             "/metrics",

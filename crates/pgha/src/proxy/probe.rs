@@ -55,8 +55,10 @@ impl Prober {
     pub(super) async fn probe(&mut self, address: &MemberAddress) -> ProbeResult {
         match timeout(PROBE_TIMEOUT, self.fetch_health(address.health)).await {
             Ok(Ok(health)) => return ProbeResult::Health(health),
-            Ok(Err(error)) => tracing::debug!("health checks of {address}: {error:#}"),
-            Err(_) => tracing::debug!("health checks of {address}: no answer in {PROBE_TIMEOUT:?}"),
+            Ok(Err(error)) => tracing::debug!("health check of {address} failed: {error:#}"),
+            Err(_) => {
+                tracing::debug!("health check of {address} timed out after {PROBE_TIMEOUT:?}")
+            }
         }
         match timeout(PROBE_TIMEOUT, TcpStream::connect(address.read_write)).await {
             Ok(Ok(_)) => ProbeResult::Open,
@@ -84,7 +86,7 @@ impl Prober {
         };
         // A TLS port answers plain HTTP with 400.
         self.tls |= status == StatusCode::BAD_REQUEST;
-        health.with_context(|| format!("the answer was {status}"))
+        health.with_context(|| format!("unexpected response with HTTP status {status}"))
     }
 }
 

@@ -89,17 +89,19 @@ impl ResolvedEndpoint {
                 found.retain(|address| !own.iter().any(|own| is_own_listener(*address, *own)));
                 let has_loop = found.len() < all;
                 self.found = found;
-                has_loop.then(|| "it leads back to this process: name the members".to_owned())
+                has_loop.then(|| {
+                    "resolves to this proxy itself: specify the cluster members".to_owned()
+                })
             }
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => {
-                let why = "the name service does not answer in";
+                let why = "host name lookup timed out after";
                 Some(format!("{why} {DNS_TIMEOUT:?}"))
             }
         };
         if problem != self.last_error {
             if let Some(problem) = &problem {
-                tracing::warn!("--endpoints: {address}: {problem}");
+                tracing::warn!("--servers: {address}: {problem}");
             }
             self.last_error = problem;
         }

@@ -37,7 +37,7 @@ pub(super) async fn open(
     // Clients expect PostgreSQL's socket name.
     let path = directory.join(format!(".s.PGSQL.{}", port.port()));
     if UnixStream::connect(&path).await.is_ok() {
-        bail!("{path:?} is taken by another process: stop that one or change --socket-dir");
+        bail!("{path:?} is in use by another process: stop that process or change --socket-dir");
     }
     // Remove a stale socket of a killed process. Any other file stays, and makes the bind fail.
     if let Ok(found) = fs::symlink_metadata(&path)
@@ -47,7 +47,7 @@ pub(super) async fn open(
     }
     let listener = UnixListener::bind(&path);
     let listener = listener.with_context(|| {
-        format!("cannot listen on {path:?}: change --socket-dir to a directory of this user")
+        format!("could not listen on {path:?}: set --socket-dir to a directory that this user can write to")
     })?;
     let socket = Socket(path);
     // As with PostgreSQL, any local user may connect, and authenticates to the server.
@@ -65,7 +65,7 @@ async fn accept(listener: UnixListener, port: SocketAddr, clients_max: usize) {
         };
         tokio::spawn(async move {
             if let Err(error) = forward(client, port).await {
-                tracing::debug!(%error, "a client of the unix socket");
+                tracing::debug!(%error, "could not forward a Unix socket connection");
             }
             drop(permit);
         });

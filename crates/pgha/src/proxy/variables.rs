@@ -27,7 +27,7 @@ pub(super) fn log_ignored() {
     let environment = Environment::current();
     for names @ (own, shared) in [LISTEN, HTTP_LISTEN, LOG_LEVEL] {
         if environment.variables.contains_key(shared) && environment.name(names) == own {
-            tracing::info!("{shared} is left to `pgha run`; the proxy reads {own}");
+            tracing::info!("ignoring {shared}, which applies to `pgha run`; the proxy uses {own}");
         }
     }
 }

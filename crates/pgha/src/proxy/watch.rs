@@ -123,7 +123,8 @@ impl PrimaryConflict {
         if since.elapsed() >= CONFLICT_WARNING_DELAY && !self.warned {
             self.warned = true;
             tracing::warn!(
-                "{one} and {other} are both primary: --endpoints names members of two clusters, name those of one"
+                "{one} and {other} are both primary: --servers lists members of two clusters; \
+                 specify the members of only one"
             );
         }
     }

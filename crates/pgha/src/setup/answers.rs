@@ -23,10 +23,10 @@ pub(super) fn secret_file(config: &ConfigArgs) -> anyhow::Result<Option<Secrets>
     let mut text = String::new();
     let input = std::io::stdin().lock();
     if std::io::stdin().is_terminal() {
-        eprint!("The cluster's secret: ");
+        eprint!("Cluster secret: ");
         input.take(SECRET_BYTES_MAX).read_line(&mut text)?;
     } else {
-        text = read_text_from(input, SECRET_BYTES_MAX).context("standard input")?;
+        text = read_text_from(input, SECRET_BYTES_MAX).context("could not read standard input")?;
     }
     let secrets = text.parse().context("--secret-file = - (standard input)")?;
     Ok(Some(secrets))
@@ -61,8 +61,8 @@ pub(super) fn ask(
     }
     if !has_peer_source(config) {
         let members = question(
-            "All members of the new cluster, this one included, as NAME=ADDRESS,NAME=ADDRESS,... \
-             or the address of one member of a cluster that is there",
+            "All members of the new cluster, including this one (NAME=ADDRESS,NAME=ADDRESS,...), \
+             or the address of one member of an existing cluster",
         )?;
         let is_new = members.contains('=');
         let members = members.split([',', ' ']);
@@ -91,8 +91,8 @@ fn propose_sync(
     if !has_replicas || initial.iter().any(|it| it.contains("sync.mode")) {
         return Ok(());
     }
-    let text =
-        "Let commits wait for a replica (sync.mode=sync), so that a failover loses none? [Y/n]";
+    let text = "Enable synchronous replication (sync.mode=sync), so that commits wait for a \
+                replica and are not lost in a failover? [Y/n]";
     loop {
         match question(text)?.to_ascii_lowercase().as_str() {
             "" | "y" | "yes" => break,
@@ -111,7 +111,7 @@ fn ask_secret(
     let mut refused = String::new();
     loop {
         let secret = question(&format!(
-            "{refused}The cluster's secret, as its first host has it [Enter: this is the first host]"
+            "{refused}Cluster secret from the first host [press Enter if this is the first host]"
         ))?;
         if secret.is_empty() {
             return Ok(None);
@@ -119,7 +119,7 @@ fn ask_secret(
         match secret.parse() {
             Ok(secrets) => return Ok(Some(secrets)),
             // Operators may type `y`, expecting a different question.
-            Err(error) => refused = format!("This is no secret: {error}.\n"),
+            Err(error) => refused = format!("Invalid secret: {error}.\n"),
         }
     }
 }
@@ -133,12 +133,13 @@ fn has_peer_source(config: &ConfigArgs) -> bool {
 pub(super) fn complete(config: &mut ConfigArgs) -> anyhow::Result<()> {
     if !has_peer_source(config) {
         bail!(
-            "the members are missing: give all of a new cluster by --peers NAME=ADDRESS,NAME=ADDRESS,... (this one alone \
-             for a cluster of one), or a member of a cluster that is there by --join ADDRESS"
+            "no members specified: use --peers NAME=ADDRESS,NAME=ADDRESS,... to list all members \
+             of a new cluster (only this one for a single-member cluster), or --join ADDRESS to \
+             join an existing cluster through one of its members"
         );
     }
     if config.get("name").is_none() {
-        let name = host_name().context("this host has no name: give --name NAME")?;
+        let name = host_name().context("could not determine the host name: specify --name NAME")?;
         config.set("name", vec![name]);
     }
     for key in ["peers", "join"] {
@@ -172,9 +173,9 @@ pub(super) fn confirm(is_interactive: bool) -> anyhow::Result<()> {
     }
     ensure!(
         std::io::stdin().is_terminal(),
-        "there is no terminal to ask on: give --yes"
+        "cannot ask for confirmation without a terminal: specify --yes"
     );
-    eprint!("Go on? [y/N] ");
+    eprint!("Continue? [y/N] ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     ensure!(

@@ -41,7 +41,8 @@ pub(super) fn check(
     config.unset("secret_file");
     let mut file = if geteuid().is_root() {
         // Avoid TMPDIR: libpam-tmpdir makes it accessible only to root.
-        let file = NamedTempFile::new_in("/run").context("/run cannot be written")?;
+        let file =
+            NamedTempFile::new_in("/run").context("could not create a temporary file in /run")?;
         chown(file.path(), Some(account.uid.as_raw()), None)?;
         file
     } else {
@@ -63,7 +64,9 @@ pub(super) fn check(
     if geteuid().is_root() {
         command.gid(account.gid.as_raw()).uid(account.uid.as_raw());
     }
-    let output = command.output().context("`pgha check-config`")?;
+    let output = command
+        .output()
+        .context("could not run `pgha check-config`")?;
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         bail!("{}", stderr.trim().trim_start_matches("pgha: "));

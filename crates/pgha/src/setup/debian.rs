@@ -60,8 +60,8 @@ pub(super) fn clusters_to_stop(
             None => {}
             Some(_) if is_fresh(&cluster.data_dir) => found.push(cluster.clone()),
             Some((key, port)) => bail!(
-                "{key} = {port} is the port of PostgreSQL {cluster}, which has data: `--pg-data-dir {}` runs that data under pgha, \
-                 and `{}` leaves it aside",
+                "{key} = {port} conflicts with the port of PostgreSQL {cluster}, which contains \
+                 data: adopt it with `--pg-data-dir {}`, or stop and disable it with `{}`",
                 cluster.data_dir.display(),
                 cluster.commands().join(" && ")
             ),
@@ -122,11 +122,11 @@ impl Cluster {
     pub(super) fn describe_stop(&self, checked: &CheckedConfig) -> String {
         let data_dir = self.data_dir.display();
         let data = match self.data_dir == checked.postgres_data {
-            true => format!("pgha runs its data in {data_dir}"),
+            true => format!("pgha adopts its data in {data_dir}"),
             false => format!("its data stays in {data_dir}"),
         };
         let port = self.port;
-        format!("stop PostgreSQL {self} on port {port} for good; {data}")
+        format!("stop and disable PostgreSQL {self} on port {port}; {data}")
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn to_prepare(
     if data_dir != Path::new(DATA_DIR) {
         let dir = check_directory(data_dir, account, true).with_context(|| {
             format!(
-                "data_dir = {} is refused: take a directory of its own, such as {}",
+                "cannot use data_dir = {}: choose a dedicated directory, such as {}",
                 data_dir.display(),
                 data_dir.join("pgha").display()
             )
@@ -55,7 +55,7 @@ pub(super) fn to_prepare(
     // A new data directory is created next to the old one, and renamed into place.
     ensure!(
         !is_mount_point(data) || data.join("PG_VERSION").exists(),
-        "postgres.data_dir = {} is a mount point, and the data cannot be replaced there: take {}",
+        "postgres.data_dir = {} is a mount point, so pgha cannot replace the data directory: use {}",
         data.display(),
         data.join("postgres").display()
     );
@@ -63,7 +63,8 @@ pub(super) fn to_prepare(
     // Directories such as `/srv` remain owned by root.
     let dir = check_directory(parent, account, is_mount_point(parent)).with_context(|| {
         format!(
-            "postgres.data_dir = {} is refused, as pgha also writes beside it: take {}, or `chown {} {}`",
+            "cannot use postgres.data_dir = {}, because pgha also writes to its parent directory: \
+             use {}, or run `chown {} {}`",
             data.display(),
             parent.join("pgha/postgres").display(),
             account.name,
@@ -96,7 +97,7 @@ fn check_directory(
     }
     ensure!(
         may_take,
-        "{} is not the property of {}",
+        "{} is not owned by {}",
         path.display(),
         account.name
     );
@@ -107,7 +108,7 @@ fn check_directory(
         let is_others = entry.metadata()?.uid() != uid && entry.file_name() != "lost+found";
         if is_others {
             bail!(
-                "{} is not the property of {}, nor is {} in it",
+                "{} is not owned by {} and contains {}, which belongs to a different user",
                 path.display(),
                 account.name,
                 entry.file_name().display()
@@ -124,8 +125,8 @@ fn refuse_sandboxed(key: &str, path: &Path) -> anyhow::Result<()> {
         };
         ensure!(
             matches!(system::property(rule).as_str(), "" | "no"),
-            "{key} = {}: the service may not write below {below}. Take another directory, or let it: `systemctl edit pgha`, \
-             with the lines `[Service]` and `{rule}=no`",
+            "{key} = {}: the service is not allowed to write under {below}. Choose a different \
+             directory, or run `systemctl edit pgha` and add the lines `[Service]` and `{rule}=no`",
             path.display()
         );
     }
@@ -135,8 +136,13 @@ fn refuse_sandboxed(key: &str, path: &Path) -> anyhow::Result<()> {
 impl ServiceDir {
     /// Describes what [`Self::prepare`] does to an existing directory.
     pub(super) fn describe(&self, account: &User) -> Option<String> {
-        self.exists
-            .then(|| format!("give {} to {}", self.path.display(), account.name))
+        self.exists.then(|| {
+            format!(
+                "change the owner of {} to {}",
+                self.path.display(),
+                account.name
+            )
+        })
     }
 
     pub(super) fn prepare(&self, account: &User) -> anyhow::Result<()> {

@@ -76,27 +76,28 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     let mut config = args.config;
     ensure!(
         args.dry_run || geteuid().is_root(),
-        "setup writes {CONFIG_PATH} and starts a service: run it as root, or add --dry-run to look only"
+        "setup writes {CONFIG_PATH} and starts a service: run it as root, or add --dry-run to preview the changes"
     );
     ensure!(
         config.file.is_none(),
-        "--config is for `pgha run`: copy that file to {CONFIG_PATH}, give it `peers` and `secret_file` where it has none, then \
-         `systemctl enable --now pgha`"
+        "--config is for `pgha run`: copy that file to {CONFIG_PATH}, add `peers` and \
+         `secret_file` if they are missing, then run `systemctl enable --now pgha`"
     );
     ensure!(
         args.replace || !Path::new(CONFIG_PATH).exists(),
-        "{CONFIG_PATH} is there already: `systemctl start pgha` starts this member, and --replace sets it up anew"
+        "{CONFIG_PATH} already exists: start this member with `systemctl start pgha`, or use --replace to set it up again"
     );
     if !args.dry_run {
         system::require_service()?;
     }
-    let what = "which runs PostgreSQL: pgha's package makes it, and so does that of PostgreSQL";
+    let what =
+        "but is required to run PostgreSQL: install the pgha or PostgreSQL package to create it";
     let account = User::from_name(ACCOUNT)?;
-    let account = account.with_context(|| format!("there is no user {ACCOUNT}, {what}"))?;
+    let account = account.with_context(|| format!("user {ACCOUNT} does not exist, {what}"))?;
     let data_dir = check::data_dir(&config);
     ensure!(
         data_dir.is_absolute(),
-        "data_dir = {} is refused: give a path from the root directory",
+        "invalid data_dir = {}: expected an absolute path",
         data_dir.display()
     );
     let secret_path = data_dir.join("secret");
@@ -117,7 +118,7 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
     if lacks_secret && secrets.is_none() {
         ensure!(
             config.get("join").is_none(),
-            "the secret of the cluster is missing: give `--secret-file FILE`, as on its other members"
+            "the cluster secret is required to join: specify `--secret-file FILE` with the secret that the other members use"
         );
         secrets = Some(Secrets::from(ClusterSecret::generate()));
     }
@@ -127,8 +128,8 @@ fn prepare(args: SetupArgs) -> anyhow::Result<Plan> {
         .flatten();
     if let Some(address) = running.filter(|_| lacks_secret) {
         bail!(
-            "a member already runs at {address}, and would reject a new secret: copy {} from that host, and give \
-             `--secret-file FILE`",
+            "a member is already running at {address} and would reject a new secret: copy {} from \
+             that host and specify `--secret-file FILE`",
             secret_path.display()
         );
     }

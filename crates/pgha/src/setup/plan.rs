@@ -47,13 +47,13 @@ impl Plan {
         }
         if self.secrets.is_some() {
             let file = self.data_dir.join("secret");
-            steps.push(format!("write the cluster's secret to {}", file.display()));
+            steps.push(format!("write the cluster secret to {}", file.display()));
         }
         if self.has_virtual_address() {
             steps.push(system::describe_capabilities());
         }
         steps.push(format!("write the configuration to {CONFIG_PATH}"));
-        steps.push("start the service pgha, now and at each boot".to_owned());
+        steps.push("start the pgha service and enable it at boot".to_owned());
         let steps = steps.iter().map(|step| format!("  {step}\n"));
         let warnings = self.checked.warnings.iter();
         let warnings = warnings.map(|warning| format!("warning: {warning}\n"));
@@ -116,7 +116,7 @@ impl Plan {
                 .is_none()
         {
             text += &format!(
-                "A new cluster writes the superuser's password to {} on its first primary only: copy it to the other hosts.\n",
+                "A new cluster writes the superuser password to {} on its first primary only: copy it to the other hosts.\n",
                 self.data_dir.join("superuser.password").display()
             );
         }
@@ -136,18 +136,19 @@ fn next_steps(
     status: &str,
 ) -> String {
     let name = config.get("name").unwrap_or_default().concat();
-    let mut text = format!("\n{name} answers: {status}\n");
+    let mut text = format!("\nStatus of {name}: {status}\n");
     let peers = config.get("peers").unwrap_or_default();
     let others = peers.iter().filter_map(|peer| peer.split_once('='));
     let others = others.map(|(other, _)| other);
     let others: Vec<&str> = others.filter(|other| *other != name).collect();
     if config.get("join").is_some() {
         text += &format!(
-            "It may join once a member has let it in: `pgha-ctl member add {name}` there\n"
+            "To allow it to join, run `pgha-ctl member add {name}` on an existing member.\n"
         );
     } else if let Some(secret) = secret.filter(|_| !others.is_empty()) {
         text += &format!(
-            "\nNow the other hosts, as root. Each asks for the cluster's secret, which `cat {}` shows here:\n\n",
+            "\nNext, run the matching command on each other host, as root. It prompts for the \
+             cluster secret (run `cat {}` here to show it):\n\n",
             secret.display()
         );
         let shared = SHARED_FLAGS.iter().flat_map(|(key, flag)| {
@@ -164,14 +165,14 @@ fn next_steps(
             );
         }
     }
-    text += "\n`pgha-ctl status` shows the cluster, on each of its hosts.\n";
+    text += "\nRun `pgha-ctl status` on any member to see the cluster status.\n";
     // Without options, Debian's `psql` tries a socket that no longer exists.
     let mut ports = checked.ports.iter();
     let port = ports.find(|(key, _)| *key == "postgres.listen");
     if let (Some(directory), Some((_, port))) = (&checked.socket_dir, port) {
         let directory = directory.display();
         text += &format!(
-            "`su postgres -c 'psql -h {directory} -p {port}'` is the superuser in this host's PostgreSQL.\n"
+            "Run `su postgres -c 'psql -h {directory} -p {port}'` to connect to the local PostgreSQL as superuser.\n"
         );
     }
     text

@@ -16,7 +16,7 @@ pub(super) fn require_service() -> anyhow::Result<()> {
     let shown = Command::new("systemctl").args(["cat", SERVICE]).output();
     ensure!(
         shown.is_ok_and(|output| output.status.success()),
-        "systemd has no service {SERVICE}: install the package pgha, or start `pgha run` in another way"
+        "systemd service {SERVICE} not found: install the pgha package, or start `pgha run` by other means"
     );
     Ok(())
 }
@@ -48,7 +48,7 @@ fn make_dir(path: &Path) -> anyhow::Result<()> {
     }
     fs::create_dir(path)
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o755)))
-        .with_context(|| format!("the directory {} cannot be made", path.display()))
+        .with_context(|| format!("could not create directory {}", path.display()))
 }
 
 /// Makes a directory private to one user, creating it if necessary.
@@ -56,7 +56,12 @@ pub(super) fn make_private_dir(path: &Path, owner: (u32, u32)) -> anyhow::Result
     make_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o700))
         .and_then(|()| chown(path, Some(owner.0), Some(owner.1)))
-        .with_context(|| format!("{} cannot be given away", path.display()))
+        .with_context(|| {
+            format!(
+                "could not set the owner and permissions of {}",
+                path.display()
+            )
+        })
 }
 
 /// Writes a file atomically by a rename, creating its directory if necessary.
@@ -73,7 +78,7 @@ pub(super) fn write(path: &Path, text: &str, owner: (u32, u32), mode: u32) -> an
         file.sync_all()?;
         fs::rename(&temporary, path)
     };
-    write().with_context(|| format!("{} cannot be written", path.display()))
+    write().with_context(|| format!("could not write {}", path.display()))
 }
 
 /// Enables and starts the service. Returns its status text once the member is up.
@@ -88,8 +93,8 @@ pub(super) fn start_service() -> anyhow::Result<String> {
         let mut lines = log.lines().rev();
         let why = lines.find(|line| line.contains("ERROR") || line.starts_with("pgha: "));
         bail!(
-            "the service {SERVICE} does not start, and tries again: {}; `journalctl -u {SERVICE}` has all",
-            why.unwrap_or("it says nothing")
+            "service {SERVICE} failed to start and will keep retrying: {}; see `journalctl -u {SERVICE}` for details",
+            why.unwrap_or("no error found in the log")
         );
     }
     Ok(property("StatusText"))
@@ -126,7 +131,7 @@ pub(super) fn is_ipc_removed_at_logout(account: &User) -> bool {
 /// Describes what [`disable_remove_ipc`] does.
 pub(super) fn describe_remove_ipc(account: &User) -> String {
     format!(
-        "let systemd leave shared memory alone when {} logs out: {LOGIND}",
+        "prevent systemd from removing shared memory when {} logs out: {LOGIND}",
         account.name
     )
 }
@@ -149,7 +154,7 @@ RestrictAddressFamilies=AF_PACKET
 
 /// Describes what [`set_capabilities`] does.
 pub(super) fn describe_capabilities() -> String {
-    format!("let the service hold the virtual address: {CAPABILITIES}")
+    format!("allow the service to manage the virtual IP: {CAPABILITIES}")
 }
 
 /// Grants the service the capabilities for a virtual IP, or removes those from an earlier setup.

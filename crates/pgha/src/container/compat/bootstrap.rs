@@ -53,14 +53,14 @@ fn find_join_addresses(
     let runtime = runtime.enable_all().build()?;
     let found = runtime.block_on(discover_cluster(listen, &partners))?;
     Ok(found.map_or_else(Vec::new, |endpoint| {
-        println!("pgha: there is a cluster at {endpoint}: this node joins it");
+        println!("pgha: joining the existing cluster at {endpoint}");
         std::iter::once(endpoint).chain(partners).collect()
     }))
 }
 
 async fn discover_cluster(listen: &str, partners: &[String]) -> anyhow::Result<Option<String>> {
     let port = TcpListener::bind(listen).await;
-    let port = port.with_context(|| format!("pgha: cannot listen at {listen}"))?;
+    let port = port.with_context(|| format!("pgha: could not listen on {listen}"))?;
     let mut callers = BTreeSet::new();
     let mut last_reason = String::new();
     loop {
@@ -77,7 +77,7 @@ async fn discover_cluster(listen: &str, partners: &[String]) -> anyhow::Result<O
             Verdict::Join(endpoint) => return Ok(Some(endpoint)),
             Verdict::Form => return Ok(None),
             Verdict::Wait(why) if why != last_reason => {
-                println!("pgha: waiting before a cluster is formed: {why}");
+                println!("pgha: waiting to form a cluster: {why}");
                 last_reason = why;
             }
             Verdict::Wait(_) => {}
@@ -108,9 +108,11 @@ fn evaluate_replies(partners: &[String], replies: &Replies) -> Verdict {
         let data = reply.data_directory.as_ref();
         let has_data = data.is_some_and(|data| data.system_identifier != 0);
         let why = match reply.state() {
-            State::Nothing if has_data => "has data: begin with that node, or move its data away",
+            State::Nothing if has_data => {
+                "has existing data: form the cluster from that node, or move its data away"
+            }
             State::Nothing => continue,
-            _ => "belonged to a cluster, and has lost its Raft store",
+            _ => "was a cluster member but has lost its Raft store",
         };
         return Verdict::Wait(format!("{endpoint} {why}"));
     }
@@ -122,8 +124,8 @@ fn evaluate_replies(partners: &[String], replies: &Replies) -> Verdict {
         return Verdict::Form;
     }
     Verdict::Wait(format!(
-        "one of them may have it already, and too few answer: {}. Start them, or take those that there are not out of \
-         PARTNER_NODES",
+        "too many nodes are unreachable to rule out an existing cluster: {}. Start them, or \
+         remove nonexistent nodes from PARTNER_NODES",
         silent.join(", ")
     ))
 }
@@ -141,7 +143,7 @@ impl Compat {
             return Ok(None);
         }
         let secret = secret.context(
-            "pgha: PGHA_SECRET is not taken beside names of older systems: give PGHA_SECRET_FILE",
+            "pgha: PGHA_SECRET cannot be combined with PostDock or docker-pgrepl variables: use PGHA_SECRET_FILE",
         )?;
         let listen = variables.get("PGHA_LISTEN").map(str::to_owned);
         let listen = listen.unwrap_or_else(|| format!("0.0.0.0:{PORT}"));

@@ -14,15 +14,14 @@ pub(super) enum Mapping {
 use Mapping::{Alias, Handled, Ignored};
 
 const HINT_FAILOVER: &str =
-    "`pgha-ctl settings set lease_ms=...` says how soon a primary is given up";
-const HINT_NO_TIMEOUT: &str = "a start, a copy and a recovery may take as long as they need";
-const HINT_ROLE_FILES: &str = "the cluster remembers which member is primary";
-const HINT_LOGINS: &str = "clients log in to PostgreSQL itself, with the roles of the database";
+    "set the failure detection timeout with `pgha-ctl settings set lease_ms=...`";
+const HINT_NO_TIMEOUT: &str = "startup, cloning and recovery have no timeout";
+const HINT_ROLE_FILES: &str = "the cluster state records which member is primary";
+const HINT_LOGINS: &str = "clients are authenticated by PostgreSQL, using database roles";
 const HINT_PORTS: &str = "members reach each other on ports 7400 and 5433";
-const HINT_REWIND: &str =
-    "a former primary is rewound, and its data is copied anew only where that is needed";
-const HINT_STOP: &str = "a stop hands over first, and then ends all sessions";
-const HINT_PCP: &str = "`pgha-ctl` shows and changes the cluster in the place of PCP";
+const HINT_REWIND: &str = "a former primary is rewound, and re-cloned only if necessary";
+const HINT_STOP: &str = "a shutdown performs a switchover first, then terminates all sessions";
+const HINT_PCP: &str = "use `pgha-ctl` instead of PCP to manage the cluster";
 
 pub(super) const LEGACY_VARIABLES: [(&str, Mapping); 43] = [
     ("CLUSTER_NAME", Alias("PGHA_CLUSTER")),
@@ -44,11 +43,11 @@ pub(super) const LEGACY_VARIABLES: [(&str, Mapping); 43] = [
     ("PGREPL_ROLE", Handled),
     ("PGREPL_MASTER_IP", Handled),
     ("PGREPL_TOKEN", Handled),
-    ("NODE_ID", Ignored("members are known by their names")),
+    ("NODE_ID", Ignored("members are identified by name")),
     ("REPLICATION_PRIMARY_PORT", Ignored(HINT_PORTS)),
     ("PGREPL_MASTER_PORT", Ignored(HINT_PORTS)),
     ("CLEAN_OVER_REWIND", Ignored(HINT_REWIND)),
-    ("SSH_ENABLE", Ignored("members need no SSH")),
+    ("SSH_ENABLE", Ignored("members do not use SSH")),
     ("CONNECT_TIMEOUT", Ignored(HINT_FAILOVER)),
     ("RECONNECT_ATTEMPTS", Ignored(HINT_FAILOVER)),
     ("RECONNECT_INTERVAL", Ignored(HINT_FAILOVER)),

@@ -28,8 +28,8 @@ impl Compat {
         let is_node = primary.is_some() || node.var("CLUSTER_NODE_NETWORK_NAME").is_some();
         ensure!(
             is_pooler || is_node || node.var("PCP_USER").is_none(),
-            "pgha: BACKENDS is missing: with PCP_USER this container stands for Pgpool, and has to know the nodes, as in \
-             BACKENDS=0:pgmaster,1:pgslave1"
+            "pgha: BACKENDS is not set: with PCP_USER, this container replaces Pgpool and \
+             requires the list of nodes, for example BACKENDS=0:pgmaster,1:pgslave1"
         );
         self.is_first = primary.is_none() && !is_pooler;
         // A node with partners follows whichever of them is primary.
@@ -65,7 +65,7 @@ impl Compat {
             let name = DEFAULT_POOLER.to_owned();
             self.variables.insert("PGHA_NAME", name);
             if node.var("CONFIGS").is_some() {
-                self.warn("CONFIGS has no effect beside BACKENDS: there is no Pgpool here");
+                self.warn("CONFIGS has no effect when BACKENDS is set: this container does not run Pgpool");
             }
             return Ok(());
         }
@@ -82,7 +82,7 @@ impl Compat {
             return Ok(());
         };
         if node.variables.get("PGHA_PG_PARAMETERS").is_some() {
-            self.warn("CONFIGS has no effect beside PGHA_PG_PARAMETERS");
+            self.warn("CONFIGS has no effect when PGHA_PG_PARAMETERS is set");
             return Ok(());
         }
         let delimiter = node.var_or("CONFIGS_DELIMITER_SYMBOL", ",");
@@ -159,7 +159,7 @@ pub(super) fn parse_configs(
         let parts = pair.split_once(|c: char| assignments.contains(c));
         let (name, value) = parts.ok_or_else(|| {
             format!(
-                "{pair:?} in CONFIGS is no parameter: expected NAME{assignments}VALUE, and {delimiters:?} between two"
+                "invalid parameter {pair:?} in CONFIGS: expected NAME{assignments}VALUE pairs separated by {delimiters:?}"
             )
         })?;
         let name = name.trim().to_ascii_lowercase();
@@ -167,7 +167,7 @@ pub(super) fn parse_configs(
         match name.as_str() {
             "wal_keep_segments" => {
                 let segments: u64 = value.parse().map_err(|_| {
-                    format!("{name} = {value:?} in CONFIGS is refused: expected a number")
+                    format!("invalid {name} = {value:?} in CONFIGS: expected a number")
                 })?;
                 let size = format!("{}MB", segments.saturating_mul(SEGMENT_MB));
                 read.parameters.push(("wal_keep_size".to_owned(), size));
@@ -180,7 +180,7 @@ pub(super) fn parse_configs(
                 read.parameters.push((name, own.join(",")));
             }
             removed if REMOVED_PARAMETERS.contains(&removed) => {
-                let why = "PostgreSQL has it no more";
+                let why = "the parameter was removed from PostgreSQL";
                 let warning = format!("{name} in CONFIGS has no effect: {why}");
                 read.warnings.push(warning);
             }
@@ -188,7 +188,7 @@ pub(super) fn parse_configs(
         }
     }
     if quoted {
-        return Err("a quote in CONFIGS is not closed".to_owned());
+        return Err("unterminated quoted string in CONFIGS".to_owned());
     }
     Ok(read)
 }

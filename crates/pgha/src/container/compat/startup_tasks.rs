@@ -58,8 +58,13 @@ impl StartupTasks {
             ])
             .stdin(Stdio::piped())
             .spawn()
-            .context("pgha: cannot start the process that asks for a place in the cluster")?;
-        let mut input = child.stdin.take().context("a pipe")?;
+            .context(
+                "pgha: could not start the helper process that adds this node to the cluster",
+            )?;
+        let mut input = child
+            .stdin
+            .take()
+            .context("could not open a pipe to the helper process")?;
         input.write_all(&serde_json::to_vec(self)?)?;
         Ok(())
     }
@@ -86,7 +91,7 @@ impl StartupTasks {
                     // The first refusal may only mean that the node was admitted in the meantime.
                     times = if why == known { times + 1 } else { 1 };
                     if times == 2 {
-                        eprintln!("pgha: {name} gets no place in the cluster yet: {why}");
+                        eprintln!("pgha: could not add {name} to the cluster yet: {why}");
                     }
                     known = why;
                 }
@@ -119,7 +124,7 @@ impl StartupTasks {
             }
             sleep(POLL_INTERVAL);
         }
-        eprintln!("pgha: the tag {tag} was not set: {why}");
+        eprintln!("pgha: could not set tag {tag}: {why}");
         false
     }
 
@@ -182,14 +187,14 @@ impl StartupTasks {
                 _ => return,
             };
             let command_line = args.join(" ");
-            println!("pgha: PGREPL_ROLE is {role} now: pgha-ctl {command_line}");
+            println!("pgha: PGREPL_ROLE changed to {role}: running pgha-ctl {command_line}");
             match self.local_ctl().capture(&args) {
                 Ok(_) => return,
                 Err(refusal) => why = refusal,
             }
             sleep(POLL_INTERVAL);
         }
-        eprintln!("pgha: the primary stays where it is: {why}");
+        eprintln!("pgha: could not perform the switchover: {why}");
     }
 
     fn create_roles(&self, sql: &str) -> anyhow::Result<()> {
@@ -203,7 +208,10 @@ impl StartupTasks {
             .args(["--username", SIDECAR_ROLE, "postgres"])
             .stdin(Stdio::piped())
             .spawn()?;
-        let mut input = child.stdin.take().context("a pipe")?;
+        let mut input = child
+            .stdin
+            .take()
+            .context("could not open a pipe to psql")?;
         input.write_all(sql.as_bytes())?;
         drop(input);
         let status = child.wait()?;
@@ -230,7 +238,7 @@ pub(super) fn run() -> ExitCode {
             let mut tries = (0..ATTEMPTS_MAX).map(|_| tasks.create_roles(sql));
             let is_made = tries.any(|made| made.inspect_err(|_| sleep(POLL_INTERVAL)).is_ok());
             if !is_made {
-                eprintln!("pgha: the role of REPLICATION_USER was not made");
+                eprintln!("pgha: could not create the role specified by REPLICATION_USER");
             }
             is_made
         });

@@ -26,17 +26,20 @@ pub(in crate::container) fn run(program: &str, arguments: &[OsString]) -> ExitCo
             ["cluster", "show", ..] => exit_code(ctl.run(&["status"])),
             ["standby", "promote" | "switchover", ..] => promote(&ctl, ctl.status()),
             _ => refuse(
-                "there is no repmgr here: `pgha-ctl --help` has the commands that take its place",
+                "this image does not include repmgr: see `pgha-ctl --help` for equivalent commands",
             ),
         },
         "get_repmgr_schema" => refuse(
-            "there is no repmgr here, and no table of its nodes: `pgha-ctl status` shows them",
+            "this image does not include repmgr or its nodes table: list the nodes with `pgha-ctl status`",
         ),
         // A primary that the others do not follow has already fenced itself.
-        "is_major_master.sh" => report_check(ctl.status().is_some(), "the sidecar answers"),
+        "is_major_master.sh" => report_check(ctl.status().is_some(), "sidecar is responding"),
         "has_write_node.sh" => {
             let has_primary = |status: Status| status.quorum && status.primary.is_some();
-            report_check(ctl.status().is_some_and(has_primary), "there is a primary")
+            report_check(
+                ctl.status().is_some_and(has_primary),
+                "cluster has a primary",
+            )
         }
         "has_enough_backends.sh" => {
             let given = args.first().map(|word| (*word).to_owned());
@@ -44,10 +47,10 @@ pub(in crate::container) fn run(program: &str, arguments: &[OsString]) -> ExitCo
             let wanted = wanted.and_then(|text| text.trim().parse().ok());
             let wanted: usize = wanted.unwrap_or(0);
             let found = ctl.status().map_or(0, |status| status.serving_count());
-            let what = format!("{found} servers run, of {wanted} that are required");
+            let what = format!("enough servers ({found} running, {wanted} required)");
             report_check(found >= wanted, &what)
         }
-        _ => refuse(&format!("{program} is not known here")),
+        _ => refuse(&format!("unknown command {program}")),
     }
 }
 
@@ -106,7 +109,7 @@ fn pg_ctl(ctl: &Ctl, args: &[&str]) -> ExitCode {
         },
         "reload" => exit_code(ctl.run(&["reload", &me])),
         mode => refuse(&format!(
-            "pgha runs this PostgreSQL: type `pgha-ctl {mode} {me}`"
+            "this PostgreSQL server is managed by pgha: use `pgha-ctl {mode} {me}`"
         )),
     }
 }
@@ -117,19 +120,20 @@ fn exec_real_pg_ctl(args: &[&str]) -> ExitCode {
     let major = std::env::var("PG_MAJOR").unwrap_or_default();
     let program = format!("/usr/lib/postgresql/{major}/bin/pg_ctl");
     let error = Command::new(&program).args(args).exec();
-    refuse(&format!("cannot run {program}: {error}"))
+    refuse(&format!("could not run {program}: {error}"))
 }
 
 /// Promotes this container's member by switchover or failover, depending on the cluster's state.
 fn promote(ctl: &Ctl, status: Option<Status>) -> ExitCode {
     let Some(status) = status else {
-        return refuse("the sidecar of this container does not answer");
+        return refuse("the sidecar in this container is not responding");
     };
     let me = status.answered_by.as_str();
     if !status.quorum {
         let id = status.cluster_id.as_deref().unwrap_or("CLUSTER_ID");
         return refuse(&format!(
-            "most members do not answer, so they may have a primary. Start them. Only where they are lost for ever, type\n\
+            "no quorum: the unreachable members may still have a primary. Start them. Only if \
+             they are permanently lost, run:\n\
              pgha-ctl quorum recover --confirm {id}"
         ));
     }
