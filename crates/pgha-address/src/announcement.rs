@@ -26,7 +26,7 @@ const LINK_ADDRESS: [u8; 2] = [2, 1];
 
 pub(crate) fn send(address: IpAddr, link: &Link) -> Result<(), Error> {
     let kernel = |error| Error::Kernel {
-        what: "the address cannot be announced",
+        what: "could not announce the address",
         error,
     };
     let frame = match address {

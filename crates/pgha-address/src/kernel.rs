@@ -53,7 +53,7 @@ impl Kernel {
     pub(crate) fn connect() -> Result<Self, Error> {
         let (connection, handle, _) =
             rtnetlink::new_connection().map_err(|error| Error::Kernel {
-                what: "there is no netlink socket",
+                what: "could not open a netlink socket",
                 error,
             })?;
         tokio::spawn(connection);
@@ -61,7 +61,7 @@ impl Kernel {
     }
 
     pub(crate) async fn addresses(&self) -> Result<Addresses, Error> {
-        let what = "the addresses of this host cannot be read";
+        let what = "could not read this host's addresses";
         let listed = self.0.address().get().execute().try_collect();
         let messages = listed.await.map_err(kernel_error(what))?;
         let interfaces = getifaddrs().map_err(|errno| Error::Kernel {
@@ -96,7 +96,7 @@ impl Kernel {
         attributes.push(AddressAttribute::Flags(
             AddressFlags::Nodad | AddressFlags::Noprefixroute,
         ));
-        let what = "the address cannot be put on the interface";
+        let what = "could not add the address to the interface";
         request.execute().await.map_err(kernel_error(what))
     }
 
@@ -109,7 +109,7 @@ impl Kernel {
                 // The address has already expired.
                 Err(rtnetlink::Error::NetlinkError(error))
                     if error.raw_code().abs() == libc::EADDRNOTAVAIL => {}
-                outcome => outcome.map_err(kernel_error("the address cannot be removed"))?,
+                outcome => outcome.map_err(kernel_error("could not remove the address"))?,
             }
         }
         Ok(())

@@ -28,8 +28,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 pub enum Error {
     /// The address is already on this host, and pgha did not add it.
     #[error(
-        "{address} is an address of {interface} already and pgha did not put it there: remove it by \
-         `ip address del {address}/{prefix} dev {interface}`, or choose another address"
+        "{address} is already assigned to {interface}, but not by pgha: remove it with `ip \
+         address del {address}/{prefix} dev {interface}`, or choose a different address"
     )]
     Foreign {
         address: IpAddr,
@@ -37,15 +37,15 @@ pub enum Error {
         interface: String,
     },
     /// No interface is in the network of the address.
-    #[error("no interface of this host has an address in {0}: set virtual_ip_interface")]
+    #[error("no interface on this host has an address in {0}: set virtual_ip_interface")]
     NoInterface(IpNet),
     /// Several interfaces are in the network of the address.
-    #[error("{} of this host all have an address in {network}: set virtual_ip_interface", found.join(", "))]
+    #[error("several interfaces on this host ({}) have an address in {network}: set virtual_ip_interface", found.join(", "))]
     SeveralInterfaces { network: IpNet, found: Vec<String> },
-    #[error("this host has no interface {0}")]
+    #[error("interface {0} does not exist on this host")]
     UnknownInterface(String),
     /// Neighbours on this link are not found by ARP or neighbour discovery.
-    #[error("{0} is no Ethernet interface: an address cannot move there")]
+    #[error("{0} is not an Ethernet interface and cannot hold a virtual IP")]
     NotEthernet(String),
     /// A system call or netlink request failed.
     #[error("{what}: {error}")]
