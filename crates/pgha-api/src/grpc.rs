@@ -70,7 +70,7 @@ pub fn start(
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let (members, served) = mpsc::channel(WAITING_MAX);
         tokio::select! {
-            served = serve(routes, served) => served.context("the gRPC port failed"),
+            served = serve(routes, served) => served.context("the gRPC server failed"),
             () = access::accept_connections(listener, access, main, members, others) => Ok(()),
         }
     };

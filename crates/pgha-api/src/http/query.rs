@@ -8,7 +8,8 @@ use axum::http::request::Parts;
 use pgha_core::report::MemberState;
 use pgha_proto::json::patroni::Tags;
 
-const INVALID_LAG: &str = "lag: expected a number of bytes, or one with a unit, as in 16MB";
+const INVALID_LAG: &str =
+    "invalid lag: expected a number of bytes, or a size with a unit such as 16MB";
 
 /// What a caller requires of a replica besides its role. Other parameters are ignored, as in
 /// Patroni.

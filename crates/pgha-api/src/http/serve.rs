@@ -27,7 +27,7 @@ use crate::Features;
 const CLIENTS_MAX: usize = 128;
 /// Limit for the handshake, and for the next request of a connection, the first one included.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const TLS_ONLY: &str = "this port speaks TLS: ask by https://\n";
+const TLS_ONLY: &str = "this port requires TLS: use https://\n";
 /// Delay after a failed accept: without free file descriptors, the next one would fail too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -57,7 +57,7 @@ impl Port {
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::debug!(%error, "a client of the HTTP port was not accepted");
+                    tracing::debug!(%error, "could not accept an HTTP connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
@@ -65,7 +65,7 @@ impl Port {
             let port = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = port.handshake(stream).await {
-                    tracing::debug!("a client of the HTTP port: {error:#}");
+                    tracing::debug!("HTTP connection failed: {error:#}");
                 }
                 drop(permit);
             });
@@ -117,12 +117,13 @@ fn tokens(config: &HttpConfig) -> anyhow::Result<Option<Arc<Tokens>>> {
         return Ok(None);
     };
     let watched = WatchedFiles::new(vec![path.clone()]);
-    let tokens = Tokens::read(&path).with_context(|| format!("http.token_file {path:?}"))?;
+    let tokens =
+        Tokens::read(&path).with_context(|| format!("could not load http.token_file {path:?}"))?;
     let tokens = Arc::new(tokens);
     let changed = Arc::clone(&tokens);
     watched.watch(move || {
         let read = changed.reload(&path);
-        read.map_err(|error| format!("http.token_file {path:?}: {error}"))
+        read.map_err(|error| format!("could not reload http.token_file {path:?}: {error}"))
     })?;
     Ok(Some(tokens))
 }

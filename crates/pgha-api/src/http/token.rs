@@ -34,14 +34,15 @@ impl Tokens {
     fn check(&self, headers: &HeaderMap) -> Result<(), &'static str> {
         let header = headers.get(header::AUTHORIZATION);
         let token = header.and_then(|header| token_in(header.as_bytes()));
-        let token = token.ok_or("this path asks for the header `Authorization: Bearer TOKEN`")?;
+        let token =
+            token.ok_or("this endpoint requires the header `Authorization: Bearer TOKEN`")?;
         let tokens = self.0.read();
         // Compare in constant time.
         let equal = |known: &Secret| known.expose().as_bytes().ct_eq(&token);
         let fits = tokens.iter().map(equal);
         match fits.fold(Choice::from(0), |one, other| one | other).into() {
             true => Ok(()),
-            false => Err("this member's http.token_file has another token"),
+            false => Err("invalid token: it is not in this member's http.token_file"),
         }
     }
 }

@@ -36,7 +36,12 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The error returned instead of a report while the agent is stalled. A stale report would make
 /// other members give this one the Raft leadership, or wait for its answer.
 fn stalled_error(age: Duration, stall: Duration) -> Option<Status> {
-    let text = || format!("its agent has stood still for {} s", age.as_secs());
+    let text = || {
+        format!(
+            "the member's agent has been stalled for {} s",
+            age.as_secs()
+        )
+    };
     (age > stall).then(|| Status::unavailable(text()))
 }
 
@@ -51,7 +56,9 @@ impl MemberService {
     fn joined(&self) -> Result<&Joined, Status> {
         let absent = || {
             let text = &self.context.node.waiting.borrow().1;
-            Status::unavailable(format!("this member does not report yet: {text}"))
+            Status::unavailable(format!(
+                "this member is not ready to report its status: {text}"
+            ))
         };
         self.context.node.joined().ok_or_else(absent)
     }
@@ -225,7 +232,7 @@ impl Member for MemberService {
         // A repeated release gets the same answer, and has no further effect.
         if release == Release::First {
             let holder = &request.holder;
-            tracing::info!(epoch = epoch.0, holder, "an epoch was released");
+            tracing::info!(epoch = epoch.0, holder, "lease released");
             Self::record_dead_leader(joined, &request);
             if !request.relayed {
                 self.relay_release(&request);
@@ -234,7 +241,7 @@ impl Member for MemberService {
         let accepted = release.is_valid();
         let reason = match accepted {
             true => String::new(),
-            false => "the secret does not fit a promise made here".to_owned(),
+            false => "the secret does not match any lease granted by this member".to_owned(),
         };
         Ok(Response::new(v1::ReleaseReply { accepted, reason }))
     }
@@ -275,7 +282,8 @@ impl Member for MemberService {
         let names = ProvenNames::of(&request);
         raft.check_sender(&names, request.get_ref().identity.as_ref())?;
         let server = self.context.node.server.as_ref();
-        let server = server.ok_or_else(|| Status::failed_precondition("a witness has no sizes"))?;
+        let server = server
+            .ok_or_else(|| Status::failed_precondition("a witness has no memory settings"))?;
         let state = raft.state().borrow().state.clone();
         Ok(Response::new(server.sizes(&state)))
     }

@@ -40,7 +40,7 @@ impl Objects for ObjectsService {
         let is_first = request.passed_on_by.is_none();
         let Some(primary) = primary.filter(|name| is_first && **name != self.0.node.config.name)
         else {
-            let text = "no member takes writes: see `pgha-ctl status`";
+            let text = "no member is accepting writes: see `pgha-ctl status`";
             return Err(Refused::because(RefusalCode::NoPrimary, text).into());
         };
         joined.forward(primary, request).await
@@ -59,7 +59,7 @@ async fn apply(
     let view = node.require_joined()?.raft.state().borrow().clone();
     // pgha's own sessions bypass the guard that rejects schema changes.
     if !request.dry_run && view.state.upgrade.is_some() {
-        let text = "the major version of PostgreSQL changes: apply the file after `pgha-ctl upgrade postgres accept`";
+        let text = "a PostgreSQL major upgrade is in progress: apply the file after `pgha-ctl upgrade postgres accept`";
         return Err(Refused::from(text).into());
     }
     let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await;
@@ -67,7 +67,11 @@ async fn apply(
     let mut run = Reconciler::new(request.dry_run);
     let failure = run.apply(&session, &wanted).await.err();
     for change in run.changes.iter().filter(|_| !request.dry_run) {
-        tracing::info!(by = request.by, change, "a file was applied");
+        tracing::info!(
+            by = request.by,
+            change,
+            "applied a change from a roles and databases file"
+        );
     }
     Ok(Response::new(v1::ApplyObjectsReply {
         changes: run.changes,

@@ -23,7 +23,7 @@ pub(super) fn cluster_metrics(joined: &Joined) -> Vec<MetricFamily> {
     families.extend(last_drill(joined.last_drill().as_ref()));
     families.push(gauge(
         "pgha_commits_wait_for",
-        "How many replicas have to confirm a commit.",
+        "Number of synchronous standbys that must confirm a commit.",
         view.state.sync_set().count() as u64,
     ));
     let upgrade = view
@@ -33,7 +33,8 @@ pub(super) fn cluster_metrics(joined: &Joined) -> Vec<MetricFamily> {
         .filter(|upgrade| upgrade.has_shadows());
     families.push(gauge(
         "pgha_upgrade_twin_version",
-        "The major version of PostgreSQL that is prepared, or kept as the way back; 0 without one.",
+        "PostgreSQL major version of the shadow instance (prepared for an upgrade, or kept for \
+         rollback); 0 if there is none.",
         upgrade.map_or(0, |upgrade| upgrade.other.into()),
     ));
     families
@@ -75,24 +76,24 @@ fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily>
     let families = [
         labelled(
             "pgha_member_streaming",
-            "1 while this replica streams from the primary.",
+            "1 if the replica is streaming from the primary.",
             MetricType::GAUGE,
             &["member"],
             streaming,
         ),
         per_replica(
             "pgha_member_received_lag_bytes",
-            "WAL of the primary that this replica has not received.",
+            "Bytes of the primary's WAL that the replica has not received.",
             &received,
         ),
         per_replica(
             "pgha_member_replayed_lag_bytes",
-            "WAL of the primary that this replica has not replayed.",
+            "Bytes of the primary's WAL that the replica has not replayed.",
             &replayed,
         ),
         labelled(
             "pgha_member_restart_pending",
-            "Settings of PostgreSQL that wait for a restart there.",
+            "Number of PostgreSQL settings pending a restart on the member.",
             MetricType::GAUGE,
             &["member"],
             waiting,
@@ -119,17 +120,17 @@ fn last_drill(last: Option<&DrillReport>) -> [MetricFamily; 3] {
     [
         metric(
             "pgha_rehearsal_timestamp_seconds",
-            "When the last rehearsal of the failover began, in seconds since 1970.",
+            "Start of the last failover drill, as Unix time.",
             last.map(|last| last.at as f64),
         ),
         metric(
             "pgha_rehearsal_faults",
-            "How many members and programs failed in it.",
+            "Number of members and applications that failed the last failover drill.",
             last.map(|last| last.faults().len() as f64),
         ),
         metric(
             "pgha_rehearsal_gap_seconds",
-            "Its longest time without writes.",
+            "Longest write outage during the last failover drill.",
             last.and_then(DrillReport::longest_gap_ms)
                 .map(|ms| ms as f64 / 1000.0),
         ),
@@ -155,22 +156,22 @@ fn last_change(journal: &[JournalEntry]) -> Vec<MetricFamily> {
     vec![
         metric(
             "pgha_last_change_timestamp_seconds",
-            "When the primary last changed, in seconds since 1970.",
+            "Time of the last primary change, as Unix time.",
             at.map(|at| at.as_second() as f64),
         ),
         metric(
             "pgha_last_change_duration_seconds",
-            "From the fault or order until the new primary took writes.",
+            "Duration of the last primary change, from the failure or request until the new primary accepted writes.",
             took.map(|ms| ms as f64 / 1000.0),
         ),
         metric(
             "pgha_last_change_lost_bytes",
-            "WAL that is known to be lost by it.",
+            "Bytes of WAL known to be lost in the last primary change.",
             Some(lost as f64),
         ),
         metric(
             "pgha_last_change_lost_commits",
-            "How many commits that were.",
+            "Number of commits lost in the last primary change.",
             change.lost_commits.map(|commits| commits as f64),
         ),
     ]

@@ -14,27 +14,27 @@ pub(super) fn member_metrics(http: &HttpState) -> Vec<MetricFamily> {
     let mut families = vec![
         gauge(
             "pgha_gate_open",
-            "1 while read-write bytes pass here.",
+            "1 if this member is accepting writes (its gate is open).",
             http.gate.is_open().into(),
         ),
         gauge(
             "pgha_is_primary",
-            "1 where this member is primary.",
+            "1 if this member is the primary.",
             (role == Role::Primary).into(),
         ),
         gauge(
             "pgha_is_replica",
-            "1 where this member is a replica.",
+            "1 if this member is a replica.",
             (role == Role::Replica).into(),
         ),
         gauge(
             "pgha_is_healthy",
-            "1 where PostgreSQL serves what it may, as /health tells.",
+            "1 if this member is healthy, as reported by /health.",
             http.is_healthy().into(),
         ),
     ];
     families.extend(lag.map(|lag| {
-        let help = "Bytes of WAL not replayed here.";
+        let help = "Bytes of WAL not yet replayed on this member.";
         gauge("pgha_replay_lag_bytes", help, lag)
     }));
     if let Some(own) = http.node.access.certificate() {
@@ -42,12 +42,12 @@ pub(super) fn member_metrics(http: &HttpState) -> Vec<MetricFamily> {
         families.extend([
             gauge(
                 "pgha_certificate_start_timestamp_seconds",
-                "When this member's own certificate began, in seconds since 1970.",
+                "Start of validity of this member's certificate, as Unix time.",
                 valid.start.as_secs(),
             ),
             gauge(
                 "pgha_certificate_end_timestamp_seconds",
-                "When this member's own certificate ends, in seconds since 1970.",
+                "Expiry of this member's certificate, as Unix time.",
                 valid.end.as_secs(),
             ),
         ]);
@@ -59,19 +59,27 @@ pub(super) fn member_metrics(http: &HttpState) -> Vec<MetricFamily> {
         families.extend([
             gauge(
                 "pgha_raft_id",
-                "Place of this member in the Raft group.",
+                "Raft ID of this member.",
                 store.binding().map_or(0, |binding| binding.raft_id.0),
             ),
-            gauge("pgha_epoch", "Newest epoch applied here.", epoch.0),
-            gauge("pgha_raft_term", "Newest Raft term heard here.", raft.term),
+            gauge(
+                "pgha_epoch",
+                "Latest epoch applied on this member.",
+                epoch.0,
+            ),
+            gauge(
+                "pgha_raft_term",
+                "Latest Raft term seen by this member.",
+                raft.term,
+            ),
             gauge(
                 "pgha_raft_is_leader",
-                "1 where this member leads.",
+                "1 if this member is the Raft leader.",
                 raft.is_leader.into(),
             ),
             gauge(
                 "pgha_quorum",
-                "1 while a quorum answers.",
+                "1 if a quorum is reachable.",
                 raft.quorum_fresh.into(),
             ),
             gauge(
@@ -114,7 +122,7 @@ pub(super) fn client_metrics(http: &HttpState) -> MetricFamily {
     let samples = busiest.map(|(client, count)| (vec![client.to_string()], count as f64));
     labelled(
         "pgha_client_sessions",
-        "Sessions of the busiest clients.",
+        "Number of sessions per client, for the busiest clients.",
         MetricType::GAUGE,
         &["client"],
         samples,
@@ -142,17 +150,19 @@ pub(super) fn pool_metrics(http: &HttpState) -> Vec<MetricFamily> {
         labelled(name, help, MetricType::GAUGE, &["port"], samples)
     };
     vec![
-        of_each("pgha_pool_clients", "Clients of the pooler.", |pool| {
-            pool.clients
-        }),
+        of_each(
+            "pgha_pool_clients",
+            "Number of client connections to the pooler.",
+            |pool| pool.clients,
+        ),
         of_each(
             "pgha_pool_waiting",
-            "Clients that wait for a session of PostgreSQL.",
+            "Number of pooler clients waiting for a server connection.",
             |pool| pool.waiting,
         ),
         of_each(
             "pgha_pool_sessions",
-            "Its sessions of PostgreSQL.",
+            "Number of server connections from the pooler to PostgreSQL.",
             |pool| pool.servers,
         ),
     ]
@@ -176,17 +186,17 @@ pub(super) fn disk_metrics(http: &HttpState) -> Vec<MetricFamily> {
         }),
         of_each(
             "pgha_disk_spare_bytes",
-            "What is free beside the reserve.",
+            "Free disk space, excluding the reserve.",
             |disk| Some(disk.spare_bytes),
         ),
         of_each(
             "pgha_disk_held_bytes",
-            "The part of the reserve that the sidecar holds.",
+            "Part of the disk reserve currently allocated by the sidecar.",
             |disk| Some(disk.held_bytes),
         ),
         of_each(
             "pgha_disk_full_in_seconds",
-            "When the disk is full at its present pace.",
+            "Estimated time until the disk is full at the current growth rate.",
             |disk| disk.full_in_seconds,
         ),
     ];
@@ -219,7 +229,7 @@ pub(super) fn backup_metrics(http: &Context) -> Vec<MetricFamily> {
         return Vec::new();
     };
     let problems = report.findings.len() as u64;
-    let help = "What is wrong with the backups, as `pgha-ctl doctor` tells.";
+    let help = "Number of backup problems reported by `pgha-ctl doctor`.";
     let mut families = vec![gauge("pgha_backup_problems", help, problems)];
     let mut add = |name: &str, help: &str, value: Option<u64>| {
         let value = value.filter(|value| *value > 0);
@@ -227,7 +237,7 @@ pub(super) fn backup_metrics(http: &Context) -> Vec<MetricFamily> {
     };
     add(
         "pgha_backup_archived_timestamp_seconds",
-        "When the newest WAL file was seen in the repository.",
+        "When the latest WAL file was seen in the backup repository, as Unix time.",
         report.archived_at,
     );
     if let Some(restore_test) = &report.restore_test {
@@ -235,12 +245,12 @@ pub(super) fn backup_metrics(http: &Context) -> Vec<MetricFamily> {
         let passed = restore_test.failed.is_none();
         add(
             "pgha_backup_proof_timestamp_seconds",
-            "When this member last restored a backup.",
+            "Time of this member's last test restore, if it succeeded, as Unix time.",
             passed.then_some(at),
         );
         add(
             "pgha_backup_proof_duration_seconds",
-            "How long that took.",
+            "Duration of this member's last test restore, if it succeeded.",
             passed.then_some(seconds.max(1)),
         );
     }
@@ -248,7 +258,7 @@ pub(super) fn backup_metrics(http: &Context) -> Vec<MetricFamily> {
     let directory = own.and_then(|own| own.repository.directory());
     add(
         "pgha_backup_free_bytes",
-        "Room in the repository, where it is a directory.",
+        "Free space in the backup repository, if it is a directory.",
         directory.and_then(|directory| free_space(directory.as_ref())),
     );
     if let Some(kept) = &report.kept {
@@ -256,24 +266,32 @@ pub(super) fn backup_metrics(http: &Context) -> Vec<MetricFamily> {
         let each = [
             (
                 "pgha_backup_count",
-                "Backups in the repository.",
+                "Number of backups in the repository.",
                 kept.count,
             ),
             (
                 "pgha_backup_oldest_end_timestamp_seconds",
-                "From when on one can go back.",
+                "End of the oldest backup (the earliest recovery target), as Unix time.",
                 kept.oldest,
             ),
             (
                 "pgha_backup_last_start_timestamp_seconds",
-                "Begin of the newest backup.",
+                "Start of the latest backup, as Unix time.",
                 first,
             ),
-            ("pgha_backup_last_end_timestamp_seconds", "Its end.", last),
-            ("pgha_backup_last_bytes", "Data in it.", kept.bytes),
+            (
+                "pgha_backup_last_end_timestamp_seconds",
+                "End of the latest backup, as Unix time.",
+                last,
+            ),
+            (
+                "pgha_backup_last_bytes",
+                "Size of the data in the latest backup.",
+                kept.bytes,
+            ),
             (
                 "pgha_backup_stored_bytes",
-                "What all backups take, without WAL.",
+                "Repository space used by all backups, excluding WAL.",
                 kept.stored_bytes,
             ),
         ];

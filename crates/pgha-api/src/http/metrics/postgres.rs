@@ -27,7 +27,7 @@ impl Source for StatisticsReader {
 
     async fn fetch(&mut self) -> Self::Value {
         let read = self.read().await;
-        read.inspect_err(|error| tracing::debug!(%error, "PostgreSQL has no statistics"))
+        read.inspect_err(|error| tracing::debug!(%error, "could not read PostgreSQL statistics"))
             .ok()
     }
 }
@@ -49,12 +49,12 @@ pub(super) async fn postgres_metrics(statistics: &PostgresStatistics) -> Vec<Met
     let mut families: Vec<_> = found.flat_map(metrics).collect();
     families.push(gauge(
         "pg_up",
-        "1 while PostgreSQL tells its statistics.",
+        "1 if PostgreSQL responded to the statistics queries.",
         answer.is_some().into(),
     ));
     families.push(gauge(
         "pg_exporter_last_scrape_error",
-        "1 where some of the statistics are missing.",
+        "1 if some PostgreSQL statistics could not be collected.",
         failed.into(),
     ));
     families

@@ -61,7 +61,7 @@ impl AdminService {
         let is_leader = joined.raft.role().borrow().is_leader;
         if !is_leader || !settings::propose(&joined.raft, command, !request.no_wait).await? {
             return Err(Status::unavailable(
-                "nothing is changed: the Raft lead moved each time; try again in a moment",
+                "settings not changed: the Raft leader changed during each attempt; try again shortly",
             ));
         }
         if !request.no_wait {
@@ -98,8 +98,8 @@ impl Admin for AdminService {
         let mut journal = view.state.journal.iter().rev();
         let entry = journal.find(|entry| wanted.is_none_or(|epoch| entry.epoch == epoch));
         let entry = entry.ok_or_else(|| {
-            let what = wanted.map_or_else(String::new, |epoch| format!(" of epoch {epoch}"));
-            Status::not_found(format!("the journal has no change of primary{what}"))
+            let what = wanted.map_or_else(String::new, |epoch| format!(" for epoch {epoch}"));
+            Status::not_found(format!("no primary change is recorded{what}"))
         })?;
         Ok(Response::new(explain::explain(
             &view.state,

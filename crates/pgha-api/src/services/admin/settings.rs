@@ -67,7 +67,8 @@ pub(super) fn command(
     let bytes = serde_json::to_vec(&command).map_or(usize::MAX, |json| json.len());
     if bytes > COMMAND_BYTES_MAX {
         let text = format!(
-            "nothing is changed: this takes {bytes} bytes, and one change has at most {COMMAND_BYTES_MAX}: make it in several steps"
+            "settings not changed: the change is {bytes} bytes and the limit is \
+             {COMMAND_BYTES_MAX}; split it into smaller changes"
         );
         return Err(refused(text));
     }
@@ -93,7 +94,7 @@ pub(super) async fn try_on_members(
     if new_lines && !examined.values().any(|found| found.tried) {
         // With an invalid line, PostgreSQL on every member would stop reloading these files, and
         // fail at its next start.
-        let text = "nothing is changed: no PostgreSQL answers that could judge these lines: start a data member";
+        let text = "settings not changed: no PostgreSQL is available to validate these lines; start a data member";
         return Err(Status::failed_precondition(text));
     }
     let restarts = examined.iter();
@@ -104,8 +105,9 @@ pub(super) async fn try_on_members(
     if !of_roles.is_empty() {
         let names = of_roles.into_iter().collect::<Vec<_>>().join(", ");
         let text = format!(
-            "nothing is changed: {names} takes effect at a restart of PostgreSQL only, so no role has a value of its own; \
-             set it by {PARAMETER_PREFIX}NAME or {MEMBER_PREFIX}MEMBER.NAME"
+            "settings not changed: changing {names} requires a PostgreSQL restart, so the value \
+             cannot differ between primary and replica; use {PARAMETER_PREFIX}NAME or \
+             {MEMBER_PREFIX}MEMBER.NAME"
         );
         return Err(refused(text));
     }
@@ -152,7 +154,7 @@ fn start_failure_message(obstacles: Vec<(MemberName, String)>) -> String {
     let each = by_reason.into_iter();
     let each = each.map(|(why, names)| format!("on {}: {why}", names.join(", ")));
     let each = each.collect::<Vec<_>>().join("; and ");
-    format!("nothing is changed: with these settings PostgreSQL would not start {each}")
+    format!("settings not changed: they would prevent PostgreSQL from starting {each}")
 }
 
 /// Proposes a change. Without `wait` the cluster decides on it later. Returns false if this member
@@ -169,10 +171,10 @@ pub(super) async fn propose(
     tokio::spawn(async move {
         let why = match propose_and_wait(&raft, command).await {
             Ok(true) => return,
-            Ok(false) => "this member has just lost the Raft lead".to_owned(),
+            Ok(false) => "this member is no longer the Raft leader".to_owned(),
             Err(status) => status.message().to_owned(),
         };
-        let text = "settings that were sent without waiting are not changed";
+        let text = "could not apply a settings change that was submitted without waiting";
         tracing::warn!(why, "{text}");
     });
     Ok(true)

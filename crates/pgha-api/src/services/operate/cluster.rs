@@ -23,7 +23,7 @@ pub(super) async fn execute(joined: &Joined, request: v1::OrderRequest) -> Resul
     let view = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
     let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
     let wanted = request.change;
-    let wanted = wanted.ok_or_else(|| Status::invalid_argument("no change was given"))?;
+    let wanted = wanted.ok_or_else(|| Status::invalid_argument("no change was specified"))?;
     let (change, text) = match wanted {
         Wanted::DemoteCluster(wanted) => {
             let resolved = standby_cluster::demote(joined, &view, wanted).await;
@@ -48,7 +48,7 @@ pub(super) async fn execute(joined: &Joined, request: v1::OrderRequest) -> Resul
         // The leader cannot remove its own vote. The next Raft leader runs the operation.
         hand_over_leadership(joined, name).await;
         return Err(Status::unavailable(format!(
-            "{name} is the Raft leader, and no other member could take that over: try again in a moment"
+            "{name} is the Raft leader and could not transfer leadership to another member: try again shortly"
         )));
     }
     let removed = removed.map(|(name, id)| (name.clone(), id));
@@ -87,7 +87,7 @@ fn ensure_enough_standbys(state: &ClusterState, change: &Change) -> Result<(), S
     let _refused = after.apply(0, &Command::Operation(new_operation("", change.clone())));
     match after.standby_shortage() {
         Some(lacks) => Err(format!(
-            "{lacks}: no commit would end any more; add a data member first, or lower sync.count"
+            "{lacks}: all commits would block; add a data member first, or lower sync.count"
         )),
         None => Ok(()),
     }
@@ -118,7 +118,7 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
             let all = state.data_members().all(|(name, _)| names.contains(name));
             if !all && !state.paused {
                 for name in &names {
-                    refuse_primary(state, name.as_str(), "be stopped alone")?;
+                    refuse_primary(state, name.as_str(), "be stopped on its own")?;
                 }
             }
             Ok(Change::Stop(names))
@@ -147,7 +147,7 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
             if state.revoked_identities.contains(&name) {
                 return Ok(Change::RestoreIdentity(name));
             }
-            Err(format!("the identity {name} is not revoked").into())
+            Err(format!("identity {name} is not revoked").into())
         }
         Wanted::UpgradePostgres(wanted) => {
             Ok(Change::Upgrade(operation::resolve(joined, state, wanted)?))
@@ -156,14 +156,14 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
             to: check_identity_name(to)?,
         }),
         Wanted::DemoteCluster(_) | Wanted::PromoteCluster(_) => {
-            Err("this order is checked elsewhere".into())
+            Err("internal error: this operation is validated elsewhere".into())
         }
         Wanted::Unschedule(_) => {
-            let why = "an operator gave it up".to_owned();
+            let why = "cancelled by an operator".to_owned();
             let planned = state.scheduled.is_some();
             planned
                 .then_some(Change::Unschedule { why })
-                .ok_or_else(|| "no switchover is planned".into())
+                .ok_or_else(|| "no switchover is scheduled".into())
         }
     }
 }
@@ -176,7 +176,7 @@ fn check_identity_name(name: String) -> Result<String, String> {
 fn admit(state: &ClusterState, name: &str) -> Result<Change, Refused> {
     let name = pgha_config::parse_member(name)?;
     if state.members.contains_key(&name) {
-        return Err(format!("{name} is a member already: see `pgha-ctl member list`").into());
+        return Err(format!("{name} is already a member: see `pgha-ctl member list`").into());
     }
     Ok(Change::Admit(name))
 }
@@ -190,11 +190,15 @@ fn retag(
     let mut member = state.members.get(&name).cloned().ok_or("unknown")?;
     set(&mut member)?;
     if member.tags.no_sync && !state.supports_synchronous() {
-        return Err("not every member knows the tag no_sync: upgrade every member first".into());
+        return Err(
+            "some members do not support the no_sync tag: upgrade pgha on all members first".into(),
+        );
     }
     if let Some(source) = &member.tags.clone_from {
         if *source == name {
-            return Err(format!("{name} cannot copy from itself: name another member").into());
+            return Err(
+                format!("{name} cannot clone from itself: specify a different member").into(),
+            );
         }
         data_member(state, source.to_string())?;
     }
@@ -210,9 +214,7 @@ fn refuse_primary(state: &ClusterState, name: &str, what: &str) -> Result<(), Re
     if primary != Some(name) {
         return Ok(());
     }
-    let text = format!(
-        "{name} is the primary and cannot {what}: move the primary first with `pgha-ctl switchover`"
-    );
+    let text = format!("{name} is the primary and cannot {what}: run `pgha-ctl switchover` first");
     Err(Refused::because(RefusalCode::IsPrimary, text))
 }
 
@@ -221,7 +223,7 @@ fn data_member(state: &ClusterState, name: String) -> Result<MemberName, Refused
     if state.members.get(&name).is_some_and(Member::has_data) {
         return Ok(name);
     }
-    let text = format!("{name} is a witness and has no PostgreSQL");
+    let text = format!("{name} is a witness and does not run PostgreSQL");
     Err(Refused::because(RefusalCode::Witness, text))
 }
 
@@ -261,8 +263,8 @@ async fn wait_for_vote_removal(
     match timeout(VOTE_REMOVAL_TIMEOUT, gone).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(Status::deadline_exceeded(format!(
-            "{name} is taken out, and the others still count on its vote: leave it running until `pgha-ctl status --output json` has it in \
-             raft.voters no more"
+            "{name} was removed, but is still a Raft voter: keep it running until `pgha-ctl \
+             status --output json` no longer lists it in raft.voters"
         ))),
     }
 }
@@ -281,10 +283,19 @@ fn remove(joined: &Joined, state: &ClusterState, name: &MemberName) -> Result<Ch
     let member = state.members.get(name).ok_or("unknown")?;
     match state.primary() {
         Some(record) if record.node == *name => {
-            return Err(format!("{name} is the primary: `pgha-ctl switchover` first, then remove it").into());
+            return Err(format!(
+                "{name} is the primary: run `pgha-ctl switchover` first, then remove it"
+            )
+            .into());
         }
         Some(record) if record.opened => {}
-        _ => return Err("there is no primary now, and the member's data may be the best that there is: wait for one".into()),
+        _ => {
+            return Err(
+                "cannot remove a member while there is no primary, because it may have the most \
+                 recent data: wait for a primary"
+                    .into(),
+            );
+        }
     }
     let role = joined.raft.role().borrow().clone();
     let reports = joined.latest_reports();
@@ -297,10 +308,12 @@ fn remove(joined: &Joined, state: &ClusterState, name: &MemberName) -> Result<Ch
     let alive = left.iter().filter(answers).count();
     if left.is_empty() || alive * 2 <= left.len() {
         return Err(format!(
-            "without {name} only {alive} of {} voting members would answer, which is no majority: start the others, or remove \
-             those that are gone first",
+            "removing {name} would leave only {alive} of {} voters reachable, which is not a \
+             majority: start the unreachable members, or first remove those that are permanently \
+             lost",
             left.len()
-        ).into());
+        )
+        .into());
     }
     Ok(change(member.raft_id))
 }

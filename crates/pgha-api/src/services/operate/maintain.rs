@@ -56,7 +56,7 @@ pub(super) async fn run_local(
     let is_primary = |text: String| Err(Refused::because(RefusalCode::IsPrimary, text).into());
     let name = &context.node.config.name;
     let Some(server) = &context.node.server else {
-        let text = format!("{name} is a witness and has no PostgreSQL");
+        let text = format!("{name} is a witness and does not run PostgreSQL");
         return Err(Refused::because(RefusalCode::Witness, text).into());
     };
     let needs_postgres = matches!(
@@ -81,70 +81,78 @@ pub(super) async fn run_local(
     // Each operation's description for `pgha-ctl events`, and its implementation.
     let (description, work): (_, OperationFuture) = match (request.what(), record) {
         (What::Reload, _) => (
-            "reads its configuration again",
+            "PostgreSQL reload requested",
             Box::pin(local.reload(view.state.clone())),
         ),
         (What::Checkpoint, _) => (
-            "writes everything to disk",
+            "checkpoint requested",
             Box::pin(local.checkpoint(time_limit)),
         ),
-        (What::Verify, _) => ("has its pages checked", Box::pin(local.verify())),
+        (What::Verify, _) => ("scrub requested", Box::pin(local.verify())),
         (What::AcceptSorting, _) => (
-            "may become primary although it sorts text differently",
+            "promotion allowed despite a collation mismatch",
             Box::pin(
                 async move { done(checks::accept_collation(&local.monitor, &local.server).await) },
             ),
         ),
         (What::Restart, Some(_)) if view.state.paused && !runs_as_primary(joined) => {
             return refused(format!(
-                "PostgreSQL of {name} is not running: `pgha-ctl failover --to {name}` starts it"
+                "PostgreSQL on {name} is not running: start it with `pgha-ctl failover --to {name}`"
             ));
         }
         (What::Restart, Some(record)) if record.opened => {
             return is_primary(format!(
-                "{name} is the primary: `pgha-ctl switchover` first, or restart it with --in-place, which interrupts writes"
+                "{name} is the primary: run `pgha-ctl switchover` first, or restart it with \
+                 --in-place, which interrupts writes"
             ));
         }
-        (What::Restart, _) => ("restarts", Box::pin(local.maintain(Maintenance::Restart))),
+        (What::Restart, _) => (
+            "PostgreSQL restart requested",
+            Box::pin(local.maintain(Maintenance::Restart)),
+        ),
         (What::Reinit, Some(_)) => {
             return is_primary(format!(
-                "{name} is the primary, and the others copy from it: name a replica"
+                "{name} is the primary and cannot be re-cloned: specify a replica"
             ));
         }
         (What::Reinit, None) if view.state.primary().is_some_and(|record| record.opened) => (
-            "gets a new copy of the data",
+            "re-clone requested",
             Box::pin(local.maintain(Maintenance::Reinit)),
         ),
-        (What::Reinit, None) => return refused("there is no primary to copy from".to_owned()),
+        (What::Reinit, None) => return refused("there is no primary to clone from".to_owned()),
         (What::Unspecified, _) => {
-            return Err(Status::invalid_argument("what to do is not known here"));
+            return Err(Status::invalid_argument(
+                "this member does not recognise the requested operation",
+            ));
         }
     };
     if let Some(obstacle) = preflight::obstacle(server, &view.state, request.what()).await {
         return refused(obstacle);
     }
     if request.dry_run {
-        let text = format!("nothing speaks against it on {name}");
+        let text = format!("preflight checks passed on {name}");
         send_outcome(&sender, Kind::Done, text, None).await;
         return Ok(progress_response(receiver));
     }
     if context.node.agent().is_none() {
-        return Err(Status::unavailable("the agent is starting"));
+        return Err(Status::unavailable("the sidecar is still starting"));
     }
     let operation = LocalOperation {
         index: view.applied_index(),
         at: wall_clock(),
         by: sanitize_requester(&request.by),
         kind: event_kind(request.what()),
-        text: format!("PostgreSQL of {name} {description}"),
+        text: format!("{description} on {name}"),
     };
-    tracing::info!(by = operation.by, "an operator ordered: {}", operation.text);
+    tracing::info!(by = operation.by, "operator command: {}", operation.text);
     local_operations::record_operation(&context.node, operation).await;
     tokio::spawn(async move {
         let ended = timeout(time_limit, work).await;
         let (kind, text) = ended.unwrap_or_else(|_| {
-            let text =
-                format!("no outcome within {within_ms} ms; it goes on: see `pgha-ctl status`");
+            let text = format!(
+                "the operation did not finish within {within_ms} ms and is still in progress: see \
+                 `pgha-ctl status`"
+            );
             (Kind::TimedOut, text)
         });
         send_outcome(&sender, kind, text, None).await;
@@ -171,7 +179,7 @@ async fn is_stopped(joined: &Joined, name: &MemberName) -> bool {
 }
 
 fn stopped_text(name: &MemberName) -> String {
-    format!("an operator has stopped PostgreSQL of {name}: run `pgha-ctl start {name}`")
+    format!("PostgreSQL on {name} was stopped by an operator: run `pgha-ctl start {name}`")
 }
 
 fn runs_as_primary(joined: &Joined) -> bool {
@@ -210,19 +218,19 @@ impl LocalMember {
         };
         let read = timeout(RELOAD_TIMEOUT, self.published.wait_for(is_read)).await;
         let state_now = read.ok().and_then(|now| Some(now.ok()?.why.state));
-        let postgres = format!("PostgreSQL of {}", self.name());
+        let postgres = format!("PostgreSQL on {}", self.name());
         match state_now {
             Some(MemberState::Running | MemberState::Streaming) => {
                 match self.config_errors(&state).await {
                     Some(why) => (Kind::Failed, why),
-                    None => done(format!("{postgres} has read its configuration again")),
+                    None => done(format!("{postgres} reloaded its configuration")),
                 }
             }
             Some(_) => done(format!(
-                "{postgres} does not serve: it reads its configuration when it starts"
+                "{postgres} is not serving clients: it will load its configuration when it starts"
             )),
             None => {
-                let why = "has not read its configuration: see `pgha-ctl doctor`";
+                let why = "did not reload its configuration: see `pgha-ctl doctor`";
                 (Kind::Failed, format!("{postgres} {why}"))
             }
         }
@@ -239,17 +247,13 @@ impl LocalMember {
     }
 
     async fn checkpoint(self, time_limit: Duration) -> OperationOutcome {
-        let postgres = format!("PostgreSQL of {}", self.name());
+        let postgres = format!("PostgreSQL on {}", self.name());
         // Acknowledge the request, so that a caller that does not wait can disconnect.
-        send_progress(
-            &self.sender,
-            format!("{postgres} writes everything to disk"),
-        )
-        .await;
+        send_progress(&self.sender, format!("{postgres} is running a checkpoint")).await;
         match replay_and_checkpoint(&self.server, time_limit).await {
-            Ok(()) => done(format!("{postgres} has written everything to disk")),
+            Ok(()) => done(format!("{postgres} completed the checkpoint")),
             Err(error) => {
-                let text = format!("{postgres} has not written everything: {error}");
+                let text = format!("{postgres} could not complete the checkpoint: {error}");
                 (Kind::Failed, text)
             }
         }
@@ -258,7 +262,7 @@ impl LocalMember {
     async fn verify(self) -> OperationOutcome {
         let name = self.name();
         // Acknowledge the request, so that a caller that does not wait can disconnect.
-        send_progress(&self.sender, format!("{name} reads its pages")).await;
+        send_progress(&self.sender, format!("{name} is verifying its data pages")).await;
         let (listener, mut updates) = mpsc::channel(PROGRESS_MAX);
         self.monitor.verify(listener).await;
         while let Some(update) = updates.recv().await {
@@ -272,7 +276,7 @@ impl LocalMember {
         }
         (
             Kind::Failed,
-            format!("the sidecar of {name} is starting or ending"),
+            format!("the sidecar on {name} is starting or stopping"),
         )
     }
 
@@ -297,12 +301,15 @@ impl LocalMember {
                 now.operations_accepted > before && now.maintenance.is_none() && serves && stopped;
             if let Some(why) = now.gave_up.as_ref().filter(|_| is_over) {
                 let text = format!(
-                    "{name} could not be copied, and goes on with the data that it had: {why}"
+                    "could not re-clone {name}, so it continues with its existing data: {why}"
                 );
                 return (Kind::Failed, text);
             }
             if is_over {
-                return done(format!("{name} is {} and {}", now.why.role, now.why.state));
+                return done(format!(
+                    "{name} is ready ({}, {})",
+                    now.why.role, now.why.state
+                ));
             }
             let detail = now.why.detail.as_deref();
             let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
@@ -312,7 +319,7 @@ impl LocalMember {
                 last_progress = text;
             }
             if self.published.changed().await.is_err() {
-                return (Kind::TimedOut, format!("the sidecar of {name} has ended"));
+                return (Kind::TimedOut, format!("the sidecar on {name} has stopped"));
             }
         }
     }

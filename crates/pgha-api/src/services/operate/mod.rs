@@ -76,7 +76,8 @@ fn check_level(joined: &Joined) -> Result<(), Status> {
         return Ok(());
     }
     let text = format!(
-        "this needs feature level {}, the cluster is at {level}: upgrade every member first, see `pgha-ctl upgrade --check`",
+        "this operation requires feature level {}, but the cluster is at {level}: upgrade pgha on \
+         all members first; see `pgha-ctl upgrade --check`",
         Level::SECOND
     );
     Err(Refused::because(RefusalCode::VersionTooOld, text).into())
@@ -89,7 +90,7 @@ fn known_member(state: &ClusterState, name: String) -> Result<MemberName, Refuse
     }
     let names: Vec<&str> = state.members.keys().map(MemberName::as_str).collect();
     let text = format!(
-        "{name} is no member of cluster {}: there are {}",
+        "{name} is not a member of cluster {} (members: {})",
         state.cluster,
         names.join(", ")
     );
@@ -199,7 +200,7 @@ async fn settled(
     let node = &service.context.node;
     let awaits = match node.leader().await {
         Ok(Some(_)) if request.passed_on_by.is_some() => {
-            return Err(Status::unavailable("the Raft lead has moved"));
+            return Err(Status::unavailable("the Raft leader has changed"));
         }
         Ok(Some(leader)) => return leader.forward(request).await,
         Ok(None) => {
@@ -220,18 +221,18 @@ fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
     let state = &view.state;
     let of_cluster = |text: String| v1::Awaited { member: None, text };
     let handover = state.handover.as_ref();
-    let handover = handover.map(|_| of_cluster("the primary hands over".to_owned()));
+    let handover = handover.map(|_| of_cluster("a switchover is in progress".to_owned()));
     let voters = joined.raft.role().borrow().voters.clone();
     let leaving = state.removed.iter();
     let leaving = leaving.filter(|removed| voters.contains(&removed.raft_id));
-    let leaving = leaving.map(|removed| of_cluster(format!("{} has a vote still", removed.name)));
+    let leaving = leaving.map(|removed| of_cluster(format!("{} is still a voter", removed.name)));
     let last_operation_index = state.events.last().map_or(0, |event| event.index);
     let latest = joined.latest_reports();
     let reports = state.members.keys().filter_map(|name| latest.report(name));
     let members = reports.filter_map(|report| {
         let text = match report.applied_index < last_operation_index {
-            true => "has not heard of the last order yet",
-            false if report.is_busy => "carries out what was ordered",
+            true => "has not received the latest command yet",
+            false if report.is_busy => "is still running a requested operation",
             false => return None,
         };
         Some(v1::Awaited {

@@ -25,7 +25,7 @@ pub(super) async fn obstacle(
         What::Restart => start_obstacle(server, &server.parameters(state)).await,
         What::Reinit => reclone_obstacle(server, state).await,
         What::AcceptSorting if server.differing_collations().is_empty() => Some(format!(
-            "{} sorts text as the indexes have it: there is nothing to accept",
+            "{} has no collation mismatch: there is nothing to accept",
             server.config.name
         )),
         What::Reload
@@ -52,7 +52,7 @@ pub(super) async fn start_obstacle(
     let (kept, _) = wanted.split_code();
     refusal(&kept).await?;
     Some(format!(
-        "PostgreSQL of {} would not start again, and goes on as it is: {why}",
+        "PostgreSQL on {} would fail to restart, so it was left as it is: {why}",
         server.config.name
     ))
 }
@@ -75,7 +75,8 @@ async fn reclone_obstacle(server: &LocalPostgres, state: &ClusterState) -> Optio
         .filter(|(data_bytes, left)| data_bytes > left)
     {
         return Some(format!(
-            "{name} keeps its data until the copy is complete, and there is no room for both: {} MiB are free in {}, the data has {}",
+            "not enough free space to re-clone {name}, which keeps its old data until the clone \
+             is complete: {} MiB free in {}, {} MiB needed",
             left >> 20,
             parent.display(),
             data_bytes >> 20
@@ -84,7 +85,7 @@ async fn reclone_obstacle(server: &LocalPostgres, state: &ClusterState) -> Optio
     let primary = &state.primary()?.node;
     let reached = check_clone_source(server, state, primary).await;
     let why = reached.err()?;
-    Some(format!("{name} cannot copy from {primary}: {why}"))
+    Some(format!("{name} cannot clone from {primary}: {why}"))
 }
 
 /// Warns operators in advance if this member could not be re-cloned.
@@ -95,9 +96,9 @@ pub fn report_reclone_obstacle(context: &Context) {
     let checked = check_replaceable(&server.layout.data_dir);
     let finding = checked.err().map(|error| Finding {
         text: format!(
-            "its data could not be replaced by a copy, which it may need after a failover: {error}"
+            "this member cannot be re-cloned, which may be necessary after a failover: {error}"
         ),
-        hint: "make that link, and restart the sidecar".to_owned(),
+        hint: "replace the mount point with a symbolic link, then restart the sidecar".to_owned(),
     });
     context.node.findings.set(RECLONE_FINDING, finding);
 }

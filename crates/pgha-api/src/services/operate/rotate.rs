@@ -41,7 +41,7 @@ pub(super) async fn rotate(
     let joined = node.require_joined()?;
     let state = joined.raft.state().borrow().state.clone();
     if context.node.access.fingerprints().is_empty() {
-        let why = "this member has no secret: see `pgha secret new`";
+        let why = "this member has no cluster secret: see `pgha secret new`";
         return Err(refused(why.to_owned()));
     }
     let without: BTreeSet<MemberName> = request.without.iter().cloned().map(MemberName).collect();
@@ -51,7 +51,7 @@ pub(super) async fn rotate(
     if without.contains(&context.node.config.name) {
         let me = &context.node.config.name;
         return Err(refused(format!(
-            "{me} answers this call: ask another member"
+            "cannot exclude {me}, which is handling this request: connect to a different member"
         )));
     }
     let found = probe_secrets(service, joined, &state, &without).map_err(refused)?;
@@ -67,7 +67,8 @@ pub(super) async fn rotate(
         }
         RotationStage::Manual(name) => {
             return Err(refused(format!(
-                "{name} has other secrets than the rest, from a change by hand: finish that first, see `pgha-ctl secret status`"
+                "the secrets on {name} differ from the other members' because of a manual change: \
+                 finish that change first; see `pgha-ctl secret status`"
             )));
         }
     };
@@ -75,7 +76,7 @@ pub(super) async fn rotate(
     if request.dry_run {
         let names = found.members.iter().map(|(name, _)| name.as_str());
         let names = names.collect::<Vec<_>>().join(", ");
-        let text = format!("{names} would get a new secret, in three steps");
+        let text = format!("would rotate the cluster secret on {names}, in three steps");
         send_outcome(&sender, Kind::Done, text, None).await;
         return Ok(progress_response(receiver));
     }
@@ -134,7 +135,9 @@ impl Rotation {
     fn reload_secrets(&self) {
         let secrets = self.file.read();
         let used = secrets.and_then(|secrets| self.service.context.node.use_secrets(&secrets));
-        used.unwrap_or_else(|why| tracing::warn!("the secret before stays in use: {why}"));
+        used.unwrap_or_else(|why| {
+            tracing::warn!("could not reload the cluster secret, keeping the previous one: {why}")
+        });
     }
 
     async fn run(&self, sender: &ProgressSender) -> Result<String, String> {
@@ -171,13 +174,13 @@ impl Rotation {
         let left_out = match left_out.is_empty() {
             true => String::new(),
             false => format!(
-                "; {} comes back once it has the file {} of {me}",
+                "; to let {} rejoin, copy {} there from {me}",
                 left_out.join(", "),
                 self.file.path().display()
             ),
         };
         Ok(format!(
-            "the cluster has the new secret {mark}, and the old one opens nothing any more: make new identities{left_out}"
+            "the cluster secret was rotated to {mark} and the old one is no longer accepted: create new identities{left_out}"
         ))
     }
 
@@ -188,14 +191,14 @@ impl Rotation {
         name: &MemberName,
         secrets: &Secrets,
     ) -> Result<(), String> {
-        let member = state.members.get(name).ok_or("it is no member any more")?;
+        let member = state.members.get(name).ok_or("no longer a member")?;
         let dialer = self
             .service
             .context
             .node
             .access
             .strict_dialer()
-            .ok_or("no secret")?;
+            .ok_or("no cluster secret is configured")?;
         let store_id = Some(member.store_id.clone());
         let request = v1::TakeSecretsRequest {
             identity: Some(joined.raft.identity_to(member.raft_id, store_id)),
@@ -209,7 +212,7 @@ impl Rotation {
                 .map(drop)
         };
         let taken = timeout(SEND_TIMEOUT, takes).await;
-        taken.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+        taken.unwrap_or_else(|_| Err("the request timed out".to_owned()))
     }
 
     /// What an operator can do where a member cannot write its file.
@@ -220,10 +223,12 @@ impl Rotation {
         );
         let instruction = match step {
             RotationStep::Accept | RotationStep::Use => {
-                format!("put what {file} of {me} has into its secret file")
+                format!("copy the contents of {file} on {me} into that member's secret file")
             }
-            RotationStep::Drop => "delete the second line of its secret file".to_owned(),
+            RotationStep::Drop => "delete the second line of that member's secret file".to_owned(),
         };
-        format!("{name}: {why}; {instruction}, and repeat this command, which goes on from here")
+        format!(
+            "could not update the secret on {name}: {why}; {instruction}, then run this command again to resume"
+        )
     }
 }

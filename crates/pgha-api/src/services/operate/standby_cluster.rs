@@ -24,7 +24,7 @@ pub(super) async fn demote(
 ) -> Resolved {
     let state = &view.state;
     if state.level < Level::SECOND {
-        let why = "not every member knows standby clusters: upgrade every member first";
+        let why = "some members do not support standby clusters: upgrade pgha on all members first";
         return Err(why.to_owned());
     }
     let mut source = validate_source(wanted)?;
@@ -37,7 +37,7 @@ pub(super) async fn demote(
             source.system_identifier = answer.history.system_identifier;
             if is_own_address(state, address) {
                 return Err(format!(
-                    "{address} is a port of this cluster: name the other one"
+                    "{address} belongs to this cluster: specify an address of the source cluster"
                 ));
             }
             if source.system_identifier != own {
@@ -47,16 +47,16 @@ pub(super) async fn demote(
         }
         None if is_confirmed_read_only(&answers) => {
             source.system_identifier = own;
-            format!("{name} takes no writes now, and this cluster follows it once it is promoted")
+            format!("{name} is currently read-only, and replication starts once it is promoted")
         }
         None => {
             return Err(format!(
-                "{name} cannot be followed: {}",
+                "cannot replicate from {name}: {}",
                 describe_errors(&answers)
             ));
         }
     };
-    let text = format!("this cluster follows {name}, and takes no writes itself; {text}");
+    let text = format!("this cluster becomes a read-only standby of {name}; {text}");
     Ok((Change::DemoteCluster(Box::new(source)), text))
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn promote(
 ) -> Resolved {
     let state = &view.state;
     let Some(source) = &state.source else {
-        let why = "this cluster follows no other one: `pgha-ctl status` names its primary";
+        let why = "this cluster is not a standby cluster: `pgha-ctl status` shows its primary";
         return Err(why.to_owned());
     };
     let name = source.name();
@@ -79,15 +79,16 @@ pub(super) async fn promote(
     let is_sure = writable.is_none() && is_confirmed_read_only(&answers);
     if !is_sure && !wanted.source_is_down {
         let why = match writable {
-            Some(address) => format!("{address} takes writes"),
+            Some(address) => format!("{address} is accepting writes"),
             None => {
                 let why = describe_errors(&answers);
-                format!("whether {name} takes writes is not known: {why}")
+                format!("could not determine whether {name} is accepting writes: {why}")
             }
         };
         return Err(format!(
-            "{why}. Two places would take writes, and those of one are lost in the end. Demote the other one first, or stop \
-             it for certain and repeat this with --source-is-down"
+            "{why}. If both sites accept writes (split brain), one site's writes will be lost. \
+             Demote the source first, or make sure that it is stopped and retry with \
+             --source-is-down"
         ));
     }
     let latest = joined.latest_reports();
@@ -100,11 +101,11 @@ pub(super) async fn promote(
     let lacks = match best.zip(end) {
         Some((best, end)) => {
             let lacks = best.bytes_behind(end);
-            format!("it has all but {lacks} bytes of what {name} had when it was last heard")
+            format!("it is {lacks} bytes behind the last known WAL position of {name}")
         }
-        None => format!("what {name} had is not known"),
+        None => format!("the last WAL position of {name} is unknown"),
     };
-    let text = format!("this cluster chooses a primary, and follows {name} no more; {lacks}");
+    let text = format!("this cluster stops replicating from {name} and elects a primary; {lacks}");
     Ok((Change::PromoteCluster, text))
 }
 
@@ -127,7 +128,7 @@ fn validate_source(wanted: v1::DemoteCluster) -> Result<Source, String> {
         require_tls,
     } = wanted;
     if addresses.is_empty() || addresses.len() > ADDRESSES_MAX {
-        return Err(format!("name 1 to {ADDRESSES_MAX} addresses of the source"));
+        return Err(format!("specify 1 to {ADDRESSES_MAX} source addresses"));
     }
     for address in &addresses {
         let port = address.rsplit_once(':').and_then(|(host, port)| {
@@ -135,12 +136,12 @@ fn validate_source(wanted: v1::DemoteCluster) -> Result<Source, String> {
             port.parse::<u16>().ok().filter(|port| named && *port > 0)
         });
         if port.is_none() || address.len() > TEXT_MAX {
-            return Err(format!("{address:?} is not HOST:PORT"));
+            return Err(format!("invalid address {address:?}: expected HOST:PORT"));
         }
     }
     if user.is_empty() || user.len() > TEXT_MAX || password.len() > TEXT_MAX {
         return Err(format!(
-            "the role and its password have 1 to {TEXT_MAX} characters"
+            "the role name must not be empty, and the name and password are each limited to {TEXT_MAX} bytes"
         ));
     }
     Ok(Source {
@@ -199,7 +200,7 @@ fn describe_loss(joined: &Joined, view: &StateView, name: &str, answer: &SourceP
     let state = &view.state;
     if state.system_identifier != Some(answer.history.system_identifier) {
         return format!(
-            "all data of this cluster is replaced by a copy of that of {name}, and each member keeps the old data aside"
+            "all data in this cluster will be replaced by a clone of {name}; each member moves its old data aside"
         );
     }
     let latest = joined.latest_reports();
@@ -207,13 +208,13 @@ fn describe_loss(joined: &Joined, view: &StateView, name: &str, answer: &SourceP
         .primary()
         .and_then(|record| latest.report(&record.node));
     let Some(end) = primary.and_then(|primary| primary.received) else {
-        return format!("how much it has that {name} lacks is not known");
+        return format!("it is unknown how much of this cluster's data is missing on {name}");
     };
     let timeline = state.lineage.head;
     if answer.history.timeline == timeline {
         let behind = answer.wal_end.bytes_behind(end);
         return format!(
-            "{name} lacks {behind} bytes now, and gets them while the primary here stops"
+            "{name} is {behind} bytes behind and will catch up while this cluster's primary shuts down"
         );
     }
     let own = state.lineage.path_to(timeline).unwrap_or_default();
@@ -222,5 +223,5 @@ fn describe_loss(joined: &Joined, view: &StateView, name: &str, answer: &SourceP
         Some(until.unwrap_or(end).min(*left))
     });
     let lost = divergence_point.unwrap_or(Lsn::ZERO).bytes_behind(end);
-    format!("{lost} bytes that {name} does not have are given up")
+    format!("{lost} bytes of WAL that {name} does not have will be discarded")
 }

@@ -87,19 +87,19 @@ pub(super) async fn recover(
     let refused = |text: String| Err(Status::failed_precondition(text));
     if request.cluster_id != state.cluster_id.0 {
         return refused(format!(
-            "this is cluster {}, the order is for {}",
+            "this is cluster {}, but the request is for cluster {}",
             state.cluster_id, request.cluster_id
         ));
     }
     if request.survivor != me.0 {
         return refused(format!(
-            "this is {me}, the order is for {}: ask the member itself that is to go on",
+            "this member is {me}, but the request is for {}: connect directly to the surviving member",
             request.survivor
         ));
     }
     if request.generation != state.generation.0 {
         return refused(format!(
-            "this is generation {}, what was confirmed was generation {}: look again",
+            "the cluster is at generation {}, but you confirmed generation {}: review its current state and try again",
             state.generation, request.generation
         ));
     }
@@ -109,7 +109,7 @@ pub(super) async fn recover(
     }
     tracing::warn!(
         cluster_id = %state.cluster_id,
-        "an operator confirmed that the other members are lost for ever: {me} goes on alone"
+        "recovering quorum with {me} alone: an operator confirmed that the other members are permanently lost"
     );
     let raft = Arc::clone(&joined.raft);
     // Persist the last primary's flush position, which the next process would not know.
@@ -134,7 +134,7 @@ pub(super) async fn recover(
     match outcome {
         Ok(recovered) => {
             let (generation, epoch) = (recovered.generation, recovered.epoch);
-            tracing::warn!(%generation, %epoch, "the recovery is on disk");
+            tracing::warn!(%generation, %epoch, "quorum recovery written to disk");
             Ok(v1::RecoverQuorumReply {
                 generation: generation.0,
                 epoch: epoch.0,
@@ -142,7 +142,7 @@ pub(super) async fn recover(
         }
         Err(error) if error.is_refusal() => refused(error.to_string()),
         Err(error) => {
-            tracing::error!(%error, "the quorum was not recovered");
+            tracing::error!(%error, "could not recover quorum");
             Err(Status::unknown(error.to_string()))
         }
     }

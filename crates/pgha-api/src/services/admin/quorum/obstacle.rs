@@ -47,14 +47,14 @@ impl Facts<'_> {
         let me = self.me;
         if self.is_witness {
             return Some(format!(
-                "{me} is a witness and has no data: recover on a data member that is left; where there \
-                 is none, form a new cluster and load a dump into it"
+                "{me} is a witness and has no data: recover on a surviving data member; if there \
+                 is none, create a new cluster and restore a dump into it"
             ));
         }
         if self.role.quorum_fresh {
             let leader = leader(self.role).unwrap_or_else(|| "not known yet".to_owned());
             return Some(format!(
-                "a quorum answers (the Raft leader is {leader}): there is nothing to recover"
+                "the cluster has quorum (the Raft leader is {leader}): there is nothing to recover"
             ));
         }
         self.already_recovered()
@@ -71,8 +71,8 @@ impl Facts<'_> {
         let mut same = replies.filter(|(_, reply)| reply.cluster_id == *cluster_id);
         let (name, reply) = same.find(|(_, reply)| reply.generation > mine.0)?;
         Some(format!(
-            "{name} answers in generation {}, this member is of generation {mine}: the cluster was \
-             recovered without it, and it comes back by itself",
+            "{name} is at generation {} and this member is at generation {mine}: the cluster was \
+             already recovered, and this member will rejoin automatically",
             reply.generation
         ))
     }
@@ -96,8 +96,8 @@ impl Facts<'_> {
         }
         let names: Vec<&str> = alive.iter().map(|name| name.as_str()).collect();
         Some(format!(
-            "{} of {} voting members answer ({}): they are not lost, and elect a Raft leader once they \
-             reach each other",
+            "{} of {} voters are reachable ({}): they will elect a Raft leader once they can \
+             reach each other, so no recovery is needed",
             names.len(),
             role.voters.len(),
             names.join(", ")
@@ -107,29 +107,30 @@ impl Facts<'_> {
     fn unusable_data(&self) -> Option<String> {
         let me = self.me;
         if matches!(self.state.phase, Phase::Empty | Phase::Bootstrap { .. }) {
-            let text = "the cluster never had a primary: there is no data to go on with";
-            return Some(format!("{text}; remove the directories and form it anew"));
+            let text = "the cluster never had a primary, so there is no data to recover";
+            return Some(format!(
+                "{text}; remove its directories and create it again"
+            ));
         }
         let Some(report) = &self.report else {
-            return Some(format!("{me} is starting: ask again in a moment"));
+            return Some(format!("{me} is starting: try again shortly"));
         };
         let why = report.reason.map_or("", Reason::code);
         if report.system_identifier != self.state.system_identifier {
             return Some(format!(
-                "{me} has no data of this cluster ({} {why}): recover on a member that has",
+                "{me} has no data from this cluster ({} {why}): recover on a member that does",
                 report.state
             ));
         }
         if let Some(Fitness::Unfit { why }) = &self.fitness {
             return Some(format!(
-                "the data of {me} cannot be a primary's: {why}; recover on another data member that is \
-                 left, or form a new cluster and load a dump into it"
+                "the data on {me} cannot be used for a primary: {why}; recover on another \
+                 surviving data member, or create a new cluster and restore a dump into it"
             ));
         }
         report.received.is_none().then(|| {
             format!(
-                "how far the data of {me} goes is not known ({} {why}): its PostgreSQL has to run as a \
-                 fenced standby first",
+                "the WAL position of {me} is unknown ({} {why}): PostgreSQL must first be running there as a fenced standby",
                 report.state
             )
         })

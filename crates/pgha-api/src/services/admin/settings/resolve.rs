@@ -38,7 +38,8 @@ pub(in crate::services::admin) async fn resolve(
         )));
     }
     if changed.read_mode == ReadMode::Sync && changed.sync_mode == SyncMode::Async {
-        let text = "read.mode = sync is refused with sync.mode = async: commits wait for no replica; set both";
+        let text = "read.mode = sync cannot be used with sync.mode = async, which has no \
+                    synchronous standby; change both together";
         return Err(refused(text));
     }
     let commit = |settings: &Settings| {
@@ -49,8 +50,9 @@ pub(in crate::services::admin) async fn resolve(
     };
     if let Some(value) = commit(&changed).filter(|_| commit(current).is_none()) {
         let text = format!(
-            "sync.mode = {} is refused with synchronous_commit = {value}: no commit would wait for a replica; unset \
-             {PARAMETER_PREFIX}synchronous_commit, and set it for the roles or sessions that may lose commits",
+            "sync.mode = {} cannot be used with synchronous_commit = {value}: no commit would \
+             wait for a replica; unset {PARAMETER_PREFIX}synchronous_commit, and set it only for \
+             roles or sessions that can tolerate losing commits",
             changed.sync_mode.as_str()
         );
         return Err(refused(text));
@@ -71,16 +73,17 @@ pub(in crate::services::admin) async fn resolve(
 /// or off.
 fn client_addresses_obstacle(changed: &Settings) -> Option<String> {
     if !changed.client_addresses {
-        let text = "proxy.client_addresses stays true, as addresses in pg_hba.conf would mean nothing: write `all` in a line for \
-                    every client";
+        let text = "proxy.client_addresses cannot be turned off, because addresses in pg_hba.conf \
+                    would no longer identify clients; to match every client, use `all` as the \
+                    address";
         return Some(text.to_owned());
     }
     let mut lines = changed.lines_of(HBA_PREFIX);
     let (key, line) =
         lines.find(|(_, line)| line.contains("samehost") || line.contains("samenet"))?;
     Some(format!(
-        "{key} = {line:?} means every client of the ports, and would mean those on the member's own host: write `all` in the \
-         place of the address first"
+        "{key} = {line:?} currently matches every client of pgha's ports, but would then match \
+         only clients on the member's own host: change its address to `all` first"
     ))
 }
 

@@ -41,9 +41,9 @@ impl RotationStep {
 
     pub(super) const fn describe(self) -> &'static str {
         match self {
-            Self::Accept => "accepts the new secret as well",
-            Self::Use => "proves itself by the new secret",
-            Self::Drop => "accepts the new secret alone",
+            Self::Accept => "accepts both the old and the new secret",
+            Self::Use => "authenticates with the new secret",
+            Self::Drop => "accepts only the new secret",
         }
     }
 }
@@ -107,12 +107,12 @@ pub(super) fn probe_secrets(
             Some(marks) if !marks.is_empty() => members.push((name.clone(), marks)),
             Some(_) => {
                 return Err(format!(
-                    "{name} has no secret: give it the file of {me} first"
+                    "{name} has no cluster secret: copy the secret file from {me} to it first"
                 ));
             }
             None => {
                 return Err(format!(
-                    "{name} does not answer, and would be shut out: start it, or leave it out with `--without {name}`"
+                    "{name} is unreachable and would be locked out: start it, or exclude it with `--without {name}`"
                 ));
             }
         }
