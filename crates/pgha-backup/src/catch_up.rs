@@ -34,13 +34,13 @@ pub fn catch_up(node: &Arc<Node>, backups: &Arc<Backups>) -> CatchUp {
         let (node, backups) = (Arc::clone(&node), Arc::clone(&backups));
         Box::pin(async move {
             let started = job.cancel.run_until_cancelled(start(&node, &backups, job));
-            let mut running = started.await.ok_or("it was cancelled")??;
+            let mut running = started.await.ok_or("the catch-up was cancelled")??;
             let replayed = job
                 .cancel
                 .run_until_cancelled(replay(&mut running, job))
                 .await;
             running.shut_down().await;
-            replayed.ok_or("it was cancelled")?
+            replayed.ok_or("the catch-up was cancelled")?
         })
     })
 }
@@ -50,15 +50,20 @@ async fn start(
     backups: &Backups,
     job: &JobContext,
 ) -> Result<RecoveryInstance, String> {
-    tracing::info!("the data only lacks WAL: trying the repository before a copy");
+    tracing::info!(
+        "this replica is only missing WAL: trying the backup repository before re-cloning"
+    );
     let record = job.state.primary().ok_or("there is no primary")?;
-    let reports = node.joined().ok_or("there is no cluster")?.latest_reports();
+    let reports = node
+        .joined()
+        .ok_or("this member has not joined a cluster")?
+        .latest_reports();
     // The primary retains WAL for this member from this position on, so the archive has to reach
     // it.
     let end = reports
         .report(&record.node)
         .and_then(|report| report.received);
-    let end = end.ok_or("the primary has not reported its position")?;
+    let end = end.ok_or("the primary has not reported its WAL position")?;
     archive_all(node, &record.node).await?;
     let start =
         RestoreStart::find(&backups.tool, &Target::Latest, Some(record.timeline), None).await?;
@@ -67,7 +72,7 @@ async fn start(
     // Without it PostgreSQL would start as a primary.
     pgha_data::prepare_standby(&data_dir).map_err(|error| error.to_string())?;
     drop_logical_slots(&data_dir)
-        .map_err(|error| format!("cannot drop a logical slot: {error}"))?;
+        .map_err(|error| format!("could not drop a logical slot: {error}"))?;
     Recovery::beside(server, backups, data_dir, Purpose::CatchUp)
         .spawn_instance(&start.history, &StopPoint::After(end))
 }
@@ -104,13 +109,13 @@ async fn replay(running: &mut RecoveryInstance, job: &JobContext) -> Result<(), 
                 return Err(running.recovery.exit_reason());
             }
             tracing::info!(
-                "the WAL that was missing came from the repository, in the place of a copy"
+                "replayed the missing WAL from the backup repository; no re-clone is needed"
             );
             return Ok(());
         }
         let file = running.recovery.last_restored_file();
         if let Some(name) = file.as_ref().filter(|_| file != last.0) {
-            (job.progress)(format!("it replays WAL from the repository: {name}"));
+            (job.progress)(format!("replaying WAL from the backup repository: {name}"));
             last = (file, Instant::now());
         } else if last.1.elapsed() > WAL_FILE_TIMEOUT {
             let after = last
@@ -119,7 +124,7 @@ async fn replay(running: &mut RecoveryInstance, job: &JobContext) -> Result<(), 
                 .unwrap_or_default();
             let log = running.recovery.log_path();
             return Err(format!(
-                "no WAL file has come{after} for {WAL_FILE_TIMEOUT:?}: see {}",
+                "no WAL file was restored{after} within {WAL_FILE_TIMEOUT:?}: see {}",
                 log.display()
             ));
         }

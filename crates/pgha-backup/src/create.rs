@@ -47,8 +47,8 @@ pub(crate) async fn take_backup(
     };
     let mut result = None;
     if let Some(name) = choose_backup_member(node, backups) {
-        on_progress(format!("{name} makes the {kind} backup"));
-        job.set_progress(format!("{name} makes a backup"));
+        on_progress(format!("starting {kind} backup on {name}"));
+        job.set_progress(format!("{name} is taking a backup"));
         match request_backup(node, &name, kind, &on_progress).await {
             Ok(text) => result = Some(Ok(text)),
             Err(why) if hosts_repository(backups, &name) => result = Some(Err(why)),
@@ -59,9 +59,9 @@ pub(crate) async fn take_backup(
             Err(why) => {
                 tracing::warn!(
                     why,
-                    "{name} did not make the backup, so the primary makes it"
+                    "backup failed on {name}; taking it on the primary instead"
                 );
-                on_progress(format!("{name} did not: {why}"));
+                on_progress(format!("backup failed on {name}: {why}"));
             }
         }
     }
@@ -127,8 +127,8 @@ async fn run_local_backup(
         .run("backup", &arguments, |output| match output {
             ToolOutput::Copied(percent) if last_progress.elapsed() > PROGRESS_INTERVAL => {
                 last_progress = Instant::now();
-                on_progress(format!("{percent:.0} % are copied"));
-                job.set_progress(format!("{name} makes a backup, {percent:.0} % are copied"));
+                on_progress(format!("{percent:.0}% copied"));
+                job.set_progress(format!("{name} is taking a backup, {percent:.0}% copied"));
             }
             ToolOutput::Copied(_) => {}
             ToolOutput::Line(line) => {
@@ -145,7 +145,7 @@ async fn run_local_backup(
     ran.await.map_err(|failure| failure.text)?;
     let seconds = began.elapsed().as_secs();
     Ok(format!(
-        "{name} has made the {kind} backup {label} in {seconds} s"
+        "{name} completed {kind} backup {label} in {seconds} s"
     ))
 }
 
@@ -216,7 +216,7 @@ pub(crate) async fn archive_all(node: &Node, primary: &MemberName) -> Result<(),
     let archived = run_on(node, primary, request, &on_progress);
     let archived = tokio::time::timeout(ARCHIVE_TIMEOUT, archived).await;
     archived
-        .map_err(|_| format!("{primary} does not archive it"))?
+        .map_err(|_| format!("timed out waiting for {primary} to archive its WAL"))?
         .map(drop)
 }
 
@@ -229,7 +229,9 @@ pub(crate) async fn run_on(
 ) -> Result<String, String> {
     /// A member that sends nothing for this long is considered gone.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-    let joined = node.joined().ok_or("there is no cluster yet")?;
+    let joined = node
+        .joined()
+        .ok_or("this member has not joined a cluster yet")?;
     let to_message = |status: Status| status.message().to_owned();
     let mut stream = joined
         .forward(name, request)
@@ -239,9 +241,10 @@ pub(crate) async fn run_on(
     loop {
         let next = tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await;
         let progress = next
-            .map_err(|_| "it says nothing any more")?
+            .map_err(|_| "the member stopped reporting progress")?
             .map_err(to_message)?;
-        let progress = progress.ok_or("it ended without an outcome")?;
+        let progress =
+            progress.ok_or("the member closed the connection without reporting a result")?;
         if !progress.text.is_empty() {
             on_progress(progress.text);
         }

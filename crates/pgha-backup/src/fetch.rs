@@ -52,9 +52,12 @@ impl Recovery {
         let of_host = self.beside.as_deref().map(names).unwrap_or_default();
         match of_host.is_subset(&names(&self.data_dir)) {
             true => Ok(()),
-            false => Err("a tablespace was made after that backup, and its files here must not be touched: make a backup by \
-                          `pgha-ctl backup now --kind full`, and take a later time, or restore on another host by `pgha restore`"
-                .to_owned()),
+            false => Err(
+                "a tablespace was created after that backup, and recovery would overwrite its \
+                 live files on this host: run `pgha-ctl backup now --kind full` and choose a \
+                 later recovery target, or run `pgha restore` on another host"
+                    .to_owned(),
+            ),
         }
     }
 
@@ -72,7 +75,7 @@ impl Recovery {
         let needs = start.backup.bytes.saturating_add(WAL_HEADROOM_BYTES);
         if let Some(free) = free_space(&self.data_dir).filter(|free| *free < needs) {
             return Err(format!(
-                "the data needs {} MiB, and {} MiB are free in {}",
+                "the restore needs {} MiB, but only {} MiB is free in {}",
                 needs >> 20,
                 free >> 20,
                 self.data_dir.display()
@@ -92,7 +95,7 @@ impl Recovery {
         let ran = self.tool.run("restore", &arguments, |output| match output {
             ToolOutput::Copied(percent) if last_progress.elapsed() > PROGRESS_INTERVAL => {
                 last_progress = Instant::now();
-                on_progress(format!("{percent:.0} % are copied"));
+                on_progress(format!("{percent:.0}% copied"));
             }
             ToolOutput::Copied(_) => {}
             ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
@@ -179,7 +182,7 @@ impl Recovery {
             let removed = tokio::task::spawn_blocking(move || fs::remove_dir_all(directory)).await;
             match removed.map_err(|error| error.to_string())? {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(format!("{shown} cannot be removed: {error}"));
+                    return Err(format!("could not remove {shown}: {error}"));
                 }
                 _ => {}
             }
@@ -193,7 +196,7 @@ fn quoted(path: &Path) -> Result<String, String> {
     let text = path.display().to_string();
     match text.contains(['\'', '"', '$', '`', '\\']) {
         true => Err(format!(
-            "{text} has a quote or another such character: give a directory without one"
+            "path {text} contains a quote, backtick, backslash or dollar sign: use a directory without these characters"
         )),
         false => Ok(format!("\"{}\"", text.replace('%', "%%"))),
     }
@@ -231,24 +234,26 @@ async fn restore(
     if last.bytes < backups.config.clone_min {
         return Err("the data is smaller than backup.clone_min".to_owned());
     }
-    let joined = node.joined().ok_or("there is no cluster")?;
+    let joined = node
+        .joined()
+        .ok_or("this member has not joined a cluster")?;
     let server = node.server.as_ref().ok_or("a witness has no data")?;
     // The primary retains WAL for this member from this position on, so the archive has to reach
     // it.
-    let end = wal_end_of(joined, from).ok_or("how far the primary is is not known")?;
+    let end = wal_end_of(joined, from).ok_or("the primary's WAL position is unknown")?;
     archive_all(node, from).await?;
     let target = Target::Lsn(end);
     let start = RestoreStart::find(&backups.tool, &target, None, None).await?;
-    let job = backups.begin_job("a copy of the data comes from the repository")?;
+    let job = backups.begin_job("cloning from the backup repository")?;
     let recovery = Recovery::beside(server, backups, directory, Purpose::Clone);
     let on_progress =
-        |text: String| job.set_progress(format!("a copy comes from the repository: {text}"));
+        |text: String| job.set_progress(format!("cloning from the backup repository: {text}"));
     recovery.restore(&start, &on_progress).await?;
     let stop = StopPoint::After(end);
     recovery
         .recover(&start.history, &stop, &on_progress)
         .await?;
-    tracing::info!(backup = start.backup.label, %end, "the data came from the repository, to spare the primary");
+    tracing::info!(backup = start.backup.label, %end, "cloned from the backup repository to reduce load on the primary");
     Ok(())
 }
 

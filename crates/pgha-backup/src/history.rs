@@ -46,25 +46,26 @@ impl RestoreStart {
         if let Target::Time(time) = target
             && *time > jiff::Timestamp::now()
         {
-            return Err(format!("{time} is yet to come"));
+            return Err(format!("recovery target {time} is in the future"));
         }
         let stanza = tool
             .info(REPOSITORY_TIMEOUT)
             .await
             .map_err(|failure| failure.text)?;
         if let Some(finding) = &stanza.error {
-            return Err(format!("the repository cannot be used: {finding}"));
+            return Err(format!("cannot use the backup repository: {finding}"));
         }
         if stanza.backups.is_empty() {
             return Err(format!(
-                "the repository has no backup of a cluster named {}: give its name by --of",
+                "the repository has no backup of a cluster named {} (with `pgha restore`, use \
+                 --of to specify a different cluster name)",
                 tool.stanza
             ));
         }
         let timeline = match target {
             Target::Backup(label) => {
                 let named = stanza.backups.iter().find(|backup| backup.label == *label);
-                let named = named.ok_or_else(|| format!("there is no backup {label}"))?;
+                let named = named.ok_or_else(|| format!("backup {label} does not exist"))?;
                 Some(named.timeline)
             }
             _ => timeline,
@@ -109,9 +110,14 @@ fn target_too_early_error(oldest: Option<&Backup>, history: &TimelineHistory) ->
     let oldest = oldest.and_then(|backup| jiff::Timestamp::from_second(backup.ended + 1).ok());
     match oldest {
         Some(oldest) => {
-            format!("no backup is old enough for that: one can go back to {oldest}")
+            format!(
+                "no backup is old enough for that recovery target: the earliest recoverable time is {oldest}"
+            )
         }
-        None => format!("no backup leads to timeline {}", history.timeline),
+        None => format!(
+            "no backup is in the history of timeline {}",
+            history.timeline
+        ),
     }
 }
 
@@ -137,7 +143,7 @@ impl TimelineHistory {
         let timeline = wanted.unwrap_or(highest);
         if !known().any(|known| known == timeline) {
             return Err(format!(
-                "the repository has no timeline {timeline}: `pgha-ctl history` names them"
+                "the repository has no timeline {timeline}: list the timelines with `pgha-ctl history`"
             ));
         }
         // The first timeline has no history file.

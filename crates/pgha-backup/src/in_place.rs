@@ -104,27 +104,30 @@ pub(crate) async fn stage_restore(
 ) -> Result<String, String> {
     let target: Target = target.parse()?;
     if target == Target::Latest {
-        let why = "the cluster has newer data than any backup: name the time to go back to";
+        let why = "cannot restore to latest, because the cluster has newer data than any backup: \
+                   specify the time to recover to";
         return Err(why.to_owned());
     }
     let (name, server) = (&node.config.name, server(node)?);
-    let joined = node.joined().ok_or("there is no cluster yet")?;
+    let joined = node
+        .joined()
+        .ok_or("this member has not joined a cluster yet")?;
     let state = joined.raft.state().borrow().state.clone();
     if state.primary().is_some_and(|record| record.node == *name) {
         return Err(format!(
-            "{name} is the primary, and goes on until you accept what was restored: name a replica by --on. A cluster of one \
-             member restores by `pgha restore`"
+            "{name} is the primary and keeps running until you accept the restore: choose a \
+             replica with --on, or use `pgha restore` for a single-member cluster"
         ));
     }
     if is_mount_point(&server.layout.data_dir) {
         return Err(format!(
-            "{} is a mount point and cannot be replaced: name another member by --on",
+            "{} is a mount point and cannot be replaced: choose another member with --on",
             server.layout.data_dir.display()
         ));
     }
-    let job = backups.begin_job("a restore runs")?;
+    let job = backups.begin_job("a restore is running")?;
     let report_progress = |text: String| {
-        job.set_progress(format!("a restore runs: {text}"));
+        job.set_progress(format!("a restore is running: {text}"));
         on_progress(text);
     };
     backups.preview.lock().await.take();
@@ -135,14 +138,14 @@ pub(crate) async fn stage_restore(
         && let Err(why) = archive_all(node, &record.node).await
     {
         report_progress(format!(
-            "the newest WAL may be missing in the repository: {why}"
+            "the latest WAL may be missing from the repository: {why}"
         ));
     }
     // Fails if the backups belong to another cluster.
     backups.query_repository(REPOSITORY_TIMEOUT).await?;
     let start = RestoreStart::find(&backups.tool, &target, timeline, None).await?;
     let (mib, label) = (start.backup.bytes >> 20, &start.backup.label);
-    report_progress(format!("{mib} MiB from {label} are copied"));
+    report_progress(format!("restoring {mib} MiB from backup {label}"));
     let preview = async {
         let (start, point) = recovery.fetch(&target, start, &report_progress).await?;
         let mut running = recovery
@@ -159,7 +162,7 @@ pub(crate) async fn stage_restore(
                 .await?;
             end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
         }
-        let until = until.unwrap_or_else(|| "the backup's own end".to_owned());
+        let until = until.unwrap_or_else(|| "the end of the backup".to_owned());
         Ok::<_, String>((running, end.lsn, until, start.history.timeline_at(end.lsn)))
     };
     let (running, end, until, timeline) = match preview.await {
@@ -178,8 +181,10 @@ pub(crate) async fn stage_restore(
     restore_record.write(backups)?;
     *backups.preview.lock().await = Some(running);
     Ok(format!(
-        "{name} has the data as of {} beside its own. Look at it there, as pgha's user: `psql -h {} -p {PORT} -U {} DATABASE`. Then \
-         `pgha-ctl restore accept` makes it the cluster's, or `pgha-ctl restore cancel` gives it up",
+        "{name} restored the data as of {} next to its live data. Inspect it on that host, as the \
+         OS user that runs pgha: `psql -h {} -p {PORT} -U {} DATABASE`. Then run `pgha-ctl \
+         restore accept` to replace the cluster's data with it, or `pgha-ctl restore cancel` to \
+         discard it",
         restore_record.until,
         node.config.run_dir().display(),
         recovery.find_superuser().await,
@@ -196,10 +201,10 @@ pub(crate) async fn accept_restore(
     let mut restore_record =
         load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;
     if restore_record.former.is_some() {
-        return Ok(format!("{name} has the restored data"));
+        return Ok(format!("the restored data is already in place on {name}"));
     }
     ensure_stopped(node)?;
-    let _job = backups.begin_job("a restore runs")?;
+    let _job = backups.begin_job("a restore is running")?;
     if let Some(running) = backups.preview.lock().await.take() {
         running.stop().await?;
     }
@@ -217,9 +222,9 @@ pub(crate) async fn accept_restore(
     );
     ended.map_err(|error| error.to_string())?;
     let former = swap_in_restored(&data_dir).map_err(|error| error.to_string())?;
-    tracing::warn!(until = restore_record.until, former = %former.display(), "the restored data is in place, the former data is kept");
+    tracing::warn!(until = restore_record.until, former = %former.display(), "switched to the restored data directory and kept the previous one");
     let text = format!(
-        "{name} has the data as of {}, and keeps what it had in {}",
+        "{name} now has the data as of {}; its previous data is kept in {}",
         restore_record.until,
         former.display()
     );
@@ -248,11 +253,11 @@ pub(crate) async fn cancel_restore(
     if is_placed {
         restart_sidecar();
     }
-    Ok(format!("{name} has the data that it had before"))
+    Ok(format!("restore cancelled: {name} has its original data"))
 }
 
 fn no_restore_error(name: &str) -> String {
-    format!("{name} has no restored data: `pgha-ctl restore --to TIME` comes first")
+    format!("{name} has no restored data: run `pgha-ctl restore --to TIME` first")
 }
 
 fn ensure_stopped(node: &Node) -> Result<(), String> {
@@ -265,7 +270,7 @@ fn ensure_stopped(node: &Node) -> Result<(), String> {
     match is_stopped {
         true => Ok(()),
         false => Err(format!(
-            "PostgreSQL of {name} runs: `pgha-ctl stop {name}` first"
+            "PostgreSQL on {name} must be stopped: run `pgha-ctl stop {name}` first"
         )),
     }
 }

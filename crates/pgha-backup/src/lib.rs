@@ -59,7 +59,7 @@ pub use remote::{RemoteArgs, main as connect_remote};
 pub use restore::{RestoreArgs, main as restore};
 pub use service::BackupService;
 
-const BACKUP_RUNNING: &str = "a backup runs";
+const BACKUP_RUNNING: &str = "a backup is running";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub type BoxedProgressFn = Box<ProgressFn<'static>>;
@@ -174,7 +174,7 @@ impl Backups {
     pub fn begin_job(self: &Arc<Self>, text: &str) -> Result<BackupJob, String> {
         let mut backup_state = self.state();
         if let Some(runs) = &backup_state.running_job {
-            return Err(format!("{runs}: wait for its end"));
+            return Err(format!("{runs}: wait for it to finish"));
         }
         backup_state.running_job = Some(text.to_owned());
         drop(backup_state);
@@ -226,7 +226,7 @@ impl Backups {
         let found = result.as_ref().ok().and_then(|stanza| stanza.system);
         if found.is_some_and(|found| self.state().former_systems.contains(&found)) {
             return Err(
-                "it is still that of the former version: the primary brings it up to date"
+                "the stanza is still for the previous PostgreSQL version; the primary will upgrade it"
                     .to_owned(),
             );
         }
@@ -329,7 +329,12 @@ fn reload_credentials(config: &Config, backups: &Backups) {
     };
     let credentials = match read_file(file) {
         Ok(credentials) => credentials,
-        Err(why) => return tracing::warn!(why, "the keys for the repository stay as they were"),
+        Err(why) => {
+            return tracing::warn!(
+                why,
+                "could not reload the backup repository credentials; keeping the current ones"
+            );
+        }
     };
     let mut backup_state = backups.state();
     if backup_state.credentials == credentials {
@@ -341,17 +346,24 @@ fn reload_credentials(config: &Config, backups: &Backups) {
     };
     match conf.write() {
         Ok(()) => {
-            tracing::info!("the keys for the repository have changed");
+            tracing::info!("reloaded the backup repository credentials");
             backup_state.credentials = credentials;
         }
-        Err(error) => tracing::warn!(%error, "the new keys for the repository are not written"),
+        Err(error) => {
+            tracing::warn!(%error, "could not write the new backup repository credentials")
+        }
     }
 }
 
 /// Writes the pgBackRest configuration and starts this member's backup tasks.
 pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
     let written = conf(&node.config, &backups.config).write();
-    written.with_context(|| format!("{} cannot be written", backups.config.directory.display()))?;
+    written.with_context(|| {
+        format!(
+            "could not write the pgBackRest configuration in {}",
+            backups.config.directory.display()
+        )
+    })?;
     remote::listen(node)?;
     if node.server.is_some() {
         tokio::spawn(repository::watch(Arc::clone(node), Arc::clone(backups)));

@@ -21,8 +21,12 @@ pub(crate) async fn list(
 ) -> Result<v1::ListBackupsReply, String> {
     backups.set_cluster(&joined.raft.state().borrow().state);
     let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await;
-    let stanza =
-        stanza.map_err(|why| format!("{} cannot be used: {why}", backups.config.repository))?;
+    let stanza = stanza.map_err(|why| {
+        format!(
+            "cannot use backup repository {}: {why}",
+            backups.config.repository
+        )
+    })?;
     let latest = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
     let primary = latest.primary(&view);
@@ -96,7 +100,9 @@ pub(crate) async fn check(backups: &Backups) -> Result<String, String> {
         None => failure.text,
     })?;
     let repository = &backups.config.repository;
-    Ok(format!("WAL of the primary reaches {repository}"))
+    Ok(format!(
+        "WAL archiving from the primary to {repository} works"
+    ))
 }
 
 /// Grace period for archiving failures: PostgreSQL tries three times within seconds, and a
@@ -118,33 +124,36 @@ pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, 
         .as_ref()
         .or(known.stanza_create_error.as_ref())
     {
-        let text = format!("{repository} cannot be used: {why}");
-        let hint = "mend it, or change backup.repository; then `pgha-ctl backup check`";
+        let text = format!("cannot use backup repository {repository}: {why}");
+        let hint =
+            "fix the repository or change backup.repository, then run `pgha-ctl backup check`";
         add("place", text, hint);
     }
     if !known.ignored_options.is_empty() {
         add(
             "options",
             format!(
-                "pgBackRest leaves out: {}",
+                "pgBackRest ignores part of its configuration: {}",
                 known.ignored_options.join(", ")
             ),
-            "mend backup.options, or the file of backup.credentials_file: `pgbackrest help backup` names what it takes",
+            "fix backup.options or the file set in backup.credentials_file; `pgbackrest help \
+             backup` lists the valid options",
         );
     }
     if let Some(Restored { until, .. }) = &known.restored {
-        let text = format!("data as of {until} waits for your word");
+        let text = format!("the restore to {until} is waiting to be accepted or cancelled");
         add(
             "restore",
             text,
-            "`pgha-ctl restore accept` gives up all that came later, `pgha-ctl restore cancel` gives up the restore",
+            "run `pgha-ctl restore accept` to use it and discard all later changes, or `pgha-ctl \
+             restore cancel` to discard the restore",
         );
     }
     if let Some(restore_test) = &known.restore_test
         && let Some(why) = &restore_test.failed
     {
-        let text = format!("the last backup could not be restored: {why}");
-        let hint = "`pgha-ctl backup now --kind full`, then `pgha-ctl backup prove`";
+        let text = format!("test restore of the last backup failed: {why}");
+        let hint = "run `pgha-ctl backup now --kind full`, then `pgha-ctl backup prove`";
         add("proof", text, hint);
     }
     if !is_primary {
@@ -155,42 +164,50 @@ pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, 
         .as_ref()
         .and_then(|stanza| stanza.backups.last());
     if let Some(Backup { label, .. }) = newest.filter(|backup| backup.has_errors) {
-        let hint = "once `pgha-ctl verify` finds none, `pgha-ctl backup now --kind full`";
+        let hint =
+            "once `pgha-ctl verify` finds no corruption, run `pgha-ctl backup now --kind full`";
         add(
             "pages",
-            format!("the backup {label} has damaged pages"),
+            format!("backup {label} contains corrupt pages"),
             hint,
         );
     }
     let is_persistent = |(since, _): &(i64, _)| now() - since > FAILING_SECONDS;
     if let Some((since, why)) = failing_since(directory).filter(is_persistent) {
-        let text = format!("no WAL reaches {repository} since {}: {why}", time(since));
+        let text = format!(
+            "WAL archiving to {repository} has been failing since {}: {why}",
+            time(since)
+        );
         add(
             "archive",
             text,
-            "mend it: WAL waits as far as backup.wal_max and the disk allow, and is given up then",
+            "fix archiving: unarchived WAL is kept up to the limit of backup.wal_max or disk space, and then discarded",
         );
     }
     if let Some(file) = gap(directory) {
         let text = format!(
-            "WAL up to {file} was given up, as more waited than backup.wal_max or the disk allows"
+            "the WAL archive has a gap: unarchived WAL up to {file} was discarded because it \
+             exceeded backup.wal_max or the available disk space"
         );
         add(
             "gap",
             text,
-            "the data can be brought back as it was before, and after the next full backup, which begins by itself",
+            "you can restore only to a time before the gap or after the next full backup, which starts automatically",
         );
     }
     if let Some((why, _)) = &known.last_failure {
         let text = format!("the last backup failed: {why}");
-        let hint = "it is tried again every 10 minutes; `pgha-ctl backup now` does so at once";
+        let hint = "pgha retries every 10 minutes; run `pgha-ctl backup now` to retry immediately";
         add("backup", text, hint);
     }
     let stanza = known.stanza.as_ref();
     let due = stanza.and_then(|stanza| backups.config.schedule.due(now(), &stanza.backups));
     if let Some((kind, since)) = due.filter(|(_, since)| now() - since > OVERDUE_SECONDS) {
-        let text = format!("a {kind} backup is due since {}", time(since));
-        let hint = "see in `pgha-ctl backup list` and the primary's log what keeps it";
+        let text = format!(
+            "the scheduled {kind} backup is overdue: it was due at {}",
+            time(since)
+        );
+        let hint = "check `pgha-ctl backup list` and the primary's log for the cause";
         add("overdue", text, hint);
     }
     found

@@ -65,7 +65,7 @@ pub(crate) async fn find_restore_point(
             last_progress = Instant::now();
             let left = number - first + 1;
             on_progress(format!(
-                "the restore point is looked for in {left} more WAL files"
+                "searching for the restore point: {left} WAL files left"
             ));
         }
         let exists = files.read_segment(number).await?.is_some();
@@ -74,7 +74,7 @@ pub(crate) async fn find_restore_point(
         }
     }
     Err(format!(
-        "the repository has no restore point {name}: its WAL goes back to the oldest backup, and the newest may not be there yet"
+        "restore point {name} not found in the repository: it may predate the oldest backup or not be archived yet"
     ))
 }
 
@@ -263,21 +263,22 @@ impl<'a> ArchivedWal<'a> {
         let missing = self.names(end).next().unwrap_or_default();
         if newest.is_some_and(|newest| newest > end) {
             return Err(format!(
-                "the WAL file {missing} is missing in the repository, and nothing behind it can be brought back without a later \
-                 backup: `--to {target}` ends before it"
+                "WAL file {missing} is missing from the repository, so recovery past it requires \
+                 a later backup: use `--to {target}` to stop before the gap"
             ));
         }
         let Some(time) = time else {
             return Ok(());
         };
         let hint = match self.recovery.purpose {
-            Purpose::NewCluster => "`--to latest` brings back all that there is".to_owned(),
+            Purpose::NewCluster => "use `--to latest` to recover everything available".to_owned(),
             _ => format!(
-                "see `pgha-ctl backup check`, or take `--to {target}`, the last thing that is there"
+                "run `pgha-ctl backup check`, or use `--to {target}`, the latest available recovery target"
             ),
         };
         Err(format!(
-            "the repository has nothing from after {time}, so what was written shortly before may be missing too: {hint}"
+            "the repository has nothing later than {time}, so changes from shortly before that \
+             time may also be missing: {hint}"
         ))
     }
 }

@@ -61,7 +61,7 @@ async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
     let binary = Installation::find(None)?.binary("pg_receivewal");
     ensure!(
         binary.exists(),
-        "{} is missing: install PostgreSQL's client programs",
+        "{} is missing: install the PostgreSQL client binaries",
         binary.display()
     );
     fs::create_dir_all(&args.directory).with_context(|| args.directory.display().to_string())?;
@@ -101,8 +101,8 @@ async fn run(args: &ReceiveArgs) -> anyhow::Result<()> {
             _ = interrupt.recv() => return stop(&mut child).await,
             () = cleanup => {}
             why = watched => {
-                let why = why.unwrap_or_else(|| "the primary has ended the stream".to_owned());
-                eprintln!("pgha: {why}; it is tried again");
+                let why = why.unwrap_or_else(|| "the primary closed the WAL stream".to_owned());
+                eprintln!("pgha: {why}; retrying");
             }
         }
         let _ = child.wait().await;
@@ -120,7 +120,7 @@ async fn watch_stderr(stderr: ChildStderr, directory: &Path) -> Option<String> {
     let (mut lines, mut error) = (BufReader::new(stderr).lines(), None);
     while let Ok(Some(line)) = lines.next_line().await {
         if let Some((_, at)) = line.split_once("starting log streaming at ") {
-            println!("pgha: WAL from {at} on goes into {}", directory.display());
+            println!("pgha: streaming WAL from {at} into {}", directory.display());
         }
         if let Some((_, why)) = line.split_once("error: ") {
             error = Some(why.to_owned());

@@ -170,7 +170,7 @@ impl RecoveryInstance {
             .stdin(Stdio::null())
             .kill_on_drop(true);
         let output = command.output().await;
-        let output = output.map_err(|error| format!("{name} cannot be run: {error}"))?;
+        let output = output.map_err(|error| format!("could not run {name}: {error}"))?;
         if output.status.success() {
             return Ok(());
         }
@@ -243,8 +243,8 @@ impl Recovery {
 
     pub(crate) fn replay_progress(&self) -> String {
         match self.last_restored_file() {
-            Some(file) => format!("PostgreSQL replays WAL: {file}"),
-            None => "PostgreSQL replays WAL".to_owned(),
+            Some(file) => format!("replaying WAL: {file}"),
+            None => "replaying WAL".to_owned(),
         }
     }
 
@@ -263,16 +263,16 @@ impl Recovery {
         let tail = self.log_tail();
         let mut fatal = tail.lines().filter_map(|line| line.split_once("FATAL:  "));
         let fatal = fatal.next_back();
-        let why = fatal.map_or("it gave no reason", |(_, why)| why);
+        let why = fatal.map_or("no reason was logged", |(_, why)| why);
         if why.contains("before configured recovery target") {
             let file = self.last_restored_file();
             return format!(
-                "the target was not reached: the repository has no WAL that goes on behind {}",
+                "the recovery target was not reached: the repository has no WAL that continues after {}",
                 file.as_deref().unwrap_or("the backup")
             );
         }
         format!(
-            "PostgreSQL ended while it recovered the data: {why}; see {}",
+            "PostgreSQL exited during recovery: {why}; see {}",
             self.log_path().display()
         )
     }

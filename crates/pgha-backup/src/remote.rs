@@ -54,13 +54,13 @@ pub fn main(args: &RemoteArgs) -> ExitCode {
 
 fn connect(args: &RemoteArgs) -> anyhow::Result<()> {
     let [.., host, command] = &args.ssh[..] else {
-        anyhow::bail!("pgBackRest calls this as it calls ssh");
+        anyhow::bail!("expected ssh-style arguments: this command is for use by pgBackRest only");
     };
     let member = host
         .rsplit_once('@')
         .map_or(host.as_str(), |(_, host)| host);
     let stream = StdStream::connect(&args.socket);
-    let mut stream = stream.context("the sidecar of this host does not run")?;
+    let mut stream = stream.context("could not connect to the sidecar on this host")?;
     stream.write_all(format!("{member}\n{}\n", command.replace('\n', " ")).as_bytes())?;
     let mut answers = StdReader::new(stream.try_clone()?);
     let mut refusal = String::new();
@@ -126,7 +126,7 @@ async fn handle_connection(node: Arc<Node>, stream: UnixStream) {
             }
         }
         Err(why) => {
-            tracing::warn!(why, "pgBackRest cannot run on {member}");
+            tracing::warn!(why, "could not run pgBackRest on {member}");
             let why = format!("{}\n", why.replace('\n', " "));
             let _ = write.write_all(why.as_bytes()).await;
         }
@@ -139,11 +139,17 @@ async fn start_remote_command(
     name: &str,
     command: &str,
 ) -> Result<(mpsc::Sender<v1::RemoteBytes>, Streaming<v1::RemoteBytes>), String> {
-    let joined = node.joined().ok_or("there is no cluster yet")?;
+    let joined = node
+        .joined()
+        .ok_or("this member has not joined a cluster yet")?;
     if node.access.is_open() {
-        return Err("members run pgBackRest for each other only where the cluster has a secret: docs/security.md".to_owned());
+        return Err(
+            "running pgBackRest on another member requires a cluster secret: see docs/security.md"
+                .to_owned(),
+        );
     }
-    let mut arguments = shlex::split(command).ok_or("its command line cannot be read")?;
+    let mut arguments =
+        shlex::split(command).ok_or("could not parse the pgBackRest command line")?;
     // The binary may have a different path on the other host.
     arguments.drain(..1.min(arguments.len()));
     let to_message = |status: Status| status.message().to_owned();
@@ -174,7 +180,9 @@ pub(crate) fn serve(
     let mut running = running.map_err(|failure| refused(failure.text))?;
     let (input, output) = (running.stdin.take(), running.stdout.take());
     let (Some(input), Some(output)) = (input, output) else {
-        return Err(refused("pgbackrest has no input or output".to_owned()));
+        return Err(refused(
+            "could not open stdin or stdout of pgbackrest".to_owned(),
+        ));
     };
     let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     tokio::spawn(async move {

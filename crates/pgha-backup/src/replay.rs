@@ -78,8 +78,8 @@ impl Recovery {
             // the target.
             if (self.purpose == Purpose::Preview || arrived.is_err()) && options.raise_limits(self)
             {
-                let text =
-                    "the cluster got larger limits there, and PostgreSQL starts again with them";
+                let text = "the cluster's limits were raised at this point in the WAL: restarting \
+                            PostgreSQL with the higher values";
                 on_progress(text.to_owned());
                 running(None).shut_down().await;
                 continue;
@@ -98,7 +98,10 @@ impl Recovery {
             if let StopPoint::After(lsn) = stop
                 && end.lsn <= *lsn
             {
-                return Err(format!("replay has stopped at {}, before {lsn}", end.lsn));
+                return Err(format!(
+                    "WAL replay stopped at {}, before reaching {lsn}",
+                    end.lsn
+                ));
             }
             end.until = until;
             return Ok(running(Some(end)));
@@ -205,8 +208,9 @@ impl Recovery {
         };
         if !probe.in_recovery {
             return Err(
-                "a transaction with many savepoints was open then, so that PostgreSQL cannot show the data as it was: take \
-                 another time, or restore on another host by `pgha restore`"
+                "PostgreSQL cannot open the data for inspection, because a transaction with many \
+                 savepoints was open at the recovery target: choose a different time, or run \
+                 `pgha restore` on another host"
                     .to_owned(),
             );
         }
@@ -308,11 +312,12 @@ impl Recovery {
                 let last = tail.split_once("last completed transaction was at log time ");
                 let last = last.and_then(|(_, rest)| rest.lines().next());
                 Err(format!(
-                    "replay has ended with {}, and the repository has later WAL: the next file is missing or damaged. What came \
-                     before can be brought back by a time, into an empty directory: `--to` a time before {}",
+                    "WAL replay stopped after {}, but the repository has later WAL: the next file \
+                     is missing or corrupt. To recover the earlier data, restore into an empty \
+                     directory with `--to` set to a time before {}",
                     self.last_restored_file()
                         .unwrap_or_else(|| "the backup".to_owned()),
-                    last.unwrap_or("that")
+                    last.unwrap_or("that point")
                 ))
             }
         }

@@ -89,7 +89,7 @@ async fn upgrade_stanza(backups: &Backups) -> Result<(), String> {
     if found.is_some_and(|found| former.contains(&found)) {
         let upgraded = backups.tool.run("stanza-upgrade", &[], |_| {}).await;
         upgraded.map_err(|failure| with_hint(backups, failure.text))?;
-        tracing::info!("the repository for backups goes on with the data of the other version");
+        tracing::info!("updated the backup repository's stanza for the current PostgreSQL version");
     }
     Ok(())
 }
@@ -100,7 +100,9 @@ pub(crate) fn lost_repository_error(backups: &Backups) -> Option<String> {
     let repository = backups.config.repository.to_string();
     let was_there = is_known_repository(&backups.config.directory, &repository);
     was_there.then(|| {
-        "it is empty, and had backups: mount it, or let `pgha-ctl backup now` begin anew".to_owned()
+        "the repository is empty but previously had backups: mount it, or run `pgha-ctl backup \
+         now` to reinitialize it"
+            .to_owned()
     })
 }
 
@@ -116,9 +118,10 @@ pub(crate) fn foreign_cluster_error(backups: &Backups, stanza: &Stanza) -> Optio
     let last = last.and_then(|backup| jiff::Timestamp::from_second(backup.ended).ok());
     let last = last.map_or_else(String::new, |last| format!(", last backup {last}"));
     Some(format!(
-        "it has the backups of another cluster named {name} (system identifier {found}{last}), and this one is {own}: give this \
-         cluster another backup.repository. If the other one is no more, move its directories archive/{name} and backup/{name} \
-         away"
+        "the repository holds backups of a different cluster named {name} (system identifier \
+         {found}{last}); this cluster's identifier is {own}. Set a different backup.repository \
+         or, if the other cluster no longer exists, move archive/{name} and backup/{name} out of \
+         the repository"
     ))
 }
 
@@ -127,7 +130,7 @@ pub(crate) fn foreign_cluster_error(backups: &Backups, stanza: &Stanza) -> Optio
 pub(crate) fn with_hint(backups: &Backups, why: String) -> String {
     if why.contains("unable to find primary cluster") {
         return format!(
-            "{why}: pgBackRest may be too old for this PostgreSQL: install a newer one"
+            "{why}: pgBackRest may be too old for this PostgreSQL version; upgrade pgBackRest"
         );
     }
     let mut options = backups.config.repository.options();
@@ -137,7 +140,9 @@ pub(crate) fn with_hint(backups: &Backups, why: String) -> String {
     };
     let path = shlex::try_quote(path).unwrap_or_default();
     let user = effective_user_name().unwrap_or_else(|| "postgres".to_owned());
-    format!("{why}: `sudo mkdir -p {path} && sudo chown -R {user} {path}` on the host that has it")
+    format!(
+        "{why}: run `sudo mkdir -p {path} && sudo chown -R {user} {path}` on the repository host"
+    )
 }
 
 pub(crate) async fn create_stanza(backups: &Backups) -> Result<(), String> {
@@ -145,7 +150,7 @@ pub(crate) async fn create_stanza(backups: &Backups) -> Result<(), String> {
     let made = made.map_err(|failure| with_hint(backups, failure.text));
     backups.state().stanza_create_error = made.as_ref().err().cloned();
     made?;
-    tracing::info!(repository = %backups.config.repository, "the repository for backups is ready");
+    tracing::info!(repository = %backups.config.repository, "the backup repository is ready");
     Ok(())
 }
 
@@ -160,7 +165,7 @@ pub(crate) async fn ensure_stanza(
     }
     let repository = &backups.config.repository;
     on_progress(format!(
-        "{repository} has no backups of this cluster, and begins anew"
+        "{repository} has no backups of this cluster: initializing it"
     ));
     create_stanza(backups).await?;
     backups.query_repository(REPOSITORY_TIMEOUT).await.map(drop)
@@ -180,7 +185,7 @@ async fn check_on_replica(joined: &Joined, backups: &Backups) -> Duration {
     // WAL file names of older timelines sort before those of newer ones.
     if let Some(archived) = archived.filter(|archived| stanza.archived.as_ref() < Some(archived)) {
         backups.state().read_error = Some(format!(
-            "{} is another place here than on the primary: it lacks {archived}",
+            "{} is not the same storage here as on the primary: WAL file {archived} is missing",
             backups.config.repository
         ));
         return RETRY_DELAY;

@@ -49,8 +49,9 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     refuse_root(nix::unistd::geteuid())?;
     let config = Config::load(&args.config, &ProcessEnv::current()?)?;
     let own = config.backup.as_ref();
-    let own =
-        own.context("no repository is given: set backup.repository, or give --backup-repository")?;
+    let own = own.context(
+        "no backup repository is configured: set backup.repository or pass --backup-repository",
+    )?;
     ensure!(
         !config.witness,
         "a witness has no data: restore on another member"
@@ -58,8 +59,9 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let other = own.repository.member.as_ref();
     if let Some(member) = other.filter(|member| **member != config.name.as_str()) {
         bail!(
-            "the repository is on {member}, and without a cluster this host cannot reach it: run this on {member}, or bring \
-             the directory here and give it by --backup-repository"
+            "the repository is on {member}, which this host cannot reach without a running \
+             cluster: run this command on {member}, or copy the directory here and specify it \
+             with --backup-repository"
         );
     }
     for (directory, key) in [
@@ -68,7 +70,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     ] {
         ensure!(
             is_empty(directory)?,
-            "{} has data already, and a restore replaces none: move it aside, or give another {key}",
+            "{} is not empty, and a restore never overwrites data: move it aside or set a different {key}",
             directory.display()
         );
     }
@@ -77,11 +79,16 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         conf.stanza.clone_from(cluster);
     }
     let written = conf.write();
-    written.with_context(|| format!("{} cannot be written", own.directory.display()))?;
+    written.with_context(|| {
+        format!(
+            "could not write the pgBackRest configuration in {}",
+            own.directory.display()
+        )
+    })?;
     let program = find_binary();
     let mut tool = Pgbackrest {
         former: None,
-        binary: program.context("pgbackrest is not installed: install the package pgbackrest")?,
+        binary: program.context("pgBackRest is not installed: install the pgbackrest package")?,
         directory: own.directory.clone(),
         stanza: conf.stanza,
     };
@@ -105,7 +112,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         more_wal: args.wal.as_deref().map(std::path::absolute).transpose()?,
     };
     eprintln!(
-        "pgha: {} MiB from {} are copied to {}",
+        "pgha: restoring {} MiB from backup {} to {}",
         start.backup.bytes >> 20,
         start.backup.label,
         recovery.data_dir.display()
@@ -113,7 +120,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let on_progress = |text: String| eprintln!("pgha: {text}");
     let running = async {
         let (start, point) = recovery.fetch(&args.to, start, &on_progress).await?;
-        eprintln!("pgha: PostgreSQL replays WAL");
+        eprintln!("pgha: replaying WAL");
         let running = recovery
             .recover(&start.history, &point.stop, &on_progress)
             .await?;
@@ -125,8 +132,8 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     running.await.map_err(anyhow::Error::msg)?;
     detach_from_cluster(&recovery.data_dir)?;
     println!(
-        "{} has the data now. Start the sidecar of this host first, then those of the others with empty directories: they \
-         copy it.",
+        "Restored the data to {}. Start the sidecar on this host first. Then start the other \
+         members with empty data directories; they will clone this one.",
         recovery.data_dir.display()
     );
     Ok(())
@@ -156,9 +163,9 @@ async fn choose_version(
         stanza = query(tool).await?;
     }
     match stanza.major.filter(|major| *major != found.version.major) {
-        Some(major) => found
-            .find_major(major)
-            .with_context(|| format!("the backup is of PostgreSQL {major}: install that version")),
+        Some(major) => found.find_major(major).with_context(|| {
+            format!("the backup requires PostgreSQL {major}: install that version")
+        }),
         None => Ok(found),
     }
 }

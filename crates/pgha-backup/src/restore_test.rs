@@ -61,12 +61,12 @@ pub(crate) async fn run_restore_test(
     backups: &Arc<Backups>,
     on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
-    let job = backups.begin_job("a trial of a restore runs")?;
+    let job = backups.begin_job("a test restore is running")?;
     let stanza = backups
         .query_repository(crate::list::REPOSITORY_TIMEOUT)
         .await?;
     if stanza.backups.is_empty() {
-        return Err("there is no backup yet: make one with `pgha-ctl backup now`".to_owned());
+        return Err("there is no backup yet: take one with `pgha-ctl backup now`".to_owned());
     }
     let start = RestoreStart::find(&backups.tool, &Target::Latest, None, None).await?;
     let began = Instant::now();
@@ -82,18 +82,18 @@ pub(crate) async fn run_restore_test(
     let written =
         written.and_then(|text| std::fs::write(backups.config.directory.join(FILE), text));
     if let Err(error) = written {
-        tracing::warn!(%error, "the outcome of the trial is not noted, so it is repeated after a restart");
+        tracing::warn!(%error, "could not record the result of the test restore; it will run again after a restart");
     }
     backups.state().restore_test = Some(test);
     match outcome {
         Ok(()) => {
             let name = &node.config.name;
-            let text = format!("{label} was restored on {name} and read in {seconds} s");
+            let text = format!("backup {label} was restored on {name} and verified in {seconds} s");
             tracing::info!("{text}");
             Ok(text)
         }
         Err(why) => {
-            tracing::error!(why, "the backup {label} could not be restored");
+            tracing::error!(why, "test restore of backup {label} failed");
             Err(why)
         }
     }
@@ -112,19 +112,19 @@ async fn restore_and_verify(
     let recovery = Recovery::beside(server, backups, directory, Purpose::RestoreTest);
     let report_progress = |text: &str| {
         on_progress(text.to_owned());
-        job.set_progress(format!("a trial of a restore runs: {text}"));
+        job.set_progress(format!("a test restore is running: {text}"));
     };
     recovery.remove().await?;
     let forward_progress = |text: String| report_progress(&text);
     let tried = async {
         let label = &start.backup.label;
-        report_progress(&format!("{label} is restored"));
+        report_progress(&format!("restoring backup {label}"));
         recovery.restore(start, &forward_progress).await?;
         let stop = StopPoint::Consistent;
         let running = recovery
             .recover(&start.history, &stop, &forward_progress)
             .await?;
-        report_progress("everything is read");
+        report_progress("reading all restored data");
         running.read_all().await?;
         running.stop().await
     };

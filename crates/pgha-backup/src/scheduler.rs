@@ -108,7 +108,7 @@ async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
     {
         tracing::warn!(
             why = failure.text,
-            "WAL of the new timeline was not archived"
+            "could not archive WAL on the new timeline"
         );
     }
 }
@@ -166,7 +166,7 @@ fn start_due_job(
             if let Err(why) =
                 restore_test::run_on_best_member(&node, &backups, Box::new(|_| {})).await
             {
-                tracing::warn!(why, "the trial of a restore has failed");
+                tracing::warn!(why, "test restore failed");
                 backups.state().restore_test_failed_at = Some(Instant::now());
             }
         });

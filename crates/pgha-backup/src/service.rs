@@ -42,7 +42,7 @@ impl BackupService {
         let name = &self.node.config.name;
         self.backups.as_ref().ok_or_else(|| {
             Status::failed_precondition(format!(
-                "{name} has no repository for backups: set backup.repository in the configuration of every member"
+                "{name} has no backup repository: set backup.repository on every member"
             ))
         })
     }
@@ -70,7 +70,7 @@ impl BackupService {
                 return Ok(Some(primary).filter(|name| name != me));
             }
             if Instant::now() >= until {
-                let why = "no member serves writes: see `pgha-ctl status`";
+                let why = "no member is accepting writes: see `pgha-ctl status`";
                 return Err(Status::failed_precondition(why));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -125,7 +125,9 @@ async fn run(
         }
         (What::Place, _) => in_place::accept_restore(&node, &backups).await,
         (What::GiveUp, _) => in_place::cancel_restore(&node, &backups).await,
-        (What::Unspecified, _) => Err("what to do is not known here".to_owned()),
+        (What::Unspecified, _) => {
+            Err("this member does not recognize the requested backup operation".to_owned())
+        }
     }
 }
 
@@ -177,7 +179,7 @@ impl Backup for BackupService {
         tokio::spawn(async move {
             if request.primary.is_none() {
                 // Acknowledge the request, so that a caller that does not wait can disconnect.
-                let taken = format!("{} has taken the order", node.config.name);
+                let taken = format!("{} accepted the request", node.config.name);
                 send_progress(&sender, taken).await;
             }
             let (kind, text) = match run(node, backups, request, on_progress).await {
