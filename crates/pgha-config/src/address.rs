@@ -72,7 +72,7 @@ impl FromStr for HostPort {
         let host = parse_host(host).ok_or_else(|| HOST_PORT.to_owned())?;
         if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
             return Err(format!(
-                "other members cannot reach {host}: give the address that others use"
+                "other members cannot connect to {host}: specify an address that they can reach"
             ));
         }
         Ok(Self { host, port })

@@ -74,7 +74,7 @@ pub(crate) fn parse(
     let refused = |what: String| Err(resolver.refusal(REPOSITORY, what));
     if RESERVED_STANZAS.contains(&cluster) {
         return refused(format!(
-            "pgBackRest cannot keep backups of a cluster named {cluster}: give it another name"
+            "pgBackRest cannot back up a cluster named {cluster}: choose a different cluster name"
         ));
     }
     if let Some((name, _)) = own
@@ -82,7 +82,9 @@ pub(crate) fn parse(
         .find(|(name, _)| ARCHIVE_PARAMETERS.contains(name))
     {
         let key = PARAMETERS;
-        return refused(format!("pgha archives WAL there: take {name} out of {key}"));
+        return refused(format!(
+            "pgha archives WAL to this repository: remove {name} from {key}"
+        ));
     }
     let directory = data_dir.join("pgbackrest");
     let parameters = archive_parameters(&directory, cluster, wal_max);
@@ -131,7 +133,7 @@ fn credentials(resolver: &mut Resolver) -> Result<(Option<PathBuf>, Options), Co
     };
     if readable_by_others(&path) {
         let shown = path.display();
-        let what = format!("every user of this host can read it: chmod 600 {shown}");
+        let what = format!("file is world-readable: run `chmod 600 {shown}`");
         return Err(resolver.refusal(CREDENTIALS, what));
     }
     let credentials = read_file(&path).map_err(|why| resolver.refusal(CREDENTIALS, why))?;
@@ -144,7 +146,8 @@ fn options(resolver: &mut Resolver) -> Result<Options, ConfigError> {
         let (name, value) = parse_option(item).map_err(|why| resolver.refusal(OPTIONS, why))?;
         if is_secret(&name) {
             // The value must not appear in the error or in any report.
-            let what = format!("{name} is a secret: write it into the file of {CREDENTIALS}");
+            let what =
+                format!("{name} is a secret: move it to the file specified by {CREDENTIALS}");
             return Err(ConfigError::refused(OPTIONS, what));
         }
         add_option(&mut options, name, value);

@@ -34,7 +34,7 @@ impl fmt::Display for Source {
 /// The configuration is refused; nothing was touched and no port was bound.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("{key} = {path:?} cannot be read: {error}")]
+    #[error("could not read {key} = {path:?}: {error}")]
     Unreadable {
         key: &'static str,
         path: PathBuf,
@@ -44,7 +44,7 @@ pub enum ConfigError {
     #[error("configuration file {path:?}: {what}")]
     File { path: PathBuf, what: String },
     /// A value that is not accepted.
-    #[error("{key} = {value:?} (from {origin}) is refused: {accepted}")]
+    #[error("invalid {key} = {value:?} (from {origin}): {accepted}")]
     Value {
         key: &'static str,
         value: String,
@@ -55,21 +55,22 @@ pub enum ConfigError {
     /// The value's type does not fit, or values contradict each other.
     #[error("{key}: {what}")]
     Refused { key: &'static str, what: String },
-    #[error("environment variable {0} is not UTF-8; write it as plain text")]
+    #[error("environment variable {0} is not valid UTF-8; set it to plain text")]
     NotText(String),
     #[error(
-        "environment variable {variable} is unknown and may be meant to restrict access: correct or unset it{hint}"
+        "unknown environment variable {variable} may be intended to restrict access: correct or unset it{hint}"
     )]
     UnknownVariable { variable: String, hint: String },
     /// The process runs as a user that the system has no name for, as a container may.
     #[error(
-        "user {0} has no name, which PostgreSQL needs: add one to /etc/passwd \
-         (in an image: `useradd --uid {0} pgha`), or run pgha as a user that has one, such as postgres"
+        "user ID {0} has no user name, which PostgreSQL requires: add an entry to /etc/passwd (in \
+         an image: `useradd --uid {0} pgha`), or run pgha as an existing user such as postgres"
     )]
     Nameless(u32),
     #[error(
-        "user root is refused, because PostgreSQL refuses it too: run pgha as the user that owns the data, \
-         for example `setpriv --reuid postgres --regid postgres --init-groups pgha run`, or `User=postgres` in systemd"
+        "cannot run as root, because PostgreSQL does not allow it: run pgha as the user that owns \
+         the data, for example with `setpriv --reuid postgres --regid postgres --init-groups pgha \
+         run`, or `User=postgres` in systemd"
     )]
     Root,
 }

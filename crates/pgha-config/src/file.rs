@@ -113,7 +113,8 @@ fn collect(
             (Some(key), node) => {
                 let items = items(key, node)?;
                 if values.insert(key.name, items).is_some() {
-                    let what = "it stands twice in the file, nested and with dots; keep one";
+                    let what =
+                        "key appears twice in the file, in nested and in dotted form; remove one";
                     return Err(ConfigError::refused(key.name, what));
                 }
             }
@@ -157,7 +158,7 @@ fn unknown(path: &Path, section: &str, name: String) -> ConfigError {
     let accepted = siblings.join(", ");
     ConfigError::File {
         path: path.to_owned(),
-        what: format!("unknown key `{name}`{hint}; accepted are: {accepted}"),
+        what: format!("unknown key `{name}`{hint}; valid keys: {accepted}"),
     }
 }
 
@@ -196,7 +197,7 @@ fn pairs(key: &'static Key, entries: Vec<(String, Node)>) -> Result<Vec<String>,
             _ => node.parameter(&name).map(plain),
         };
         item.ok_or_else(|| {
-            let what = format!("`{name}` needs one value, for example `{name}: 1`");
+            let what = format!("`{name}` requires a single value, for example `{name}: 1`");
             ConfigError::refused(key.name, what)
         })
     };
@@ -205,7 +206,7 @@ fn pairs(key: &'static Key, entries: Vec<(String, Node)>) -> Result<Vec<String>,
 
 fn text(key: &'static Key, node: Node) -> Result<String, ConfigError> {
     node.typed().ok_or_else(|| {
-        let what = format!("an item is not plain text; expected {}", key.value);
+        let what = format!("a list item is not a string; expected {}", key.value);
         ConfigError::refused(key.name, what)
     })
 }

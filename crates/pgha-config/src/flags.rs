@@ -67,10 +67,11 @@ impl Args for ConfigArgs {
             .long(CONFIG)
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
-            .help("Configuration file (YAML); each flag below is a key in it [env: PGHA_CONFIG]");
+            .help("Configuration file (YAML); each flag below has a corresponding key [env: PGHA_CONFIG]");
         command.arg(config).args(KEYS.iter().filter_map(argument)).after_help(
-            "Every flag is also an environment variable and a key of the file; a flag goes before a \
-             variable, a variable before the file. Superuser's password: PGHA_PG_SUPERUSER_PASSWORD.",
+            "Every flag can also be set as an environment variable or in the configuration file. \
+             Flags override variables, and variables override the file. Set the superuser \
+             password with PGHA_PG_SUPERUSER_PASSWORD.",
         )
     }
 

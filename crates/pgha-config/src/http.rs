@@ -42,7 +42,9 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<HttpConfig, ConfigError> 
     }
     let certificate = certificate(resolver)?;
     if certificate.is_some() && !tls {
-        let what = format!("{TLS} is not true, so the port would not use it; add {TLS}: true");
+        let what = format!(
+            "the certificate would not be used because {TLS} is not enabled; add {TLS}: true"
+        );
         return Err(ConfigError::refused(CERTIFICATE, what));
     }
     Ok(HttpConfig {
@@ -57,7 +59,7 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<HttpConfig, ConfigError> 
 fn certificate(resolver: &mut Resolver) -> Result<Option<CertificateFiles>, ConfigError> {
     let certificate = resolver.optional_path(CERTIFICATE)?;
     let lacks = |key, other: &str| {
-        let what = format!("{other} is missing; give both");
+        let what = format!("{other} is not set; specify both");
         Err(ConfigError::refused(key, what))
     };
     let files = match (certificate, resolver.optional_path(KEY)?) {
@@ -82,7 +84,7 @@ pub fn read_tokens(path: &Path) -> io::Result<Vec<Secret>> {
     let count = tokens.len();
     if !(1..=TOKENS_MAX).contains(&count) {
         return Err(refused(format!(
-            "it has {count} lines; expected one token, or a new and an old one on two lines"
+            "file has {count} lines; expected one token, or the new and the old token on separate lines"
         )));
     }
     let is_valid = |token: &Secret| {
@@ -92,7 +94,8 @@ pub fn read_tokens(path: &Path) -> io::Result<Vec<Secret>> {
     };
     if !tokens.iter().all(is_valid) {
         return Err(refused(format!(
-            "a token has {CHARS_MIN} to {CHARS_MAX} letters, digits or `-._~+/=`; `openssl rand -hex 32` prints one"
+            "invalid token: expected {CHARS_MIN} to {CHARS_MAX} letters, digits or `-._~+/=`; \
+             generate one with `openssl rand -hex 32`"
         )));
     }
     Ok(tokens)

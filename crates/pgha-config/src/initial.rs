@@ -22,7 +22,7 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
     let mut given = BTreeMap::new();
     for item in resolver.items(KEY) {
         let refused = |accepted: String| resolver.refusal_of(KEY, item, accepted);
-        let example = |why| refused(format!("{why}; an example is lease_ms=1500"));
+        let example = |why| refused(format!("{why}; example: lease_ms=1500"));
         let (key, value) = pair::parse(item).map_err(example)?;
         pair::check_names(key, &value).map_err(refused)?;
         let value = pair::canonical(key, value);
@@ -31,7 +31,7 @@ pub(crate) fn parse(resolver: &mut Resolver) -> Result<Settings, ConfigError> {
         // PostgreSQL's parameter names are case-insensitive.
         let shown = format!("{key}={value}");
         if given.insert(key.to_ascii_lowercase(), shown).is_some() {
-            return Err(refused(format!("{key} is given twice; give it once")));
+            return Err(refused(format!("{key} is specified more than once")));
         }
     }
     let parameters = &settings.postgres_parameters;

@@ -169,7 +169,7 @@ impl Config {
         {
             if severity.blocks_start(&explicit, is_new) {
                 let path = path.unwrap_or_default();
-                let what = format!("`{key}` is not taken over: {instead}");
+                let what = format!("cannot apply `{key}`: {instead}");
                 return Err(ConfigError::File { path, what });
             }
             if !severity.is_replaced(&explicit) {

@@ -87,7 +87,7 @@ fn parse_trusted(resolver: &mut Resolver) -> Result<Vec<IpNet>, ConfigError> {
         address.ok().or_else(|| text.parse().ok())
     };
     let networks: Option<Vec<IpNet>> = resolver.items(KEY).iter().map(read).collect();
-    let expected = "addresses or networks: 10.0.0.9, 10.1.0.0/24";
+    let expected = "expected IP addresses or networks, for example 10.0.0.9, 10.1.0.0/24";
     let networks = networks.ok_or_else(|| resolver.refusal(KEY, expected))?;
     resolver.record(KEY, resolver.items(KEY).join(","));
     Ok(networks)
@@ -119,7 +119,9 @@ fn parse_read_only(
     };
     let address = resolver.given(KEY, parse_listen)?.or_else(derived);
     let address = address.ok_or_else(|| {
-        let what = format!("the port of proxy.read_write + {OFFSET} is above 65535; give IP:PORT");
+        let what = format!(
+            "the default port (proxy.read_write + {OFFSET}) exceeds 65535; specify IP:PORT"
+        );
         ConfigError::refused(KEY, what)
     })?;
     resolver.record(KEY, address);
@@ -164,7 +166,9 @@ fn parse_raft(
     if let (Some(given), Some(listed)) = (&given, &listed)
         && given != listed
     {
-        let what = format!("peers says {name}={listed}; make both equal, or leave advertise out");
+        let what = format!(
+            "does not match {name}={listed} in peers; use the same address in both, or remove advertise"
+        );
         return Err(resolver.refusal(KEY, what));
     }
     let bound = || (!grpc.ip().is_unspecified()).then(|| HostPort::from(grpc));
@@ -172,10 +176,12 @@ fn parse_raft(
     let raft = given.or(listed).or_else(bound).or_else(routed).ok_or_else(|| {
         let what = match seed {
             Some(seed) => format!(
-                "the host of {seed} cannot be resolved or has no route, and this host's own address is found by it; correct it, or give advertise (--advertise HOST:PORT)"
+                "could not determine this host's address because {seed} cannot be resolved or has \
+                 no route; correct that address, or set advertise (--advertise HOST:PORT)"
             ),
             None => format!(
-                "listen is {grpc}, which other members cannot dial; give advertise (--advertise HOST:PORT), or peers with this member in it"
+                "other members cannot connect to the listen address {grpc}; set advertise \
+                 (--advertise HOST:PORT), or list this member in peers"
             ),
         };
         ConfigError::refused(KEY, what)
@@ -201,7 +207,7 @@ pub(crate) fn refuse_collisions(
     for (index, (earlier, left)) in ports.iter().enumerate() {
         let mut later = ports[index + 1..].iter();
         if let Some((key, right)) = later.find(|(_, right)| collide(*left, *right)) {
-            let what = format!("{right} collides with {earlier} = {left}; give each its own port");
+            let what = format!("{right} conflicts with {earlier} = {left}; use different ports");
             return Err(ConfigError::refused(key, what));
         }
     }

@@ -33,7 +33,7 @@ fn plain(text: &str, length_max: usize) -> Result<&str, String> {
         return Ok(text);
     }
     Err(format!(
-        "expected a letter or digit, then letters, digits, `.`, `_` and `-`, at most {length_max} in all"
+        "expected at most {length_max} letters, digits, `.`, `_` or `-`, starting with a letter or digit"
     ))
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn parse_role(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err(format!(
-        "expected the name of a role: 1 to {ROLE_LENGTH_MAX} bytes, no quotes or backslashes, not beginning with pg_"
+        "expected a role name of 1 to {ROLE_LENGTH_MAX} bytes, without quotes or backslashes, and not starting with pg_"
     ))
 }
 

@@ -119,7 +119,7 @@ fn parse_discover(resolver: &mut Resolver) -> Result<(Option<HostPort>, usize), 
     const KEY: &str = "discover";
     let discover: Option<HostPort> = resolver.optional(KEY, str::parse)?;
     if discover.is_some() && (resolver.is_given("peers") || resolver.is_given("join")) {
-        let what = "peers or join is given too; give one of the three";
+        let what = "cannot be combined with peers or join; set only one of the three";
         return Err(resolver.refusal(KEY, what));
     }
     Ok((discover, resolver.number("expect", 1..=VOTERS_MAX)?))
@@ -129,8 +129,7 @@ fn parse_join(resolver: &mut Resolver) -> Result<Vec<HostPort>, ConfigError> {
     const KEY: &str = "join";
     let items = resolver.items(KEY);
     if !items.is_empty() && resolver.is_given("peers") {
-        let what =
-            "peers is given too; a member either forms a cluster (peers) or joins one (join)";
+        let what = "cannot be combined with peers; use peers to form a new cluster, or join to join an existing one";
         return Err(resolver.refusal(KEY, what));
     }
     let parsed: Result<Vec<HostPort>, String> = items.iter().map(|item| item.parse()).collect();
@@ -145,8 +144,8 @@ fn parse_name(resolver: &mut Resolver, env: &ProcessEnv) -> Result<MemberName, C
     let of_host = || {
         let host = env.host_name.as_deref().unwrap_or_default();
         parse_member(host).map_err(|accepted| {
-            let what = "cannot be the member's";
-            let what = format!("the host's name {host:?} {what}: {accepted}; give --name");
+            let what = "is not a valid member name";
+            let what = format!("host name {host:?} {what}: {accepted}; specify --name");
             ConfigError::refused(KEY, what)
         })
     };
@@ -181,7 +180,7 @@ fn parse_peers(resolver: &mut Resolver, name: &MemberName) -> Result<PeerList, C
     let peers = peers.map_err(|what| resolver.refusal(KEY, what))?;
     if !peers.is_empty() && peers.address(name).is_none() {
         let what =
-            format!("this member, {name}, is not in it; add {name}=HOST:PORT, or give --name");
+            format!("this member ({name}) is not listed; add {name}=HOST:PORT, or specify --name");
         return Err(resolver.refusal(KEY, what));
     }
     resolver.record(KEY, &peers);
@@ -211,7 +210,7 @@ fn parse_certificate(
                 (_, None) => CERTIFICATE,
                 _ => KEY,
             };
-            let what = "it is missing; give";
+            let what = "not set; specify all of";
             let what = format!("{what} {AUTHORITY}, {CERTIFICATE} and {KEY}, or none of them");
             return Err(ConfigError::refused(key, what));
         }

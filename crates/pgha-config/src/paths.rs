@@ -31,7 +31,8 @@ pub(crate) fn refuse_misplaced(
     match find_previous_location(text, directory, mark, folders.into_iter().flatten()) {
         Some(there) => {
             let what = format!(
-                "it is {} now, where nothing is, and {} has the data from before: give that path, or move the data",
+                "the path now resolves to {}, which has no data, but existing data was found in \
+                 {}: specify that path, or move the data",
                 directory.display(),
                 there.display()
             );
@@ -77,7 +78,10 @@ pub(crate) fn parse_watchdog(
 pub fn watchdog_obstacle(device: &Path) -> Option<String> {
     let error = access(device, AccessFlags::W_OK).err()?;
     let user = nix::unistd::geteuid();
-    Some(format!("user {user} cannot write to it: {}", error.desc()))
+    Some(format!(
+        "device is not writable by user {user}: {}",
+        error.desc()
+    ))
 }
 
 /// Each half of the reserve must hold a few WAL files.

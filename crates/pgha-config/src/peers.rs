@@ -29,7 +29,7 @@ impl PeerList {
         if peers.len() > PEERS_MAX {
             let found = peers.len();
             return Err(format!(
-                "{found} members were found, at most {PEERS_MAX} are accepted"
+                "{found} members are listed, but the maximum is {PEERS_MAX}"
             ));
         }
         if peers.is_empty() {
@@ -61,7 +61,7 @@ impl PeerList {
 
 fn parse_item(item: &str) -> Result<(MemberName, HostPort), String> {
     let (name, address) = item.split_once('=').ok_or_else(|| EXPECTED.to_owned())?;
-    let in_item = |what: String| format!("in {item:?} {what}");
+    let in_item = |what: String| format!("entry {item:?}: {what}");
     let name = parse_member(name.trim()).map_err(in_item)?;
     let address = address.trim().parse().map_err(in_item)?;
     Ok((name, address))
@@ -74,9 +74,7 @@ fn refuse_duplicates(
 ) -> Result<(), String> {
     for (other_name, other_address) in peers {
         if other_name == name {
-            return Err(format!(
-                "member {name} is listed twice; give each member one entry"
-            ));
+            return Err(format!("member {name} is listed twice; remove one entry"));
         }
         if other_address == address {
             return Err(format!(
@@ -87,7 +85,7 @@ fn refuse_duplicates(
         if slot_form(other_name) == slot_form(name) {
             let slot = slot_form(name);
             return Err(format!(
-                "{other_name} and {name} are both {slot} as a replication slot; rename one"
+                "{other_name} and {name} would use the same replication slot ({slot}); rename one of them"
             ));
         }
     }

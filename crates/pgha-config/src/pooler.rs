@@ -39,14 +39,14 @@ pub(crate) fn parse(
             return Ok(None);
         };
         if witness {
-            let what =
-                "a witness has no PostgreSQL, whose users the pooler has to know; leave it out";
+            let what = "a witness cannot run the pooler, which needs a local PostgreSQL to look \
+                        up users; remove this setting";
             return Err(resolver.refusal(key, what));
         }
         let mut taken = ports.into_iter().chain(other.map(|other| (LISTEN, other)));
         match taken.find(|(_, taken)| collide(address, *taken)) {
             Some((other, taken)) => {
-                let what = format!("it collides with {other} = {taken}; give each its own port");
+                let what = format!("conflicts with {other} = {taken}; use different ports");
                 Err(resolver.refusal(key, what))
             }
             None => Ok(Some(address)),
@@ -83,7 +83,7 @@ fn parameters(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, Confi
             return Err(refused("expected KEY=VALUE, as in pgbouncer.ini"));
         }
         if MANAGED_SETTINGS.contains(&key.as_str()) {
-            let what = format!("pgha sets {key} itself; leave it out");
+            let what = format!("{key} is managed by pgha; remove it");
             return Err(resolver.refusal(PARAMETERS, what));
         }
         parameters.insert(key, value.to_owned());

@@ -59,7 +59,7 @@ pub(crate) fn parse(
     let superuser = resolver.required("postgres.superuser", parse_role)?;
     let replication_user = resolver.required("postgres.replication_user", parse_role)?;
     if superuser == replication_user {
-        let what = "it is the superuser too; replicas need a role of their own";
+        let what = "must differ from the superuser; replication requires a separate role";
         return Err(resolver.refusal("postgres.replication_user", what));
     }
     let server_hba = parse_hba_lines(resolver, SERVER_HBA_KEY)?;
@@ -91,7 +91,7 @@ fn parse_data_dir(resolver: &mut Resolver, data_dir: &Path) -> Result<PathBuf, C
     let own = [RAFT_DIR, RUN_DIR].map(|name| data_dir.join(name));
     if data_dir.starts_with(&path) || own.iter().any(|own| overlaps(&path, own)) {
         let what =
-            format!("it overlaps the sidecar's own files in {data_dir:?}; give a directory apart");
+            format!("overlaps the sidecar's files in {data_dir:?}; specify a separate directory");
         return Err(ConfigError::refused("postgres.data_dir", what));
     }
     Ok(path)
@@ -100,7 +100,7 @@ fn parse_data_dir(resolver: &mut Resolver, data_dir: &Path) -> Result<PathBuf, C
 /// The guard always listens in `data_dir`.
 pub(crate) fn check_guard_socket(data_dir: &Path) -> Result<(), ConfigError> {
     let socket = data_dir.join(RUN_DIR).join(pgha_guard::SOCKET);
-    refuse_long("data_dir", "the guard's socket", &socket)
+    refuse_long("data_dir", "guard socket path", &socket)
 }
 
 fn refuse_long(key: &'static str, what: &str, socket: &Path) -> Result<(), ConfigError> {
@@ -109,7 +109,8 @@ fn refuse_long(key: &'static str, what: &str, socket: &Path) -> Result<(), Confi
         return Ok(());
     }
     let what = format!(
-        "{what} {socket:?} has {length} bytes, a socket's path at most {SOCKET_PATH_BYTES_MAX}; give a shorter directory"
+        "{what} {socket:?} is too long ({length} bytes, maximum {SOCKET_PATH_BYTES_MAX}); specify \
+         a directory with a shorter path"
     );
     Err(ConfigError::refused(key, what))
 }
@@ -122,10 +123,10 @@ fn parse_socket_dir(
     const KEY: &str = "postgres.socket_dir";
     let path = resolver.path(KEY, &data_dir.join(RUN_DIR))?;
     let socket = path.join(format!(".s.PGSQL.{port}"));
-    refuse_long(KEY, "the socket", &socket)?;
+    refuse_long(KEY, "socket path", &socket)?;
     // PostgreSQL separates directories by commas and takes a leading @ for an abstract socket.
     if path.to_string_lossy().contains([',', '"', '\'']) {
-        let what = "expected a directory without commas and quotes";
+        let what = "expected a directory path without commas or quotes";
         return Err(ConfigError::refused(KEY, what));
     }
     Ok(path)
@@ -153,7 +154,7 @@ pub(crate) fn parse_parameters(resolver: &mut Resolver) -> Result<UserParameters
         // PostgreSQL's parameter names are case-insensitive.
         let name = name.to_ascii_lowercase();
         if given.insert(name, value).is_some() {
-            return Err(refused("the name is given twice; give it once"));
+            return Err(refused("parameter is specified more than once"));
         }
     }
     // A standalone member has no peers whose values could differ.
@@ -203,14 +204,14 @@ pub(crate) fn parse_initdb(resolver: &mut Resolver) -> Result<InitdbConfig, Conf
 
 /// Splits the arguments, and rejects those that pgha sets.
 pub(crate) fn parse_args(text: &str) -> Result<Vec<String>, String> {
-    let args = shlex::split(text).ok_or("a quote is not closed")?;
+    let args = shlex::split(text).ok_or("unterminated quoted string")?;
     let is_own = |arg: &&String| {
         let name = arg.split('=').next().unwrap_or_default();
         RESERVED_INITDB_ARGS.contains(&name) || name.starts_with("-D") || name.starts_with("-U")
     };
     match args.iter().find(is_own) {
         Some(own) => Err(format!(
-            "pgha gives {own} itself: set postgres.data_dir, postgres.superuser or its password"
+            "{own} is managed by pgha: set postgres.data_dir, postgres.superuser or the superuser password instead"
         )),
         None => Ok(args),
     }
@@ -222,7 +223,7 @@ fn parse_database(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err(format!(
-        "expected the name of a database: 1 to {DATABASE_LENGTH_MAX} bytes"
+        "expected a database name of 1 to {DATABASE_LENGTH_MAX} bytes"
     ))
 }
 
@@ -235,7 +236,7 @@ fn parse_hba_lines(resolver: &mut Resolver, key: &'static str) -> Result<Vec<Str
     // A line break inside an item would smuggle in an unchecked line.
     let bad = |line: &&String| line.chars().any(|c| c.is_control() && c != '\t');
     if let Some(line) = lines.iter().find(bad) {
-        let what = format!("the item {line:?} has control characters; give one line an item");
+        let what = format!("item {line:?} contains control characters; specify one line per item");
         return Err(ConfigError::refused(key, what));
     }
     resolver.record(key, lines.join(" | "));

@@ -194,7 +194,8 @@ pub(crate) fn parse_path(text: &str) -> Result<PathBuf, String> {
         .filter(|rest| rest.is_empty() || rest.starts_with('/'));
     if let Some(rest) = at_home {
         let home = std::env::home_dir().filter(|home| home.is_absolute());
-        let home = home.ok_or("no home directory is known for `~`; expected an absolute path")?;
+        let home =
+            home.ok_or("could not determine the home directory for `~`; specify an absolute path")?;
         return Ok(home.join(rest.trim_start_matches('/')));
     }
     let path = std::path::absolute(text).map_err(|error| format!("{error}; {accepted}"))?;
@@ -216,14 +217,14 @@ fn unexpanded_shell_syntax(text: &str) -> Option<&'static str> {
         name.is_some_and(|name| name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_'))
     };
     if text.starts_with(['"', '\'']) {
-        return Some("the quotes are a part of it here: leave them out");
+        return Some("the quotes would become part of the path: remove them");
     }
     if text.trim() != text {
-        return Some("it begins or ends with a space: leave that out");
+        return Some("path has leading or trailing white space: remove it");
     }
     text.split('/')
         .any(is_variable)
-        .then_some("variables are not replaced here: write the path")
+        .then_some("variables are not expanded here: specify the literal path")
 }
 
 /// The output format of a report.

@@ -21,7 +21,7 @@ pub(crate) fn cluster_secrets(
 ) -> Result<(Option<Secrets>, Option<PathBuf>), ConfigError> {
     // Reject it here, as every later message about the file would print the secret.
     if resolver.text(CLUSTER_FILE).is_some_and(is_secret) {
-        let what = "it has the secret itself; write that to a file, and give the file's path";
+        let what = "expected a file path, not the secret itself; save the secret in a file and specify its path";
         return Err(ConfigError::refused(CLUSTER_FILE, what));
     }
     let parse = |text: &str| {
@@ -64,7 +64,7 @@ fn inline_or_file<T>(
     let given = resolver.text(key).map(parse);
     let file = resolver.optional_path(file_key)?;
     if given.is_some() && file.is_some() {
-        let what = format!("{file_key} is given too; give one of them");
+        let what = format!("{file_key} is also set; specify only one of them");
         return Err(ConfigError::refused(key, what));
     }
     let read = file.as_deref().map(|path| {

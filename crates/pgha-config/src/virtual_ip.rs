@@ -13,8 +13,7 @@ use crate::resolver::Resolver;
 const PRIMARY: &str = "virtual_ip";
 const READ_ONLY: &str = "virtual_ip_read_only";
 const INTERFACE: &str = "virtual_ip_interface";
-const EXPECTED: &str =
-    "expected an address and the prefix length of its network, for example 10.0.0.9/24";
+const EXPECTED: &str = "expected an IP address with a prefix length, for example 10.0.0.9/24";
 /// Linux's `IFNAMSIZ`, without the terminator.
 const INTERFACE_MAX: usize = 15;
 
@@ -55,15 +54,15 @@ pub(crate) fn parse(
         resolver.optional(key, |text| {
             let address = parse_address(text)?;
             if witness {
-                return Err("a witness serves no application; leave it out".to_owned());
+                return Err("a witness cannot hold a virtual IP; remove this setting".to_owned());
             }
             if taken.contains(&address.addr()) {
-                return Err(
-                    "a member has this address itself; give one that no host has".to_owned(),
-                );
+                return Err("address belongs to a member; specify an unused address".to_owned());
             }
             if other.is_some_and(|other| other.addr() == address.addr()) {
-                return Err(format!("{PRIMARY} is the same; give each its own address"));
+                return Err(format!(
+                    "same address as {PRIMARY}; use different addresses"
+                ));
             }
             check_listens_on(address.addr(), port_key, port)?;
             Ok(address)
@@ -84,15 +83,17 @@ fn parse_address(text: &str) -> Result<IpNet, String> {
     let ip = address.addr();
     let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local {
-        return Err("applications on other hosts cannot connect to it; give another".to_owned());
+        return Err(
+            "address is not reachable from other hosts; specify a different one".to_owned(),
+        );
     }
     // In the smallest networks every address is a host's (RFC 3021, RFC 6164).
     let has_ends = address.max_prefix_len() - address.prefix_len() > 1;
     if has_ends && ip == address.network() {
-        return Err("this is the address of the network itself; give one of a host".to_owned());
+        return Err("this is the network address; specify a host address".to_owned());
     }
     if has_ends && ip.is_ipv4() && ip == address.broadcast() {
-        return Err("this is the broadcast address of its network; give one of a host".to_owned());
+        return Err("this is the broadcast address; specify a host address".to_owned());
     }
     Ok(address)
 }
@@ -104,7 +105,7 @@ fn check_listens_on(ip: IpAddr, key: &str, port: SocketAddr) -> Result<(), Strin
         return Ok(());
     }
     Err(format!(
-        "{key} = {port} does not listen there; set {key} to {every}:{}",
+        "{key} = {port} does not listen on this address; set {key} to {every}:{}",
         port.port()
     ))
 }
@@ -116,5 +117,5 @@ fn parse_interface(text: &str) -> Result<String, String> {
     if is_name && !matches!(text, "." | "..") {
         return Ok(text.to_owned());
     }
-    Err("expected the name of an interface, as `ip link` shows it".to_owned())
+    Err("expected an interface name as shown by `ip link`".to_owned())
 }

@@ -32,59 +32,67 @@ const FOREIGN_VARIABLES: [&str; 11] = [
 /// Not wrong, but probably not what was meant, or not safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Warning {
-    #[error("peers is not set: this is a cluster of one, nothing takes over when it fails")]
+    #[error("peers is not set: this is a single-member cluster, so failover is not possible")]
     ClusterOfOne,
     #[error(
-        "peers lists two members: the loss of either stops writes; add a witness or a third member"
+        "peers lists only two members: writes stop if either fails; add a witness or a third member"
     )]
     TwoVoters,
     #[error(
-        "{key} is advertised as {address}, which other hosts cannot reach; give this host's address"
+        "{key} is advertised as {address}, which other hosts cannot reach; specify this host's network address"
     )]
     LoopbackAdvertised {
         key: &'static str,
         address: HostPort,
     },
     #[error(
-        "postgres.direct admits logins past the gate: a frozen primary may acknowledge writes there after another took over"
+        "postgres.direct allows connections that bypass the gate: a frozen primary may \
+         acknowledge writes on them after another member has been promoted"
     )]
     Direct,
     /// Settings for a new cluster that this version refuses.
-    #[error("{0}; the cluster exists and has its own settings: take it out of `initial`")]
+    #[error(
+        "{0}; the cluster already exists and has its own settings: remove this setting from `initial`"
+    )]
     RefusedInitial(String),
     #[error(
-        "postgres.parameters has a command that archives WAL, but no archive_mode=on: nothing is archived"
+        "postgres.parameters sets an archive command but not archive_mode=on: WAL is not archived"
     )]
     ArchivesNothing,
     /// A file with a secret is world-readable. Group access is allowed, as the group may be the
     /// service's.
-    #[error("{0:?} holds a secret and can be read by every user of this host: `chmod o-r {0:?}`")]
+    #[error("{0:?} contains a secret and is world-readable: run `chmod o-r {0:?}`")]
     ReadableSecret(PathBuf),
     #[error(
-        "the configuration file is another program's, and these keys of it mean nothing here: {0}"
+        "the configuration file was written for another tool; ignoring keys that do not apply to pgha: {0}"
     )]
     IrrelevantKeys(String),
-    #[error("`{key}` of the configuration file is not taken over: {instead}")]
+    #[error("ignoring `{key}` in the configuration file: {instead}")]
     UnsupportedKey { key: String, instead: String },
-    #[error("watchdog.device: {0}; this member does not become primary until it is there")]
+    #[error(
+        "watchdog.device: {0}; this member cannot become primary until the device is available"
+    )]
     NoWatchdog(String),
     /// The member serves without notifications.
-    #[error("notify_file: {0}; nothing is sent until it is mended")]
+    #[error("notify_file: {0}; no notifications are sent until this is fixed")]
     NotifyFile(String),
     /// The member serves without the virtual addresses.
     #[error(
-        "virtual_ip: this member never holds the address, as pgha lacks CAP_NET_ADMIN and CAP_NET_RAW; docs/connect.md says how the service gets them"
+        "virtual_ip: this member cannot hold the virtual IP because pgha lacks CAP_NET_ADMIN and \
+         CAP_NET_RAW; see docs/connect.md for how to grant them"
     )]
     MissingCapabilities,
     #[error(
-        "{key} is {stored}, because pgha 0.2 stored the configured name as a number; write {stored} in the configuration"
+        "{key} is {stored} because pgha 0.2 stored the configured name as a number; change it to \
+         {stored} in the configuration"
     )]
     StoredName { key: &'static str, stored: String },
     #[error(
-        "postgres.hba: `{0}` admits no client of pgha's ports, because ident cannot reach the client's host; use scram-sha-256"
+        "postgres.hba: `{0}` cannot authenticate clients on pgha's ports, because ident cannot \
+         reach the client's host; use scram-sha-256"
     )]
     Ident(String),
-    #[error("environment variable {variable} means nothing to pgha{hint}")]
+    #[error("ignoring unknown environment variable {variable}{hint}")]
     UnknownVariable { variable: String, hint: String },
 }
 

@@ -8,7 +8,7 @@ use super::translator::Translator;
 use crate::ignored::{CLUSTER_AUTH_KEYS, Severity};
 use crate::postgres::parse_args;
 
-const REMOVE_HINT: &str = "then take it out of the file";
+const REMOVE_HINT: &str = "then remove this key from the file";
 /// Patroni's boolean tags and their pgha equivalents.
 const TAGS: [(&str, &str); 3] = [
     ("tags.nofailover", "priority=0"),
@@ -64,13 +64,14 @@ fn bootstrap_method(file: &mut Translator) {
     if let Some(method) = method.filter(|method| method != "initdb") {
         file.take(&format!("bootstrap.{method}"));
         if !has_data {
-            let hint = "bring the data first, by `pgha restore` where it is in a repository";
+            let hint =
+                "restore the data first (with `pgha restore` if it is in a backup repository)";
             file.refuse("bootstrap.method", format!("{hint}; {REMOVE_HINT}"));
         }
     }
     for key in ["bootstrap.post_bootstrap", "bootstrap.post_init"] {
         if file.take(key).is_some() && !has_data {
-            let hint = "initdb.scripts is a directory of scripts that fill a new cluster";
+            let hint = "to initialize a new cluster, set initdb.scripts to a directory of scripts";
             file.refuse(key, format!("{hint}; {REMOVE_HINT}"));
         }
     }
@@ -79,7 +80,7 @@ fn bootstrap_method(file: &mut Translator) {
     {
         let names: Vec<String> = users.into_iter().map(|(name, _)| name).collect();
         let names = names.join(", ");
-        let hint = format!("make {names} by CREATE ROLE, or by a script in initdb.scripts");
+        let hint = format!("create {names} with CREATE ROLE, or with a script in initdb.scripts");
         file.warn_unsupported("bootstrap.users", format!("{hint}; {REMOVE_HINT}"));
     }
 }
@@ -91,7 +92,7 @@ fn replica_methods(file: &mut Translator) {
             Some(("--max-rate", rate)) => file.set_initial(COPY, "clone.max_rate", &size(rate)),
             _ if argument == "--checkpoint=fast" => {}
             _ => {
-                let hint = format!("pgha copies in its own way, without {argument}");
+                let hint = format!("pgha does not use {argument} when cloning");
                 file.warn_unsupported(COPY, hint);
             }
         }
@@ -104,7 +105,7 @@ fn replica_methods(file: &mut Translator) {
         .filter(|name| *name != "basebackup")
         .peekable();
     if others.peek().is_some() {
-        let hint = "copies come from the primary, large ones from backup.repository";
+        let hint = "replicas are cloned from the primary, or from backup.repository if the database is large";
         file.warn_unsupported("postgresql.create_replica_methods", hint);
     }
     for name in others {
@@ -113,12 +114,12 @@ fn replica_methods(file: &mut Translator) {
     if let Some(Node::Map(settings)) = file.take("postgresql.recovery_conf") {
         for (name, _) in settings {
             let hint = match name.as_str() {
-                "restore_command" => "backup.repository keeps WAL for replicas that need it",
+                "restore_command" => "use backup.repository to provide archived WAL to replicas",
                 "recovery_min_apply_delay" => {
-                    "it is a tag: `pgha-ctl member set NAME apply_delay=1h`"
+                    "use a member tag instead: `pgha-ctl member set NAME apply_delay=1h`"
                 }
                 "recovery_target_timeline" | "standby_mode" => continue,
-                _ => "pgha decides how replicas recover",
+                _ => "pgha manages the recovery settings of replicas",
             };
             file.warn_unsupported(&format!("postgresql.recovery_conf.{name}"), hint);
         }
@@ -151,7 +152,7 @@ fn translate_callbacks_and_binaries(file: &mut Translator) {
                 file.set_key("scripts.callback_max_ms", "3600000");
             }
             Err(why) => {
-                file.warn_unsupported(&patroni_key, format!("{command:?} cannot be run: {why}"));
+                file.warn_unsupported(&patroni_key, format!("cannot run {command:?}: {why}"));
             }
         }
     }
@@ -163,7 +164,7 @@ fn translate_callbacks_and_binaries(file: &mut Translator) {
         }
     }
     if file.take("postgresql.bin_name").is_some() {
-        let hint = "give bin_dir a directory in which the programs have their usual names";
+        let hint = "set bin_dir to a directory in which the binaries have their standard names";
         file.refuse("postgresql.bin_name", hint);
     }
     // Members encrypt their traffic as soon as they can authenticate each other.
@@ -171,7 +172,7 @@ fn translate_callbacks_and_binaries(file: &mut Translator) {
         let key = format!("postgresql.authentication.{role}.sslmode");
         let mode = file.text(&key);
         if mode.is_some_and(|mode| mode == "require" || mode.starts_with("verify")) {
-            let hint = "members encrypt what they send each other once they have a secret: docs/security.md";
+            let hint = "configure a cluster secret to encrypt traffic between members; see docs/security.md";
             file.report_unsupported(&key, hint, Severity::CriticalUnless(CLUSTER_AUTH_KEYS));
         }
     }
@@ -199,19 +200,19 @@ fn translate_tags(file: &mut Translator) {
         Some("0") => assignments.push("no_sync=true".to_owned()),
         Some("1") | None => {}
         Some(_) => {
-            let hint = "with sync.method=priority the tag priority counts";
+            let hint = "use the priority tag with sync.method=priority instead";
             file.warn_unsupported("tags.sync_priority", hint);
         }
     }
     if file.boolean("tags.nostream") == Some(true) {
-        file.warn_unsupported("tags.nostream", "every replica streams");
+        file.warn_unsupported("tags.nostream", "all replicas use streaming replication");
     }
     // Every member can be a clone source.
     file.take("tags.clonefrom");
     if !assignments.is_empty() {
         let name = file.key_value("name").unwrap_or_else(|| "NAME".to_owned());
         let command = format!("`pgha-ctl member set {name} {}`", assignments.join(" "));
-        let hint = format!("run {command} once the member is there; {REMOVE_HINT}");
+        let hint = format!("run {command} after the member has joined; {REMOVE_HINT}");
         file.warn_unsupported("tags", hint);
     }
 }

@@ -96,7 +96,7 @@ fn translate_timeouts(file: &mut Translator) {
     match ttl.and_then(|seconds| seconds.parse::<u64>().ok()) {
         Some(seconds) if seconds > TTL => file.warn_unsupported(
             LEASE,
-            "lease_ms is how long a host or the network may stand still, 1.5 s unless it is set",
+            "use lease_ms to set how long a host or network stall is tolerated (default: 1.5 s)",
         ),
         Some(_) => file.mark_irrelevant(LEASE),
         None => {}
@@ -116,11 +116,11 @@ fn refuse_unsupported_topology(file: &mut Translator) {
     {
         file.refuse(
             SOURCE,
-            "without it this would be a cluster of its own. Take it out, then `pgha-ctl demote-cluster --source HOST:PORT` \
-             makes the cluster follow the other one",
+            "ignoring it would make this an independent cluster; remove it, then run `pgha-ctl \
+             demote-cluster --source HOST:PORT` to make this a standby cluster",
         );
     }
     if file.take("citus").is_some() {
-        file.refuse("citus", "pgha does not tell Citus where its workers are");
+        file.refuse("citus", "pgha does not register worker nodes with Citus");
     }
 }

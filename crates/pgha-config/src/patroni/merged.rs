@@ -71,7 +71,7 @@ fn read_dynamic_config(file: &mut Node) -> Option<Result<Node, String>> {
     };
     Some(dynamic.and_then(|node| match node {
         Node::Map(_) => Ok(node),
-        _ => Err("it is not a JSON object".to_owned()),
+        _ => Err("not a JSON object".to_owned()),
     }))
 }
 

@@ -125,7 +125,8 @@ pub(crate) fn translate(
     if is_typo {
         let unsupported = UnsupportedKey {
             key: MARKER_SECTION.to_owned(),
-            instead: "pgha's section is `postgres`; a file of Patroni also has `scope`".to_owned(),
+            instead: "pgha's section is named `postgres`; a Patroni file must also have `scope`"
+                .to_owned(),
             severity: Severity::Critical,
         };
         content.unsupported.insert(0, unsupported);
@@ -163,8 +164,9 @@ fn translate_with(entries: Vec<(String, Node)>, overrides: Overrides<'_>) -> Con
     let (file, unreadable) = merged::merged(Node::Map(entries), overrides.variables);
     let mut file = Translator::new(file, overrides.initial.to_vec());
     if let Some(why) = unreadable {
-        let why =
-            format!("it has the cluster's current rules and settings, but cannot be read: {why}");
+        let why = format!(
+            "could not read this file, which contains the cluster's current rules and settings: {why}"
+        );
         file.refuse(merged::DYNAMIC_CONFIG_FILE, why);
     }
     node::translate(&mut file);

@@ -57,10 +57,10 @@ pub(super) fn translate(file: &mut Translator) {
             && let Err(why) = parse_path(&value).and_then(|path| scripts::check_executable(&path))
         {
             // Patroni's scripts may have arguments.
-            let hint = "a program without arguments: put the command into a script";
+            let hint = "an executable without arguments: wrap the command in a script";
             file.refuse(
                 patroni_name,
-                format!("{pgha_name} is {hint} ({value:?}: {why})"),
+                format!("{pgha_name} must be {hint} ({value:?}: {why})"),
             );
             continue;
         }
@@ -133,7 +133,7 @@ fn require_address(
     pgha_name: &'static [&'static str; 1],
 ) {
     let why = format!(
-        "{text:?} is not a single IP address, and pgha then listens on all addresses; add `{}: IP:PORT`",
+        "{text:?} is not a single IP address, so pgha falls back to listening on all addresses; add `{}: IP:PORT`",
         pgha_name[0]
     );
     file.report_unsupported(key, why, Severity::CriticalUnless(pgha_name));
@@ -181,7 +181,8 @@ fn translate_https(file: &mut Translator) {
         file.set_key("http.key_file", key);
         file.set_key("http.cert_file", certificate);
         if password.is_some() {
-            let hint = "pgha reads keys without a password: write it anew by `openssl pkey`";
+            let hint =
+                "password-protected keys are not supported: decrypt the key with `openssl pkey`";
             file.refuse("restapi.keyfile_password", hint);
         }
     }
@@ -207,12 +208,14 @@ fn api_access(file: &mut Translator) {
         None | Some("none") => {}
         Some("optional") => protections.push(VERIFY),
         Some(_) => {
-            let hint = "the port asks for no certificates: http.token_file guards all but its health checks";
+            let hint = "the HTTP port does not verify client certificates: use http.token_file, \
+                        which protects everything except health checks";
             file.refuse(VERIFY, hint);
         }
     }
     for key in protections {
-        let why = "without a cluster secret any host can order a failover; run `pgha secret new > FILE` and add `secret_file: FILE`";
+        let why = "without a cluster secret, any host can request a failover; run `pgha secret \
+                   new > FILE` and add `secret_file: FILE`";
         file.report_unsupported(key, why, Severity::CriticalUnless(CLUSTER_AUTH_KEYS));
     }
 }
@@ -237,7 +240,7 @@ fn log(file: &mut Translator) {
         file.set_key("log_format", "json");
     }
     if file.text("log.dir").is_some() {
-        let hint = "pgha logs to its standard error, which the service keeps";
+        let hint = "pgha logs to standard error, which the service manager captures";
         file.warn_unsupported("log.dir", hint);
     }
 }

@@ -44,6 +44,7 @@ pub(crate) fn refuse_moved_data(
         (_, Some(there)) => ("postgres.data_dir", there),
         (None, None) => return Ok(()),
     };
-    let what = format!("this member's data is in {there:?}: give that path, or move the data");
+    let what =
+        format!("this member's existing data is in {there:?}: specify that path, or move the data");
     Err(ConfigError::refused(key, what))
 }

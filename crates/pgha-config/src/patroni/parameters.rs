@@ -120,7 +120,7 @@ fn read_custom_conf(file: &mut Translator) -> BTreeMap<String, String> {
             given.map(|given| (given.name, given.value)).collect()
         }
         Err(error) => {
-            file.refuse(FILE, format!("it cannot be read: {error}"));
+            file.refuse(FILE, format!("could not read file: {error}"));
             BTreeMap::new()
         }
     }

@@ -28,12 +28,12 @@ pub(super) fn translate(file: &mut Translator) {
         _ => rules_by_address(&hba),
     };
     for (line, why) in rules.dropped() {
-        let hint = "say the same by other lines or by the firewall";
-        file.refuse(HBA, format!("`{line}` cannot be kept: {why}; {hint}"));
+        let hint = "replace it with equivalent lines or firewall rules";
+        file.refuse(HBA, format!("`{line}` is not supported: {why}; {hint}"));
     }
     if !rules.widened.is_empty() {
         let lines = rules.widened.join("`, `");
-        let why = "the ports hide the addresses of clients, so these lines admit their users from everywhere";
+        let why = "pgha's ports hide client addresses, so these lines allow their users to connect from any address";
         file.warn_unsupported(HBA, format!("{why}: `{lines}`"));
     }
     if !hba.is_empty() {
@@ -44,7 +44,7 @@ pub(super) fn translate(file: &mut Translator) {
     for (index, line) in ident.iter().enumerate() {
         match check_shared_ident(line) {
             Ok(()) => file.set_initial(IDENT, &format!("{IDENT_PREFIX}{:03}", index + 1), line),
-            Err(why) => file.refuse(IDENT, format!("`{line}` is refused: {why}")),
+            Err(why) => file.refuse(IDENT, format!("invalid line `{line}`: {why}")),
         }
     }
 }
@@ -81,7 +81,7 @@ fn lines(file: &mut Translator, key: &str, named: &str, first: Option<Vec<String
         // with a password.
         Ok(lines) if lines.is_empty() && key == HBA => format!("{path:?} has no rules"),
         Ok(lines) => return lines,
-        Err(error) => format!("it cannot be read: {error}"),
+        Err(error) => format!("could not read file: {error}"),
     };
     file.refuse(named, why);
     Vec::new()
@@ -93,7 +93,7 @@ fn refuse_per_role_rules(file: &mut Translator, key: &str, lines: &[String]) {
         let key = format!("{key}_{role}");
         let of_role = file.texts(&key);
         if of_role.is_some_and(|of_role| access_lines(&of_role.join("\n")) != lines) {
-            let hint = "every member has the same rules: put them into one list";
+            let hint = "all members use the same rules: merge them into one list";
             file.refuse(&key, hint);
         }
     }

@@ -138,13 +138,13 @@ impl Translator {
 
     /// Takes a value as it was typed.
     pub(super) fn text(&mut self, key: &str) -> Option<String> {
-        let text = self.take_as(key, "one value", Node::typed)?;
+        let text = self.take_as(key, "a single value", Node::typed)?;
         Some(text).filter(|text| !text.trim().is_empty())
     }
 
     /// Takes a number.
     pub(super) fn number(&mut self, key: &str) -> Option<String> {
-        self.take_as(key, "one value", Node::read)
+        self.take_as(key, "a single value", Node::read)
     }
 
     /// Takes a boolean.
@@ -195,7 +195,7 @@ impl Translator {
             }
             Err(error) => self.refuse(
                 patroni_key,
-                format!("{value:?} is refused: {}", error.accepted),
+                format!("invalid value {value:?}: {}", error.accepted),
             ),
         }
     }
@@ -256,12 +256,14 @@ impl Translator {
                     continue;
                 }
                 Severity::Misspelt(meant) => format!("did you mean `{meant}`?"),
-                _ => "it is unknown here and may be meant to restrict access; check its spelling and indentation, or remove it".to_owned(),
+                _ => "unknown key that may be intended to restrict access; check its spelling and \
+                      indentation, or remove it"
+                    .to_owned(),
             };
             self.report_unsupported(&key, instead, severity);
         }
         if !unknown.is_empty() {
-            self.warn_unsupported(&unknown.join(", "), "pgha does not know it");
+            self.warn_unsupported(&unknown.join(", "), "not recognized by pgha");
         }
         let mut content = self.content;
         content.irrelevant.sort();
