@@ -96,7 +96,7 @@ impl Block {
 
 /// Rules have more networks and names than there are addresses for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{networks} networks and {names} names of hosts are too many together: write fewer names")]
+#[error("too many networks ({networks}) and host names ({names}) in total: use fewer host names")]
 pub struct TooManyRules {
     networks: usize,
     names: usize,

@@ -87,7 +87,7 @@ impl std::fmt::Display for Application {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { user, host, .. } = self;
         match self.name.as_str() {
-            "" => write!(f, "a program without a name ({user} at {host})"),
+            "" => write!(f, "an unnamed application ({user} at {host})"),
             name => write!(f, "{name} ({user} at {host})"),
         }
     }
@@ -98,7 +98,10 @@ impl DrillReport {
     /// nonce of the drill's primary, if it answers.
     pub fn fail_if_orphaned(mut self, sidecar: Option<Nonce>) -> Self {
         if self.runs_in.take_if(|it| Some(*it) != sidecar).is_some() {
-            self.stopped = Some(format!("it has ended with the sidecar of {}", self.primary));
+            self.stopped = Some(format!(
+                "the sidecar on {} stopped during the drill",
+                self.primary
+            ));
         }
         self
     }
@@ -106,12 +109,10 @@ impl DrillReport {
     /// The problems that need an operator, one sentence each.
     pub fn faults(&self) -> Vec<String> {
         let unfit = self.unfit.iter();
-        let unfit = unfit.map(|(name, why)| format!("{name} could not lead: {why}"));
+        let unfit = unfit.map(|(name, why)| format!("{name} could not become primary: {why}"));
         let missing = self.switchovers.iter().flat_map(|switchover| {
             let busy = switchover.missing.iter().filter(|it| !it.was_idle);
-            busy.map(|application| {
-                format!("{application} did not connect again to {}", switchover.to)
-            })
+            busy.map(|application| format!("{application} did not reconnect to {}", switchover.to))
         });
         unfit.chain(missing).chain(self.stopped.clone()).collect()
     }
@@ -124,7 +125,7 @@ impl DrillReport {
     /// A one-line summary.
     pub fn summary(&self) -> String {
         if self.runs_in.is_some() {
-            return format!("{} begins a rehearsal of the failover", self.primary);
+            return format!("{} started a failover drill", self.primary);
         }
         let others = self.switchovers.iter().map(|it| it.to.as_str());
         let others: Vec<_> = others
@@ -135,7 +136,7 @@ impl DrillReport {
         let moved = self.longest_gap_ms().map(|ms| {
             let failed = failed.map(|count| format!(", failed statements: {count}"));
             format!(
-                "the primary went to {}, longest gap: {ms} ms{}",
+                "switched over to {}, longest gap: {ms} ms{}",
                 others.join(", "),
                 failed.unwrap_or_default()
             )
@@ -147,10 +148,7 @@ impl DrillReport {
             "failed"
         };
         let parts: Vec<_> = faults.into_iter().chain(moved).collect();
-        format!(
-            "the rehearsal of the failover {outcome}: {}",
-            parts.join("; ")
-        )
+        format!("failover drill {outcome}: {}", parts.join("; "))
     }
 }
 

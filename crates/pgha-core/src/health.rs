@@ -156,7 +156,8 @@ impl Health {
         }
         let io_hangs = pending.filter(|(since, _)| now >= self.wait_start(*since) + self.timeout);
         self.disk_problem = io_hangs.map(|(_, problem)| problem.clone()).or_else(|| {
-            (wal_waited >= Some(self.timeout)).then(|| "pending WAL is not flushed".to_owned())
+            (wal_waited >= Some(self.timeout))
+                .then(|| "pending WAL is not being flushed".to_owned())
         });
         self.disk = match io.flushed_in {
             _ if self.disk_problem.is_some() => DiskState::Hung,

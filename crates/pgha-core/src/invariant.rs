@@ -95,7 +95,7 @@ pub enum Violation {
     },
     /// P6.
     #[error(
-        "P6 order: an order of epoch {ordered} stopped the PostgreSQL of {member} that one of epoch {runs_by} had begun"
+        "P6 order: a command from epoch {ordered} stopped PostgreSQL on {member}, which was started in epoch {runs_by}"
     )]
     StaleCommand {
         /// Whose PostgreSQL it is.
@@ -176,7 +176,7 @@ pub enum Violation {
         lsn: Lsn,
     },
     /// P9.
-    #[error("P9 quorum: raft id {raft_id} was ruled out by generation {generation} and votes")]
+    #[error("P9 quorum: Raft id {raft_id} voted although generation {generation} excluded it")]
     RuledOutVotes {
         /// Whose vote it was.
         raft_id: RaftId,
@@ -192,7 +192,7 @@ pub enum Violation {
         member: MemberName,
     },
     /// P10.
-    #[error("P10 wait: {what}, for {waited:?}; {most:?} is the most that it may last")]
+    #[error("P10 wait: {what}, for {waited:?}; the limit is {most:?}")]
     EndlessWait {
         /// What is waited for, and why it has not come.
         what: String,
@@ -202,13 +202,13 @@ pub enum Violation {
         most: Duration,
     },
     /// P12.
-    #[error("P12 reads: {member} lets data be read that was promoted by hand")]
+    #[error("P12 reads: {member} serves reads from manually promoted data")]
     ForkRead {
         /// The member.
         member: MemberName,
     },
     /// P12.
-    #[error("P12 reads: load balancers are led to {member}, whose data is {age:?} old")]
+    #[error("P12 reads: load balancers are routed to {member}, whose data is {age:?} old")]
     StaleRead {
         /// The member.
         member: MemberName,
@@ -236,7 +236,7 @@ pub enum Violation {
         twice: usize,
     },
     /// P14.
-    #[error("P14 version: {member} {does} with data that the cluster has given up")]
+    #[error("P14 version: {member} {does} with data that the cluster has retired")]
     RetiredDataUsed {
         /// The member.
         member: MemberName,
@@ -244,7 +244,7 @@ pub enum Violation {
         does: &'static str,
     },
     /// P14.
-    #[error("P14 version: {member} {does} its twin, which holds the cluster's data")]
+    #[error("P14 version: {member} {does} its shadow instance, which holds the cluster's data")]
     DataTakenForShadow {
         /// The member.
         member: MemberName,

@@ -131,7 +131,7 @@ impl Member {
         let why = [
             (self.excluded, "it is excluded"),
             (self.priority == 0, "its priority is 0"),
-            (tags.apply_delay_ms > 0, "it replays with a delay"),
+            (tags.apply_delay_ms > 0, "it is a delayed replica"),
             (tags.drained, "it is drained"),
             (tags.stopped, "an operator stopped it"),
         ];

@@ -354,25 +354,26 @@ impl MemberReport {
     /// Why it cannot take writes, whatever WAL it has.
     pub fn promotion_blocker(&self) -> Option<String> {
         if self.disk_hangs() {
-            return Some("its disk hangs".to_owned());
+            return Some("its disk is not responding".to_owned());
         }
         if self.integrity.forbids_writes() {
             return Some(format!(
-                "it sorts text in another order than the indexes have: `pgha-ctl accept-collation {}` lets it lead, \
-                 and lists the indexes to rebuild",
+                "it has a collation mismatch with the indexes: run `pgha-ctl accept-collation {}` \
+                 to allow its promotion and list the indexes to rebuild",
                 self.name
             ));
         }
         let is_exhausted = self.free_space == FreeSpace::Exhausted;
-        is_exhausted
-            .then(|| "its disk is full, and so is the reserve: delete a file there".to_owned())
+        is_exhausted.then(|| {
+            "its disk is full and the reserve is used up: free some space on it".to_owned()
+        })
     }
 
     /// Why it would be a poor primary.
     pub fn impairment(&self) -> Option<&'static str> {
         let stalled = matches!(self.health.disk, DiskState::Unsteady | DiskState::Hung);
         let all = [
-            (self.integrity.corruption.is_some(), "it has damaged pages"),
+            (self.integrity.corruption.is_some(), "it has corrupt pages"),
             (!self.free_space.is_enough(), "its disk is full"),
             (stalled, "its disk has stalled"),
             (self.health.logins_fail, "new clients cannot log in there"),

@@ -27,42 +27,43 @@ pub const TAGS: [Tag; 8] = [
     Tag {
         name: "priority",
         alias: "failover_priority",
-        help: "0 to 1000; of members with equal data the one with the highest becomes primary, one with 0 never does",
+        help: "0 to 1000; among equally up-to-date members the highest priority is promoted; 0 means never promote",
     },
     Tag {
         name: "no_load_balance",
         alias: "noloadbalance",
-        help: "true or false; whether the read-only ports leave the member out",
+        help: "true or false; true excludes the member from the read-only ports",
     },
     Tag {
         name: "no_sync",
         alias: "nosync",
-        help: "true or false; whether commits wait for other replicas only",
+        help: "true or false; true prevents the member from being a synchronous standby",
     },
     Tag {
         name: "clone_from",
         alias: "clonefrom",
-        help: "the member that it copies its data from, or nothing for the best one",
+        help: "the member to clone from, or empty to choose automatically",
     },
     Tag {
         name: "replicate_from",
         alias: "replicatefrom",
-        help: "the replica that it streams from, or nothing for the primary, which also takes that one's place while it is away",
+        help: "the replica to stream from, or empty for the primary; falls back to the primary \
+               while that replica is unavailable",
     },
     Tag {
         name: "no_fallback",
         alias: "",
-        help: "true or false; whether it waits for the member of replicate_from while that one is away, and streams from no other",
+        help: "true or false; true waits for an unavailable replicate_from member instead of streaming from another",
     },
     Tag {
         name: "apply_delay",
         alias: "",
-        help: "how much later it replays, for example 1h, or 0; such a member never becomes primary",
+        help: "a replay delay such as 1h, or 0; a delayed replica is never promoted",
     },
     Tag {
         name: "site",
         alias: "",
-        help: "where it stands, in a word of your own",
+        help: "a one-word name of your choice for the member's location",
     },
 ];
 
@@ -83,16 +84,11 @@ impl Member {
         let Some(tag) = TAGS.iter().find(known) else {
             let names: Vec<&str> = TAGS.iter().map(|tag| tag.name).collect();
             return Err(format!(
-                "there is no tag {key:?}; there are {}",
+                "unknown tag {key:?}: expected one of {}",
                 names.join(", ")
             ));
         };
-        let expected = || {
-            format!(
-                "{} = {value:?} is refused; accepted: {}",
-                tag.name, tag.help
-            )
-        };
+        let expected = || format!("invalid {} {value:?}: expected {}", tag.name, tag.help);
         let name = || (!value.is_empty()).then(|| MemberName::from(value));
         match tag.name {
             "priority" if value.is_empty() => self.priority = 100,
@@ -156,7 +152,7 @@ fn parse_bool(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("{text:?} is neither true nor false")),
+        _ => Err(format!("invalid value {text:?}: expected true or false")),
     }
 }
 

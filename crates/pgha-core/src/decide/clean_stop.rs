@@ -72,6 +72,6 @@ pub(super) fn wait_for_election(input: &Input<'_>, decision: &mut Decision) -> b
     };
     decision.set_state(Role::None, MemberState::Stopped, reason);
     decision.why.detail =
-        Some("it was shut down as the primary, and waits to start as one".to_owned());
+        Some("was shut down as primary; waiting to start as primary again".to_owned());
     true
 }

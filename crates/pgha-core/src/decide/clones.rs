@@ -85,6 +85,6 @@ pub(super) fn request_turn(
         return true;
     }
     let now = primary.clone_turn.as_ref();
-    decision.why.detail = now.map(|name| format!("{name} copies now"));
+    decision.why.detail = now.map(|name| format!("waiting for {name} to finish cloning"));
     false
 }

@@ -98,10 +98,10 @@ pub fn slot_finding(
         let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) else {
             if let Some(SlotError { text: why, .. }) = refused {
                 let hint = match why.contains("wal_level") {
-                    true => "`pgha-ctl restart --pending`".to_owned(),
-                    false => format!("mend that, or change {SLOT_PREFIX}{name}"),
+                    true => "run `pgha-ctl restart --pending`".to_owned(),
+                    false => format!("fix the error, or change {SLOT_PREFIX}{name}"),
                 };
-                add(format!("there is no slot {name}: {why}"), hint);
+                add(format!("could not create slot {name}: {why}"), hint);
             }
             continue;
         };
@@ -109,27 +109,33 @@ pub fn slot_finding(
         if !slot.matches(declared) {
             let is = slot.declaration();
             if let Some(SlotError { text: why, .. }) = refused {
-                let text = format!("the slot {name} stays {is}: {why}");
-                add(text, format!("mend that, or set {SLOT_PREFIX}{name}={is}"));
+                let text = format!("could not re-create slot {name}, which is still {is}: {why}");
+                add(
+                    text,
+                    format!("fix the error, or set {SLOT_PREFIX}{name}={is}"),
+                );
                 continue;
             }
             let hint = match slot.active {
-                true => "end the client that reads it".to_owned(),
+                true => "stop the client that is using the slot".to_owned(),
                 false => format!(
-                    "set {SLOT_PREFIX}{name}={is}; or, if its consumer may miss what it has not read, {drop}: pgha makes it anew"
+                    "set {SLOT_PREFIX}{name}={is}; or, if the consumer can afford to lose unread \
+                     changes, run {drop} and pgha will re-create the slot"
                 ),
             };
             add(
-                format!("{SLOT_PREFIX}{name} is {declared}, and the slot there is {is}"),
+                format!("{SLOT_PREFIX}{name} is set to {declared}, but the existing slot is {is}"),
                 hint,
             );
         } else if slot.lost && slot.logical {
             let text = format!(
-                "PostgreSQL has removed what the consumer of the slot {name} still needs: it misses changes"
+                "slot {name} was invalidated: PostgreSQL removed changes that its consumer has not read"
             );
             add(
                 text,
-                format!("copy its tables once more, after {drop}: pgha makes it anew"),
+                format!(
+                    "run {drop} (pgha will re-create the slot), then resynchronize the consumer's tables"
+                ),
             );
         }
     }
@@ -145,11 +151,12 @@ pub fn slot_finding(
     });
     if let (Some((slot, _)), Some(name)) = (logical.next(), disabled) {
         let text = format!(
-            "{name} is off, so no replica has a copy of the slot {slot}: after a change of primary its consumer misses changes"
+            "{name} is off, so no replica has a copy of slot {slot}: its consumer will miss \
+             changes after a failover or switchover"
         );
         add(
             text,
-            format!("`pgha-ctl settings set --unset {PARAMETER_PREFIX}{name}`"),
+            format!("run `pgha-ctl settings set --unset {PARAMETER_PREFIX}{name}`"),
         );
     }
     (!texts.is_empty()).then(|| Finding {

@@ -45,7 +45,7 @@ pub(super) fn hand_over(
         }
         if !local.shutting_down && !has_successor(input, record, handover) {
             decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
-            decision.why.detail = Some("no replica answers that could take over now".to_owned());
+            decision.why.detail = Some("no reachable replica can be promoted right now".to_owned());
             return local.gate_open == Some(handover.epoch);
         }
         if wait_for_poolers(input, handover, decision) {

@@ -79,7 +79,8 @@ pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut
     }
     stop(input, StopMode::Fast, decision);
     decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
-    decision.why.detail = Some("it restarts, as its binaries were replaced".to_owned());
+    decision.why.detail =
+        Some("restarting because the PostgreSQL binaries were replaced".to_owned());
     true
 }
 

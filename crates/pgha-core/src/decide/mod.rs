@@ -144,7 +144,7 @@ fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool
     decision.set_state(Role::None, state, reason);
     decision.why.wants_clone = reason == Reason::Cloning;
     decision.why.detail = if job.cancelled {
-        Some("cancelled: PostgreSQL is not started before it has ended".to_owned())
+        Some("cancelled: waiting for the job to stop before starting PostgreSQL".to_owned())
     } else {
         job.progress.clone()
     };
@@ -174,7 +174,7 @@ fn refuse_data(input: &Input<'_>, decision: &mut Decision) -> bool {
         Data::Cluster(cluster) if is_foreign(input, cluster) => {
             let mine = input.state.system_identifier.unwrap_or_default();
             decision.why.detail = Some(format!(
-                "its system identifier is {}, the cluster's is {mine}",
+                "its system identifier is {}, but the cluster's is {mine}",
                 cluster.system_identifier
             ));
             Reason::DataForeign

@@ -16,7 +16,7 @@ use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use crate::{MemberName, Reason, StartKind};
 
-const DATA_GONE: &str = "its data directory is gone, or cannot be used";
+const DATA_GONE: &str = "its data directory is missing or unusable";
 /// Time for a checkpoint to free WAL, or for an application to delete its unfinished files.
 const DISK_EXHAUSTED_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -92,17 +92,17 @@ fn start(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
             resign(
                 input,
                 record,
-                "PostgreSQL ended before it was reinstated",
+                "PostgreSQL exited before it could resume as primary",
                 decision,
             );
         }
         StartKind::Promotion if has_changed_since_election(input, record) => {
-            let why = "its data is not what it reported: it was promoted by hand";
+            let why = "it was promoted manually, so its data no longer matches what it reported";
             resign(input, record, why, decision);
         }
         StartKind::Promotion if start_backoff_until(input).is_some() => {
             let why = format!(
-                "PostgreSQL does not start: {}",
+                "could not start PostgreSQL: {}",
                 input.local.start_failures.detail
             );
             resign(input, record, &why, decision);
@@ -289,7 +289,7 @@ fn step_down_for_full_disk(
     decision.act(Action::DrainGate(record.epoch));
     stop(input, StopMode::Fast, decision);
     decision.set_state(Role::Primary, MemberState::Stopping, Reason::Handover);
-    decision.why.detail = Some("its disk is full, and so is the reserve".to_owned());
+    decision.why.detail = Some("its disk is full and the reserve is used up".to_owned());
     true
 }
 
@@ -358,8 +358,7 @@ pub(super) fn bootstrap(
         // pass the cluster off as empty.
         (Data::Missing | Data::Unfinished | Data::Cluster(_), Some(wanted)) => {
             decision.why.detail = Some(format!(
-                "the data that the cluster begins with, of system identifier {}, is not in postgres.data_dir any more: \
-                 put it back",
+                "the cluster's initial data (system identifier {}) is no longer in postgres.data_dir: put it back",
                 wanted.system_identifier
             ));
             decision.set_state(Role::None, MemberState::Failed, Reason::NoCandidate);

@@ -44,7 +44,7 @@ pub(super) fn hand_over(
     let priority = |report: &&MemberReport| Some(state.members.get(&report.name)?.priority);
     if let Some(next) = clean.max_by_key(|report| (Reverse(report.readiness), priority(report))) {
         decision.propose(Command::Operation(Operation {
-            by: format!("pgha, as {} has damaged pages", record.node),
+            by: format!("pgha, because {} has corrupt pages", record.node),
             at: input.fresh.at.clone(),
             change: Change::Switchover {
                 epoch: record.epoch,

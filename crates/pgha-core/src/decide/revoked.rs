@@ -18,8 +18,8 @@ const FORMER_PRIMARY_TIMEOUT: Duration = TARGET_TIMEOUT.saturating_add(Duration:
 
 /// The interval between inspections of data whose replay is blocked.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const REPLAY_HELD: &str = "what it received is not replayed yet, and may hold a newer timeline: \
-    a session that reads, or recovery_min_apply_delay, holds replay up";
+const REPLAY_HELD: &str = "waiting to replay received WAL, which may contain a newer timeline: \
+    replay is blocked by a read-only session or by recovery_min_apply_delay";
 
 pub(super) fn reconcile(input: &Input<'_>, revoked: &Revoked, decision: &mut Decision) {
     decision.set_state(Role::None, MemberState::Stopped, Reason::Revoking);

@@ -136,7 +136,7 @@ fn wait_for_source(input: &Input<'_>, source: &Source, decision: &mut Decision) 
     };
     decision.set_state(role, MemberState::Fenced, Reason::StandbyCluster);
     let why = input.local.source_error.as_deref();
-    let why = why.unwrap_or("it has not answered yet");
+    let why = why.unwrap_or("no response yet");
     decision.why.detail = Some(format!("waiting for {}: {why}", source.name()));
 }
 
@@ -330,9 +330,9 @@ pub(super) fn adopt_source_history(
         decision.propose(command);
     }
     let text = match newest {
-        Some(_) => format!("this cluster follows {}", source.name()),
+        Some(_) => format!("this cluster is a standby of {}", source.name()),
         None => format!(
-            "this cluster follows {}, which no member reaches",
+            "this cluster is a standby of {}, which no member can reach",
             source.name()
         ),
     };

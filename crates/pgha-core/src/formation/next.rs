@@ -56,21 +56,22 @@ pub fn next(
         .map(|(name, _)| name.as_str())
         .collect();
     if !missing.is_empty() {
-        let text = format!("no answer from {}", missing.join(", "));
+        let text = format!("no response from {}", missing.join(", "));
         return FormationStep::Wait(Reason::PeerMissing, text);
     }
     match &me.storage_state {
         StorageState::Nothing | StorageState::Bound(_) => {}
         StorageState::Corrupt if me.generation > Generation::default() => {
             let text = format!(
-                "no member of generation {} answers, which went on without the store of this member",
+                "the quorum was recovered without this member's Raft store, and no member of the \
+                 recovered cluster (generation {}) is reachable",
                 me.generation
             );
             return FormationStep::Wait(Reason::RuledOut, text);
         }
         StorageState::Corrupt | StorageState::Lost | StorageState::Member { .. } => {
-            let text = "the store of this member is gone and no living cluster answers: start the \
-                        members that still have theirs"
+            let text = "this member's Raft store is lost and no running cluster is reachable: \
+                        start the members that still have their stores"
                 .to_owned();
             return FormationStep::Wait(Reason::StoreDamaged, text);
         }
@@ -128,14 +129,13 @@ fn join_live_cluster(me: &Hello, answers: &[&Hello]) -> Option<FormationStep> {
     }
     if let (None, Some(outdated)) = (unconfirmed, outdated) {
         let text = format!(
-            "{} is of generation {}, and this member knows of generation {}: no member of that one \
-             answers",
+            "{} is at generation {}, but this member has seen generation {}, and no member of that generation is reachable",
             outdated.name, outdated.generation, me.generation
         );
         return Some(FormationStep::Wait(Reason::RuledOut, text));
     }
     let name = unconfirmed?;
-    let text = format!("{name} belongs to a cluster whose quorum does not answer");
+    let text = format!("{name} belongs to a cluster whose quorum is unreachable");
     Some(FormationStep::Wait(Reason::NoQuorum, text))
 }
 
@@ -171,7 +171,9 @@ fn bind(me: &Hello, answers: &[&Hello], adopted: Option<Adopted>) -> FormationSt
         // All members have answered, and none has an entry of that cluster.
         (Some(_), _) => FormationStep::Unbind,
         (None, _) => {
-            let text = first.map_or_else(String::new, |name| format!("{name} forms the cluster"));
+            let text = first.map_or_else(String::new, |name| {
+                format!("waiting for {name} to form the cluster")
+            });
             FormationStep::Wait(Reason::Forming, text)
         }
     }
@@ -196,8 +198,7 @@ pub(super) fn choose_initial_data(
         |other: &&(&Hello, ExistingData)| other.1.system_identifier != found.system_identifier;
     if let Some((other, theirs)) = with_data.iter().find(differs) {
         let text = format!(
-            "{} has the data of system identifier {}, {} that of {}: keep one of them, and move the other data directory \
-             away",
+            "{} has data with system identifier {}, but {} has {}: keep one data directory and move the other away",
             one.name, found.system_identifier, other.name, theirs.system_identifier
         );
         return Err((Reason::SystemIdentifiersDiffer, text));
@@ -205,7 +206,7 @@ pub(super) fn choose_initial_data(
     // Release 0.1.0 would make new data on a member that has none.
     if let Some(old) = members.iter().find(|member| member.knows < Level::SECOND) {
         let text = format!(
-            "{} has data, and the program of {} is too old to begin a cluster with it: install this version there",
+            "{} has existing data, but pgha on {} is too old to adopt it: install this version there",
             one.name, old.name
         );
         return Err((Reason::VersionTooOld, text));
@@ -216,8 +217,9 @@ pub(super) fn choose_initial_data(
     let (best, found) = with_data[0];
     if !found.is_primary {
         let text = format!(
-            "{} has the data of a standby, and no member has all of it as its former primary: list the member that \
-             does, or have PostgreSQL promoted and stopped by hand on {}",
+            "{} has a standby's data directory, and no member is a former primary with all of \
+             that data: add the former primary to the peer list, or manually promote and then \
+             stop PostgreSQL on {}",
             best.name, best.name
         );
         return Err((Reason::NoCandidate, text));
@@ -235,7 +237,7 @@ pub(super) fn name_conflict(me: &Hello, own: Option<&Hello>) -> Option<(Reason, 
     let other = own.filter(|answer| answer.store_id != me.store_id)?;
     let address = me.peers.get(&me.name).map_or("", String::as_str);
     let text = format!(
-        "{address} is listed for {} and leads to another sidecar, which calls itself {}",
+        "{address} is listed for {}, but belongs to a different sidecar named {}",
         me.name, other.name
     );
     Some((Reason::NameTaken, text))
@@ -250,14 +252,14 @@ pub(super) fn peer_conflict(
         let address = me.peers.get(name).map_or("", String::as_str);
         if answer.cluster != me.cluster {
             let text = format!(
-                "{address} belongs to cluster {:?}, this member to {:?}",
+                "{address} belongs to cluster {:?}, but this member belongs to {:?}",
                 answer.cluster, me.cluster
             );
             return Some((Reason::ForeignCluster, text));
         }
         if answer.name != *name {
             let text = format!(
-                "{address} is listed as {name} and calls itself {}",
+                "{address} is listed as {name}, but identifies itself as {}",
                 answer.name
             );
             return Some((Reason::PeerListsDiffer, text));
@@ -268,7 +270,7 @@ pub(super) fn peer_conflict(
         );
         if forming && answer.peers != me.peers {
             let text = format!(
-                "{name} has {}, this member {}",
+                "{name} lists the peers {}, but this member lists {}",
                 format_peers(&answer.peers),
                 format_peers(&me.peers)
             );
@@ -287,7 +289,7 @@ pub(super) fn lost_store(answers: &[&Hello]) -> Option<(Reason, String)> {
     };
     let lost = answers.iter().find(lost)?;
     let text = format!(
-        "{} has lost its store; no member of its cluster answers",
+        "{} has lost its Raft store, and no member of its cluster is reachable",
         lost.name
     );
     Some((Reason::StoreDamaged, text))
@@ -298,8 +300,8 @@ pub(super) fn unsupported_setting(me: &Hello, answers: &[&Hello]) -> Option<(Rea
     let (level, key) = me.newest_setting.as_ref()?;
     let old = answers.iter().find(|answer| answer.knows < *level)?;
     let text = format!(
-        "initial has {key}, and the program of {} is too old for it: install this version there, or leave {key} out until \
-         every member has it",
+        "the initial settings include {key}, which pgha on {} is too old to support: install this \
+         version there, or omit {key} until every member is upgraded",
         old.name
     );
     Some((Reason::VersionTooOld, text))

@@ -97,7 +97,7 @@ pub fn check_promotion(entry: &JournalEntry, target: Option<&MemberName>) -> Res
     let ahead = |e: &&Evidence| e.refused.is_none() && !e.former_primary && reach(e) > reach(own);
     match entry.evidence.iter().find(ahead) {
         Some(better) if target != Some(node) => broken(format!(
-            "{} reported {}, it only {}",
+            "{} reported {}, but the promoted member only {}",
             better.member, better.end_of_wal, own.end_of_wal
         )),
         Some(_) | None => Ok(()),

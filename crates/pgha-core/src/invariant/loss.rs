@@ -53,8 +53,8 @@ pub fn check_loss_reported(
         return Ok(());
     }
     let journaled = match ranges.next_back() {
-        Some(range) => format!("the journal says {} to {}", range.from, range.to),
-        None => "the journal says nothing".to_owned(),
+        Some(range) => format!("the journal records {} to {}", range.from, range.to),
+        None => "the journal records no loss".to_owned(),
     };
     Err(Violation::Unreported {
         lsn: missing.end,
@@ -110,14 +110,14 @@ pub fn check_loss_bounded(missing: &MissingWrite, bound: &LossBound) -> Result<(
             return Ok(());
         }
         format!(
-            "{behind} bytes below {}, which a quorum was told; max_lag_on_failover is {}",
+            "{behind} bytes below {}, which was reported to a quorum; max_lag_on_failover is {}",
             bound.reported_flush, bound.max_lag
         )
     } else if bound.acknowledged_after <= limit {
         return Ok(());
     } else {
         format!(
-            "acknowledged {} ms after the last position that a quorum was told",
+            "acknowledged {} ms after the last position reported to a quorum",
             bound.acknowledged_after.as_millis()
         )
     };

@@ -30,7 +30,7 @@ pub struct LeaseTiming {
 /// The lease time is out of range, or too short for a stage of fencing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "lease_ms {lease_ms} is refused: {why}; accepted is {LEASE_MS_MIN} to {LEASE_MS_MAX} milliseconds"
+    "invalid lease_ms {lease_ms}: {why}; expected {LEASE_MS_MIN} to {LEASE_MS_MAX} milliseconds"
 )]
 pub struct LeaseTimingError {
     lease_ms: u64,
@@ -94,23 +94,25 @@ impl LeaseTiming {
     pub fn from_millis(lease_ms: u64) -> Result<Self, LeaseTimingError> {
         let refused = |why| Err(LeaseTimingError { lease_ms, why });
         if lease_ms > LEASE_MS_MAX {
-            return refused("it would keep a dead primary's place for too long");
+            return refused("failover from a dead primary would take too long");
         }
         if lease_ms < LEASE_MS_MIN {
-            return refused("the stages of fencing would not fit into it");
+            return refused("too short to fence the primary safely");
         }
         let timing = Self {
             lease_ms,
             failover_delay_ms: 0,
         };
         if timing.close_after() < timing.renew_interval() * 3 + STALL_MARGIN * 2 {
-            return refused("three renewals and two stalls do not fit before the gate closes");
+            return refused(
+                "too short to allow three renewals and two stalls before the primary stops accepting writes",
+            );
         }
         if timing.kill_after().saturating_sub(timing.close_after()) < STOP_MARGIN {
-            return refused("PostgreSQL's stop does not fit before the kill");
+            return refused("too short for PostgreSQL to stop before it is killed");
         }
         if timing.end_after().saturating_sub(timing.kill_after()) < KILL_MARGIN {
-            return refused("the kill does not fit before the lease's end");
+            return refused("too short to kill PostgreSQL before the lease expires");
         }
         Ok(timing)
     }

@@ -109,11 +109,11 @@ impl Lineage {
                 // The timeline of a plain server that the cluster followed.
                 None if fork.fork_id.as_str().is_empty() => None,
                 Some(found) => Some(format!(
-                    "timeline {timeline} carries fork id {found}, committed is {}",
+                    "timeline {timeline} has fork id {found}, but the cluster recorded {}",
                     fork.fork_id
                 )),
                 None => Some(format!(
-                    "timeline {timeline} lacks the fork id {}",
+                    "timeline {timeline} is missing fork id {}",
                     fork.fork_id
                 )),
             })

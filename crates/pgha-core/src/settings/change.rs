@@ -108,7 +108,8 @@ impl Settings {
             Some((_, key)) => Err(SettingError {
                 value: self.values().remove(&key).unwrap_or_default(),
                 key,
-                accepted: "not every member knows this key: upgrade every member first".to_owned(),
+                accepted: "not all members support this setting: upgrade every member first"
+                    .to_owned(),
             }),
             None => Ok(()),
         }

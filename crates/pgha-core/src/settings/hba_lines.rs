@@ -27,25 +27,28 @@ impl Settings {
             |name: &str| (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(good);
         if !name.is_some_and(is_name) {
             return Err(format!(
-                "accepted as the name of a line are up to {NAME_CHARS_MAX} letters, digits, _ and -"
+                "the line's name must be 1 to {NAME_CHARS_MAX} characters: letters, digits, _ or -"
             ));
         }
         if line.trim().is_empty() || line.len() > LINE_BYTES_MAX {
-            return Err(format!("a line has 1 to {LINE_BYTES_MAX} bytes"));
+            return Err(format!("the line must be 1 to {LINE_BYTES_MAX} bytes long"));
         }
         if line.chars().any(|c| c.is_control() && c != '\t') {
-            return Err("a line has no line breaks or other control characters".to_owned());
+            return Err(
+                "the line must not contain line breaks or other control characters".to_owned(),
+            );
         }
         // PostgreSQL would treat other whitespace as part of a name.
         let odd = |c: &char| c.is_whitespace() && !matches!(c, ' ' | '\t');
         if let Some(odd) = line.chars().find(odd) {
             let number = u32::from(odd);
             return Err(format!(
-                "it has a space that PostgreSQL takes for a letter (U+{number:04X}): type it again"
+                "the line contains a space character (U+{number:04X}) that PostgreSQL would treat \
+                 as part of a name: replace it with a plain space"
             ));
         }
         if !self.lines.contains_key(key) && self.lines.len() >= LINES_MAX {
-            return Err(format!("a cluster has at most {LINES_MAX} lines"));
+            return Err(format!("a cluster can have at most {LINES_MAX} lines"));
         }
         self.lines.insert(key.to_owned(), line.trim().to_owned());
         Ok(())

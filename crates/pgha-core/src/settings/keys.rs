@@ -12,7 +12,7 @@ use super::{
 
 /// A setting was refused; nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{key} = {value} is refused: {accepted}")]
+#[error("invalid setting {key} = {value}: {accepted}")]
 pub struct SettingError {
     /// The key as it was given.
     pub key: String,
@@ -120,7 +120,8 @@ fn no_such_key() -> String {
     let known: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
     let known = known.join(", ");
     format!(
-        "no such key; accepted are {known}, {SLOT_PREFIX}NAME, {PARAMETER_PREFIX}NAME, {MEMBER_PREFIX}MEMBER.NAME, \
-         {ROLE_PREFIX}primary|replica.NAME, {HBA_PREFIX}NAME and {IDENT_PREFIX}NAME"
+        "unknown key; valid keys are {known}, {SLOT_PREFIX}NAME, {PARAMETER_PREFIX}NAME, \
+         {MEMBER_PREFIX}MEMBER.NAME, {ROLE_PREFIX}primary|replica.NAME, {HBA_PREFIX}NAME and \
+         {IDENT_PREFIX}NAME"
     )
 }

@@ -21,7 +21,7 @@ pub(super) trait Kind {
 
     /// The error message for an invalid value.
     fn refusal(&self) -> String {
-        format!("accepted is {}", self.accepted())
+        format!("expected {}", self.accepted())
     }
 }
 
@@ -156,7 +156,7 @@ impl Kind for Size {
     type Value = u64;
 
     fn accepted(&self) -> String {
-        "a number of bytes, or one with KiB, MiB, GiB or TiB".to_owned()
+        "a size in bytes, KiB, MiB, GiB or TiB".to_owned()
     }
 
     fn read(&self, text: &str) -> Result<u64, String> {

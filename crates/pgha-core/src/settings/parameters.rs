@@ -2,9 +2,9 @@
 
 use super::Settings;
 
-const LEAVE_OUT: &str = "leave it out";
-const LISTEN: &str = "set postgres.listen in the configuration of the member instead";
-const EACH_BY_NAME: &str = "set each parameter by its own name instead";
+const LEAVE_OUT: &str = "do not set it";
+const LISTEN: &str = "set postgres.listen in the member's configuration instead";
+const EACH_BY_NAME: &str = "set each parameter individually instead";
 const IN_A_SESSION: &str = "a superuser can SET it in a session";
 
 /// The parameters that pgha owns, for safety or to reach PostgreSQL. Each has a hint on what the
@@ -15,7 +15,7 @@ const OWNED: [(&str, &str); 28] = [
     ("config_file", EACH_BY_NAME),
     (
         "data_directory",
-        "set postgres.data_dir in the configuration of the member instead",
+        "set postgres.data_dir in the member's configuration instead",
     ),
     ("data_sync_retry", LEAVE_OUT),
     ("event_source", LEAVE_OUT),
@@ -24,7 +24,7 @@ const OWNED: [(&str, &str); 28] = [
     ("full_page_writes", LEAVE_OUT),
     (
         "hba_file",
-        "add lines by postgres.hba in the configuration of the member instead",
+        "add lines to postgres.hba in the member's configuration instead",
     ),
     ("hot_standby", LEAVE_OUT),
     ("ident_file", LEAVE_OUT),
@@ -45,7 +45,7 @@ const OWNED: [(&str, &str); 28] = [
     ("synchronous_standby_names", LEAVE_OUT),
     (
         "unix_socket_directories",
-        "set postgres.socket_dir in the configuration of the member instead",
+        "set postgres.socket_dir in the member's configuration instead",
     ),
     ("unix_socket_permissions", LEAVE_OUT),
     ("wal_log_hints", LEAVE_OUT),
@@ -81,10 +81,12 @@ const NOT_OWNED: [&str; 2] = ["recovery_init_sync_method", "recovery_prefetch"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParameterNameError {
     /// Not a name.
-    #[error("accepted as a name are up to 63 letters, digits and _, and one dot between them")]
+    #[error(
+        "expected a parameter name of up to 63 letters, digits and _, with at most one dot between them"
+    )]
     Malformed,
     /// pgha owns the parameter.
-    #[error("pgha owns this parameter; {hint}")]
+    #[error("this parameter is managed by pgha; {hint}")]
     Owned {
         /// What to do instead.
         hint: &'static str,
@@ -122,7 +124,9 @@ impl Settings {
     pub(super) fn set_parameter(&mut self, name: &str, value: &str) -> Result<(), String> {
         let name = parameter_name(name).map_err(|error| error.to_string())?;
         if value.chars().any(char::is_control) {
-            return Err("a value has no line breaks or other control characters".to_owned());
+            return Err(
+                "the value must not contain line breaks or other control characters".to_owned(),
+            );
         }
         self.postgres_parameters.insert(name, value.to_owned());
         Ok(())

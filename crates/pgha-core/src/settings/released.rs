@@ -84,7 +84,7 @@ fn set_one(settings: &mut Settings, key: &str, value: &str) -> Result<(), Settin
     accept(settings, key, value).ok_or_else(|| SettingError {
         key: key.to_owned(),
         value: value.to_owned(),
-        accepted: "members of release 0.1.0 do not accept it: upgrade every member first"
+        accepted: "not supported by members running pgha 0.1.0: upgrade every member first"
             .to_owned(),
     })
 }

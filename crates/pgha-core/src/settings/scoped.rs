@@ -37,7 +37,7 @@ fn check(key: &str) -> Result<(), String> {
                 Ok(())
             }
             _ => Err(format!(
-                "accepted are {ROLE_PREFIX}primary.NAME and {ROLE_PREFIX}replica.NAME"
+                "expected {ROLE_PREFIX}primary.NAME or {ROLE_PREFIX}replica.NAME"
             )),
         };
     }
@@ -46,7 +46,7 @@ fn check(key: &str) -> Result<(), String> {
     let mut names = dots
         .filter(|(at, _)| *at > 0)
         .map(|(at, _)| &rest[at + 1..]);
-    let form = || Err(format!("accepted is {MEMBER_PREFIX}MEMBER.NAME"));
+    let form = || Err(format!("expected {MEMBER_PREFIX}MEMBER.NAME"));
     let first = names.next().map_or_else(form, |name| {
         parameter_name(name).map_err(|error| error.to_string())
     });
@@ -61,13 +61,15 @@ impl Settings {
     pub(super) fn set_scoped(&mut self, key: &str, value: &str) -> Result<(), String> {
         check(key)?;
         if value.chars().any(char::is_control) {
-            return Err("a value has no line breaks or other control characters".to_owned());
+            return Err(
+                "the value must not contain line breaks or other control characters".to_owned(),
+            );
         }
         let key = normalize_key(key);
         if !self.scoped_parameters.contains_key(&key) && self.scoped_parameters.len() >= SCOPED_MAX
         {
             return Err(format!(
-                "a cluster has at most {SCOPED_MAX} parameters of members and roles"
+                "a cluster can have at most {SCOPED_MAX} per-member and per-role parameters"
             ));
         }
         self.scoped_parameters.insert(key, value.to_owned());

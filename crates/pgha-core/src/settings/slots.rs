@@ -64,24 +64,26 @@ impl Settings {
         let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
         if name.is_empty() || name.len() > NAME_MAX || !name.bytes().all(fits) {
             return Err(format!(
-                "a slot's name has lower-case letters, digits and _ only, at most {NAME_MAX}"
+                "a slot name must be 1 to {NAME_MAX} characters: lower-case letters, digits or _"
             ));
         }
         if is_member_slot(name) {
-            return Err("slots of this name belong to members: choose another one".to_owned());
+            return Err(
+                "this slot name is reserved for members: choose a different name".to_owned(),
+            );
         }
-        let slot = DeclaredSlot::parse(value).ok_or_else(|| format!("accepted is {ACCEPTED}"))?;
+        let slot = DeclaredSlot::parse(value).ok_or_else(|| format!("expected {ACCEPTED}"))?;
         let other = self.synchronous_slot().filter(|other| *other != name);
         if let Some(other) = other.filter(|_| slot == DeclaredSlot::Synchronous) {
             return Err(format!(
-                "commits wait for one receiver at most, and that is {other}: make that slot physical first"
+                "only one slot can be synchronous, and {other} already is: set that slot to physical first"
             ));
         }
         if self.slots.len() >= SLOTS_MAX && !self.slots.contains_key(name) {
             self.slots.retain(|_, slot| slot.is_some());
             if self.slots.len() >= SLOTS_MAX {
                 return Err(format!(
-                    "there are {SLOTS_MAX} slots already: unset one first"
+                    "the limit of {SLOTS_MAX} slots has been reached: unset one first"
                 ));
             }
         }

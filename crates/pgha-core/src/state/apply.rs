@@ -98,7 +98,7 @@ impl ClusterState {
             Phase::Empty | Phase::Bootstrap { adopted: None, .. }
         );
         if self.system_identifier.is_some() || !may_be_made {
-            return Err(self.out_of_phase("a bootstrap"));
+            return Err(self.out_of_phase("bootstrap the cluster"));
         }
         self.epoch = expected.next();
         self.phase = Phase::Bootstrap {
@@ -120,11 +120,13 @@ impl ClusterState {
             why: why.to_owned(),
         };
         if self.members.get(name).map(|known| known.raft_id) != replaces {
-            return Err(wrong("it is not the one that was to be replaced"));
+            return Err(wrong(
+                "its Raft id does not match the member to be replaced",
+            ));
         }
         if knows < self.level {
             return Err(wrong(&format!(
-                "its program knows feature level {knows}, the cluster is at {}",
+                "its pgha binary supports feature level {knows}, but the cluster is at level {}",
                 self.level
             )));
         }
@@ -133,10 +135,10 @@ impl ClusterState {
         };
         let is_old = self.ruled_out.contains(&member.raft_id);
         if is_old || self.removal(member.raft_id).is_some() || self.members.iter().any(id_taken) {
-            return Err(wrong("its raft id was used before"));
+            return Err(wrong("its Raft id has already been used"));
         }
         if self.level >= Level::SECOND && replaces.is_none() && !self.admitted.remove(name) {
-            return Err(wrong("it was not admitted"));
+            return Err(wrong("it has not been admitted to the cluster"));
         }
         self.members.insert(name.clone(), member.clone());
         Ok(())

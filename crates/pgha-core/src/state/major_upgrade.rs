@@ -81,7 +81,7 @@ impl ClusterState {
                 self.expect_data_member(subscriber)?;
                 let is_free = self.upgrade.is_none() && self.source.is_none();
                 let record = self.primary().filter(|record| record.opened && is_free);
-                let record = record.ok_or_else(|| self.out_of_phase("a new major version"))?;
+                let record = record.ok_or_else(|| self.out_of_phase("start a major upgrade"))?;
                 Upgrade {
                     index: at,
                     serves: *from,
@@ -190,7 +190,7 @@ impl ClusterState {
     ) -> Result<Upgrade, Refusal> {
         let upgrade = self.upgrade.clone();
         let upgrade = upgrade.filter(|upgrade| upgrade.index == index && fits(upgrade));
-        upgrade.ok_or_else(|| self.out_of_phase("this step of a change of version"))
+        upgrade.ok_or_else(|| self.out_of_phase("run this step of the major upgrade"))
     }
 
     /// Keeps the serving version, and cancels the handover that would stop its primary.
@@ -218,7 +218,7 @@ impl ClusterState {
         });
         let (Some(previous), Some(before), true) = (previous, self.system_identifier, is_meant)
         else {
-            return Err(self.out_of_phase("this exchange of the data"));
+            return Err(self.out_of_phase("perform this cutover"));
         };
         let is_last = upgrade.in_place || upgrade.former.is_some();
         let lineage = Lineage {

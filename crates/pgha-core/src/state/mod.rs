@@ -323,7 +323,7 @@ impl ClusterState {
             }
             Verdict::Diverged { .. } => Fitness::Unfit {
                 why: format!(
-                    "the cluster never assigned its timeline {timeline}: it was promoted by hand"
+                    "it was promoted manually: its timeline {timeline} was never assigned by the cluster"
                 ),
             },
             Verdict::Impostor { .. } if self.is_own_interrupted_promotion(member, position) => {

@@ -94,11 +94,11 @@ impl ClusterState {
             }
             Change::Unschedule { .. } => match self.scheduled.take() {
                 Some(_) => Ok(()),
-                None => Err(self.out_of_phase("the end of a schedule")),
+                None => Err(self.out_of_phase("cancel a scheduled switchover")),
             },
             Change::BeginScheduled { epoch, deadline_ms } => {
                 let Some(scheduled) = self.scheduled.clone() else {
-                    return Err(self.out_of_phase("a scheduled switchover"));
+                    return Err(self.out_of_phase("start a scheduled switchover"));
                 };
                 self.begin_handover(index, *epoch, scheduled.to.as_ref(), *deadline_ms)?;
                 self.scheduled = None;
@@ -165,7 +165,7 @@ impl ClusterState {
 
     fn admit(&mut self, name: &MemberName) -> Applied {
         if self.members.contains_key(name) {
-            return Err(member_refusal(name, "it is a member already"));
+            return Err(member_refusal(name, "it is already a member"));
         }
         // Keep the record of its removal, so that its old Raft id is never reused.
         self.admitted.insert(name.clone());
@@ -184,7 +184,7 @@ impl ClusterState {
         if known != Some(raft_id) {
             return Err(member_refusal(
                 name,
-                "it is not the one that was to be removed",
+                "its Raft id does not match the member to be removed",
             ));
         }
         match &self.phase {
@@ -192,7 +192,7 @@ impl ClusterState {
             Phase::Primary(record) if record.node == *name => {
                 return Err(member_refusal(name, "it is the primary"));
             }
-            _ => return Err(member_refusal(name, "there is no primary now")),
+            _ => return Err(member_refusal(name, "the cluster currently has no primary")),
         }
         self.members.remove(name);
         self.removed.retain(|removed| removed.name != *name);

@@ -35,11 +35,13 @@ impl ClusterState {
         let previous = match &self.phase {
             Phase::Primary(record) => Some(record.clone()),
             // There is no primary to revoke.
-            Phase::Empty | Phase::Bootstrap { .. } => return Err(self.out_of_phase("a revoke")),
+            Phase::Empty | Phase::Bootstrap { .. } => {
+                return Err(self.out_of_phase("start a failover"));
+            }
             // Only a manual failover counts here. Any other Revoke would just discard the reports.
             Phase::Revoked(revoked) => {
                 if !matches!(revoke.cause, Cause::OperatorFailover { .. }) {
-                    return Err(self.out_of_phase("a revoke"));
+                    return Err(self.out_of_phase("start a failover"));
                 }
                 revoked.previous.clone()
             }
@@ -89,7 +91,7 @@ impl ClusterState {
         self.expect_data_member(&primary.node)?;
         if self.source.is_some() {
             // A primary here would write alongside the source's primary (split brain).
-            return Err(self.out_of_phase("a primary of a standby cluster"));
+            return Err(self.out_of_phase("elect a primary for a standby cluster"));
         }
         match (&self.phase, primary.kind) {
             (Phase::Bootstrap { node, adopted }, StartKind::Initial)
@@ -104,7 +106,7 @@ impl ClusterState {
                     .previous
                     .as_ref()
                     .is_some_and(|p| p.node == primary.node) => {}
-            _ => return Err(self.out_of_phase("this primary")),
+            _ => return Err(self.out_of_phase("make this member primary")),
         }
         if let Some(opened) = &primary.late_opening {
             self.open_revoked(primary, opened)?;
@@ -185,7 +187,7 @@ impl ClusterState {
                 self.lineage.forks.insert(primary.timeline, fork);
             }
             (StartKind::Promotion, None) => {
-                return Err(self.out_of_phase("a promotion without a fork id"));
+                return Err(self.out_of_phase("promote a member without a fork id"));
             }
             (StartKind::Restart | StartKind::Reinstatement, _) => {}
         }
@@ -195,10 +197,10 @@ impl ClusterState {
     pub(super) fn apply_opened(&mut self, opened: &Opened) -> Applied {
         self.expect_epoch(opened.epoch)?;
         let Phase::Primary(record) = &mut self.phase else {
-            return Err(self.out_of_phase("an opening"));
+            return Err(self.out_of_phase("mark a primary as accepting writes"));
         };
         if record.opened || record.timeline != opened.timeline {
-            return Err(self.out_of_phase("this opening"));
+            return Err(self.out_of_phase("mark this primary as accepting writes"));
         }
         record.opened = true;
         let node = record.node.clone();
@@ -217,7 +219,7 @@ impl ClusterState {
             Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         };
         if primary.kind != StartKind::Reinstatement || !previous.is_some_and(fits) {
-            return Err(self.out_of_phase("this opening"));
+            return Err(self.out_of_phase("mark this primary as accepting writes"));
         }
         self.record_opening(primary.node.clone(), opened);
         Ok(())
@@ -254,7 +256,7 @@ impl ClusterState {
             self.expect_data_member(target)?;
         }
         if self.handover.is_some() || !self.primary().is_some_and(|record| record.opened) {
-            return Err(self.out_of_phase("a handover"));
+            return Err(self.out_of_phase("start a switchover"));
         }
         self.handover = Some(Handover {
             epoch,
@@ -273,7 +275,7 @@ impl ClusterState {
                 self.record_failed_cutover();
                 Ok(())
             }
-            None => Err(self.out_of_phase("the end of a handover")),
+            None => Err(self.out_of_phase("cancel a switchover")),
         }
     }
 

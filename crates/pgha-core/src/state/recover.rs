@@ -16,10 +16,12 @@ impl ClusterState {
         };
         self.expect_data_member(&recover.survivor)?;
         if recover.generation != self.generation.next() {
-            return Err(refused("another generation is next"));
+            return Err(refused("the requested generation is not the next one"));
         }
         if recover.epoch <= self.epoch {
-            return Err(refused("its epoch is not a new one"));
+            return Err(refused(
+                "the requested epoch is not newer than the current one",
+            ));
         }
         let previous = match &self.phase {
             Phase::Primary(record) => Some(record.clone()),

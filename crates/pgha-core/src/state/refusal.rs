@@ -13,7 +13,7 @@ pub type Applied = Result<(), Refusal>;
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
     /// The epoch moved on.
-    #[error("epoch {expected} was expected, the cluster is at epoch {found}")]
+    #[error("expected epoch {expected}, but the cluster is at epoch {found}")]
     Epoch {
         /// What the command expected.
         expected: Epoch,
@@ -21,7 +21,7 @@ pub enum Refusal {
         found: Epoch,
     },
     /// The epoch is not in a phase that takes this command.
-    #[error("epoch {epoch} is past the point where {what} has a place")]
+    #[error("cannot {what} in the current cluster state (epoch {epoch})")]
     Phase {
         /// The epoch.
         epoch: Epoch,
@@ -29,13 +29,13 @@ pub enum Refusal {
         what: String,
     },
     /// The cluster was created already.
-    #[error("the cluster exists already")]
+    #[error("the cluster already exists")]
     Exists,
     /// There is no such member, or it has no data.
     #[error("{0} is not a data member of this cluster")]
     NoSuchMember(MemberName),
     /// The timeline was assigned before.
-    #[error("timeline {timeline} is not free: the highest so far is {highest}")]
+    #[error("timeline {timeline} is not available: the highest assigned timeline is {highest}")]
     Timeline {
         /// The number asked for.
         timeline: TimelineId,
@@ -44,7 +44,7 @@ pub enum Refusal {
     },
     /// The feature level rose meanwhile, or the members changed.
     #[error(
-        "the feature level does not rise to {level}: it is {found}, or the members changed meanwhile"
+        "could not raise the feature level to {level}: the level (now {found}) or the membership changed concurrently"
     )]
     Level {
         /// The level asked for.
@@ -53,7 +53,7 @@ pub enum Refusal {
         found: Level,
     },
     /// The settings changed meanwhile.
-    #[error("settings version {expected} was expected, the cluster is at version {found}")]
+    #[error("expected settings version {expected}, but the cluster is at version {found}")]
     SettingsVersion {
         /// What the command expected.
         expected: u64,
@@ -72,10 +72,10 @@ pub enum Refusal {
         why: String,
     },
     /// The operation was already applied.
-    #[error("that is so already")]
+    #[error("nothing to change: already in the requested state")]
     Unchanged,
     /// An invalid quorum recovery.
-    #[error("the quorum cannot be recovered with {survivor} alone: {why}")]
+    #[error("cannot recover the quorum with only {survivor}: {why}")]
     Recovery {
         /// The intended survivor.
         survivor: MemberName,
@@ -84,13 +84,14 @@ pub enum Refusal {
     },
     /// The limit on revoked identities is reached.
     #[error(
-        "{max} names of identities are revoked already: change the cluster's secret, which ends all identities, and restore them"
+        "the limit of {max} revoked identities has been reached: rotate the cluster secret, which \
+         invalidates all identities, then restore the revoked names"
     )]
     Revoked {
         /// How many there may be.
         max: usize,
     },
     /// The journal has no such epoch.
-    #[error("the journal has no epoch {0}")]
+    #[error("epoch {0} is not in the journal")]
     NoSuchEpoch(Epoch),
 }

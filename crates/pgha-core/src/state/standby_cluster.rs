@@ -16,7 +16,7 @@ impl ClusterState {
     /// source gets all that was written.
     pub(super) fn demote(&mut self, index: u64, source: &Source, by: &str) -> Applied {
         if matches!(self.phase, Phase::Empty | Phase::Bootstrap { .. }) || self.upgrade.is_some() {
-            return Err(self.out_of_phase("a standby cluster"));
+            return Err(self.out_of_phase("demote to a standby cluster"));
         }
         let source = Source {
             index,
@@ -48,7 +48,7 @@ impl ClusterState {
     /// position again.
     pub(super) fn promote(&mut self, index: u64, operation: &Operation) -> Applied {
         if self.source.take().is_none() {
-            return Err(self.out_of_phase("the end of a standby cluster"));
+            return Err(self.out_of_phase("promote a standby cluster"));
         }
         self.handover = None;
         if let Phase::Revoked(revoked) = &self.phase {
@@ -74,10 +74,10 @@ impl ClusterState {
         let source = self.source.as_ref().filter(|source| source.index == index);
         let is_its = source.is_some_and(|s| s.system_identifier == history.system_identifier);
         if !is_its || self.has_history_of(history) {
-            return Err(self.out_of_phase("this line of a source"));
+            return Err(self.out_of_phase("adopt this timeline history from the source"));
         }
         let Phase::Revoked(revoked) = &mut self.phase else {
-            return Err(self.out_of_phase("the line of a source"));
+            return Err(self.out_of_phase("adopt the source's timeline history"));
         };
         // An election's loss is not measured against a discarded history.
         revoked.previous = None;

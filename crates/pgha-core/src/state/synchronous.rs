@@ -81,7 +81,7 @@ impl ClusterState {
         self.expect_epoch(change.epoch)?;
         let found = self.synchronous.as_ref().map(|s| s.index);
         if self.primary().is_none() || found != change.from {
-            return Err(self.out_of_phase("this change of the synchronous standbys"));
+            return Err(self.out_of_phase("apply this change to the synchronous standbys"));
         }
         self.synchronous = match &change.step {
             SyncStep::Off => None,
@@ -152,8 +152,8 @@ impl ClusterState {
         };
         (others < settings.sync_count).then(|| {
             format!(
-                "sync.mode = {} with sync.count = {}, and there would be {others}{site} for commits to wait for beside the \
-                 primary {primary}",
+                "sync.mode = {} with sync.count = {} needs more standbys than the {others} that \
+                 would be available{site} with {primary} as primary",
                 settings.sync_mode.as_str(),
                 settings.sync_count
             )

@@ -18,8 +18,8 @@ pub struct InForce<N> {
 /// The change is larger than a step, or another one is not done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a change of the synchronous standbys is under way, or this one changes more than one thing: \
-     go step by step"
+    "another change to the synchronous standbys is in progress, or this one changes more than one \
+     thing: make one change at a time"
 )]
 pub struct NotOneStep;
 

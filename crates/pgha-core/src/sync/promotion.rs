@@ -18,10 +18,10 @@ pub struct SyncReport<N> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PromotionRefused {
     /// The member has not reported where its WAL ends.
-    #[error("it has not reported: wait for it, or choose who has")]
+    #[error("it has not reported its WAL position: wait for it, or choose a member that has")]
     NotReported,
     /// Another member that reported has more.
-    #[error("it ends at {end}, and another member at {best}: promote that one")]
+    #[error("its WAL ends at {end}, but another member has reached {best}: promote that member")]
     Behind {
         /// Where it ends.
         end: Lsn,
@@ -29,7 +29,9 @@ pub enum PromotionRefused {
         best: Lsn,
     },
     /// An acknowledged commit may be on members that have not reported.
-    #[error("{reports} of {needed} synchronous standbys have reported: start the others")]
+    #[error(
+        "only {reports} of {needed} required synchronous standbys have reported: start the others"
+    )]
     TooFewReports {
         /// The number of standbys that reported.
         reports: usize,
@@ -37,7 +39,9 @@ pub enum PromotionRefused {
         needed: usize,
     },
     /// Commits waited for no standby.
-    #[error("commits waited for no standby, so only the last primary has them all: start that one")]
+    #[error(
+        "there was no synchronous standby, so only the last primary has every commit: start that member"
+    )]
     OnlyLastPrimary,
 }
 

@@ -34,7 +34,9 @@ pub struct SyncSet<N> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyncSetError {
     /// No commit would ever be acknowledged.
-    #[error("sync.count {count} is more than the {names} standbys listed: list more, or lower it")]
+    #[error(
+        "sync.count {count} exceeds the number of listed standbys ({names}): list more, or lower sync.count"
+    )]
     TooMany {
         /// How many a commit would wait for.
         count: usize,
@@ -42,7 +44,7 @@ pub enum SyncSetError {
         names: usize,
     },
     /// The same name, listed twice.
-    #[error("a standby is listed twice: list it once")]
+    #[error("a standby is listed twice: remove the duplicate")]
     Twice,
 }
 

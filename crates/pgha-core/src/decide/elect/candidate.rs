@@ -91,7 +91,7 @@ fn reject_while_paused(input: &Input<'_>, revoked: &Revoked, candidates: &mut [C
             && *most > data(candidate)
         {
             candidate.refused = Some(format!(
-                "the cluster is paused, and {name} has more data: `pgha-ctl failover --to {name}` goes on with it"
+                "the cluster is paused and {name} has more data: promote it with `pgha-ctl failover --to {name}`"
             ));
         }
     }
@@ -103,20 +103,22 @@ fn rejection_reason(
     position: &WalPosition,
 ) -> Option<String> {
     if report.system_identifier != input.state.system_identifier {
-        return Some("its data is of another cluster".to_owned());
+        return Some("its data belongs to a different cluster".to_owned());
     }
     if position.former_primary {
         return None;
     }
     let Some(member) = input.state.members.get(&report.name) else {
-        return Some("it is no member any more".to_owned());
+        return Some("it is no longer a member".to_owned());
     };
     if let Some(why) = member.no_failover_reason() {
         return Some(why.to_owned());
     }
     match input.state.fitness(&report.name, &position.position) {
         Fitness::OnHistory => None,
-        Fitness::Diverged { at } => Some(format!("it left the cluster's line at {at}")),
+        Fitness::Diverged { at } => Some(format!(
+            "it diverged from the cluster's timeline history at {at}"
+        )),
         Fitness::Unfit { why } => Some(why),
     }
 }

@@ -102,26 +102,26 @@ pub(super) fn choose<'a, 'b>(
     };
     let what = match behind {
         ExcessLag::SyncGuarantee(why) => {
-            format!("{name} may lack commits that standbys had confirmed: {why}")
+            format!("{name} may be missing commits that synchronous standbys confirmed: {why}")
         }
         ExcessLag::TooFar {
             lag_bytes,
             limit_bytes,
         } => format!(
-            "the best candidate {name} is {lag_bytes} bytes behind, max_lag_on_failover is {limit_bytes}"
+            "the best candidate {name} is {lag_bytes} bytes behind, which exceeds max_lag_on_failover ({limit_bytes})"
         ),
         ExcessLag::BehindCutover { lag_bytes } => format!(
-            "the best candidate {name} lacks {lag_bytes} bytes that were written before the change of version"
+            "the best candidate {name} is missing {lag_bytes} bytes written before the major version cutover"
         ),
         ExcessLag::Unknown => {
             let former = revoked.previous.as_ref().map_or("?", |p| p.node.as_str());
             format!(
-                "no quorum here remembers how far {former} came, so what {name} lacks is not known: \
-                 start {former}, or the voters that are away"
+                "cannot determine how far {name} is behind, because no reachable quorum knows the \
+                 last WAL position of {former}: start {former} or the unreachable voters"
             )
         }
     };
-    let hint = format!("{} overrides", failover_command(name));
+    let hint = format!("to promote it anyway, run {}", failover_command(name));
     Choice::Stuck(reason, format!("{what}; {hint}"))
 }
 
@@ -172,7 +172,7 @@ pub(super) fn lossy_failover_hint<'a>(
     let able = candidates.filter(|c| c.refused.is_none() || c.diverged);
     let best = able.max_by_key(|c| (c.refused.is_none(), c.wal_position.position.end))?;
     let command = failover_command(&best.report.name);
-    Some(format!("{command} goes on with less data"))
+    Some(format!("to fail over and accept data loss, run {command}"))
 }
 
 /// Chooses between the fenced primary and a replica that has all WAL. A promotion takes a fraction
@@ -220,7 +220,7 @@ fn no_candidate<'a, 'b>(candidates: &'b [Candidate<'a>]) -> Choice<'a, 'b> {
         .filter_map(|c| Some(format!("{}: {}", c.report.name, c.refused.as_ref()?)))
         .collect();
     let text = if refusals.is_empty() {
-        "no data member has reported".to_owned()
+        "no data member has reported its WAL position".to_owned()
     } else {
         let hint = lossy_failover_hint(candidates.iter());
         refusals

@@ -65,7 +65,7 @@ pub(super) fn request(
 
 fn describe(fetch: &Fetch) -> String {
     let Fetch { member, from, .. } = fetch;
-    format!("{member} fetches WAL from {from}, which has more and is not to become primary")
+    format!("{member} is fetching WAL from {from}, which is further ahead but will not be promoted")
 }
 
 /// The ineligible or less preferred member with the most WAL, if it has more than `candidate` and

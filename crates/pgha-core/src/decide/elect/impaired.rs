@@ -48,7 +48,10 @@ pub(super) fn reject(
             let why = c.report.impairment().filter(|_| !is_requested)?;
             let mut healthy = candidates.iter().filter(may_serve);
             let other = healthy.find(|other| replaces(other, c))?;
-            Some(format!("{why}, and {} can lead", other.report.name))
+            Some(format!(
+                "{why}, and {} can be promoted instead",
+                other.report.name
+            ))
         })
     };
     let refusals: Vec<_> = candidates.iter().map(refusal).collect();

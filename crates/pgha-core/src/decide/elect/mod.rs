@@ -72,7 +72,7 @@ pub(super) fn elect(
             decision.propose(Command::Primary(primary));
         }
         Choice::Wait => {
-            let text = format!("epoch {epoch}: waiting for reports");
+            let text = format!("epoch {epoch}: waiting for members to report their WAL positions");
             decision.why.cluster = Some((Reason::NoPrimary, text));
         }
         Choice::Stuck(reason, text) => decision.why.cluster = Some((reason, text)),
@@ -241,7 +241,7 @@ fn reject_failing(
         let is_requested = revoked.requested_target() == Some(name);
         let fails = input.state.is_failing_repeatedly(name) && attempts(candidate) > fewest;
         if fails && !is_requested && !candidate.wal_position.former_primary {
-            let why = "its last promotions did not come to serve: see its run/postgres.log";
+            let why = "its recent promotions failed: see run/postgres.log on that member";
             candidate.refused = Some(why.to_owned());
         }
     }
@@ -274,10 +274,12 @@ fn wait_for_retry(
     decision.wake(input.now, until);
     (input.now < until).then(|| {
         let others = candidates.iter().filter(|c| c.report.name != *name);
-        let hint = lossy_failover_hint(others).unwrap_or_else(|| "no other member can go on".to_owned());
+        let hint = lossy_failover_hint(others)
+            .unwrap_or_else(|| "no other member can be promoted".to_owned());
         format!(
-            "{name} failed {failed} times to become primary, and no other member has its data: it is tried again \
-             {} s after the last time. Its log and run/postgres.log say what is wrong; {hint}",
+            "{name} failed to become primary {failed} times, and no other member has all of its \
+             data: retrying {} s after the last attempt. Check its log and run/postgres.log; \
+             {hint}",
             delay.as_secs()
         )
     })

@@ -70,7 +70,7 @@ pub(super) fn reconcile(input: &Input<'_>, record: &PrimaryRecord, decision: &mu
                 return decision.act(Action::Follow(upstream));
             }
             decision.set_state(Role::Replica, MemberState::Fenced, Reason::NotStreaming);
-            let text = |name| format!("{name} cannot be streamed from now, and no_fallback is set");
+            let text = |name| format!("cannot stream from {name}, and no_fallback is set");
             decision.why.detail = configured_upstream(input, record).map(text);
         }
         Verdict::OnHistory => {
@@ -111,7 +111,7 @@ fn reconcile_attached(input: &Input<'_>, record: &PrimaryRecord, decision: &mut 
     }
     if is_stuck_on_dead_timeline(input, record) {
         stop(input, StopMode::Fast, decision);
-        decision.why.detail = Some("it restarts to leave a timeline that was abandoned".to_owned());
+        decision.why.detail = Some("restarting to leave an abandoned timeline".to_owned());
         return decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
     }
     let Some(since) = input.local.detached_since else {

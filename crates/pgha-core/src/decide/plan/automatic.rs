@@ -41,17 +41,18 @@ fn due_change(input: &Input<'_>, record: &PrimaryRecord) -> Option<Change> {
     let scheduled = state.scheduled.as_ref().filter(|plan| now >= plan.at)?;
     let late = now - scheduled.at > LATENESS_MAX_SECONDS;
     if late {
-        let why = "no switchover was possible within ten minutes of its time".to_owned();
+        let why =
+            "the switchover could not start within 10 minutes of its scheduled time".to_owned();
         return Some(Change::Unschedule { why });
     }
     if scheduled.to.as_ref() == Some(&record.node) {
-        let why = format!("{} is the primary already", record.node);
+        let why = format!("{} is already the primary", record.node);
         return Some(Change::Unschedule { why });
     }
     // Every proposal would be refused, and the next one would follow at once.
     let has_data = |name: &&MemberName| state.members.get(*name).is_some_and(Member::has_data);
     if let Some(target) = scheduled.to.as_ref().filter(|name| !has_data(name)) {
-        let why = format!("{target} is no longer a member with data");
+        let why = format!("{target} is no longer a data member");
         return Some(Change::Unschedule { why });
     }
     (record.opened && state.handover.is_none()).then_some(Change::BeginScheduled {

@@ -47,7 +47,7 @@ fn next_step(input: &Input<'_>, record: &PrimaryRecord, upgrade: &Upgrade) -> Op
         return is_gone.then_some(UpgradeStep::Done { index, why });
     }
     if !upgrade.has_shadows() {
-        let why = format!("PostgreSQL {} serves", upgrade.serves);
+        let why = format!("the cluster is running PostgreSQL {}", upgrade.serves);
         return Some(UpgradeStep::End { index, why });
     }
     if let Some(why) = failure(input, upgrade) {
@@ -58,7 +58,7 @@ fn next_step(input: &Input<'_>, record: &PrimaryRecord, upgrade: &Upgrade) -> Op
     }
     if let Some(why) = refusal(input, upgrade) {
         let why = format!(
-            "PostgreSQL {} could not take over; {}: {why}",
+            "could not cut over to PostgreSQL {}; {}: {why}",
             upgrade.other, upgrade.subscriber
         );
         return Some(match upgrade.former {
@@ -90,7 +90,7 @@ fn refusal<'a>(input: &Input<'a>, upgrade: &Upgrade) -> Option<&'a str> {
     let last = subscriber
         .map(|subscriber| subscriber.text.as_str())
         .filter(|text| !text.is_empty());
-    let last = last.unwrap_or("its sidecar was away");
+    let last = last.unwrap_or("its sidecar was unreachable");
     let why = subscriber_blocker(input, upgrade).or_else(|| is_spent.then_some(last));
     why.filter(|_| upgrade.stage == Stage::Preparing)
 }
@@ -109,7 +109,7 @@ fn subscriber_blocker(input: &Input<'_>, upgrade: &Upgrade) -> Option<&'static s
 fn failure(input: &Input<'_>, upgrade: &Upgrade) -> Option<String> {
     let subscriber = &upgrade.subscriber;
     if !input.state.members.contains_key(subscriber) {
-        return Some(format!("{subscriber} is no member any more"));
+        return Some(format!("{subscriber} is no longer a member"));
     }
     let timeout = match upgrade.former {
         Some(_) => ROLLBACK_ABSENCE_TIMEOUT,
@@ -121,7 +121,7 @@ fn failure(input: &Input<'_>, upgrade: &Upgrade) -> Option<String> {
         .since(contact.unwrap_or_default().max(input.since.phase));
     if *subscriber != input.me.name && away > timeout {
         return Some(format!(
-            "{subscriber} has not answered for {} s",
+            "{subscriber} has been unreachable for {} s",
             timeout.as_secs()
         ));
     }
@@ -174,7 +174,7 @@ pub(super) fn cut_over(
     }
     decision.wake(input.now, until);
     let text = format!(
-        "PostgreSQL {} takes over on {}",
+        "cutting over to PostgreSQL {} on {}",
         upgrade.other, upgrade.subscriber
     );
     decision.why.cluster = Some((Reason::VersionChanges, text));

@@ -69,7 +69,7 @@ fn bootstrap(
             node: node.clone(),
         });
     } else {
-        let text = "no data member answers yet".to_owned();
+        let text = "no data member is reachable yet".to_owned();
         decision.why.cluster = Some((Reason::NoCandidate, text));
     }
 }
@@ -99,8 +99,10 @@ fn propose_initial_primary(
             return bootstrap(input, reports, Some(node), decision);
         }
         let text = match report.fills_data {
-            true => format!("{node} runs the scripts that fill the first data directory"),
-            false => format!("{node} is making the first data directory"),
+            true => {
+                format!("{node} is running the initialization scripts for the first data directory")
+            }
+            false => format!("{node} is creating the first data directory"),
         };
         decision.why.cluster = Some((Reason::Initializing, text));
         return;
@@ -122,7 +124,7 @@ fn adopt(input: &Input<'_>, reports: &Reports<'_>, data: &Adopted, decision: &mu
         let text = match report.and_then(|report| report.detail.as_ref()) {
             Some(why) => format!("{node}: {why}"),
             None => {
-                format!("{node} has the data that the cluster begins with, and does not answer")
+                format!("{node} has the cluster's initial data but is unreachable")
             }
         };
         decision.why.cluster = Some((Reason::NoCandidate, text));

@@ -22,8 +22,8 @@ pub(super) fn revoke_cause(
         let restarted = has_restarted(reports, record);
         if !restarted && reports.released(record.epoch).is_some() {
             let text = format!(
-                "PostgreSQL of {0} ended while the cluster is paused: `pgha-ctl failover --to {0}` starts it again, \
-                 `pgha-ctl resume` lets another member take over",
+                "PostgreSQL on {0} stopped while the cluster is paused: run `pgha-ctl failover \
+                 --to {0}` to restart it, or `pgha-ctl resume` to allow a failover",
                 record.node
             );
             decision.why.cluster = Some((Reason::Paused, text));
@@ -62,7 +62,7 @@ pub(super) fn revoke_cause(
     let overdue = input.local.health.wait_start(since) + timeout;
     decision.wake(input.now, overdue);
     let why = format!(
-        "{} did not open, and made no progress for {timeout:?}",
+        "{} did not start accepting writes and made no progress for {timeout:?}",
         record.node
     );
     let cause = Cause::PromotionFailed { why };

@@ -46,8 +46,11 @@ fn resignation(
     let silent_at = input.local.grant.silent_at?;
     decision.wake(input.now, silent_at);
     let why = match report.reason {
-        Some(Reason::Hung) => report.detail.as_deref().unwrap_or("PostgreSQL hangs"),
-        _ => "its PostgreSQL could not go on as primary",
+        Some(Reason::Hung) => report
+            .detail
+            .as_deref()
+            .unwrap_or("PostgreSQL is not responding"),
+        _ => "PostgreSQL could not continue as primary",
     };
     (input.now >= silent_at).then(|| why.to_owned())
 }

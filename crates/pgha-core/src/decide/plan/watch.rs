@@ -107,7 +107,7 @@ fn manage_handover(
             }
             decision.wake(input.now, overdue);
             if input.now >= overdue {
-                let why = "its deadline passed".to_owned();
+                let why = "it timed out".to_owned();
                 decision.propose(Command::HandoverEnd {
                     epoch: record.epoch,
                     why,
