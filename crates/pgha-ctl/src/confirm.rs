@@ -24,7 +24,7 @@ impl Permission {
             (true, _) => Ok(Self::Given),
             (false, true) => Ok(Self::Ask),
             (false, false) => Err(CtlError::Usage(
-                "this changes the cluster and there is no terminal to ask on; give --yes"
+                "this command changes the cluster, but there is no terminal to ask for confirmation; use --yes"
                     .to_owned(),
             )),
         }
@@ -69,7 +69,7 @@ fn ask(
     if word.map_or_else(is_yes, |word| answer == word) {
         return Ok(());
     }
-    let why = "not confirmed, nothing was changed; --yes answers for you";
+    let why = "not confirmed, nothing was changed; use --yes to skip the prompt";
     Err(CtlError::Usage(why.to_owned()))
 }
 

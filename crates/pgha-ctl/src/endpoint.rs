@@ -30,7 +30,7 @@ impl FromStr for Endpoint {
             host && port && authority == Some(text) && !text.contains('@')
         });
         let uri = parsed.ok_or_else(|| {
-            format!("`{text}` is not HOST:PORT, for example 10.0.0.1:7400 or [2001:db8::1]:7400")
+            format!("invalid endpoint `{text}`: expected HOST:PORT, for example 10.0.0.1:7400 or [2001:db8::1]:7400")
         })?;
         Ok(Self { uri })
     }

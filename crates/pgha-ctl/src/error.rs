@@ -33,21 +33,24 @@ pub(crate) enum CtlError {
     #[error("{0}")]
     Usage(String),
     /// No endpoint answered.
-    #[error("no endpoint answers: {}; give the address of a living member with --endpoint HOST:PORT or PGHA_ENDPOINTS", list_failures(.0))]
+    #[error("no endpoint is reachable: {}; specify a running member with --endpoint HOST:PORT or \
+             PGHA_ENDPOINTS", list_failures(.0))]
     Unreachable(Vec<(Endpoint, String)>),
     /// The change was submitted and may or may not have happened.
     #[error(
-        "{0}; the outcome is unknown: see `pgha-ctl status` and `pgha-ctl history` before you repeat it"
+        "{0}; the outcome is unknown: check `pgha-ctl status` and `pgha-ctl history` before retrying"
     )]
     OutcomeUnknown(String),
     /// The timeout expired before the cluster reached the wanted state.
-    #[error("the time is over: {0}; see `pgha-ctl status`, or wait longer with --timeout")]
+    #[error("timed out: {0}; see `pgha-ctl status`, or increase --timeout")]
     TimedOut(String),
     /// The problem was already printed; only the exit code remains.
     #[error("")]
     Reported(u8),
     /// Standard output cannot be written to. A closed pipe is no failure.
-    #[error("standard output: {0}; write the result elsewhere, as `pgha-ctl status >FILE` does")]
+    #[error(
+        "could not write to standard output: {0}; redirect it elsewhere, for example `pgha-ctl status >FILE`"
+    )]
     Output(#[from] io::Error),
 }
 

@@ -20,7 +20,7 @@ impl Metrics {
     /// Fetches the metrics from this HTTP address.
     pub(crate) async fn fetch(address: &str) -> Result<Self, String> {
         let answer = timeout(RESPONSE_TIMEOUT, get(address)).await;
-        let answer = answer.map_err(|_| format!("no answer within {RESPONSE_TIMEOUT:?}"))?;
+        let answer = answer.map_err(|_| format!("no response within {RESPONSE_TIMEOUT:?}"))?;
         answer.map(Self).map_err(|error| error.to_string())
     }
 
@@ -54,8 +54,10 @@ async fn get(address: &str) -> Result<String, Box<dyn Error + Send + Sync>> {
     let mut connection = Connection::open(stream, address, BYTES_MAX).await?;
     match connection.get("/metrics").await? {
         (StatusCode::OK, body) => Ok(body),
-        (StatusCode::UNAUTHORIZED, _) => Err("it asks for the token in http.token_file".into()),
-        (status, _) => Err(format!("it answers {status}").into()),
+        (StatusCode::UNAUTHORIZED, _) => {
+            Err("the member requires the token from http.token_file".into())
+        }
+        (status, _) => Err(format!("the member returned HTTP {status}").into()),
     }
 }
 

@@ -323,7 +323,7 @@ pub(crate) fn is_retryable(status: &Status) -> bool {
 
 /// The status for a client-side timeout.
 pub(crate) fn deadline_exceeded() -> Status {
-    Status::deadline_exceeded("no answer in time")
+    Status::deadline_exceeded("the request timed out")
 }
 
 /// The member's own message.
@@ -331,11 +331,11 @@ fn text(status: &Status) -> String {
     match (status.message(), status.code()) {
         // The outdated member is the one that answered, or one that it forwarded to.
         ("", Code::Unimplemented) => {
-            "a member that has to do this runs an older version of pgha, which does not know it: upgrade every member \
-             first, see `pgha-ctl upgrade --check`"
+            "a member is running an older version of pgha that does not support this command: \
+             upgrade every member first, see `pgha-ctl upgrade --check`"
                 .to_owned()
         }
-        ("", code) => format!("the member answered {code:?} without a reason"),
+        ("", code) => format!("the member returned {code:?} without an error message"),
         (message, _) => message.to_owned(),
     }
 }
@@ -354,13 +354,15 @@ where
     let exchange = async {
         let connected = timeout(CONNECT_TIMEOUT, pgha_tls::open(&builder)).await;
         let channel = connected
-            .map_err(|_| Failure::Silent(format!("no connection within {CONNECT_TIMEOUT:?}")))?
+            .map_err(|_| {
+                Failure::Silent(format!("connection timed out after {CONNECT_TIMEOUT:?}"))
+            })?
             .map_err(|error| Failure::Silent(root_cause(&error)))?;
         Ok(request(Client::new(channel)).await?.into_inner())
     };
     timeout_at(deadline.min(Instant::now() + limit), exchange)
         .await
-        .unwrap_or_else(|_| Err(Failure::Silent("no answer in time".to_owned())))
+        .unwrap_or_else(|_| Err(Failure::Silent("the request timed out".to_owned())))
 }
 
 /// Returns the innermost error's message: `connection refused` rather than `transport error`.

@@ -69,9 +69,7 @@ pub(crate) async fn run(session: &Session, command: BackupCommand) -> Result {
 
 async fn back_up_now(session: &Session, args: BackupArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes)?;
-    permission.obtain(
-        "Make a backup now? It reads all that has to be copied from the disk of one member.",
-    )?;
+    permission.obtain("Take a backup now? This adds read load on the disk of one member.")?;
     let kind = args.kind.map_or("", |kind| kind.as_str());
     let request = v1::RunBackupRequest {
         kind: kind.to_owned(),
@@ -159,8 +157,8 @@ fn format_time(seconds: u64) -> String {
 fn format_list(all: &Backups) -> String {
     let repository = &all.repository;
     let mut text = match &all.restorable_from {
-        None if !all.running.is_empty() => format!("{repository} has no finished backup yet\n"),
-        None => format!("{repository} has no backup yet: `pgha-ctl backup now`\n"),
+        None if !all.running.is_empty() => format!("{repository} has no completed backup yet\n"),
+        None => format!("{repository} has no backup yet: take one with `pgha-ctl backup now`\n"),
         Some(from) => {
             let row = |backup: &Backup| {
                 [
@@ -174,10 +172,11 @@ fn format_list(all: &Backups) -> String {
             };
             let headings = ["LABEL", "KIND", "ENDED", "TOOK", "DATA", "STORED"];
             let table = output::format_table(&headings, all.backups.iter().map(row));
-            let until = all.archived_at.as_deref().unwrap_or("the last WAL file");
-            format!(
-                "{table}\n{repository} can bring the data back to any time from {from} until {until}\n"
-            )
+            let until = all
+                .archived_at
+                .as_deref()
+                .unwrap_or("the last archived WAL file");
+            format!("{table}\n{repository} allows point-in-time recovery from {from} to {until}\n")
         }
     };
     text.extend(
@@ -186,12 +185,12 @@ fn format_list(all: &Backups) -> String {
             .map(|work| format!("in progress on {work}\n")),
     );
     text += &match &all.proof {
-        None => "no backup was restored yet to prove that it can be\n".to_owned(),
+        None => "no test restore has been run yet\n".to_owned(),
         Some(proof) => {
             let (member, at, seconds) = (&proof.member, format_time(proof.at), proof.seconds);
             match &proof.failed {
-                None => format!("a restore was proven on {member} at {at}, in {seconds} s\n"),
-                Some(why) => format!("a restore FAILED on {member} at {at}: {why}\n"),
+                None => format!("test restore succeeded on {member} at {at}, in {seconds} s\n"),
+                Some(why) => format!("test restore FAILED on {member} at {at}: {why}\n"),
             }
         }
     };
@@ -201,8 +200,8 @@ fn format_list(all: &Backups) -> String {
 
 fn format_backup(backup: &Backup) -> String {
     let checksums = match backup.has_errors {
-        true => "WRONG on some pages: see the log of the member that made it",
-        false => "right",
+        true => "FAILED on some pages: see the log of the member that took the backup",
+        false => "ok",
     };
     format!(
         "label      {}\nkind       {}\nstarted    {} at {}\nended      {}\ntimeline   {}\ndata       {}\nstored     {}\nchecksums  {checksums}\n",

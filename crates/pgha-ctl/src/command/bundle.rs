@@ -84,7 +84,7 @@ fn contents(collected: &collect::Collected, at: Timestamp) -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{name}: {what}");
     }
-    text.push_str("\nCould not be reached:\n");
+    text.push_str("\nCould not be collected:\n");
     if collected.missing.is_empty() {
         text.push_str("nothing\n");
     }
@@ -93,24 +93,24 @@ fn contents(collected: &collect::Collected, at: Timestamp) -> String {
     }
     let _ = writeln!(
         text,
-        "\nLogs are not in here. On the host of each member:\n{LOGS_COMMAND}"
+        "\nLogs are not included. To collect them, run on each member's host:\n{LOGS_COMMAND}"
     );
     text
 }
 
 fn text(written: &BundleSummary) -> String {
     let mut text = format!(
-        "{}: {} files, with passwords and keys masked; read it before you pass it on\n",
+        "{}: {} files, with passwords and keys masked; review it before sharing\n",
         written.file.display(),
         written.files.len()
     );
     for missing in &written.missing {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "not in it: {missing}");
+        let _ = writeln!(text, "not included: {missing}");
     }
     let _ = writeln!(
         text,
-        "not in it: logs; on the host of each member: `{LOGS_COMMAND}`"
+        "not included: logs; run `{LOGS_COMMAND}` on each member's host"
     );
     text
 }
@@ -136,7 +136,7 @@ fn create(path: &Path) -> Result<Archive> {
 
 fn file_error(path: &Path, error: &io::Error) -> CtlError {
     CtlError::Refused(format!(
-        "{}: {error}; `pgha-ctl bundle FILE` writes another one",
+        "could not write {}: {error}; specify a different file with `pgha-ctl bundle FILE`",
         path.display()
     ))
 }

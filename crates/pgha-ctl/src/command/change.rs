@@ -51,7 +51,7 @@ pub(crate) async fn switchover(session: &Session, args: SwitchoverArgs) -> Resul
     let contact = session.contact().await?;
     let target = args.to.as_deref().unwrap_or("the best replica");
     let question = format!(
-        "Switch cluster {} over from {} to {target}? New connections are held until it is done.",
+        "Switch over cluster {} from {} to {target}? New connections are held until the switchover completes.",
         contact.status.cluster,
         primary(&contact),
     );
@@ -87,13 +87,13 @@ pub(crate) async fn failover(session: &Session, args: FailoverArgs) -> Result {
         return print_dry_run(session, &result.text);
     }
     let loss = if args.allow_data_loss {
-        " What only the old primary has WILL BE LOST."
+        " Commits that exist only on the old primary WILL BE LOST."
     } else {
-        " Clients are disconnected in any case; if more could be lost than the settings allow, the member with the most data \
-          goes on instead."
+        " Clients will be disconnected. If data loss could exceed what the settings allow, the \
+         member with the most WAL becomes primary instead."
     };
     permission.obtain(&format!(
-        "Make {} primary of cluster {} in the place of {}?{loss}",
+        "Promote {} to primary of cluster {}, replacing {}?{loss}",
         args.to,
         contact.status.cluster,
         primary(&contact),
@@ -113,7 +113,7 @@ pub(super) async fn warn_before_handover(contact: &Contact, target: Option<&str>
         .is_none()
     {
         note(
-            "warning: a change of primary empties unlogged tables, and the primary could not list them",
+            "warning: a failover or switchover empties unlogged tables; could not get a list of them from the primary",
         );
     }
 }
@@ -145,7 +145,7 @@ async fn print_warnings(contact: &Contact, target: Option<&str>, limit: Duration
 }
 
 fn primary(contact: &Contact) -> &str {
-    contact.status.primary.as_deref().unwrap_or("no primary")
+    contact.status.primary.as_deref().unwrap_or("(no primary)")
 }
 
 pub(super) fn millis(span: Duration) -> u64 {
@@ -160,7 +160,8 @@ pub(super) fn require_operations(contact: &Contact, what: &str) -> Result {
         return Ok(());
     }
     Err(CtlError::Refused(format!(
-        "{what} needs feature level {}, the cluster is at {level}: upgrade every member first, see `pgha-ctl upgrade --check`",
+        "{what} requires feature level {}, but the cluster is at level {level}: upgrade every \
+         member first, see `pgha-ctl upgrade --check`",
         Level::SECOND
     )))
 }
@@ -239,7 +240,7 @@ pub(super) async fn follow_operation(
             .await
             .unwrap_or_else(|_| Err(deadline_exceeded()));
         let Some(progress) = message.map_err(change_error)? else {
-            let why = "the member ended the conversation without an outcome";
+            let why = "the member closed the connection without reporting a result";
             return Err(CtlError::OutcomeUnknown(why.to_owned()));
         };
         if !progress.text.is_empty() {

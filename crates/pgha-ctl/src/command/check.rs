@@ -60,7 +60,8 @@ pub(crate) fn is_check_command(
 pub(crate) async fn run(session: &Session, args: &CheckArgs) -> Result {
     let session = session.with_timeout(session.timeout.min(CHECK_TIMEOUT));
     let found = tokio::time::timeout(CHECK_TIMEOUT, collect(&session)).await;
-    let found = found.unwrap_or_else(|_| Err(CtlError::TimedOut("no member answers".to_owned())));
+    let found =
+        found.unwrap_or_else(|_| Err(CtlError::TimedOut("no member is reachable".to_owned())));
     let answer = match found {
         Ok((status, findings)) => evaluate(&status, &findings, args),
         Err(error) => CheckResult::unknown(&error.to_string()),
@@ -139,7 +140,7 @@ fn check_lag(member: &Member, args: &CheckArgs) -> Option<(PluginState, String)>
     }
     let Some(lag) = member.lag_bytes else {
         // An unknown lag may exceed any limit.
-        let text = format!("how far {} is behind is not known", member.name);
+        let text = format!("replication lag of {} is unknown", member.name);
         return Some((PluginState::Warning, text));
     };
     let is_above = |limit: Option<u64>| limit.is_some_and(|limit| lag > limit);

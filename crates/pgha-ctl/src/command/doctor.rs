@@ -25,7 +25,7 @@ pub(crate) async fn run(session: &Session) -> Result {
     let problems = problems.filter(|finding| finding.level == PROBLEM).count();
     if problems > 0 {
         return Err(CtlError::Refused(format!(
-            "{problems} problem(s) found: do what stands below each, then `pgha-ctl doctor` again"
+            "{problems} problem(s) found: follow the hint under each, then run `pgha-ctl doctor` again"
         )));
     }
     Ok(())
@@ -142,20 +142,22 @@ fn check_endpoints(
                 let (first, first_id) =
                     cluster.get_or_insert_with(|| (endpoint.to_string(), id.clone()));
                 if *first_id != id {
-                    let text = format!("{first} belongs to cluster {first_id}, {endpoint} to {id}");
+                    let text = format!(
+                        "{first} belongs to cluster {first_id}, but {endpoint} belongs to cluster {id}"
+                    );
                     let hint = "correct --endpoint or PGHA_ENDPOINTS";
                     findings.push(finding(PROBLEM, "endpoints", text, hint));
                 }
             }
             Err(failure) => {
-                let text = format!("{endpoint} does not answer: {}", failure.text());
+                let text = format!("{endpoint} is unreachable: {}", failure.text());
                 let hint = "start the member, or correct the endpoint";
                 findings.push(finding("warning", "endpoints", text, hint));
             }
         }
     }
     findings.extend(versions.map(|text| {
-        let hint = "`pgha-ctl upgrade --check` names the member whose turn it is";
+        let hint = "run `pgha-ctl upgrade --check` to see which member to upgrade next";
         finding("warning", "versions", text, hint)
     }));
     findings
@@ -175,7 +177,7 @@ fn check_partitioned(
         return None;
     }
     let lack = lack.join(", ");
-    let text = format!("{name} answers at {endpoint}, and not to {lack}");
+    let text = format!("{name} is reachable at {endpoint} from this host, but not from {lack}");
     let others = status.members.iter();
     let others = others.filter(|other| other.name != *name && other.state != "unreachable");
     reaches.push(v1::Reach {
@@ -183,7 +185,7 @@ fn check_partitioned(
         others: others.map(|other| other.name.clone()).collect(),
     });
     let hint =
-        "look for a firewall in front of its host, and compare the addresses in `pgha-ctl status`";
+        "check for a firewall blocking that member, and verify the addresses in `pgha-ctl status`";
     Some(finding(PROBLEM, LINKS, text, hint))
 }
 
@@ -209,7 +211,12 @@ fn text(findings: &[Finding], reaches: &[v1::Reach]) -> String {
         .iter()
         .partition(|finding| is_satisfied_invariant(finding));
     if !satisfied.is_empty() {
-        let _ = writeln!(text, "{:<8} safety: {} checks hold", "ok", satisfied.len());
+        let _ = writeln!(
+            text,
+            "{:<8} safety: {} checks passed",
+            "ok",
+            satisfied.len()
+        );
     }
     let is_cut = |finding: &&&Finding| finding.check == LINKS && finding.level != "ok";
     let last_cut = rest.iter().rfind(is_cut).copied();

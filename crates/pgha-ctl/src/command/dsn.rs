@@ -35,7 +35,8 @@ async fn check_reads(session: &Session) -> Result {
     let mode = values.get("read.mode").map_or("any", String::as_str);
     if mode == "any" {
         return Err(CtlError::Refused(
-            "reads go to any replica, and commits do not wait for each: `pgha-ctl settings set read.mode=sync` first, or \
+            "read-your-writes does not work with read.mode=any, because reads can go to an \
+             asynchronous replica: first run `pgha-ctl settings set read.mode=sync`, or set \
              read.mode=primary"
                 .to_owned(),
         ));
@@ -46,8 +47,8 @@ async fn check_reads(session: &Session) -> Result {
     };
     if let Some((key, _)) = slots.find(receives) {
         return Err(CtlError::Refused(format!(
-            "{key} is synchronous: a receiver shows no commit, so these writers would wait for ever; `pgha-ctl settings set \
-             {key}=physical` first"
+            "{key} is synchronous, but its receiver never applies WAL, so read-your-writes \
+             commits would wait indefinitely: run `pgha-ctl settings set {key}=physical` first"
         )));
     }
     Ok(())
@@ -68,7 +69,7 @@ pub(super) fn build(status: &Status, args: &TargetArgs, read_your_writes: bool) 
     if addresses.is_empty() {
         let by = &status.answered_by;
         return Err(CtlError::Refused(format!(
-            "{by} knows no member's ports yet; see `pgha-ctl status`"
+            "{by} does not know the client ports of any member yet; see `pgha-ctl status`"
         )));
     }
     // Through the read-only port a session may reach the primary or a replica.
@@ -157,7 +158,7 @@ pub(crate) async fn psql(session: &Session, args: PsqlArgs) -> Result {
             "psql is not installed: install its package (Debian: postgresql-client, Red Hat: postgresql)".to_owned()
         }
         _ => format!(
-            "psql does not start: {error}; `pgha-ctl dsn` has the address for other programs"
+            "could not run psql: {error}; use `pgha-ctl dsn` to get a connection string for another client"
         ),
     };
     Err(CtlError::Refused(why))

@@ -32,7 +32,7 @@ pub(super) async fn fetch_from(contact: &Contact, session: &Session) -> Result<V
 
 fn text(events: &[Event]) -> String {
     if events.is_empty() {
-        return "no operator has ordered anything yet; changes of primary are in `pgha-ctl history`\n".to_owned();
+        return "no operations have been requested yet; see `pgha-ctl history` for failovers and switchovers\n".to_owned();
     }
     let rows = events
         .iter()
@@ -53,7 +53,7 @@ pub(crate) async fn follow(given: &Session) -> Result {
     };
     poll_loop(POLL_INTERVAL, poll, |events, _| {
         if printed.has_a_gap_before(&events) {
-            note("pgha-ctl: orders may be missing here: the cluster remembers the last 100");
+            note("pgha-ctl: some events may be missing here: the cluster keeps only the last 100");
         }
         let mut news = printed.take_new(events).into_iter().map(Event::from);
         news.try_for_each(|event| given.output.print_item(&event, line))

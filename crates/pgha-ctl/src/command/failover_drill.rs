@@ -22,14 +22,14 @@ pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
             .await?;
         let none = || {
             CtlError::Refused(
-                "the failover has not been rehearsed: `pgha-ctl rehearse` does that".to_owned(),
+                "no failover drill has been run yet: run `pgha-ctl rehearse`".to_owned(),
             )
         };
         return print(session, &last.report.ok_or_else(none)?);
     }
     warn_before_handover(&contact, None).await;
     permission.obtain(&format!(
-        "Move the primary of cluster {} to each replica and back? Sessions end at each switchover.",
+        "Switch over cluster {} to each replica and back? Sessions are disconnected at each switchover.",
         contact.status.cluster
     ))?;
     let request = v1::RehearseRequest {
@@ -38,7 +38,7 @@ pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
     };
     let replies = session.send_once(client.rehearse(request)).await?;
     session
-        .await_operation("the rehearsal", watch(session, args, replies))
+        .await_operation("the failover drill", watch(session, args, replies))
         .await
 }
 
@@ -52,7 +52,7 @@ async fn watch(
             Some(report) => return print(session, &report),
             None if args.no_wait => {
                 let begun = |_: &_| {
-                    "the rehearsal has begun: `pgha-ctl rehearse --last` shows its report\n"
+                    "failover drill started: run `pgha-ctl rehearse --last` to see the report\n"
                         .to_owned()
                 };
                 return session.print(&serde_json::json!({ "begun": true }), begun);
@@ -61,14 +61,14 @@ async fn watch(
         }
     }
     Err(CtlError::OutcomeUnknown(
-        "the member has ended without a report".to_owned(),
+        "the member closed the connection without sending a report".to_owned(),
     ))
 }
 
 fn print(session: &Session, json: &str) -> Result {
     let report: DrillReport = serde_json::from_str(json).map_err(|error| {
         CtlError::Failed(format!(
-            "the report is not understood ({error}): use the members' version of pgha-ctl"
+            "could not parse the report ({error}): use the version of pgha-ctl that matches the members"
         ))
     })?;
     session.print(&report, text)?;
@@ -85,7 +85,7 @@ fn text(report: &DrillReport) -> String {
             .missing
             .iter()
             .map(|application| match application.was_idle {
-                true => format!("{application}, which was idle"),
+                true => format!("{application} (was idle)"),
                 false => application.to_string(),
             });
         let missing: Vec<_> = missing.collect();
@@ -96,7 +96,7 @@ fn text(report: &DrillReport) -> String {
             output::cell((!missing.is_empty()).then(|| missing.join("; "))),
         ]
     };
-    let headings = ["TO", "GAP", "FAILED STATEMENTS", "DID NOT CONNECT AGAIN"];
+    let headings = ["TO", "GAP", "FAILED STATEMENTS", "DID NOT RECONNECT"];
     let table = (!report.switchovers.is_empty())
         .then(|| output::format_table(&headings, report.switchovers.iter().map(row)) + "\n");
     let at = i64::try_from(report.at)

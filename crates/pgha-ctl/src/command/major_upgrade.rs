@@ -43,14 +43,15 @@ pub(crate) async fn run(session: &Session, args: PostgresArgs) -> Result {
     match (args.to, args.word) {
         (_, None) if args.minor => super::minor_upgrade::run(session, &args).await,
         (_, Some(_)) if args.minor => Err(CtlError::Usage(
-            "--minor does not go with back, compare, accept or cancel".to_owned(),
+            "--minor cannot be used with back, compare, accept or cancel".to_owned(),
         )),
         (None, None) => session.print(&state(session).await?, text::state),
         (Some(to), None) if args.rehearse => rehearse(session, to, &args).await,
         (Some(to), None) => upgrade(session, to, args).await,
         (None, Some(command)) => run_subcommand(session, command, &args).await,
         (Some(_), Some(_)) => Err(CtlError::Usage(
-            "--to begins a change, and does not go with back, compare, accept or cancel".to_owned(),
+            "--to starts a new upgrade and cannot be used with back, compare, accept or cancel"
+                .to_owned(),
         )),
     }
 }
@@ -137,11 +138,11 @@ async fn last_reply(
             progress.show(member, &reply.text);
         }
         Err(CtlError::Failed(format!(
-            "{member} has ended without an answer: run the command again"
+            "{member} closed the connection without reporting a result: run the command again"
         )))
     };
     session
-        .await_operation(&format!("the check of {member}"), outcome)
+        .await_operation(&format!("the check on {member}"), outcome)
         .await
 }
 
@@ -149,7 +150,9 @@ async fn last_reply(
 async fn check(session: &Session, to: u32) -> Result<Vec<v1::VersionCheck>> {
     let mut checks = Vec::new();
     for name in data_names(&session.contact().await?) {
-        note(&format!("{name} checks its data against PostgreSQL {to}"));
+        note(&format!(
+            "checking {name} for compatibility with PostgreSQL {to}"
+        ));
         let request = v1::ExamineVersionRequest {
             member: name,
             major: to,
@@ -159,7 +162,7 @@ async fn check(session: &Session, to: u32) -> Result<Vec<v1::VersionCheck>> {
     }
     match text::list_findings(&checks, |check| &check.obstacles) {
         Some(obstacles) => Err(CtlError::Refused(format!(
-            "nothing was changed; mend this, and run `pgha-ctl upgrade postgres` again:{obstacles}"
+            "nothing was changed. Fix the following, then run `pgha-ctl upgrade postgres` again:{obstacles}"
         ))),
         None => Ok(checks),
     }
@@ -210,7 +213,8 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.dry_run)?;
     if session.contact().await?.status.feature_level < Some(Level::FOURTH.0) {
         note(
-            "warning: pgha 0.3 does not compare the two versions: upgrade pgha on all members first",
+            "warning: pgha 0.3 does not compare the data of the old and new PostgreSQL versions: \
+             upgrade pgha on all members first",
         );
     }
     let checks = check(session, to).await?;
@@ -218,14 +222,15 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
         .filter(|_| !args.in_place)
     {
         return Err(CtlError::Refused(format!(
-            "nothing was changed. Mend this, or give --in-place: clients then wait for pg_upgrade, as long as --rehearse says:{obstacles}"
+            "nothing was changed. Fix the following, or use --in-place (clients wait while \
+             pg_upgrade runs; --rehearse estimates how long):{obstacles}"
         )));
     }
     if let Some(obstacles) =
         text::list_findings(&checks, |check| &check.obstacles_in_place).filter(|_| args.in_place)
     {
         return Err(CtlError::Refused(format!(
-            "nothing was changed. Mend this, or leave --in-place out:{obstacles}"
+            "nothing was changed. Fix the following, or omit --in-place:{obstacles}"
         )));
     }
     let from = checks.first().map_or(0, |check| check.major);
@@ -244,13 +249,17 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
         return print_dry_run(session, &plan);
     }
     note(&plan);
-    permission.obtain("Do it?")?;
+    permission.obtain("Continue?")?;
     if !needs.is_empty() {
         settings::set_quietly(session, needs).await?;
         let is_known = |status: &pgha_proto::json::status::Status| {
             let primary = status.primary.as_ref().and_then(|name| status.member(name));
             let waits = primary.is_some_and(|primary| !primary.restart_pending.is_empty());
-            (!waits).then(|| "the primary does not take the settings: see whether its configuration has its own values".to_owned())
+            (!waits).then(|| {
+                "the primary has not picked up the new settings: check whether its local \
+                 configuration overrides them"
+                    .to_owned()
+            })
         };
         wait::until(session, session.timeout, is_known).await?;
         restart::pending(session).await?;
@@ -282,8 +291,14 @@ async fn run_subcommand(
     );
     let is_rollback = matches!(command, PostgresCommand::Back { .. });
     permission.obtain(&match is_rollback {
-        true => format!("Return to PostgreSQL {other}, with all that was written since? The data of PostgreSQL {current} is deleted then."),
-        false => format!("Stay with PostgreSQL {current}? The data of PostgreSQL {other} is deleted, and the way back with it."),
+        true => format!(
+            "Roll back to PostgreSQL {other}, keeping all changes made since the upgrade? The \
+             PostgreSQL {current} data will be deleted."
+        ),
+        false => format!(
+            "Keep PostgreSQL {current}? The PostgreSQL {other} data will be deleted, and rollback \
+             will no longer be possible."
+        ),
     })?;
     let outcome = submit_and_follow(session, step, is_rollback.then_some(other), args);
     session
@@ -326,7 +341,7 @@ async fn submit_and_follow(
             () = sleep(POLL_INTERVAL) => {}
             _ = interrupts.recv() => {
                 if !std::mem::take(&mut may_cancel) {
-                    return Err(CtlError::OutcomeUnknown("the members go on".to_owned()));
+                    return Err(CtlError::OutcomeUnknown("interrupted, but the operation continues on the members".to_owned()));
                 }
                 note(&submit_step(session, Step::Cancel(v1::Nothing {}), args, false).await.unwrap_or_else(|error| error.to_string()));
             }

@@ -67,22 +67,33 @@ async fn remove(session: &Session, RemoveArgs { name, yes, dry }: RemoveArgs) ->
     }
     if !dry.dry_run {
         let first = match contact.status.primary.as_ref() == Some(&name) {
-            true => " It is the primary, and hands over first.",
+            true => " It is the primary, so a switchover is performed first.",
             false => "",
         };
         let backups = hosted_repository(session, &contact, &name).await;
         let backups = backups.map_or_else(String::new, |repository| {
-            format!(" THE BACKUPS ARE ON ITS HOST ({repository}): without it there is none, and none is made.")
+            format!(
+                " THE BACKUP REPOSITORY IS ON ITS HOST ({repository}): without that host, backups \
+                 can be neither restored nor taken."
+            )
         });
         if permission == Permission::Given && !backups.is_empty() {
             note(backups.trim_start());
         }
         permission.obtain(&format!(
-            "Take {name} out of cluster {}? Its data stays on its host.{first}{backups}",
+            "Remove {name} from cluster {}? Its data stays on its host.{first}{backups}",
             contact.status.cluster
         ))?;
     }
-    operate::submit_after_switchover(session, contact, name, Wanted::Remove, "leaves", dry).await
+    operate::submit_after_switchover(
+        session,
+        contact,
+        name,
+        Wanted::Remove,
+        "would be removed",
+        dry,
+    )
+    .await
 }
 
 /// Returns the backup repository if it is on this member's host.

@@ -32,7 +32,7 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
             .find(|it| installed(it).is_none())?
             .name;
         Some(format!(
-            "{name} reports no version of PostgreSQL: it has to run, with pgha 0.4.0 or later"
+            "{name} has not reported its PostgreSQL version: it must be up and running pgha 0.4.0 or later"
         ))
     };
     let status = wait::until(session, session.timeout, unknown).await?;
@@ -50,9 +50,10 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
             session,
             format!("every member already runs the installed PostgreSQL {version}"),
         ),
-        Some(text) if args.dry_run => {
-            print_dry_run(session, &format!("for PostgreSQL {version}, {text}"))
-        }
+        Some(text) if args.dry_run => print_dry_run(
+            session,
+            &format!("to upgrade to PostgreSQL {version}, {text}"),
+        ),
         Some(_) => {
             let outdated = |status: &Status| {
                 let is_old = |it: &&Member| {
@@ -61,7 +62,7 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
                 };
                 let name = &data_members(status).find(is_old)?.name;
                 Some(format!(
-                    "{name} does not run the installed PostgreSQL {version} yet"
+                    "{name} is not running the installed PostgreSQL {version} yet"
                 ))
             };
             wait::until(session, session.timeout, outdated).await?;

@@ -64,7 +64,7 @@ pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
         false => args.names.join(", "),
     };
     permission.obtain(&format!(
-        "Stop PostgreSQL of {what}, until `pgha-ctl start`?"
+        "Stop PostgreSQL on {what}? It stays stopped until `pgha-ctl start`."
     ))?;
     let names = args.names.clone();
     let text = submit(session, Wanted::Stop(v1::Names { names }), args.dry).await?;
@@ -83,7 +83,7 @@ pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
             .filter(is_target)
             .find(|it| may_be_running(it))?;
         Some(format!(
-            "PostgreSQL of {} is still {}",
+            "PostgreSQL on {} is still {}",
             runs.name, runs.state
         ))
     };
@@ -91,7 +91,7 @@ pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
     for Member { name, state, .. } in status.members.iter().filter(is_target) {
         if state == "unreachable" {
             note(&format!(
-                "{name} does not answer: its PostgreSQL may run until it does"
+                "{name} is unreachable: PostgreSQL may keep running there until it reconnects"
             ));
         }
     }
@@ -116,7 +116,7 @@ pub(crate) async fn drain(session: &Session, args: NameArgs) -> Result {
         contact,
         args.name,
         Wanted::Drain,
-        "is drained",
+        "would be drained",
         args.dry,
     )
     .await
@@ -195,14 +195,11 @@ pub(crate) async fn reinit(session: &Session, args: OneMember) -> Result {
     let (name, dry) = (&args.name, args.dry);
     let permission = Permission::from_flag(args.wait.yes || dry.dry_run)?;
     permission.obtain(&format!(
-        "Replace the data of {name} by a copy of another member's?"
+        "Re-clone {name} from another member? Its current data will be replaced."
     ))?;
     let result = maintain(session, name, What::Reinit, dry, &args.wait).await?;
     if dry.dry_run {
-        return print_dry_run(
-            session,
-            &format!("the data of {name} is replaced by a copy"),
-        );
+        return print_dry_run(session, &format!("{name} would be re-cloned"));
     }
     print(session, result)
 }
@@ -211,11 +208,15 @@ pub(crate) async fn accept_collation(session: &Session, args: OneMember) -> Resu
     let (name, dry) = (&args.name, args.dry);
     let permission = Permission::from_flag(args.wait.yes || dry.dry_run)?;
     permission.obtain(&format!(
-        "Let {name} become primary? Until its indexes are rebuilt they miss rows, and unique ones take duplicates."
+        "Allow {name} to become primary despite the collation mismatch? Until its indexes are \
+         rebuilt, queries can miss rows and unique indexes can accept duplicates."
     ))?;
     let result = maintain(session, name, What::AcceptSorting, dry, &args.wait).await?;
     if dry.dry_run {
-        return print_dry_run(session, &format!("{name} may become primary"));
+        return print_dry_run(
+            session,
+            &format!("{name} would be allowed to become primary"),
+        );
     }
     print(session, result)
 }
@@ -275,14 +276,17 @@ pub(crate) async fn test_notify(session: &Session) -> Result {
     let sent: Vec<NotifyResult> = sent.collect();
     if sent.is_empty() {
         return Err(CtlError::Refused(format!(
-            "{} has no targets: name a file by notify_file in the configuration of every member",
+            "{} has no notification targets: set notify_file in the configuration of every member",
             reply.member
         )));
     }
     session.print(&sent, |sent| text(sent))?;
     let failed = sent.iter().filter(|sent| sent.error.is_some()).count();
     if failed > 0 {
-        let text = format!("{failed} of {} targets got no message", sent.len());
+        let text = format!(
+            "could not send the test message to {failed} of {} targets",
+            sent.len()
+        );
         return Err(CtlError::Refused(text));
     }
     Ok(())
@@ -290,8 +294,11 @@ pub(crate) async fn test_notify(session: &Session) -> Result {
 
 fn text(sent: &[NotifyResult]) -> String {
     let line = |sent: &NotifyResult| match &sent.error {
-        None => format!("{} got a message from {}\n", sent.target, sent.member),
-        Some(error) => format!("{} got none: {error}\n", sent.target),
+        None => format!("{}: test message sent from {}\n", sent.target, sent.member),
+        Some(error) => format!(
+            "{}: could not send the test message: {error}\n",
+            sent.target
+        ),
     };
     sent.iter().map(line).collect()
 }

@@ -47,11 +47,11 @@ fn member_pools(member: Member) -> impl Iterator<Item = MemberPool> {
 
 fn text(pools: &[MemberPool], findings: &str) -> String {
     if pools.is_empty() {
-        let none = "no member runs a pooler: set pooler.listen in its configuration\n";
+        let none = "no member is running a pooler: set pooler.listen in a member's configuration to enable it\n";
         return if findings.is_empty() { none } else { findings }.to_owned();
     }
     let headings = [
-        "MEMBER", "PORT", "LEADS TO", "CLIENTS", "WAITING", "SESSIONS", "STATE",
+        "MEMBER", "PORT", "TARGET", "CLIENTS", "WAITING", "SESSIONS", "STATE",
     ];
     let row = |MemberPool { member, pool }: &MemberPool| {
         [

@@ -35,7 +35,7 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
     note(&format!("\n{}", consequences(&quorum)));
     permission.obtain_typed(
         &format!(
-            "Type the name of the member to go on with alone ({})",
+            "To confirm, type the name of the member to recover from ({})",
             quorum.name
         ),
         &quorum.name,
@@ -55,7 +55,7 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
     let submitted = contact.client.recover_quorum(request);
     let reply = session.send_once(submitted).await?;
     let text = format!(
-        "{} goes on alone in generation {}, epoch {}; it starts anew",
+        "{} is restarting as the only member, in generation {}, epoch {}",
         quorum.name, reply.generation, reply.epoch
     );
     let done = Recovery {
@@ -76,8 +76,7 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
 fn check_survivor(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> Result {
     if args.confirm != quorum.cluster_id {
         return Err(CtlError::Usage(format!(
-            "--confirm {} is not the id of this cluster: {endpoint} belongs to cluster {} ({}); \
-             nothing was changed",
+            "--confirm {} does not match the cluster id: {endpoint} belongs to cluster {} ({}); nothing was changed",
             args.confirm, quorum.cluster, quorum.cluster_id
         )));
     }
@@ -87,7 +86,7 @@ fn check_survivor(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> R
         return Ok(());
     } else if let Some(better) = furthest_ahead(quorum) {
         format!(
-            "{}: go on with that one instead (--endpoint {}), or give that up with --allow-data-loss",
+            "{}: recover from the member that is ahead (--endpoint {}), or discard its extra WAL with --allow-data-loss",
             describe_extra_wal(quorum, better),
             better.address
         )
@@ -95,8 +94,9 @@ fn check_survivor(quorum: &Quorum, endpoint: &Endpoint, args: &RecoverArgs) -> R
         // A member whose PostgreSQL is still starting has not reported its data yet, and an unknown
         // loss is not the same as none.
         format!(
-            "{} answers, and how far its data goes is not known here: ask it (`pgha-ctl quorum show --endpoint {}`), \
-             or give up what only it has with --allow-data-loss",
+            "{} is reachable, but its WAL position is unknown: check it with `pgha-ctl quorum \
+             show --endpoint {}`, or use --allow-data-loss to discard any commits that exist only \
+             there",
             unknown.name, unknown.address
         )
     } else {
@@ -113,8 +113,8 @@ fn single_endpoint(session: &Session) -> Result<&Endpoint> {
     match &session.endpoints[..] {
         [endpoint] => Ok(endpoint),
         endpoints => Err(CtlError::Usage(format!(
-            "{} endpoints are given: this is about one member alone and is not forwarded; name it \
-             with --endpoint HOST:PORT",
+            "{} endpoints were specified, but this command acts on a single member and is not \
+             forwarded; specify one with --endpoint HOST:PORT",
             endpoints.len()
         ))),
     }
@@ -141,7 +141,7 @@ async fn wait_for_primary(session: &Session, deadline: Instant, mut done: Recove
                 done.outcome = "done";
                 done.epoch = status.epoch.unwrap_or(done.epoch);
                 done.text = format!(
-                    "{} is primary of epoch {}, generation {}",
+                    "{} is primary in epoch {}, generation {}",
                     done.primary, done.epoch, done.generation
                 );
                 return print(session, &done);
@@ -155,7 +155,7 @@ async fn wait_for_primary(session: &Session, deadline: Instant, mut done: Recove
         sleep(POLL_INTERVAL).await;
     }
     Err(CtlError::OutcomeUnknown(format!(
-        "{} goes on in generation {} and did not become primary in time: {last_detail}",
+        "{} started generation {} but did not become primary before the timeout: {last_detail}",
         done.primary, done.generation
     )))
 }

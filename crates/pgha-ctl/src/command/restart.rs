@@ -38,22 +38,22 @@ pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
                 return print_dry_run(session, &text);
             }
             permission.obtain(&format!(
-                "Restart {name}, the primary, in its place? Writes wait until it is back."
+                "Restart the primary {name} without a switchover? Writes wait until it is back."
             ))?;
             let restarts = change::hand_over(session, contact, Handover::Restart, &args.wait);
             return change::print(session, restarts.await?);
         }
-        permission.obtain(&format!("Restart PostgreSQL of {name}?"))?;
+        permission.obtain(&format!("Restart PostgreSQL on {name}?"))?;
         let result = maintain(session, &name, What::Restart, dry, &args.wait).await?;
         return match (dry.dry_run, args.wait.no_wait) {
-            (true, _) => print_dry_run(session, &format!("{name} restarts")),
+            (true, _) => print_dry_run(session, &format!("{name} would be restarted")),
             (false, true) => change::print(session, result),
             (false, false) => print_done(session, format!("{name} was restarted")),
         };
     }
     let outcome = rolling(session, contact, permission, &args).await?;
     match (outcome, dry.dry_run) {
-        (None, _) => print_done(session, "no member waits for a restart".to_owned()),
+        (None, _) => print_done(session, "no member has a pending restart".to_owned()),
         (Some(text), true) => print_dry_run(session, &text),
         (Some(_), false) if args.wait.no_wait => change::print(session, change::submitted_only()),
         (Some(text), false) => print_done(session, text),
@@ -69,7 +69,7 @@ pub(super) async fn rolling(
 ) -> Result<Option<String>> {
     let waits = |member: &&v1::MemberStatus| !args.pending || !member.restart_pending.is_empty();
     for member in data_members(&contact).filter(is_stopped) {
-        note(&format!("{} is stopped, and is skipped", member.name));
+        note(&format!("skipping {}: it is stopped", member.name));
     }
     let names = data_members(&contact).filter(|member| waits(member) && !is_stopped(member));
     let names: Vec<String> = names.map(|member| member.name.clone()).collect();
@@ -98,7 +98,7 @@ pub(super) async fn rolling(
         let begins = if limits.lowered {
             "; then "
         } else {
-            "; at last "
+            "; finally "
         };
         let primary = match serving {
             Some(_) => {
@@ -107,18 +107,19 @@ pub(super) async fn rolling(
             None => String::new(),
         };
         return Ok(Some(format!(
-            "{listed} restart, one after the other{primary}"
+            "{listed} would be restarted one at a time{primary}"
         )));
     }
     let primary = match (serving, in_place) {
         (None, _) => "",
         (_, true) if limits.lowered => {
-            " The primary restarts in its place, and writes wait until it is back: its replicas cannot have less than it has."
+            " The primary restarts without a switchover, because replicas cannot run with lower \
+             limits than the primary. Writes wait until it is back."
         }
-        (_, true) => " The primary restarts in its place, and writes wait until it is back.",
-        (_, false) => " The primary hands over before its turn.",
+        (_, true) => " The primary restarts without a switchover; writes wait until it is back.",
+        (_, false) => " A switchover is performed before the primary restarts.",
     };
-    permission.obtain(&format!("Restart {listed}, one after the other?{primary}"))?;
+    permission.obtain(&format!("Restart {listed}, one at a time?{primary}"))?;
     match serving {
         None => restart_each(session, &replicas, &args.wait).await?,
         Some(name) if limits.lowered => {
@@ -132,7 +133,7 @@ pub(super) async fn rolling(
             restart_each(session, &replicas, &WAIT_FOR_COMPLETION).await?;
             change::hand_over(session, session.contact().await?, handover, &args.wait).await?;
             if !in_place && !args.wait.no_wait {
-                note(&format!("{name} starts as a replica"));
+                note(&format!("waiting for {name} to start as a replica"));
                 wait::for_replica(session, name, session.timeout_or(MEMBER_TIMEOUT)).await?;
             }
         }
@@ -167,7 +168,7 @@ pub(super) async fn pending(session: &Session) -> Result {
 /// first.
 async fn restart_each(session: &Session, replicas: &[String], wait: &WaitArgs) -> Result {
     for (at, name) in replicas.iter().enumerate() {
-        note(&format!("{name} restarts"));
+        note(&format!("restarting {name}"));
         let is_last = at + 1 == replicas.len();
         let wait = if is_last { wait } else { &WAIT_FOR_COMPLETION };
         maintain(session, name, What::Restart, DryRun::default(), wait).await?;
@@ -178,7 +179,7 @@ async fn restart_each(session: &Session, replicas: &[String], wait: &WaitArgs) -
 /// Restarts the primary in place, and waits until the replicas have replayed its lower limits. At
 /// startup a replica needs at least the last values that it replayed.
 async fn restart_primary(session: &Session, name: &str, replicas: &[String]) -> Result {
-    note(&format!("{name} restarts in its place"));
+    note(&format!("restarting {name} without a switchover"));
     let contact = session.contact().await?;
     let before = contact.status.epoch;
     change::hand_over(session, contact, Handover::Restart, &WAIT_FOR_COMPLETION).await?;

@@ -56,7 +56,11 @@ async fn pick_replica(session: &Session) -> Result<String> {
     let mut members = status.members.into_iter();
     let replica = members.find(|member| member.role == "replica" && member.state == "streaming");
     replica.map(|member| member.name).ok_or_else(|| {
-        CtlError::Refused("no replica streams, and the primary's data stays until you accept: name a member by --on".to_owned())
+        CtlError::Refused(
+            "there is no streaming replica to restore on: specify a member with --on (the \
+             primary's data is kept until you accept the restore)"
+                .to_owned(),
+        )
     })
 }
 
@@ -71,7 +75,7 @@ async fn run_on(session: &Session, member: &str, what: What) -> Result<Done> {
 
 async fn pending_restore(session: &Session) -> Result<Restored> {
     let restored = list(session).await?.restored;
-    let none = "there is no restored data: `pgha-ctl restore --to TIME` comes first";
+    let none = "no restore is pending: run `pgha-ctl restore --to TIME` first";
     restored.ok_or_else(|| CtlError::Refused(none.to_owned()))
 }
 
@@ -79,8 +83,8 @@ async fn accept(session: &Session, permission: Permission) -> Result {
     let restored = pending_restore(session).await?;
     let (member, until) = (&restored.member, &restored.until);
     permission.obtain(&format!(
-        "Go on with the data of {member} as of {until}? All that was written later WILL BE LOST, and no member serves until \
-         {member} does."
+        "Switch the cluster to the data restored on {member}, as of {until}? All later changes \
+         WILL BE LOST, and the cluster is unavailable until {member} is primary."
     ))?;
     let contact = session.contact().await?;
     let names = data_names(&contact);
@@ -111,19 +115,21 @@ async fn accept(session: &Session, permission: Permission) -> Result {
     let others = names.into_iter().filter(|name| name != member).collect();
     submit_for_members(session, Change::Start, others).await?;
     let later = former.timeline.map_or_else(String::new, |timeline| {
-        format!(". What came later: `pgha-ctl restore --to TIME --timeline {timeline}`")
+        format!(
+            ". To recover later changes, run `pgha-ctl restore --to TIME --timeline {timeline}`"
+        )
     });
     let text = format!(
-        "the cluster goes on with the data as of {until}; the other members take it over from {member}{later}"
+        "the cluster was restored to {until}; the other members will resynchronize from {member}{later}"
     );
     print_done(session, text)
 }
 
 async fn install_restored_data(session: &Session, member: &str, names: Vec<String>) -> Result {
-    note("PostgreSQL of every member stops");
+    note("stopping PostgreSQL on every member");
     submit_for_members(session, Change::Stop, names).await?;
     let is_stopped = |member: &Member| member.state == "stopped";
-    wait_for_member(session, member, "it does not stop", is_stopped).await?;
+    wait_for_member(session, member, "PostgreSQL has not stopped", is_stopped).await?;
     note(&run_on(session, member, What::Place).await?.text);
     Ok(())
 }
@@ -132,7 +138,8 @@ async fn install_restored_data(session: &Session, member: &str, names: Vec<Strin
 async fn archive_final_wal(session: &Session, member: &str) {
     if let Err(error) = run_on(session, "", What::Check).await {
         note(&format!(
-            "the last changes are not in the repository, and stay only in what {member} keeps of its former data: {error}"
+            "could not archive the latest WAL, so the latest changes will exist only in the old \
+             data kept on {member}: {error}"
         ));
     }
 }
@@ -161,7 +168,7 @@ async fn submit_for_members(
 async fn wait_for_restart(session: &Session, name: &str) -> Result {
     sleep(Duration::from_secs(1)).await;
     let is_back = |member: &Member| member.state != "unreachable";
-    wait_for_member(session, name, "it does not come back", is_back).await
+    wait_for_member(session, name, "the sidecar has not come back", is_back).await
 }
 
 async fn wait_for_member(
@@ -172,7 +179,7 @@ async fn wait_for_member(
 ) -> Result {
     let missing = |status: &Status| match status.member(name).is_some_and(&predicate) {
         true => None,
-        false => Some(format!("{name}: {why}; repeat the command once it does")),
+        false => Some(format!("{name}: {why}; run the command again once it has")),
     };
     wait::until(session, STATE_TIMEOUT, missing).await.map(drop)
 }

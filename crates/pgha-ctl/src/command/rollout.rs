@@ -21,7 +21,7 @@ pub(crate) async fn run(session: &Session) -> Result {
     })?;
     if !rollout.obstacles.is_empty() {
         let obstacles = rollout.obstacles.join("; ");
-        let text = format!("the next member has to wait: {obstacles}");
+        let text = format!("cannot upgrade the next member yet: {obstacles}");
         return Err(CtlError::Refused(text));
     }
     Ok(())
@@ -85,7 +85,7 @@ fn plan_rollout(status: &Status, own: &str) -> Rollout {
 fn obstacles(status: &Status) -> Vec<String> {
     let mut obstacles = Vec::new();
     if !status.quorum {
-        obstacles.push("no quorum answers".to_owned());
+        obstacles.push("there is no quorum".to_owned());
     }
     if status.primary.is_none() {
         obstacles.push("there is no primary".to_owned());
@@ -96,11 +96,11 @@ fn obstacles(status: &Status) -> Vec<String> {
         if !is_healthy {
             obstacles.push(format!("{name} is {state}"));
         } else if !status.raft.voters.contains(name) {
-            obstacles.push(format!("{name} has no vote yet"));
+            obstacles.push(format!("{name} is not a voter yet"));
         } else if member.supports_primary == Some(false) {
             // With another voter down, the primary would lose its lease.
             obstacles.push(format!(
-                "{name} has just started, and does not support the primary yet"
+                "{name} has just started and is not renewing the primary's lease yet"
             ));
         }
     }
@@ -122,7 +122,7 @@ fn replacement_hints(status: &Status) -> String {
     let unreachable = status.members.iter().filter(|member| !is_reachable(member));
     let lines = unreachable.map(|member| {
         format!(
-            "start {name}; if its host is gone for ever, have a new one take its place: `{}`\n",
+            "start {name}; if its host is permanently lost, replace it by running this on a new host: `{}`\n",
             member::join_command(&member.name, status),
             name = member.name,
         )
@@ -140,10 +140,10 @@ fn text(rollout: &Rollout) -> String {
     let target = &rollout.target;
     text += &match (&rollout.next, rollout.next_is_primary) {
         _ if !rollout.obstacles.is_empty() => {
-            format!("\nnot now: {}\n", rollout.obstacles.join("; "))
+            format!("\nnot ready: {}\n", rollout.obstacles.join("; "))
         }
         (Some(next), true) => format!(
-            "\nnext: {next}, the primary: install {target} there, then restart its sidecar, which hands over first\n"
+            "\nnext: {next}, the primary: install {target} there, then restart its sidecar, which switches over first\n"
         ),
         (Some(next), false) => {
             format!("\nnext: {next}: install {target} there, then restart its sidecar\n")

@@ -29,8 +29,8 @@ const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) async fn rotate(session: &Session, args: RotateArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes || args.dry.dry_run)?;
     permission.obtain(
-        "Replace the secret on every member? Identities that were made from it end, and members that are left out need the \
-         new file.",
+        "Rotate the cluster secret on every member? Identities issued from the old secret become \
+         invalid, and skipped members will need the new secret file.",
     )?;
     let mut client = session.operate_client().await?;
     let request = v1::RotateSecretRequest {
@@ -99,11 +99,11 @@ fn text(secrets: &Secrets) -> String {
     );
     let has_none = secrets.members.iter().all(|member| member.own.is_none());
     let next = if secrets.agree && has_none {
-        "no member has a secret: docs/security.md says what one is good for"
+        "no member has a cluster secret: see docs/security.md for what it protects"
     } else if secrets.agree {
-        "every member has the same: the next step of a change may begin"
+        "all members have the same secrets: if you are rotating, continue with the next step"
     } else {
-        "not every member has the same: finish this step first"
+        "secrets differ between members: finish the current rotation step first"
     };
     format!("{table}\n{next}\n")
 }
@@ -125,7 +125,8 @@ pub(crate) fn new_identity(
     args: NewIdentityArgs,
 ) -> Result {
     let secret = credentials::secret(auth)?.ok_or_else(|| {
-        let text = "an identity is made from the cluster's secret: give --secret-file FILE, the file that the members have";
+        let text = "issuing an identity requires the cluster secret: specify the members' secret \
+                    file with --secret-file FILE";
         CtlError::Usage(text.to_owned())
     })?;
     let expires = SystemTime::now() + Duration::from_secs(args.days * DAY);
@@ -142,7 +143,7 @@ pub(crate) fn new_identity(
         .and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| {
         CtlError::Refused(format!(
-            "{}: {error}; --file FILE names another one",
+            "could not write {}: {error}; specify a different file with --file FILE",
             file.display()
         ))
     })?;
@@ -156,7 +157,7 @@ pub(crate) fn new_identity(
     };
     session.print(&written, |written| {
         format!(
-            "{} is {} until {}: use it with `--identity {}` or PGHA_IDENTITY\n",
+            "identity {} has role {} until {}: use it with `--identity {}` or PGHA_IDENTITY\n",
             written.name,
             written.role,
             written.ends,

@@ -115,9 +115,7 @@ async fn submit(
         return session.print(&before, |_| "nothing changed\n".to_owned());
     }
     let lines = change.lines(&before);
-    permission.obtain(&format!(
-        "{lines}Change these settings of the whole cluster?"
-    ))?;
+    permission.obtain(&format!("{lines}Change these settings cluster-wide?"))?;
     let request = change.request(&before, no_wait);
     let after = session
         .send_once(set_with_retries(&mut client, &request))
@@ -240,7 +238,7 @@ fn format_local_parameters(settings: &Settings) -> String {
             .iter()
             .map(|(name, value)| format!("{name}={value}"));
         let (member, values) = (&own.member, values.collect::<Vec<_>>().join(", "));
-        let _ = writeln!(text, "{member} has by its own configuration: {values}");
+        let _ = writeln!(text, "set locally on {member}: {values}");
     }
     text
 }
@@ -250,12 +248,12 @@ fn format_pending(settings: &Settings) -> String {
         return String::new();
     }
     let parameters = settings.restart_pending.join(", ");
-    format!("these take effect when PostgreSQL starts the next time: {parameters}\n")
+    format!("pending a PostgreSQL restart: {parameters}\n")
 }
 
 fn editable(settings: &Settings) -> String {
     let mut text = format!(
-        "# Settings of the whole cluster, version {}. A line that is removed goes back to its default.\n",
+        "# Cluster-wide settings, version {}. Remove a line to reset that setting to its default.\n",
         settings.version
     );
     for (key, value) in &settings.values {
@@ -325,7 +323,7 @@ pub(super) async fn merge(
             .iter()
             .any(|name| key.ends_with(&format!(".{name}")));
         let when = if waits {
-            ", after `pgha-ctl restart --pending`"
+            ", requires `pgha-ctl restart --pending`"
         } else {
             ""
         };
@@ -350,7 +348,9 @@ async fn validate(
     match reply.unwrap_or_else(|_| Err(deadline_exceeded())) {
         Ok(reply) => Ok(reply.into_inner().restarts),
         Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
-            "a member of release 0.1.0 cannot try settings: upgrade every member first, see `pgha-ctl upgrade --check`".to_owned(),
+            "a member is running pgha 0.1.0, which cannot validate settings: upgrade every member \
+             first, see `pgha-ctl upgrade --check`"
+                .to_owned(),
         )),
         Err(status) => Err(change_error(status)),
     }
@@ -358,16 +358,14 @@ async fn validate(
 
 fn format_trial(trial: &Trial, change: &SettingsEdit, before: &Settings) -> String {
     if trial.changes.is_empty() {
-        return "the settings are as in the file\n".to_owned();
+        return "the settings match the file\n".to_owned();
     }
     let mut text = change.lines(before);
     if !trial.restarts.is_empty() {
         let names = trial.restarts.join(", ");
-        text.push_str(&format!(
-            "these would take effect when PostgreSQL starts the next time: {names}\n"
-        ));
+        text.push_str(&format!("would require a PostgreSQL restart: {names}\n"));
     }
-    text.push_str("every member that answers would start with them; nothing was changed\n");
+    text.push_str("every reachable member would start with these settings; nothing was changed\n");
     text
 }
 
@@ -379,7 +377,7 @@ pub(crate) async fn history(session: &Session) -> Result {
 
 fn format_history(entries: &[SettingsEntry]) -> String {
     if entries.is_empty() {
-        return "no change of settings is known; `pgha-ctl settings show` has what they are\n"
+        return "no settings changes are recorded; see `pgha-ctl settings show` for the current values\n"
             .to_owned();
     }
     let mut rows = Vec::new();
@@ -400,7 +398,7 @@ fn format_history(entries: &[SettingsEntry]) -> String {
             if let Some(why) = &change.why {
                 let key = &change.key;
                 refused += &format!(
-                    "version {version}: PostgreSQL did not start with {key} = {from}: {why}\n"
+                    "version {version}: PostgreSQL failed to start with {key} = {from}: {why}\n"
                 );
             }
             // Only an entry's first row shows its version, time and author.

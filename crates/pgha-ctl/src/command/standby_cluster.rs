@@ -59,7 +59,7 @@ async fn confirm_and_submit(
     if dry.dry_run {
         return print_dry_run(session, &text).map(|()| None);
     }
-    permission.obtain(&format!("So it will be: {text}. Do it?"))?;
+    permission.obtain(&format!("Expected result: {text}. Continue?"))?;
     submit(session, wanted, DryRun::default()).await.map(Some)
 }
 
@@ -69,7 +69,7 @@ fn password(args: &DemoteArgs) -> Result<String> {
             .map_err(|error| format!("--password-file {}: {error}", path.display())),
         (None, Ok(text)) => return Ok(text),
         (None, Err(_)) => Err(format!(
-            "the password of {} is missing: give --password-file, or set {PASSWORD_VARIABLE}",
+            "no password specified for user {}: use --password-file, or set {PASSWORD_VARIABLE}",
             args.user
         )),
     };

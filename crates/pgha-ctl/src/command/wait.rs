@@ -48,7 +48,7 @@ pub(crate) async fn run(session: &Session, args: &WaitForArgs) -> Result {
         }
         let why = match error {
             CtlError::TimedOut(missing) => missing,
-            _ => "no member answers".to_owned(),
+            _ => "no member is reachable".to_owned(),
         };
         if begun.elapsed() >= PROGRESS_DELAY && shown != why {
             note(&format!("waiting: {why}"));
@@ -134,7 +134,7 @@ pub(super) async fn for_replica(session: &Session, name: &str, within: Duration)
         let streams = status
             .member(name)
             .is_some_and(|member| member.state == "streaming");
-        (!streams).then(|| format!("{name} does not stream yet"))
+        (!streams).then(|| format!("{name} is not streaming yet"))
     };
     until(session, within, missing).await.map(drop)
 }
@@ -160,7 +160,7 @@ pub(super) async fn for_replay(
             member.is_some_and(|member| begun.is_some() && member.replayed_lsn >= begun)
         };
         let behind = names.iter().find(|name| !has_it(name))?;
-        Some(format!("{behind} does not follow the primary yet"))
+        Some(format!("{behind} has not caught up with the primary yet"))
     };
     until(session, within, missing).await.map(drop)
 }
@@ -175,7 +175,7 @@ fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>
     {
         let names: Vec<_> = status.members.iter().map(|m| m.name.as_str()).collect();
         return Err(CtlError::Usage(format!(
-            "--not {unknown}: there is no such member, only {}",
+            "--not {unknown}: no such member; the members are {}",
             names.join(", ")
         )));
     }
@@ -195,14 +195,14 @@ fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>
         return Ok(Some(format!("{primary} is still primary")));
     }
     if !status.quorum {
-        return Ok(Some("no quorum answers".to_owned()));
+        return Ok(Some("there is no quorum".to_owned()));
     }
     let needed = |member: &&Member| args.goal == Goal::Healthy || member.name == *primary;
     let members = status.members.iter().filter(needed);
     let unhealthy = members.filter(|member| !is_healthy(member, primary));
     let unhealthy = unhealthy.map(|member| format!("{} is {}", member.name, member.state));
     let voteless = pending_voter(status).filter(|_| args.goal == Goal::Healthy);
-    let voteless = voteless.map(|name| format!("{name} has no vote yet"));
+    let voteless = voteless.map(|name| format!("{name} is not a voter yet"));
     Ok(unhealthy.chain(voteless).next())
 }
 
@@ -226,7 +226,7 @@ fn format_result(status: &Status) -> String {
     let Some(primary) = status.primary.as_deref() else {
         return format!("{}\n", status.detail.as_deref().unwrap_or_default());
     };
-    format!("{primary} is primary of epoch {epoch}\n")
+    format!("{primary} is primary in epoch {epoch}\n")
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ fn parse(text: &str, directory: &Path) -> Result<DesiredState, String> {
             }
             _ => {
                 return Err(format!(
-                    "there is no key `{key}`: expected settings, members, roles or databases"
+                    "unknown key `{key}`: expected settings, members, roles or databases"
                 ));
             }
         }
@@ -75,12 +75,12 @@ fn parse(text: &str, directory: &Path) -> Result<DesiredState, String> {
         .is_some_and(|json| json.len() > OBJECTS_BYTES_MAX)
     {
         return Err(
-            "with aliases expanded, its roles and databases exceed the limit of 3MiB: split it"
+            "roles and databases exceed the 3MiB limit once YAML aliases are expanded: split the file"
                 .to_owned(),
         );
     }
     match wanted == DesiredState::default() {
-        true => Err("it has no settings, members, roles or databases".to_owned()),
+        true => Err("the file contains no settings, members, roles or databases".to_owned()),
         false => Ok(wanted),
     }
 }
@@ -101,7 +101,9 @@ fn entries(location: &str, value: Node) -> Result<Vec<(String, Node)>, String> {
     match value {
         Node::Map(entries) => Ok(entries),
         Node::Null => Ok(Vec::new()),
-        _ => Err(format!("{location}: expected lines such as `name: value`")),
+        _ => Err(format!(
+            "{location}: expected a mapping, such as `name: value`"
+        )),
     }
 }
 
@@ -115,14 +117,14 @@ fn pairs(
     for (key, value) in Node::flatten(entries(location, value)?) {
         if matches!(value, Node::List(_)) {
             return Err(format!(
-                "{location}.{key}: expected one value, such as `a, b`"
+                "{location}.{key}: expected a single value, such as `a, b`, not a list"
             ));
         }
         let value = scalar(value, &key);
         check_names(&key, value.as_deref().unwrap_or_default())
             .map_err(|why| format!("{location}.{why}"))?;
         if all.insert(key.clone(), value).is_some() {
-            return Err(format!("{key} stands there twice"));
+            return Err(format!("duplicate key {key}"));
         }
     }
     Ok(all)
@@ -185,7 +187,7 @@ fn attribute(key: &str, value: Node, directory: &Path) -> Result<Value, String> 
         _ => visible(
             value
                 .typed()
-                .ok_or("this is not a key that takes a list or a mapping")?,
+                .ok_or("this key does not accept a list or a mapping")?,
         )?
         .into(),
     })
@@ -200,7 +202,7 @@ fn names(value: Node) -> Result<Vec<String>, String> {
         Node::List(items) => items,
         single => vec![single],
     };
-    let expected = "a list has only names; write `name: {key: value}` without the dash";
+    let expected = "a list may contain only names; write `name: {key: value}` without the dash";
     items
         .into_iter()
         .map(|item| visible(item.typed().ok_or(expected)?))
@@ -226,20 +228,20 @@ fn password(reference: Node, directory: &Path) -> Result<String, String> {
             read_password(&path).map_err(|error| format!("{}: {error}", path.display()))?
         }
         [(kind, name)] if kind == "env" => {
-            let text =
-                std::env::var(name).map_err(|_| format!("the variable {name} is not set"))?;
+            let text = std::env::var(name)
+                .map_err(|_| format!("environment variable {name} is not set"))?;
             pgha_input::password(&text)?
         }
         _ => {
             return Err(
-                "expected `{file: PATH}` or `{env: NAME}`, so that the file holds no password"
+                "expected `{file: PATH}` or `{env: NAME}`: inline passwords are not allowed"
                     .to_owned(),
             );
         }
     };
     match password.expose() {
         text if text.starts_with("SCRAM-SHA-256$") => {
-            Err("it is a verifier: give the password itself".to_owned())
+            Err("expected a plain-text password, not a SCRAM verifier".to_owned())
         }
         text => Ok(text.to_owned()),
     }

@@ -59,7 +59,7 @@ pub(crate) async fn run(session: &Session, args: &FileArgs) -> Result {
         };
         let failure = done.await.err().map(|error| error.to_string());
         if let Some(failure) = failure.as_ref().filter(|it| **it != last_error) {
-            note(&format!("pgha-ctl: {failure}; it tries again"));
+            note(&format!("pgha-ctl: {failure}; retrying"));
         }
         last_error = failure.unwrap_or_default();
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -109,7 +109,7 @@ async fn apply(
             if dry_run && !text.is_empty() {
                 text += "nothing was changed\n";
             } else if !has_failed {
-                text += "the cluster is as the file says\n";
+                text += "the cluster matches the file\n";
             }
             text
         },
@@ -130,10 +130,10 @@ async fn read_back(session: &Session, wanted: &DesiredState) -> Result<Vec<Strin
     let ineffective = reply
         .changes
         .iter()
-        .map(|change| format!("{change}: not in effect"));
+        .map(|change| format!("{change}: did not take effect"));
     let unknown = reply
         .failure
-        .map(|why| format!("the result is unknown: {why}"));
+        .map(|why| format!("could not verify the result: {why}"));
     Ok(ineffective
         .chain(reply.differences)
         .chain(unknown)
@@ -186,10 +186,12 @@ async fn apply_objects(
     match reply.unwrap_or_else(|_| Err(deadline_exceeded())) {
         Ok(reply) => Ok(reply.into_inner()),
         Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
-            "a member cannot apply roles and databases: upgrade pgha first, see `pgha-ctl upgrade --check`".to_owned(),
+            "a member's pgha version is too old to apply roles and databases: upgrade pgha first, \
+             see `pgha-ctl upgrade --check`"
+                .to_owned(),
         )),
         Err(status) if status.code() == Code::InvalidArgument => Err(CtlError::Usage(format!(
-            "{}; nothing was changed, and docs/reference/apply.md has the keys",
+            "{}; nothing was changed; see docs/reference/apply.md for valid keys",
             status.message()
         ))),
         Err(status) => Err(change_error(status)),

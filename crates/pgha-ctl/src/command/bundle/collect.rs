@@ -70,23 +70,27 @@ pub(super) async fn from_members(given: &Session, contact: Contact) -> Collected
     all.versions = versions.collect();
     all.add(
         "status.txt",
-        "the cluster, and why anything is not as it should be",
+        "cluster status and problems",
         &status::text(&view),
     );
-    all.add_json("status.json", "the same with every detail", &view);
+    all.add_json("status.json", "detailed cluster status", &view);
     all.add(
         "topology.txt",
-        "which member streams from which",
+        "replication topology",
         &topology::render(contact.status),
     );
     if let Some(settings) = &settings {
-        all.add_json("settings.json", "the settings of the cluster", settings);
+        all.add_json("settings.json", "cluster-wide settings", settings);
     }
     let events: Vec<Event> = events.into_iter().map(Event::from).collect();
-    all.add_json("events.json", "what operators ordered", &events);
+    all.add_json("events.json", "operations requested by operators", &events);
     let found = doctor::diagnose(session).await;
     if let Some(found) = all.ok_or_record("doctor", found) {
-        all.add("doctor.txt", "what is wrong or soon will be", &found.text());
+        all.add(
+            "doctor.txt",
+            "current and impending problems",
+            &found.text(),
+        );
     }
     collect_journal(session, &mut all).await;
     collect_members(session, &view, &mut all).await;
@@ -103,7 +107,7 @@ async fn collect_journal(session: &Session, all: &mut Collected) {
     let Some(entries) = all.ok_or_record("history", history::fetch(session).await) else {
         return;
     };
-    all.add_json("history.json", "every change of primary", &entries);
+    all.add_json("history.json", "failover and switchover history", &entries);
     let mut journal = String::new();
     for entry in entries.iter().rev().take(EXPLAINED_MAX) {
         let epoch = entry.epoch;
@@ -115,7 +119,7 @@ async fn collect_journal(session: &Session, all: &mut Collected) {
     }
     all.add(
         "journal.txt",
-        "what the Raft leader saw of the last changes of primary, newest first",
+        "the Raft leader's record of recent primary changes, newest first",
         &journal,
     );
 }
@@ -126,13 +130,16 @@ async fn collect_members(session: &Session, view: &Status, all: &mut Collected) 
     for member in &view.members {
         let name = &member.name;
         let Some(endpoint) = member.raft.as_ref().and_then(|raft| raft.parse().ok()) else {
-            all.record_missing(&format!("status of {name}"), "it has no address");
+            all.record_missing(
+                &format!("status of {name}"),
+                "the member has no known address",
+            );
             continue;
         };
         match connect_member(&endpoint, Instant::now() + session.timeout).await {
             Ok(contact) => all.add_json(
                 &format!("status-{name}.json"),
-                &format!("the cluster as {name} sees it"),
+                &format!("cluster status as seen by {name}"),
                 &Status::from(contact.status),
             ),
             Err(failure) => all.record_missing(&format!("status of {name}"), &failure.text()),

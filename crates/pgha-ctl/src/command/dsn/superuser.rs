@@ -30,7 +30,8 @@ pub(super) fn environment(
         Err(error) => {
             let _ = writeln!(
                 io::stderr(),
-                "cannot use {}: {error}; to log in without a prompt, copy it from the first primary and keep its owner",
+                "could not use password file {}: {error}; to log in without a prompt, copy it \
+                 from the cluster's original primary, preserving ownership",
                 data_dir.join(FILE).display()
             );
         }
@@ -83,7 +84,9 @@ fn read_password(data_dir: &Path) -> io::Result<String> {
     let file = File::open(data_dir.join(FILE))?;
     // Otherwise the directory's owner could link to a file that only root may read.
     if file.metadata()?.uid() != data_dir.metadata()?.uid() {
-        return Err(io::Error::other("its owner differs from the directory's"));
+        return Err(io::Error::other(
+            "the file and its directory have different owners",
+        ));
     }
     let checked = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
     Ok(pgha_input::read_password(&checked)?.expose().to_owned())

@@ -34,7 +34,7 @@ pub(super) fn plan(
     checks: &[v1::VersionCheck],
     needs: &BTreeMap<String, String>,
 ) -> String {
-    let mut text = format!("PostgreSQL {to} takes the place of PostgreSQL {from}:");
+    let mut text = format!("upgrade to PostgreSQL {to} from PostgreSQL {from}:");
     if !needs.is_empty() {
         let needs: Vec<_> = needs
             .iter()
@@ -42,18 +42,19 @@ pub(super) fn plan(
             .collect();
         let _ = write!(
             text,
-            "\n  first the members restart one after the other, for {}",
+            "\n  first, a rolling restart applies {}",
             needs.join(" and ")
         );
     }
     text.push_str(match in_place {
         true => {
-            "\n  clients wait while pg_upgrade converts a copy of the data, and there is no way back afterwards"
+            "\n  clients wait while pg_upgrade converts a copy of the data; rollback is not possible afterwards"
         }
         false => {
-            "\n  each member builds the new version beside its data, and clients wait for a moment, as in a switchover\
-             \n  the catalogs and rows of both versions are compared first, and a difference cancels the upgrade\
-             \n  changes of the schema are refused until `pgha-ctl upgrade postgres accept`, and `back` returns until then"
+            "\n  each member builds a shadow instance on the new version; clients pause briefly \
+             at cutover, as in a switchover\n  catalogs and rows of both versions are compared \
+             before cutover; any difference cancels the upgrade\n  schema changes are rejected \
+             until `pgha-ctl upgrade postgres accept`; until then you can roll back with `back`"
         }
     });
     text + &warnings(checks, in_place)
@@ -80,7 +81,7 @@ pub(super) fn state(state: &v1::UpgradeState) -> String {
             on_one_line(&shadow.text),
         ]
     });
-    head + &output::format_table(&["MEMBER", "TWIN", "DETAIL"], rows)
+    head + &output::format_table(&["MEMBER", "SHADOW", "DETAIL"], rows)
 }
 
 /// Describes the result of an upgrade, and the next step.
@@ -88,7 +89,7 @@ pub(super) fn outcome(state: &v1::UpgradeState) -> String {
     let text = on_one_line(&state.text);
     match state.way_back {
         true => format!(
-            "{text}. Changes of the schema are refused until `pgha-ctl upgrade postgres accept`, or `back`"
+            "{text}. Schema changes are rejected until you run `pgha-ctl upgrade postgres accept`, or roll back with `back`"
         ),
         false => text,
     }
@@ -138,7 +139,8 @@ fn following(checks: &[v1::VersionCheck], following: Option<v1::Following>) -> S
         Some(it) => {
             let rate = |bytes: u64| human_bytes(bytes.saturating_mul(1000) / it.ms.max(1));
             format!(
-                "the subscriber {}: the primary wrote {}/s of WAL, the subscriber applied {}/s, and {} were left",
+                "the subscriber {}: the primary wrote {}/s of WAL, the subscriber applied {}/s, \
+                 and the remaining lag was {}",
                 if it.keeps_up {
                     "keeps up"
                 } else {
@@ -149,15 +151,15 @@ fn following(checks: &[v1::VersionCheck], following: Option<v1::Following>) -> S
                 human_bytes(it.lag_bytes)
             )
         }
-        None if needs.is_empty() => "not rehearsed".to_owned(),
-        None => format!("not rehearsed; that needs `pgha-ctl settings set{needs}` and a restart"),
+        None if needs.is_empty() => "not tested".to_owned(),
+        None => format!("not tested; requires `pgha-ctl settings set{needs}` and a restart"),
     }
 }
 
 pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehearsal) -> String {
     let seconds = |ms: u64| format!("{}.{} s", ms / 1000, ms % 1000 / 100);
     let mut text = format!(
-        "{} has converted a copy of {} to PostgreSQL {to}\n\n",
+        "{} upgraded a copy of its data ({}) to PostgreSQL {to}\n\n",
         report.member,
         human_bytes(report.data_bytes)
     );
@@ -183,11 +185,11 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
         let _ = match problems.is_empty() {
             true => write!(
                 text,
-                "\nrollback: the old version has applied changes to {tables} tables"
+                "\nrollback: the old version applied changes to {tables} tables"
             ),
             false => write!(
                 text,
-                "\nrollback: this would END the rollback path:{}",
+                "\nrollback: the following would make rollback IMPOSSIBLE:{}",
                 indented("", problems)
             ),
         };
@@ -195,12 +197,12 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
     let _ = match report.planned {
         Some(count) => write!(
             text,
-            "\nplans: {} of the {count} statements that cost most got worse",
+            "\nplans: {} of the {count} most expensive statements regressed",
             report.worse_plans.len()
         ),
         None => write!(
             text,
-            "\nplans: not compared, as no database has pg_stat_statements"
+            "\nplans: not compared, because pg_stat_statements is not installed in any database"
         ),
     };
     for worse in &report.worse_plans {
@@ -208,7 +210,7 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
         let statement: String = words.join(" ").chars().take(STATEMENT_CHARS_MAX).collect();
         let after = worse
             .cost_after
-            .map_or_else(|| "refused".to_owned(), |cost| format!("cost {cost:.0}"));
+            .map_or_else(|| "failed".to_owned(), |cost| format!("cost {cost:.0}"));
         let lines = [
             format!("  database {}: {statement}", worse.database),
             format!(
@@ -222,12 +224,12 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
     let _ = match report.indexes {
         Some(count) => write!(
             text,
-            "\nindexes: {} of {count} are damaged",
+            "\nindexes: {} of {count} are corrupt",
             report.damaged_indexes.len()
         ),
         None => write!(
             text,
-            "\nindexes: not checked, as PostgreSQL {to} lacks the extension amcheck"
+            "\nindexes: not checked, because the amcheck extension is not available for PostgreSQL {to}"
         ),
     };
     text.extend(
@@ -244,15 +246,15 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
     let _ = match list_findings(checks, |check| &check.obstacles_of_replication) {
         Some(obstacles) => writeln!(
             text,
-            "\n\nThis needs --in-place, for which clients wait about {waits}:{obstacles}"
+            "\n\nThis upgrade requires --in-place (clients wait about {waits}):{obstacles}"
         ),
         None if !has_passed(report) => writeln!(
             text,
-            "\n\nThe rehearsal has failed: fix the findings above. With --in-place clients would wait about {waits}."
+            "\n\nThe dry run failed: fix the problems above. With --in-place, clients would wait about {waits}."
         ),
         None => writeln!(
             text,
-            "\n\n`pgha-ctl upgrade postgres --to {to}` can begin. With --in-place clients would wait about {waits}."
+            "\n\nReady to run `pgha-ctl upgrade postgres --to {to}`. With --in-place, clients would wait about {waits}."
         ),
     };
     text

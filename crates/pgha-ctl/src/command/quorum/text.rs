@@ -13,7 +13,7 @@ use crate::output::human_bytes;
 /// Formats the queried member, then all members, then the reasons not to recover from it.
 pub(super) fn text(quorum: &Quorum) -> String {
     let row = |member: &QuorumMember| {
-        let silent = || "does not answer".to_owned();
+        let silent = || "unreachable".to_owned();
         [
             member.name.clone(),
             member.kind.clone(),
@@ -22,7 +22,7 @@ pub(super) fn text(quorum: &Quorum) -> String {
             member.answer.clone().unwrap_or_else(silent),
         ]
     };
-    let headings = ["MEMBER", "KIND", "VOTES", "RAFT", "ANSWERS"];
+    let headings = ["MEMBER", "KIND", "VOTES", "RAFT", "STATUS"];
     let table = output::format_table(&headings, quorum.members.iter().map(row));
     let mut text = format!("{}\n{table}", describe_survivor(quorum));
     // Writing to a string cannot fail.
@@ -30,25 +30,34 @@ pub(super) fn text(quorum: &Quorum) -> String {
         let _ = writeln!(text, "\n{}", describe_extra_wal(quorum, better));
     }
     if let Some(obstacle) = &quorum.obstacle {
-        let _ = writeln!(text, "\n{} cannot go on alone: {obstacle}", quorum.name);
+        let _ = writeln!(
+            text,
+            "\ncannot recover the cluster from {}: {obstacle}",
+            quorum.name
+        );
     }
     text
 }
 
 fn describe_survivor(quorum: &Quorum) -> String {
     let age = quorum.stale_ms.map_or_else(
-        || "has heard no other member since it started".to_owned(),
-        |ms| format!("last heard from the others {:.1} s ago", ms as f64 / 1000.0),
+        || "no contact with other members since startup".to_owned(),
+        |ms| {
+            format!(
+                "last contact with other members {:.1} s ago",
+                ms as f64 / 1000.0
+            )
+        },
     );
     let open = quorum.last_index.saturating_sub(quorum.committed_index);
     let open = match open {
         0 => String::new(),
-        _ => format!(", {open} of them not known to be committed, which will count"),
+        _ => format!(" ({open} possibly uncommitted, which recovery will treat as committed)"),
     };
     format!(
         "cluster {} ({}), generation {}, quorum {}\n\
-         this is {}: {}, timeline {}, end of WAL {}\n\
-         {age}; epoch {}, adopted {}; {} log entries{open}\n\
+         member {}: {}, timeline {}, end of WAL {}\n\
+         {age}; epoch {}, adopted {}; {} Raft log entries{open}\n\
          {}\n",
         quorum.cluster,
         quorum.cluster_id,
@@ -68,10 +77,13 @@ fn describe_survivor(quorum: &Quorum) -> String {
 /// Describes the known data loss of recovering from this member alone.
 pub(super) fn describe_loss(quorum: &Quorum) -> String {
     let left = quorum.left_line_at.map_or_else(String::new, |at| {
-        format!("; its data left the cluster's line at {at}, and what it has beyond that goes on")
+        format!(
+            "; its data diverged from the cluster's timeline history at {at}, and its changes \
+             after that point will be kept"
+        )
     });
     format!(
-        "last primary known here: {}, WAL flushed to {} as it last reported here; {}{left}",
+        "last known primary: {}, last reported WAL flush position {}; {}{left}",
         output::cell(quorum.last_primary.as_ref()),
         output::cell(quorum.primary_flush_lsn),
         describe_missing_wal(quorum)
@@ -82,11 +94,13 @@ fn describe_missing_wal(quorum: &Quorum) -> String {
     let name = &quorum.name;
     match (quorum.known_loss_bytes, &quorum.last_primary) {
         (Some(_), Some(primary)) if primary == name && quorum.left_line_at.is_none() => {
-            format!("{name} was it, and lacks only what a primary after it may have written")
+            format!(
+                "{name} was that primary, so it can only be missing WAL written by a later primary"
+            )
         }
-        (Some(0), _) => format!("{name} lacks nothing of that"),
-        (Some(bytes), _) => format!("{name} lacks {} of that", human_bytes(bytes)),
-        (None, _) => format!("how much of its WAL {name} lacks is not known here"),
+        (Some(0), _) => format!("{name} has all of that WAL"),
+        (Some(bytes), _) => format!("{name} is missing {} of that WAL", human_bytes(bytes)),
+        (None, _) => format!("{name} may be missing an unknown amount of that WAL"),
     }
 }
 
@@ -141,13 +155,13 @@ pub(super) fn describe_extra_wal(survivor: &Quorum, member: &Member) -> String {
     match Ahead::of(survivor, member) {
         Some(Ahead::Bytes(bytes)) => {
             let bytes = human_bytes(bytes);
-            format!("{them} answers and has {bytes} of WAL that {us} lacks")
+            format!("{them} is reachable and has {bytes} of WAL that {us} is missing")
         }
         Some(Ahead::Timeline(timeline)) => format!(
-            "{them} answers and has data of timeline {timeline}, {us} only of timeline {}",
+            "{them} is reachable and is on timeline {timeline}, while {us} is still on timeline {}",
             survivor.timeline.unwrap_or_default()
         ),
-        None => format!("{them} has no more WAL than {us}"),
+        None => format!("{them} is not ahead of {us}"),
     }
 }
 
@@ -157,7 +171,10 @@ pub(super) fn consequences(survivor: &Quorum) -> String {
     let others = others.filter(|member| member.name != survivor.name);
     let (reachable, silent): (Vec<&Member>, Vec<&Member>) =
         others.partition(|member| member.answer.is_some());
-    let mut lines = vec![format!("Going on with {} alone means:", survivor.name)];
+    let mut lines = vec![format!(
+        "If you recover the cluster from {} alone:",
+        survivor.name
+    )];
     lines.extend((!silent.is_empty()).then(|| describe_unreachable(survivor, &silent)));
     lines.extend(
         reachable
@@ -165,12 +182,12 @@ pub(super) fn consequences(survivor: &Quorum) -> String {
             .map(|member| describe_reachable(survivor, member)),
     );
     lines.push(format!(
-        "What only the others have is given up. {}.",
+        "Commits that exist only on other members will be lost. {}.",
         capitalized(&describe_loss(survivor))
     ));
     lines.push(format!(
-        "The Raft stores of the others will never vote again. They join anew where they come back, and \
-         what their data has beyond the data of {} is taken out of it.",
+        "The other members' existing Raft stores can never vote again. Members that come back \
+         will rejoin, and any of their changes that are not on {} will be discarded.",
         survivor.name
     ));
     lines.join("\n- ")
@@ -180,12 +197,11 @@ fn describe_unreachable(survivor: &Quorum, silent: &[&Member]) -> String {
     let name = &survivor.name;
     let names: Vec<&str> = silent.iter().map(|member| member.name.as_str()).collect();
     let (answer, are, reach) = match silent {
-        [_] => ("does not answer", "It has", "it reaches"),
-        _ => ("do not answer", "They have", "they reach"),
+        [_] => ("is unreachable", "It", "it can reach"),
+        _ => ("are unreachable", "They", "they can reach"),
     };
     format!(
-        "{} {answer}. {are} to be lost for ever, or stopped and kept from starting until {reach} \
-         {name}{}.",
+        "{} {answer}. {are} must be either permanently lost, or stopped and kept from starting until {reach} {name}{}.",
         names.join(", "),
         split_brain_warning(survivor, silent)
     )
@@ -200,7 +216,7 @@ fn split_brain_warning(survivor: &Quorum, silent: &[&Member]) -> String {
         return String::new();
     }
     format!(
-        ": any {quorum} of them that still run, and do not reach {}, may serve writes beside it",
+        ": if any {quorum} of them are still running and cannot reach {}, they may also accept writes (split brain)",
         survivor.name
     )
 }
@@ -208,23 +224,23 @@ fn split_brain_warning(survivor: &Quorum, silent: &[&Member]) -> String {
 fn describe_reachable(survivor: &Quorum, member: &Member) -> String {
     let what = if Ahead::of(survivor, member).is_some() {
         format!(
-            "WARNING: {}. That is given up",
+            "WARNING: {}. That data will be lost",
             describe_extra_wal(survivor, member)
         )
     } else if member.end_of_wal.is_some() {
         format!(
-            "{} answers, and has no more WAL than {}",
+            "{} is reachable and is not ahead of {}",
             member.name, survivor.name
         )
     } else if member.kind == "data" {
         format!(
-            "{} answers, and how far its data goes is not known here: ask it as well (--endpoint {})",
+            "{} is reachable, but its WAL position is unknown: check it as well (--endpoint {})",
             member.name, member.address
         )
     } else {
-        format!("{} answers", member.name)
+        format!("{} is reachable", member.name)
     };
-    format!("{what}. It stops as soon as it hears of this, and joins anew.")
+    format!("{what}. That member will stop as soon as it learns of the recovery, then rejoin.")
 }
 
 fn capitalized(text: &str) -> String {

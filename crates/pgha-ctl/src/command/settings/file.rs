@@ -24,7 +24,7 @@ const STANDARD_INPUT: &str = "-";
 pub(super) fn read(path: &Path) -> Result<Values> {
     let values = parse(&read_input(path)?).map_err(|why| refusal(path, &why))?;
     if values.is_empty() {
-        return Err(refusal(path, "it has no settings"));
+        return Err(refusal(path, "the file contains no settings"));
     }
     Ok(values)
 }
@@ -64,7 +64,7 @@ pub(super) fn parse(text: &str) -> Result<Values, String> {
         check_names(&key, &value)?;
         let (key, value) = normalize(key, value);
         if values.insert(key.clone(), value).is_some() {
-            return Err(format!("{key} stands there twice"));
+            return Err(format!("duplicate key {key}"));
         }
     }
     Ok(values)
@@ -80,7 +80,7 @@ fn table_row(line: &str) -> Result<Option<(String, String)>, String> {
     let value = last.iter().find_map(|word| rest.strip_suffix(word));
     let value = value.ok_or_else(|| {
         format!(
-            "`{line}` is no whole row of the table; `settings show --output yaml` is easier to edit"
+            "incomplete table row `{line}`; the output of `settings show --output yaml` is easier to edit"
         )
     })?;
     Ok(Some((key.to_owned(), value.trim().to_owned())))
@@ -110,11 +110,13 @@ fn parse_document(text: &str) -> Result<Vec<(String, String)>, String> {
         root = values;
     }
     let Node::Map(entries) = root else {
-        return Err("expected KEY=VALUE lines, or what `settings show` prints".to_owned());
+        return Err("expected KEY=VALUE lines, or the output of `settings show`".to_owned());
     };
     let pair = |(key, node): (String, Node)| match node.setting(&key) {
         Some(value) => Ok((key, value)),
-        None => Err(format!("`{key}` needs one value, for example `{key}: 1`")),
+        None => Err(format!(
+            "`{key}` requires a single value, for example `{key}: 1`"
+        )),
     };
     Node::flatten(entries).into_iter().map(pair).collect()
 }
@@ -134,13 +136,13 @@ pub(crate) fn normalize(key: String, value: String) -> (String, String) {
 }
 
 const EDITOR_HINT: &str =
-    "$VISUAL or $EDITOR names the editor, and `pgha-ctl settings set` needs none";
+    "set $VISUAL or $EDITOR to choose an editor, or use `pgha-ctl settings set`";
 
 /// Opens the text in the user's editor, and returns the result.
 pub(super) fn edit(text: &str) -> Result<String> {
     let failed = |error: io::Error| {
         CtlError::Refused(format!(
-            "cannot edit: {error}; nothing was changed; {EDITOR_HINT}"
+            "could not edit the settings: {error}; nothing was changed; {EDITOR_HINT}"
         ))
     };
     let mut file = tempfile::Builder::new()
@@ -158,7 +160,7 @@ pub(super) fn edit(text: &str) -> Result<String> {
         .map_err(failed)?;
     if !status.success() {
         return Err(CtlError::Refused(format!(
-            "the editor ended with {status}; nothing was changed; {EDITOR_HINT}"
+            "the editor failed ({status}); nothing was changed; {EDITOR_HINT}"
         )));
     }
     // Reopen by path, because many editors replace the file.

@@ -23,7 +23,7 @@ pub(super) fn text(settings: &Settings) -> String {
     let table = table(settings, "FROM", |size| Some(&size.source));
     let hint = match is_fitted(settings) || changes(settings).is_empty() {
         true => "",
-        false => "`pgha-ctl settings suggest` proposes sizes that fit the memory\n",
+        false => "run `pgha-ctl settings suggest` for values tuned to each member's memory\n",
     };
     format!("\n{table}{hint}")
 }
@@ -31,11 +31,12 @@ pub(super) fn text(settings: &Settings) -> String {
 pub(crate) async fn suggest(session: &Session, args: EditArgs) -> Result {
     let before = fetch_with_sizes(session).await?;
     if !before.values.contains_key(KEY) {
-        let text = "a member is too old to fit its sizes: upgrade every member first, see `pgha-ctl upgrade --check`";
+        let text = "a member's pgha version is too old to auto-tune memory settings: upgrade \
+                    every member first, see `pgha-ctl upgrade --check`";
         return Err(CtlError::Refused(text.to_owned()));
     }
     if before.sizes.is_empty() {
-        let text = "no data member answers, so their memory is unknown: see `pgha-ctl status`";
+        let text = "could not determine available memory: no data member is reachable; see `pgha-ctl status`";
         return Err(CtlError::Refused(text.to_owned()));
     }
     let mut trial = Trial {
@@ -45,16 +46,17 @@ pub(crate) async fn suggest(session: &Session, args: EditArgs) -> Result {
     };
     if is_fitted(&before) || trial.changes.is_empty() {
         trial.changes.clear();
-        let text = "nothing to suggest: each size is fitted or set, see `pgha-ctl settings show`\n";
+        let text = "nothing to suggest: every memory setting is already auto-tuned or set \
+                    explicitly, see `pgha-ctl settings show`\n";
         return session.print(&trial, |_| text.to_owned());
     }
     let table = table(&before, "SUGGESTED", suggested);
     let Ok(permission) = Permission::from_flag(args.wait.yes) else {
-        let text = format!("{table}nothing was changed: --yes accepts these sizes\n");
+        let text = format!("{table}nothing was changed: use --yes to apply these suggestions\n");
         return session.print(&trial, |_| text);
     };
     permission.obtain(&format!(
-        "{table}Let every member fit these sizes to its memory, from now on?"
+        "{table}Auto-tune these settings to each member's memory from now on?"
     ))?;
     let change = SettingsEdit {
         values: [(KEY.to_owned(), FITTED.to_owned())].into(),
@@ -74,7 +76,7 @@ pub(crate) async fn suggest(session: &Session, args: EditArgs) -> Result {
     session.print(&trial, |trial| {
         let shown = if args.wait.yes { &table } else { "" };
         let outcome = trial.outcome;
-        format!("{shown}{outcome}; shared_buffers changes with `pgha-ctl restart --pending`\n")
+        format!("{shown}{outcome}; run `pgha-ctl restart --pending` to apply shared_buffers\n")
     })
 }
 

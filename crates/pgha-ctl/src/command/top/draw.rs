@@ -22,10 +22,10 @@ pub(super) fn frame(snapshot: Option<&Snapshot>, lost: Option<&str>, width: usiz
         .unwrap_or_default();
     match snapshot {
         Some(snapshot) => frame.push_str(&text(snapshot, Some(width))),
-        None if lost.is_none() => frame.push_str("asking\n"),
+        None if lost.is_none() => frame.push_str("connecting\n"),
         None => {}
     }
-    frame.push_str(&wrapped("q ends", Some(width)));
+    frame.push_str(&wrapped("press q to quit", Some(width)));
     frame
 }
 
@@ -45,7 +45,7 @@ pub(super) fn text(snapshot: &Snapshot, width: Option<usize>) -> String {
         text.push_str(&wrapped(&last_change(entry), width));
     }
     if snapshot.wrong.is_empty() {
-        text.push_str(&wrapped("nothing is known to be wrong", width));
+        text.push_str(&wrapped("no known problems", width));
     }
     for sentence in &snapshot.wrong {
         text.push_str(&wrapped(sentence, width));
@@ -93,7 +93,7 @@ fn cells(row: &Row) -> [String; HEADINGS.len()] {
     let pool = match waiting {
         _ if row.pools.is_empty() => "-".to_owned(),
         0 => clients.to_string(),
-        _ => format!("{clients}, {waiting} wait"),
+        _ => format!("{clients}, {waiting} waiting"),
     };
     let is_behind = row.role != "primary";
     [
@@ -118,9 +118,9 @@ fn rate(bytes: i64) -> String {
 
 fn last_change(entry: &HistoryEntry) -> String {
     let before = entry.previous_primary.as_ref();
-    let before = before.map_or_else(String::new, |before| format!(" after {before}"));
+    let before = before.map_or_else(String::new, |before| format!(" (previously {before})"));
     format!(
-        "{} is primary{before} since {}: {}",
+        "{} has been primary since {}{before}: {}",
         entry.primary,
         entry.at,
         format_cause(entry)
