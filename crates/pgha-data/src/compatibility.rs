@@ -34,7 +34,8 @@ pub fn check_formats(installation: &Installation) -> Result<(), InstallationErro
         why: why.to_string(),
     })?;
     tracing::warn!(
-        "PostgreSQL {version} is newer than this pgha, which knows up to {}: its files are understood, but no test has run on it; upgrade pgha",
+        "PostgreSQL {version} is newer than this pgha release supports (up to {}): its file \
+         formats are compatible, but the combination is untested; upgrade pgha",
         Version::MAJOR_MAX
     );
     Ok(())
@@ -50,14 +51,14 @@ fn init_and_parse(installation: &Installation, data: &Path) -> Result<(), Box<dy
     while initdb.try_wait()?.is_none() {
         if Instant::now() > end {
             initdb.kill().and_then(|()| initdb.wait())?;
-            return Err(format!("its initdb has not ended within {INITDB_TIMEOUT:?}").into());
+            return Err(format!("its initdb timed out after {INITDB_TIMEOUT:?}").into());
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     let output = initdb.wait_with_output()?;
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("its initdb fails: {}", stderr.trim()).into());
+        return Err(format!("its initdb failed: {}", stderr.trim()).into());
     }
     let control = ControlData::read(installation, data)?;
     let (at, bytes) = (control.checkpoint, control.wal_segment_bytes);
@@ -75,6 +76,6 @@ fn init_and_parse(installation: &Installation, data: &Path) -> Result<(), Box<dy
         && records.iter().any(|record| record.ends_transaction);
     match is_understood {
         true => Ok(()),
-        false => Err("its WAL has another format".into()),
+        false => Err("its WAL format is incompatible".into()),
     }
 }

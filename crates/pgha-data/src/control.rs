@@ -102,7 +102,7 @@ pub enum ControlError {
     #[error(transparent)]
     File(#[from] FileError),
     /// `pg_controldata` could not be started, or was killed.
-    #[error("cannot run {} on {}: {reason}", program.display(), data_dir.display())]
+    #[error("could not run {} on {}: {reason}", program.display(), data_dir.display())]
     Run {
         /// The path of the binary.
         program: PathBuf,
@@ -112,21 +112,21 @@ pub enum ControlError {
         reason: String,
     },
     /// `pg_controldata` could not read the control file.
-    #[error("pg_controldata cannot read the control file: {0}")]
+    #[error("pg_controldata could not read the control file: {0}")]
     Unreadable(String),
     /// The checksum of the control file does not match, so its values mean nothing.
-    #[error(
-        "the control file of this data directory is damaged: {0}; it needs a clone or a restore"
-    )]
+    #[error("the control file is corrupt: {0}; re-clone or restore the data directory")]
     Corrupt(String),
     /// A line is missing.
-    #[error("pg_controldata printed no line `{0}`: is it of another PostgreSQL version?")]
+    #[error(
+        "pg_controldata output has no `{0}` line; check that its PostgreSQL version matches the data directory"
+    )]
     Missing(&'static str),
     /// A line appears more than once, so its value is ambiguous.
     #[error("pg_controldata printed the line `{0}` more than once")]
     Repeated(&'static str),
     /// A line has an unexpected value.
-    #[error("pg_controldata printed `{key}: {value}`, which is not understood")]
+    #[error("could not parse pg_controldata output `{key}: {value}`")]
     Value {
         /// The line's name.
         key: &'static str,

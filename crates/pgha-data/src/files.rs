@@ -11,7 +11,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A file system operation failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {}: {source}", path.display())]
+#[error("could not {action} {}: {source}", path.display())]
 pub struct FileError {
     /// What pgha tried to do.
     pub action: &'static str,
@@ -64,7 +64,7 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), FileError> {
             .at("create", &temp_path)?;
         file.write_all(content).at("write", &temp_path)?;
         file.sync_all().at("flush", &temp_path)?;
-        fs::rename(&temp_path, path).at("rename into place", path)?;
+        fs::rename(&temp_path, path).at("rename temporary file to", path)?;
         sync_parent(path)
     })
 }
@@ -87,7 +87,7 @@ pub fn sync_file_systems(data_dir: &Path) -> Result<(), FileError> {
 /// Flushes the directory itself, which makes creations, renames and removals in it durable.
 pub fn sync_directory(path: &Path) -> Result<(), FileError> {
     blocking_io(|| File::open(path).and_then(|directory| directory.sync_all()))
-        .at("flush directory", path)
+        .at("fsync directory", path)
 }
 
 /// Flushes the directory that holds `path`.

@@ -38,8 +38,9 @@ pub struct Installation {
 pub enum InstallationError {
     /// The configured directory lacks required binaries.
     #[error(
-        "postgres.bin_dir {} lacks {}: name the directory that holds PostgreSQL's server programs, \
-         or install the server package (Debian: postgresql-NN, Red Hat: postgresqlNN-server)",
+        "postgres.bin_dir {} does not contain {}: set it to the directory of the PostgreSQL \
+         server binaries, or install the server package (Debian: postgresql-NN, Red Hat: \
+         postgresqlNN-server)",
         dir.display(), missing.join(", ")
     )]
     Incomplete {
@@ -67,7 +68,8 @@ pub enum InstallationError {
     },
     /// Newer than pgha, with files that pgha cannot read.
     #[error(
-        "PostgreSQL {version} in {} is newer than this pgha, which knows up to {}, and {why}: upgrade pgha",
+        "PostgreSQL {version} in {} is newer than this pgha release supports (up to {}) and \
+         failed the compatibility check: {why}; upgrade pgha",
         dir.display(), Version::MAJOR_MAX
     )]
     IncompatibleFormat {
@@ -234,7 +236,7 @@ pub struct Version {
 
 /// The text holds no version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a version line: expected something like `postgres (PostgreSQL) 15.18`")]
+#[error("could not parse version `{0}`: expected something like `postgres (PostgreSQL) 15.18`")]
 pub struct ParseVersionError(String);
 
 impl Version {

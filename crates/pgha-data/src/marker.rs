@@ -75,8 +75,8 @@ pub enum MarkerError {
     File(#[from] FileError),
     /// The marker exists but cannot be parsed. It still prevents a start.
     #[error(
-        "{} is damaged ({source}): a clone, rewind or initdb was interrupted; the data directory \
-         must be cloned again", path.display()
+        "job marker {} is corrupt ({source}): a clone, rewind or initdb was interrupted; the data \
+         directory must be re-cloned", path.display()
     )]
     Corrupt {
         /// The marker.
@@ -89,7 +89,7 @@ pub enum MarkerError {
 
 /// A process left behind by an earlier sidecar did not exit.
 #[derive(Debug, thiserror::Error)]
-#[error("process {pid} of an interrupted {kind} did not end within {waited:?} after SIGKILL")]
+#[error("process {pid} of an interrupted {kind} did not exit within {waited:?} after SIGKILL")]
 pub struct LeftoverError {
     /// The job that the process was running.
     pub kind: JobKind,

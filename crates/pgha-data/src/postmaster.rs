@@ -110,7 +110,7 @@ pub async fn terminate_wal_consumers(data_dir: &Path, spared: &[&str]) {
             if spared.iter().all(|role| is_consumer(&title, role)) {
                 tracing::info!(
                     pid,
-                    "a consumer of WAL keeps PostgreSQL from stopping: it is ended"
+                    "terminating a WAL sender whose client is blocking PostgreSQL shutdown"
                 );
                 let _gone = kill(Pid::from_raw(pid), Signal::SIGTERM);
             }
@@ -143,7 +143,7 @@ pub fn kill_archive_command(data_dir: &Path) {
     for (pid, _) in archivers.flat_map(|(pid, _)| processes(pid.unsigned_abs())) {
         tracing::info!(
             pid,
-            "archive_command keeps PostgreSQL from its promotion: it is ended"
+            "killing archive_command because it is blocking promotion"
         );
         let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }

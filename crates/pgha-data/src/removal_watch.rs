@@ -27,7 +27,7 @@ async fn wait_until_gone(file: &Path, poll_interval: Duration) {
     // Start watching before the first check. Otherwise a change in between is missed until the next
     // poll.
     let mut watch = Watch::begin(file)
-        .inspect_err(|error| tracing::debug!(%error, file = %file.display(), "only looked at"))
+        .inspect_err(|error| tracing::debug!(%error, file = %file.display(), "could not watch file; polling instead"))
         .ok();
     loop {
         match tokio::fs::metadata(file).await {

@@ -54,7 +54,7 @@ fn take_segment_from_later_timeline(wal: &Path, last: &str) -> Result<(), FileEr
     let is_copy =
         |name: &&String| name[TIMELINE_CHARS..] == last[TIMELINE_CHARS..] && name.as_str() > last;
     if let Some(copy) = segments(wal)?.iter().find(is_copy) {
-        fs::rename(wal.join(copy), &path).at("rename into place", &path)?;
+        fs::rename(wal.join(copy), &path).at("rename WAL segment to", &path)?;
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ fn swap_directories(data_dir: &Path, new: &Path, aside: &Path) -> Result<(), Fil
     if data_dir.exists() {
         fs::rename(data_dir, aside).at("move aside", data_dir)?;
     }
-    fs::rename(new, data_dir).at("rename into place", data_dir)?;
+    fs::rename(new, data_dir).at("rename restored directory to", data_dir)?;
     sync_parent(data_dir)
 }
 

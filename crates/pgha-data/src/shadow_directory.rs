@@ -62,7 +62,7 @@ pub fn major_version(directory: &Path) -> Option<u32> {
 /// Renames a finished directory to the shadow instance's data directory.
 pub fn move_into_place(finished: &Path, data_dir: &Path) -> Result<(), FileError> {
     let directory = directory(data_dir);
-    fs::rename(finished, &directory).at("rename into place", &directory)?;
+    fs::rename(finished, &directory).at("rename shadow directory to", &directory)?;
     sync_parent(&directory)
 }
 
@@ -75,7 +75,7 @@ fn exchange_with(one: &Path, other: &Path) -> Result<(), FileError> {
     let exchanged = renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE);
     exchanged
         .map_err(io::Error::from)
-        .at("exchange with its twin", one)?;
+        .at("swap the shadow directory with", one)?;
     sync_parent(one)
 }
 

@@ -11,8 +11,8 @@ use crate::files::{
     At, FileError, blocking_io, read_if_present, remove_durably, sync_directory, write_atomically,
 };
 
-const NOT_REPLAYED: &str = "its backup_label shows a base backup or a rewound directory that has not been replayed yet; start it as \
-                            a standby";
+const NOT_REPLAYED: &str = "backup_label exists, so WAL has not been replayed since a base backup \
+    or rewind; start it as a standby";
 
 /// Makes PostgreSQL start as a standby. Removes `recovery.signal`: `standby.signal` takes
 /// precedence, but if that were removed later, PostgreSQL would start a point-in-time recovery.
@@ -35,7 +35,7 @@ pub fn prepare_standby(data_dir: &Path) -> Result<(), FileError> {
 /// base backup must be replayed first, because the primary would start with incomplete data.
 pub fn prepare_primary(data_dir: &Path) -> Result<(), FileError> {
     if fs::exists(data_dir.join("backup_label")).at("inspect", data_dir)? {
-        return Err(io::Error::other(NOT_REPLAYED)).at("make a primary of", data_dir);
+        return Err(io::Error::other(NOT_REPLAYED)).at("start a primary from", data_dir);
     }
     remove_durably(&data_dir.join("standby.signal"))?;
     remove_durably(&data_dir.join("recovery.signal"))?;

@@ -15,10 +15,11 @@ use crate::{Layout, clear_rewound, tablespaces, wal_directory};
 pub const ADOPTED_FILE: &str = "pgha.adopted";
 
 /// A mount point cannot be renamed.
-const MOUNT_POINT_ERROR: &str = "it is a mount point or lies on another file system: use a directory below the mount point as postgres.data_dir";
+const MOUNT_POINT_ERROR: &str = "it is a mount point or on a different file system; set \
+    postgres.data_dir to a subdirectory of the mount point";
 /// The content of the data directory cannot be moved out as a whole.
-const NESTED_MOUNT_ERROR: &str = "it is a mount point in the data directory, and would stay when the data is replaced: mount it elsewhere, and \
-                     let a link lead there";
+const NESTED_MOUNT_ERROR: &str = "it is a mount point inside the data directory and cannot be \
+    moved when the data is replaced; mount it elsewhere and use a symbolic link";
 
 /// Fails if a re-clone could not replace the data directory.
 pub fn check_replaceable(data_dir: &Path) -> Result<(), FileError> {
@@ -67,7 +68,7 @@ pub fn swap_in(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     }
     let aside = move_aside(data_dir)?;
     let staging = staging_dir(data_dir);
-    fs::rename(&staging, data_dir).at("rename into place", data_dir)?;
+    fs::rename(&staging, data_dir).at("rename staging directory to", data_dir)?;
     sync_parent(data_dir)?;
     Ok(aside)
 }
@@ -138,13 +139,13 @@ fn next_aside_path(data_dir: &Path, former: &Path) -> Result<PathBuf, FileError>
 /// failed deletion only wastes disk space.
 pub fn discard_asides(data_dir: &Path, keep: usize) {
     let asides = list_asides(data_dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "data directories that were moved aside are not looked for");
+        tracing::warn!(%error, "could not list old data directories (.aside-N)");
         Vec::new()
     });
     let excess = asides.len().saturating_sub(keep);
     for (_, path) in asides.iter().take(excess) {
         if let Err(error) = remove_tree(path) {
-            tracing::warn!(%error, "a data directory that was moved aside takes room: delete it by hand");
+            tracing::warn!(%error, "could not remove an old data directory; delete it manually to free disk space");
         }
     }
 }

@@ -84,7 +84,7 @@ impl TablespaceMapping {
         let mut mapping = Self::default();
         for location in locations {
             let home = original_location(&location);
-            fs::create_dir_all(home).at("create the directory of a tablespace,", home)?;
+            fs::create_dir_all(home).at("create tablespace directory", home)?;
             mapping.targets.push(make_in(home)?);
             mapping.sources.push(location);
         }
@@ -103,7 +103,8 @@ impl TablespaceMapping {
     pub fn discard(&self) {
         for path in self.targets.iter().filter(|path| path.exists()) {
             if let Err(error) = fs::remove_dir_all(path) {
-                tracing::warn!(%error, path = %path.display(), "what a failed copy has left takes room");
+                tracing::warn!(%error, path = %path.display(), "could not remove the tablespace \
+                    files of a failed clone; they still use disk space");
             }
         }
     }
@@ -175,7 +176,8 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
         if !is_clone_location(location) {
             tracing::warn!(
                 path = %location.display(),
-                "a tablespace of deleted data takes room: delete its files by hand if no other server uses them"
+                "a tablespace of a deleted data directory still uses disk space; delete its files \
+                 manually if no other server uses them"
             );
         } else {
             fs::remove_dir_all(location).at("remove", location)?;

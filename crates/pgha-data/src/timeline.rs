@@ -66,7 +66,7 @@ pub enum TimelineError {
         assigned: TimelineId,
     },
     /// The promotion left no history file, or an empty one.
-    #[error("{} is missing or empty: the promotion to timeline {timeline} did not happen", path.display())]
+    #[error("{} is missing or empty: PostgreSQL was not promoted to timeline {timeline}", path.display())]
     NoHistory {
         /// The file.
         path: PathBuf,
@@ -74,7 +74,7 @@ pub enum TimelineError {
         timeline: TimelineId,
     },
     /// A line of the history file is not understood.
-    #[error("history file of timeline {timeline}, line `{line}` is not understood")]
+    #[error("invalid line `{line}` in the history file of timeline {timeline}")]
     InvalidLine {
         /// The timeline.
         timeline: TimelineId,
@@ -83,8 +83,8 @@ pub enum TimelineError {
     },
     /// The history is impossible.
     #[error(
-        "history of timeline {timeline} does not increase at timeline {at}: it mixes lines of \
-         different promotions, the promotion is void"
+        "invalid promotion: the history of timeline {timeline} is out of order at timeline {at} \
+         because it mixes entries from different promotions"
     )]
     NotIncreasing {
         /// The timeline.
@@ -94,7 +94,7 @@ pub enum TimelineError {
     },
     /// The new timeline branched off from another timeline than it should have.
     #[error(
-        "timeline {timeline} grew out of timeline {found}, not {expected}: the promotion is void"
+        "invalid promotion: timeline {timeline} forked from timeline {found}, expected {expected}"
     )]
     WrongParent {
         /// The new timeline.

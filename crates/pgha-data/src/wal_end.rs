@@ -30,7 +30,7 @@ pub enum WalEndError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The output does not show where the WAL ends.
-    #[error("pg_waldump does not tell where timeline {timeline} ends after {from}: {answer}")]
+    #[error("pg_waldump did not report where timeline {timeline} ends after {from}: {answer}")]
     UnexpectedOutput {
         /// The timeline that was read.
         timeline: TimelineId,
@@ -74,7 +74,7 @@ pub fn end_of_wal_in(
             .ok_or_else(|| WalEndError::UnexpectedOutput {
                 timeline,
                 from,
-                answer: format!("there is no segment from {beyond} on"),
+                answer: format!("no WAL segment at or after {beyond}"),
             });
     }
     let mut last = last_record(installation, wal_dir, timeline, from, beyond)?;
@@ -91,7 +91,10 @@ pub fn end_of_wal_in(
             .ok_or_else(|| WalEndError::UnexpectedOutput {
                 timeline,
                 from,
-                answer: format!("the record at {last} has no length in pages of {WAL_PAGE_BYTES}"),
+                answer: format!(
+                    "could not determine the length of the record at {last} with a page size of \
+                     {WAL_PAGE_BYTES} bytes"
+                ),
             }),
     }
 }
@@ -138,7 +141,7 @@ fn last_record(
         .env("LC_ALL", "C")
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| format!("{error}; install PostgreSQL's server package"))
+        .map_err(|error| format!("{error}; install the PostgreSQL server package"))
         .map_err(io::Error::other)
         .at("run", &program)?;
     if let Some(beyond) = beyond

@@ -22,7 +22,7 @@ pub enum HbaAddress {
 /// Not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not an address: expected an IP address, a network such as 10.0.0.0/24, or a host name"
+    "invalid address `{0}`: expected an IP address, a network such as 10.0.0.0/24, or a host name"
 )]
 pub struct HbaAddressError(String);
 
@@ -127,21 +127,22 @@ impl HbaLine<'_> {
         if let Some(mask) = &self.mask {
             let network = text.parse().ok().zip(mask.text.parse().ok());
             let network = network.and_then(|(ip, mask)| IpNet::with_netmask(ip, mask).ok());
-            let network =
-                network.ok_or("the mask has to be ones, then zeros, for an address of its kind")?;
+            let network = network.ok_or(
+                "the netmask must be contiguous and of the same IP version as the address",
+            )?;
             return Ok(Clients::In(vec![network.trunc()]));
         }
         if let Ok(network) = text.parse::<IpNet>() {
             return Ok(Clients::In(vec![network.trunc()]));
         }
         if text.parse::<IpAddr>().is_ok() {
-            return Err("an address needs a mask, such as /32");
+            return Err("an IP address requires a mask, such as /32");
         }
         let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_');
         let has_letter = text.contains(char::is_alphabetic) && !text.starts_with("0x");
         match text {
             _ if !has_letter || !text.chars().all(is_name) => {
-                Err("the address is neither a network such as 10.0.0.0/8 nor the name of a host")
+                Err("the address must be a network such as 10.0.0.0/8, or a host name")
             }
             // This name resolves the same on every host.
             "localhost" => {

@@ -46,8 +46,8 @@ pub struct PostgresCommand {
 pub enum StartError {
     /// The job marker exists (P8).
     #[error(
-        "PostgreSQL is not started: a clone, rewind or initdb of {} has not finished; it must be \
-         done again first", data_dir.display()
+        "cannot start PostgreSQL: a clone, rewind or initdb of {} did not finish and must be \
+         repeated first", data_dir.display()
     )]
     JobUnfinished {
         /// The data directory.

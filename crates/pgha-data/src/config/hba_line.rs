@@ -63,13 +63,13 @@ impl<'a> HbaLine<'a> {
     /// problem.
     pub fn parse(line: &'a str) -> Result<Option<Self>, &'static str> {
         if line.contains(['\n', '\r', '\0']) {
-            return Err("one line is expected");
+            return Err("expected a single line");
         }
         // Since version 14 such a line would swallow the next one, which may be one of pgha's.
         if line.trim_end().ends_with('\\') {
-            return Err("it must not continue on the next line");
+            return Err("line continuation (a trailing backslash) is not allowed");
         }
-        let fields = fields(line).ok_or("a quote is not closed")?;
+        let fields = fields(line).ok_or("unterminated quoted string")?;
         let mut fields = fields.into_iter();
         let Some(kind) = fields.next() else {
             return Ok(None);
@@ -77,7 +77,7 @@ impl<'a> HbaLine<'a> {
         let kind = kind.raw;
         if kind != "local" && !HOST_KINDS.contains(&kind) {
             return Err(
-                "it begins with none of local, host, hostssl, hostnossl, hostgssenc, hostnogssenc",
+                "the connection type must be local, host, hostssl, hostnossl, hostgssenc or hostnogssenc",
             );
         }
         let databases = fields.next().ok_or("the database is missing")?;
@@ -89,9 +89,11 @@ impl<'a> HbaLine<'a> {
             let is_apart = fields.as_slice().first().is_some_and(has_mask);
             mask = is_apart.then(|| fields.next()).flatten();
         }
-        let method = fields.next().ok_or("the method is missing")?;
+        let method = fields
+            .next()
+            .ok_or("the authentication method is missing")?;
         if !METHODS.contains(&method.text.as_str()) {
-            return Err("PostgreSQL has no such method");
+            return Err("unknown authentication method");
         }
         Ok(Some(Self {
             kind,

@@ -19,7 +19,7 @@ use super::hba_line::{HbaLine, fields};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HbaError {
     /// Not a line of `pg_hba.conf`.
-    #[error("hba line `{line}` is not understood: {reason}")]
+    #[error("invalid hba line `{line}`: {reason}")]
     Malformed {
         /// The line.
         line: String,
@@ -28,8 +28,8 @@ pub enum HbaError {
     },
     /// The line admits a client without authentication.
     #[error(
-        "hba line `{line}` is refused: method `{method}` for members' addresses would admit \
-         everybody who connects through the ports; use scram-sha-256 or cert"
+        "hba line `{line}` is not allowed: method `{method}` for member addresses would admit \
+         every client that connects through the proxy ports; use scram-sha-256 or cert"
     )]
     Weak {
         /// The line.
@@ -73,7 +73,7 @@ fn lint_line(line: &str, members: Option<&[HbaAddress]>) -> Result<(), HbaError>
         rule.clients(&own).map_err(malformed)?;
         return match method.as_str() {
             "ident" if rule.address.is_some() => Err(malformed(
-                "ident asks the client's host, which is not reached through the ports",
+                "ident authentication queries the client's host, which is not possible through the proxy ports",
             )),
             _ => Ok(()),
         };
@@ -137,7 +137,7 @@ const SHARED_METHODS: [&str; 8] = [
 ];
 /// The user name map that lets the sidecar in.
 const SIDECAR_MAP: &str = "pgha";
-const UNTERMINATED_LINE: &str = "a quote is not closed, or the line would continue on the next one";
+const UNTERMINATED_LINE: &str = "unterminated quoted string or trailing backslash";
 
 /// Checks a `pg_hba.conf` line from the cluster settings. The error lists the accepted forms or
 /// gives a hint.
@@ -146,13 +146,18 @@ pub fn check_shared_hba(line: &str, members: Option<&[HbaAddress]>) -> Result<()
     let fields = fields(line).ok_or(UNTERMINATED_LINE)?;
     let elements = || fields.iter().flat_map(|field| field.text.split(','));
     if elements().any(|element| element.starts_with('@')) {
-        return Err("@ names a file, which each host has for itself: list the names".to_owned());
+        return Err(
+            "@file references are not allowed because files are local to each host; list the \
+             names instead"
+                .to_owned(),
+        );
     }
     let method = HbaLine::parse(line)?.map(|rule| rule.method.text);
     match method {
         Some(method) if !SHARED_METHODS.contains(&method.as_str()) => Err(format!(
-            "with method `{}` who changes the settings could let in anybody; accepted are {}, and any method in postgres.hba \
-             of each member's configuration",
+            "method `{}` is not allowed in cluster settings, because anyone who can change them \
+             could admit any client; use one of {}, or put the line in postgres.hba in each \
+             member's configuration, where any method is allowed",
             method,
             SHARED_METHODS.join(", ")
         )),
@@ -172,12 +177,12 @@ pub fn check_shared_ident(line: &str) -> Result<(), String> {
         return Ok(());
     };
     if map.text == SIDECAR_MAP {
-        return Err("the map `pgha` lets the sidecar in; give yours another name".to_owned());
+        return Err("map name `pgha` is reserved for the sidecar; use a different name".to_owned());
     }
     let names_file = |text: &str| text.starts_with('@') || text.starts_with("include");
     if fields.len() != 3 || names_file(&map.text) {
         return Err(
-            "accepted are a map, a name of the system and a role, for example: staff ann@EXAMPLE.ORG ann"
+            "expected a map name, a system user name and a role, for example: staff ann@EXAMPLE.ORG ann"
                 .to_owned(),
         );
     }

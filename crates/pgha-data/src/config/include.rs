@@ -48,7 +48,7 @@ pub(super) fn ensure_include_last(data_dir: &Path) -> Result<bool, FileError> {
     };
     if let Err(error) = save_plain_copy(&path, &text) {
         // This failure need not block the member.
-        tracing::debug!(%error, "the file for a way back to a plain server is not written");
+        tracing::debug!(%error, "could not save the configuration file for reverting to a standalone server");
     }
     match with_include_last(&text) {
         Some(text) => write_atomically(&path, &text).map(|()| true),
@@ -84,9 +84,9 @@ fn recover_unreadable(path: &Path, why: &io::Error) -> Result<Vec<u8>, FileError
         return Ok(text);
     }
     let aside = sibling(path, "unreadable");
-    fs::rename(path, &aside).at("set aside", path)?;
+    fs::rename(path, &aside).at("move aside", path)?;
     let name = aside.file_name().unwrap_or_default().to_string_lossy();
-    tracing::warn!(%why, aside = %aside.display(), "postgresql.conf cannot be read: PostgreSQL goes on without it");
+    tracing::warn!(%why, aside = %aside.display(), "could not read postgresql.conf; moved it aside and continuing without it");
     Ok(format!("{REJECTED_LINE_PREFIX}{why}: include '{name}'\n").into_bytes())
 }
 

@@ -49,7 +49,7 @@ const RESERVED_CONNECTIONS: u64 = 5;
 
 /// A parameter is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("postgres.parameters.{} = {value:?} is refused: {why}", .name.escape_debug())]
+#[error("cannot set postgres.parameters.{} = {value:?}: {why}", .name.escape_debug())]
 pub struct ParameterError {
     /// The name, in lower case if it is valid.
     pub name: String,
@@ -67,14 +67,15 @@ pub enum ParameterRefusal {
     Name(#[from] ParameterNameError),
     /// The parameter would make PostgreSQL run programs.
     #[error(
-        "it makes PostgreSQL run programs or load code, and every host could set it in an open cluster: set it by \
-         postgres.parameters in the configuration of each member, or close the cluster with a secret first"
+        "this parameter runs commands or loads code, and any host could set it in a cluster \
+         without a secret; set it under postgres.parameters in each member's configuration, or \
+         configure a cluster secret first"
     )]
     RunsCode,
     /// Every member needs the same value.
     #[error(
-        "every member needs the same value, or replicas stop replaying and slots get lost; set it for all of them: \
-         pgha-ctl settings set postgres.parameters.{name}={value}"
+        "the value must be the same on all members, or replicas stop replaying and slots are \
+         lost; set it cluster-wide: pgha-ctl settings set postgres.parameters.{name}={value}"
     )]
     Shared {
         /// Its name.
@@ -83,7 +84,7 @@ pub enum ParameterRefusal {
         value: String,
     },
     /// The value is invalid.
-    #[error("accepted is {0}")]
+    #[error("expected {0}")]
     Value(String),
     /// The value cannot be quoted.
     #[error(transparent)]
@@ -205,9 +206,7 @@ impl UserParameters {
         Err(ParameterError {
             name: "max_connections".to_owned(),
             value: all.to_string(),
-            why: ParameterRefusal::Value(format!(
-                "a number above the {reserved} that are reserved"
-            )),
+            why: ParameterRefusal::Value(format!("more than the {reserved} reserved connections")),
         })
     }
 
@@ -248,10 +247,10 @@ fn check(name: &str, value: &str, trust: ParameterTrust) -> Result<String, Param
     quote_setting(value)?;
     let accepted = match name.as_str() {
         "wal_level" if !["replica", "logical"].contains(&value.to_ascii_lowercase().as_str()) => {
-            "replica or logical: nothing less can be replicated".to_owned()
+            "replica or logical: lower levels do not support replication".to_owned()
         }
         "max_wal_senders" | "max_replication_slots" if !is_at_least(value, WAL_SENDERS_MIN) => {
-            format!("a number of at least {WAL_SENDERS_MIN}")
+            format!("at least {WAL_SENDERS_MIN}")
         }
         _ => return Ok(name),
     };

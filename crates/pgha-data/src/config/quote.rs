@@ -4,7 +4,7 @@ use std::io;
 
 /// The text cannot be written into a PostgreSQL file or statement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} {reason}, which is not accepted here")]
+#[error("{text:?} {reason}, which is not allowed here")]
 pub struct QuoteError {
     /// The text.
     pub text: String,
@@ -24,7 +24,7 @@ pub(crate) fn reject_control_chars(text: &str) -> Result<&str, QuoteError> {
     if text.chars().any(|c| c.is_control() && c != '\t') {
         return Err(QuoteError {
             text: text.to_owned(),
-            reason: "holds a line break or another control character",
+            reason: "contains a line break or another control character",
         });
     }
     Ok(text)

@@ -36,7 +36,7 @@ pub enum RejectedConfigError {
     #[error("{0}")]
     Unfixable(String),
     /// The check could not be run.
-    #[error("PostgreSQL was not asked about its files: {0}")]
+    #[error("could not check the PostgreSQL configuration files: {0}")]
     Unknown(#[from] io::Error),
     /// A file system operation failed.
     #[error(transparent)]
@@ -79,7 +79,7 @@ pub fn disable_rejected_lines(
         changed = true;
     }
     Err(RejectedConfigError::Unfixable(format!(
-        "PostgreSQL refuses more than {ROUNDS_MAX} lines of the files in {}",
+        "PostgreSQL rejected more than {ROUNDS_MAX} lines of the configuration files in {}",
         data_dir.display()
     )))
 }
@@ -100,7 +100,7 @@ pub fn disabled_lines(data_dir: &Path) -> Vec<String> {
     each_line(data_dir, &mut |file, number, text| {
         if let Some(rest) = text.strip_prefix(REJECTED_LINE_PREFIX) {
             let file = file.display();
-            found.push(format!("line {number} of {file} is left out: {rest}"));
+            found.push(format!("line {number} of {file} was commented out: {rest}"));
         }
     });
     found
@@ -129,7 +129,7 @@ pub fn config_errors(postgres: &Path, data_dir: &Path) -> io::Result<Vec<String>
     }
     if reasons.is_empty() {
         // The process was killed or never started.
-        let ended = format!("{} ended with {}", postgres.display(), output.status);
+        let ended = format!("{} failed ({})", postgres.display(), output.status);
         return Err(io::Error::other(ended));
     }
     Ok(reasons)

@@ -63,7 +63,7 @@ pub fn rules_behind_proxy(lines: &[String]) -> TranslatedRules {
     let mut rules = TranslatedRules::default();
     for line in lines {
         let Ok(Some(rule)) = HbaLine::parse(line) else {
-            let now = format!("{DROPPED_PREFIX}it is not understood");
+            let now = format!("{DROPPED_PREFIX}could not parse the line");
             rules.changed.push((line.clone(), now));
             continue;
         };
@@ -84,7 +84,8 @@ pub fn rules_behind_proxy(lines: &[String]) -> TranslatedRules {
                 .as_str(),
         );
         if is_for_clients && !is_for_any && rule.method.text == "reject" {
-            let now = format!("{DROPPED_PREFIX}the ports hide the addresses of clients");
+            let now =
+                format!("{DROPPED_PREFIX}client addresses are not visible through the proxy ports");
             rules.changed.push((line.clone(), now));
             continue;
         }

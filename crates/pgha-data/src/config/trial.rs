@@ -135,7 +135,8 @@ fn check_cgroup_limit(settings: &ManagedSettings, limit: Option<u64>) -> Result<
     let limit = u32::try_from(limit >> 20).unwrap_or(u32::MAX);
     match size.filter(|size| *size >= f64::from(limit)) {
         Some(_) => Err(CheckError::Refused(format!(
-            "shared_buffers = {given} is refused: the container or service may use {limit} MB of memory, and is ended beyond that"
+            "shared_buffers = {given} is too large: the container or service is limited to \
+             {limit} MB of memory and is killed if it uses more"
         ))),
         None => Ok(()),
     }
@@ -175,7 +176,7 @@ fn prepare(
     settings.write(trial_dir)?;
     // Disable rejected lines, as before a real start.
     if let Err(error) = disable_rejected_lines(&installation.binary("postgres"), trial_dir) {
-        tracing::debug!(%error, "PostgreSQL refuses a file");
+        tracing::debug!(%error, "PostgreSQL rejected a configuration file");
     }
     let layout = Layout {
         data_dir: trial_dir.to_owned(),
@@ -235,10 +236,10 @@ fn reasons(stderr: &str) -> String {
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// PostgreSQL refuses the parameters.
-    #[error("PostgreSQL does not accept the parameters: {0}")]
+    #[error("PostgreSQL rejected the parameters: {0}")]
     Refused(String),
     /// The `postgres` binary could not be run.
-    #[error("cannot run {} to check parameters: {reason}", program.display())]
+    #[error("could not run {} to check parameters: {reason}", program.display())]
     CannotRun {
         /// The path of the binary.
         program: PathBuf,
@@ -260,7 +261,7 @@ pub(super) async fn run_with_timeout(
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     match tokio::time::timeout(limit, output).await {
         Ok(output) => output.map_err(|error| cannot(error.to_string())),
-        Err(_) => Err(cannot(format!("no answer within {limit:?}"))),
+        Err(_) => Err(cannot(format!("timed out after {limit:?}"))),
     }
 }
 

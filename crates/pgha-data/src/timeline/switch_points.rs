@@ -24,7 +24,7 @@ pub fn switch_points(data_dir: &Path, timeline: TimelineId) -> BTreeMap<Timeline
         return BTreeMap::new();
     }
     read(data_dir, timeline).unwrap_or_else(|error| {
-        tracing::warn!(%error, "where the data left the timelines before {timeline} is taken for unknown");
+        tracing::warn!(%error, "could not read the history of timeline {timeline}; treating its switch points as unknown");
         BTreeMap::new()
     })
 }

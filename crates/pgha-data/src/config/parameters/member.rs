@@ -46,10 +46,11 @@ impl UserParameters {
         let mode = self.archive_mode().filter(|_| !self.has_archiver())?;
         let accepted = match trust {
             ParameterTrust::DataOnly => {
-                "off: each member has its own command, so set both by postgres.parameters in its configuration"
+                "off: archive_command is set per member, so set both under postgres.parameters in \
+                 each member's configuration"
             }
             ParameterTrust::MayRunCode => {
-                "off, or archive_command beside it: PostgreSQL would keep all WAL until the disk is full"
+                "off, unless archive_command is also set: without it, PostgreSQL keeps all WAL until the disk is full"
             }
         };
         Some(ParameterError {

@@ -21,28 +21,32 @@ const RULES: [Rule; 5] = [
     Rule {
         name: IDLE_SLOT_TIMEOUT,
         accepts: is_zero,
-        accepted: "0: members that are away and consumers of changes would lose their slots; slot_ttl says how long a member keeps its own",
+        accepted: "0: offline members and logical replication consumers would lose their slots; \
+                   use slot_ttl to limit how long a member's slot is kept",
     },
     Rule {
         name: "max_slot_wal_keep_size",
         accepts: |value| parse_megabytes(value).is_none_or(|size| size >= SLOT_WAL_MIN_MB),
-        accepted: "-1, or at least 64MB: with less, members and consumers of changes lose their slots; max_slot_wal sets the same",
+        accepted: "-1, or at least 64MB: with less, members and logical replication consumers \
+                   lose their slots; max_slot_wal sets the same limit",
     },
     Rule {
         name: "superuser_reserved_connections",
         accepts: |value| parse_integer(value).is_none_or(|number| number >= RESERVED_MIN),
-        accepted: "a number of at least 3: a full PostgreSQL would keep pgha out, and pass for one that hangs",
+        accepted: "at least 3: otherwise pgha is locked out when all connections are in use, and PostgreSQL appears hung",
     },
     // Member slots get new names after each change of primary, so consumers would wait forever.
     Rule {
         name: "synchronized_standby_slots",
         accepts: |value| !value.contains("pgha_t"),
-        accepted: "any slot but those of members, whose names change with the primary: with sync.mode, pgha adds the synchronous members itself",
+        accepted: "no member slots, because their names change with the primary; with sync.mode, \
+                   pgha adds the synchronous standbys automatically",
     },
     Rule {
         name: "wal_receiver_status_interval",
         accepts: |value| !is_zero(value),
-        accepted: "a time above 0: without a status from replicas no commit is confirmed, and each one would wait",
+        accepted: "an interval greater than 0: without status updates from replicas, every commit \
+                   would hang waiting for confirmation",
     },
 ];
 
