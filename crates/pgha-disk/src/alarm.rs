@@ -95,7 +95,7 @@ impl DiskAlarm {
             && let Err(error) =
                 leftovers::rotate_log(&server.log_path(), leftovers::log_limit(disk))
         {
-            tracing::debug!(%error, "PostgreSQL's log was not shortened");
+            tracing::debug!(%error, "could not rotate the PostgreSQL log");
         }
         if self.cleanup.observe(disk, node.is_serving(), now) {
             leftovers::delete(node, disk);
@@ -135,15 +135,18 @@ impl DiskAlarm {
 fn describe(node: &Node, disk: &Disk, level: AlarmLevel) -> Finding {
     let (path, total) = (&disk.path, human_bytes(disk.total_bytes));
     let state = match level {
-        AlarmLevel::Exhausted => "is full, and so is its reserve: PostgreSQL waits for room".to_owned(),
+        AlarmLevel::Exhausted => {
+            "is full and its reserve is exhausted: PostgreSQL is waiting for free space".to_owned()
+        }
         AlarmLevel::Full if has_postgres(disk) && node.config.reserve.is_some() => {
-            "is full: tables cannot grow, while reads, DELETE, TRUNCATE, DROP and VACUUM go on; a statement that writes too much WAL is cancelled"
+            "is full: tables cannot grow, but reads, DELETE, TRUNCATE, DROP and VACUUM still \
+             work; statements that write too much WAL are cancelled"
                 .to_owned()
         }
         AlarmLevel::Full => "is full".to_owned(),
         AlarmLevel::Low | AlarmLevel::Critical => {
             let soon = disk.full_in_seconds.map(approximate_duration);
-            let soon = soon.map(|span| format!(", and is full in {span}"));
+            let soon = soon.map(|span| format!(" and will be full in {span}"));
             let spare = human_bytes(disk.spare_bytes);
             format!("has {spare} left{}", soon.unwrap_or_default())
         }
@@ -153,16 +156,17 @@ fn describe(node: &Node, disk: &Disk, level: AlarmLevel) -> Finding {
     let usage = usage.map(|(bytes, what)| format!("{what} {}", human_bytes(bytes)));
     let usage = usage.collect::<Vec<_>>().join(", ");
     let mut hint =
-        "enlarge the disk or make room; docs/troubleshooting.md says what may be deleted"
+        "enlarge the disk or free up space; see docs/troubleshooting.md for what is safe to delete"
             .to_owned();
     if !aside.is_empty() {
         let aside: Vec<_> = aside.iter().map(|it| it.display().to_string()).collect();
         let aside = aside.join(", ");
-        hint +=
-            &format!(". pgha deletes {aside} before the disk is full: save what you need of it");
+        hint += &format!(
+            ". pgha will delete {aside} before the disk fills up: save anything you need from there"
+        );
     }
     Finding {
-        text: format!("the disk of {total} with {path} {state}. Largest: {usage}"),
+        text: format!("the disk containing {path} ({total}) {state}. Top usage: {usage}"),
         hint,
     }
 }
@@ -180,13 +184,10 @@ fn usage_by_category(node: &Node, disk: &Disk, aside: &[PathBuf]) -> Vec<(u64, S
                 let all = bytes_below(&path.join("base"));
                 add("tables", all.saturating_sub(temporary));
                 add("temporary files", temporary);
-                add(
-                    "the logs of logging_collector",
-                    bytes_below(&path.join("log")),
-                );
+                add("logging_collector logs", bytes_below(&path.join("log")));
             }
             STORE => add(
-                "the log",
+                "log files",
                 bytes_below(&node.config.run_dir()).saturating_sub(disk.held_bytes),
             ),
             _ => add(&what, bytes_below(&path)),

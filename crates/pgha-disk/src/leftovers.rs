@@ -57,7 +57,7 @@ pub(crate) fn moved_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
 /// Deletes what [`moved_aside`] lists.
 pub(crate) fn delete(node: &Node, disk: &Disk) {
     for path in moved_aside(node, disk) {
-        tracing::warn!(path = %path.display(), "deleting what was moved aside: the disk is nearly full");
+        tracing::warn!(path = %path.display(), "the disk is nearly full: deleting old data that was moved aside");
     }
     if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
         discard_asides(&server.layout.data_dir, 0);

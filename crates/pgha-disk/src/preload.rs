@@ -33,7 +33,7 @@ impl Preload {
 
     fn inspect(&mut self, data_dir: &Path) -> Result<State, String> {
         let postmaster =
-            || running_postmaster(data_dir).ok_or("the postmaster cannot be read in /proc");
+            || running_postmaster(data_dir).ok_or("could not read the postmaster's entry in /proc");
         let known = self.0.take();
         let pid = postmaster()?;
         let state = match known {
@@ -56,7 +56,7 @@ fn warning(
     load_error: Option<String>,
     restart: &str,
 ) -> Option<Finding> {
-    const RISK: &str = "so tables can take the reserve, and a full disk may stop PostgreSQL";
+    const RISK: &str = "so tables can use up the reserve, and a full disk may stop PostgreSQL";
     const OFF: &str = "`disk.reserve: 0` turns the library off";
     let (text, hint) = match (state, is_wanted) {
         (Ok(State::Active), true) | (Ok(State::Absent) | Err(_), false) => return None,

@@ -99,7 +99,7 @@ impl ReserveFile {
         let Some(file) = self.open() else { return 0 };
         let (from, length) = (held.cast_signed(), more.cast_signed());
         if let Err(error) = fallocate(&file, FallocateFlags::empty(), from, length) {
-            tracing::debug!(%error, directory = %directory.display(), "no reserve is held");
+            tracing::debug!(%error, directory = %directory.display(), "could not allocate the disk reserve");
             // A failed call may leave a partial allocation.
             let _ = file.set_len(held);
             return 0;

@@ -161,7 +161,7 @@ impl WalLimiter {
         blocking_io(|| archive::record_free_space(&backup.directory, limit));
         Some(Retention {
             retainer: WalRetainer::Archive,
-            name: "the archive".to_owned(),
+            name: "WAL archiving".to_owned(),
             limit: limit?,
             bytes: waiting,
         })
@@ -179,12 +179,13 @@ impl WalLimiter {
             ..bounded.0
         };
         if self.server.set_wal_bounds(bounds) {
-            let shown = |bytes: Option<u64>| bytes.map_or_else(|| "as set".to_owned(), human_bytes);
+            let shown =
+                |bytes: Option<u64>| bytes.map_or_else(|| "as configured".to_owned(), human_bytes);
             tracing::info!(
                 max_wal_size = shown(bounds.max_wal_size),
                 wal_keep_size = shown(bounds.wal_keep_size),
                 max_slot_wal_keep_size = shown(bounds.max_slot_wal_keep_size),
-                "the limits for WAL follow the room on its disk"
+                "adjusted the WAL limits to the free disk space"
             );
             self.node.send(Event::ApplyParameters);
         }
@@ -224,8 +225,10 @@ impl WalLimiter {
         let half = space.limit(WalRetainer::Archive).unwrap_or_default() / 2;
         let piles_up = self.node.config.backup.is_none() && waiting > half;
         let finding = piles_up.then(|| Finding {
-            text: "WAL that waits for archive_command takes a third of its room, and will fill the disk".to_owned(),
-            hint: "mend the command: run/postgres.log has what it says".to_owned(),
+            text: "WAL waiting for archive_command uses a third of the space available for WAL \
+                   and will fill the disk"
+                .to_owned(),
+            hint: "fix archive_command: see run/postgres.log for its errors".to_owned(),
         });
         self.node.findings.set("archive_command", finding);
     }
@@ -240,9 +243,9 @@ impl WalLimiter {
             Ok(files) if files.is_empty() => {}
             Ok(files) => tracing::warn!(
                 ?files,
-                "removed WAL that is not needed any more, as PostgreSQL waits for room"
+                "removed WAL files that are no longer needed, because PostgreSQL is waiting for free space"
             ),
-            Err(error) => tracing::debug!(%error, "no old WAL was removed"),
+            Err(error) => tracing::debug!(%error, "could not remove old WAL files"),
         }
     }
 
@@ -268,7 +271,7 @@ impl WalLimiter {
                 session.checkpoint(CHECKPOINT_TIMEOUT).await
             };
             if let Err(error) = requested.await {
-                tracing::debug!(%error, "no checkpoint has freed WAL");
+                tracing::debug!(%error, "could not run a checkpoint to free WAL");
             }
         }));
     }
@@ -292,23 +295,27 @@ impl Retention {
     fn finding(&self) -> Finding {
         let (consequence, hint) = match self.retainer {
             WalRetainer::AbsentMember => (
-                "its member copies the data anew",
-                "start that member, or mend what keeps it from streaming",
+                "the slot's member must be re-cloned",
+                "start that member, fix its replication",
             ),
-            WalRetainer::Archive => ("the backups have a gap", "make the repository answer"),
+            WalRetainer::Archive => (
+                "the WAL archive will have a gap",
+                "restore access to the backup repository",
+            ),
             WalRetainer::IdleSlot => (
-                "its consumer has to begin anew",
-                "start the consumer, or drop the slot",
+                "the slot's consumer must resynchronise from scratch",
+                "start the consumer, drop the slot",
             ),
             WalRetainer::SlowReader => (
-                "its reader has to begin anew",
-                "write less until the reader has caught up",
+                "the slot's consumer must resynchronise from scratch",
+                "reduce writes until the consumer catches up",
             ),
         };
         let (name, limit) = (&self.name, human_bytes(self.limit));
         Finding {
             text: format!(
-                "{name} keeps more than half of the {limit} of WAL that the disk has room for: at that limit pgha gives it up, and {consequence}"
+                "{name} is retaining more than half of the {limit} of WAL that disk space allows: \
+                 at that limit pgha discards the WAL, and {consequence}"
             ),
             hint: format!("{hint}, or enlarge the disk"),
         }

@@ -37,7 +37,7 @@ impl Retention {
         };
         Some(Self {
             retainer,
-            name: format!("the slot {}", slot.name),
+            name: format!("slot {}", slot.name),
             bytes: slot.bytes,
             limit: space.limit(retainer)?,
         })
