@@ -52,7 +52,8 @@ struct Words {
 fn step_error<E: Into<io::Error>>(step: &str) -> impl Fn(E) -> io::Error {
     move |error| {
         let error = error.into();
-        let message = format!("the lease board cannot be {step}: {error}");
+        let message =
+            format!("the lease board (memory shared with the guard) could not be {step}: {error}");
         io::Error::new(error.kind(), message)
     }
 }
@@ -92,7 +93,7 @@ impl LeaseBoard {
     /// shorten it while the other one uses it.
     pub fn create() -> io::Result<Self> {
         let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
-        let fd = memfd_create("pgha-lease-board", flags).map_err(step_error("made"))?;
+        let fd = memfd_create("pgha-lease-board", flags).map_err(step_error("created"))?;
         let file = File::from(fd);
         file.set_len(BOARD_BYTES as u64)
             .map_err(step_error("sized"))?;

@@ -36,7 +36,7 @@ fn name_of(message: &Value) -> String {
         Value::Object(fields) => fields.keys().next(),
         _ => None,
     };
-    let name = name.map_or("a message without a name", String::as_str);
+    let name = name.map_or("an unnamed message", String::as_str);
     name.chars().take(CHARS_MAX).collect()
 }
 
@@ -77,7 +77,7 @@ impl FrameReader {
 fn too_long(length: usize) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("a message of {length} bytes is refused, at most {FRAME_BYTES_MAX} are accepted"),
+        format!("message of {length} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes"),
     )
 }
 

@@ -71,7 +71,7 @@ fn await_exit(mut stream: UnixStream, deadline: Mono, run_dir: &Path) -> Result<
     loop {
         let left = deadline.since(clock::now());
         if left.is_zero() {
-            let why = "the guard behind it is still there; it is killed next";
+            let why = "the previous guard is still running and will be killed";
             return Err(failed(io::Error::other(why)));
         }
         stream.set_read_timeout(Some(left)).map_err(failed)?;
@@ -138,7 +138,7 @@ pub(crate) fn pid_path(run_dir: &Path) -> PathBuf {
 
 /// The guard's socket exists and cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("{} cannot be used: {error}", .path.display())]
+#[error("could not use guard socket {}: {error}", .path.display())]
 pub struct CallError {
     path: PathBuf,
     error: io::Error,
@@ -165,7 +165,7 @@ pub(crate) fn connect(run_dir: &Path) -> Result<Option<(UnixStream, u32)>, CallE
     let peer = getsockopt(&stream, PeerCredentials).map_err(|error| failed(error.into()))?;
     if !is_authorized(&peer) {
         let why = format!(
-            "it belongs to user {}, who is not ours; remove it",
+            "it belongs to a different user (UID {}); remove it",
             peer.uid()
         );
         return Err(failed(io::Error::other(why)));

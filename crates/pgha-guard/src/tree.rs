@@ -52,17 +52,17 @@ pub enum TreeError {
     #[error(transparent)]
     Lock(LockError),
     /// These processes outlived SIGKILL until the deadline; none if only the lock is still held.
-    #[error("{} processes of {} outlive SIGKILL: {}; state D is stuck storage",
+    #[error("{} processes of {} are still running after SIGKILL: {}; state D indicates hung storage",
         .1.len(), .0.display(), describe_processes(.1))]
     NotEmpty(PathBuf, Vec<LivingProcess>),
     /// The processes cannot be listed.
-    #[error("the processes of {} cannot be listed: {}; is /proc mounted?", .0.display(), .1)]
+    #[error("could not list the processes of {}: {}; check that /proc is mounted", .0.display(), .1)]
     Proc(PathBuf, io::Error),
 }
 
 fn describe_processes(processes: &[LivingProcess]) -> String {
     if processes.is_empty() {
-        return "no process is seen, but the lock is held".to_owned();
+        return "no process found, but the lock is still held".to_owned();
     }
     let each = |process: &LivingProcess| {
         let LivingProcess { pid, name, state } = process;
@@ -223,12 +223,13 @@ pub struct GuardLock {
 pub enum LockError {
     /// Another process has it.
     #[error(
-        "{} is held by a guard or by what is left of its PostgreSQL; \
-         take it over or empty the tree first", .0.display()
+        "{} is locked by a guard or its leftover PostgreSQL processes; they must be taken over or \
+         stopped first", .0.display()
     )]
     Held(PathBuf),
     /// The file cannot be opened or locked at all.
-    #[error("{} cannot be locked: {}; check that its directory exists and is ours", .0.display(), .1)]
+    #[error("could not lock {}: {}; check that its directory exists and is owned by the user that \
+             runs pgha", .0.display(), .1)]
     Io(PathBuf, io::Error),
 }
 

@@ -109,7 +109,7 @@ fn set_timeout(device: &File) -> io::Result<libc::c_int> {
             unsafe { ioctl::timeout(fd, &raw mut seconds) }?;
             Ok(seconds)
         }
-        Err(Errno::ENOTTY) => Err(io::Error::other("it is no watchdog device")),
+        Err(Errno::ENOTTY) => Err(io::Error::other("not a watchdog device")),
         Err(error) => Err(error.into()),
     }
 }

@@ -90,7 +90,10 @@ fn open_log(start: &Start) -> io::Result<File> {
         .mode(0o600)
         .open(&start.log_path);
     opened.map_err(|error| {
-        let message = format!("its log {}: {error}", start.log_path.display());
+        let message = format!(
+            "could not open log file {}: {error}",
+            start.log_path.display()
+        );
         io::Error::new(error.kind(), message)
     })
 }
@@ -195,7 +198,7 @@ impl Guard {
         let note = serde_json::to_vec(note)?;
         if note.len() > NOTE_BYTES_MAX {
             return Err(io::Error::other(format!(
-                "a note of {} bytes is too long",
+                "epoch release message is too long ({} bytes)",
                 note.len()
             )));
         }

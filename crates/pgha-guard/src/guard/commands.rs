@@ -214,7 +214,7 @@ impl Guard {
             let run_dir = &self.options.run_dir;
             let socket = SuccessorSocket::open(run_dir).map_err(|error| {
                 Refusal::Files(format!(
-                    "no guard.pid and guard.sock in {run_dir:?}: {error}"
+                    "could not create guard.pid and guard.sock in {run_dir:?}: {error}"
                 ))
             })?;
             self.successor_socket = Some(socket);

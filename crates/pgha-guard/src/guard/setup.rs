@@ -31,10 +31,11 @@ pub(super) fn prepare(options: Options) -> Result<Guard, String> {
     let _ = setsid();
     // The guard must keep no file system busy, and must not count as a process of the data
     // directory.
-    chdir("/").map_err(|error| at("changing to /")(error.into()))?;
-    tree::become_subreaper().map_err(at("becoming a subreaper"))?;
-    let wake = Wake::new().map_err(at("taking over the signals"))?;
-    let control = Channel::new(UnixStream::from(control)).map_err(at("preparing the socket"))?;
+    chdir("/").map_err(|error| at("could not change directory to /")(error.into()))?;
+    tree::become_subreaper().map_err(at("could not become a subreaper"))?;
+    let wake = Wake::new().map_err(at("could not set up signal handling"))?;
+    let control = Channel::new(UnixStream::from(control))
+        .map_err(at("could not set up the control socket"))?;
     let memory_lock = lock_memory();
     // If the kernel refuses, the guard is scheduled like any other process.
     let _ = request_low_latency();
@@ -63,7 +64,7 @@ fn adopt_fd(fd: RawFd) -> Result<OwnedFd, String> {
     // SAFETY: only borrowed for the call, which fails cleanly on a number that is not open.
     let borrowed = unsafe { BorrowedFd::borrow_raw(fd) };
     fcntl(borrowed, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map_err(|error| {
-        format!("descriptor {fd} was not inherited: {error}; {MANUAL_START_HINT}")
+        format!("file descriptor {fd} was not inherited: {error}; {MANUAL_START_HINT}")
     })?;
     // SAFETY: open, as just seen, left to us by the sidecar for this purpose, and adopted once.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
@@ -97,7 +98,7 @@ pub(super) struct Options {
     pub(super) watchdog: Option<PathBuf>,
 }
 
-const MANUAL_START_HINT: &str = "the guard is started by the sidecar, not by hand";
+const MANUAL_START_HINT: &str = "the guard must be started by the sidecar, not manually";
 const CONTROL: &str = "--control-fd";
 const BOARD: &str = "--board-fd";
 const RUN_DIR: &str = "--run-dir";
@@ -126,10 +127,10 @@ impl Options {
         while let Some(name) = args.next() {
             let text = name.to_string_lossy();
             let known = NAMES.into_iter().find(|known| name == *known);
-            let known = known.ok_or_else(|| format!("{text} is no option of the guard"))?;
+            let known = known.ok_or_else(|| format!("unknown guard option {text}"))?;
             let value = args
                 .next()
-                .ok_or_else(|| format!("{text} needs a value; {MANUAL_START_HINT}"))?;
+                .ok_or_else(|| format!("{text} requires a value; {MANUAL_START_HINT}"))?;
             given.insert(known, value);
         }
         Ok(Self {
@@ -153,7 +154,7 @@ fn take(given: &mut RawOptions, name: &'static str) -> Result<OsString, String> 
 fn number<T: FromStr>(given: &mut RawOptions, name: &'static str) -> Result<T, String> {
     let value = take(given, name)?;
     let parsed = value.to_str().and_then(|text| text.parse().ok());
-    parsed.ok_or_else(|| format!("{name} {value:?} is not accepted, a number is"))
+    parsed.ok_or_else(|| format!("invalid {name} {value:?}: expected a number"))
 }
 
 #[cfg(test)]

@@ -242,7 +242,8 @@ impl Guard {
             return Err(Refusal::Stale { epoch, seen });
         }
         let passed = caller.take_received_fd();
-        let passed = passed.ok_or_else(|| Refusal::NoBoard("no lease board came along".into()))?;
+        let passed = passed
+            .ok_or_else(|| Refusal::NoBoard("the request did not include a lease board".into()))?;
         let board = LeaseBoard::map_checked(passed);
         let board = board.map_err(|error| Refusal::NoBoard(error.to_string()))?;
         let standby = RunningStandby {

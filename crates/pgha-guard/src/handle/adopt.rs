@@ -26,16 +26,16 @@ pub enum AdoptError {
     #[error(transparent)]
     Call(#[from] CallError),
     /// The guard closed the connection, as release 0.1.0 does after an unknown request.
-    #[error("the guard does not know how to change its sidecar")]
+    #[error("the guard does not support attaching to a new sidecar")]
     HungUp,
     /// There is no guard.
-    #[error("there is no guard")]
+    #[error("no guard is running")]
     NoGuard,
     /// The guard refused.
-    #[error("the guard refused: {0}")]
+    #[error("the guard rejected the request: {0}")]
     Refused(Refusal),
     /// The guard has not answered in time.
-    #[error("the guard has not answered within {REPLY_TIMEOUT:?}")]
+    #[error("the guard did not respond within {REPLY_TIMEOUT:?}")]
     TimedOut,
 }
 

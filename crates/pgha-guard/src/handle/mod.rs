@@ -33,7 +33,8 @@ pub use spawn::{GuardOptions, SpawnError};
 /// A command did not reach the guard.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the guard {pid} takes no orders: {error}; await GuardGone, or kill and empty it once it stalls"
+    "could not send a command to the guard (PID {pid}): {error}; it must exit, or be killed along \
+     with PostgreSQL if it hangs"
 )]
 pub struct SendError {
     pid: u32,
@@ -306,7 +307,7 @@ impl Listener {
             Process::Child(child) => child,
             Process::Adopted(_, pidfd) => {
                 pidfd.await_exit();
-                return Ok("it ended".to_owned());
+                return Ok("exited".to_owned());
             }
         };
         let ended = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;

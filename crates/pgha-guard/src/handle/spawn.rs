@@ -18,7 +18,7 @@ use crate::tree::{Scope, lock_path_beside};
 
 /// The guard could not be started.
 #[derive(Debug, thiserror::Error)]
-#[error("the guard {} cannot be started: {error}", .program.display())]
+#[error("could not start guard {}: {error}", .program.display())]
 pub struct SpawnError {
     pub(super) program: PathBuf,
     pub(super) error: io::Error,

@@ -141,30 +141,30 @@ pub enum ReleaseOutcome {
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
     /// The guard runs the tree of another data directory.
-    #[error("PostgreSQL runs in {}, not there", .runs_in.display())]
+    #[error("PostgreSQL is running in a different data directory: {}", .runs_in.display())]
     AnotherDirectory {
         /// Where it runs.
         runs_in: PathBuf,
     },
     /// The guard has a tree already.
-    #[error("a postmaster of epoch {epoch} is there already; wait for its Empty")]
+    #[error("a postmaster is already running for epoch {epoch}; all its processes must exit first")]
     AlreadyRunning {
         /// Its epoch.
         epoch: Epoch,
     },
     /// What is left of the tree is being killed.
-    #[error("PostgreSQL has ended, or is being killed")]
+    #[error("PostgreSQL has exited or is being killed")]
     BeingEmptied,
     /// The guard's files could not be made.
     #[error("{0}")]
     Files(String),
     /// The guard has been asked to exit.
-    #[error("the guard is leaving; start another one")]
+    #[error("the guard is shutting down; a new guard is required")]
     Leaving,
     /// The board has no deadline for the epoch, or the deadline has passed.
     #[error(
-        "no lease for epoch {epoch}: the board holds epoch {board_epoch} until {board_kill_at:?}, \
-         it is {now:?}; renew the lease first"
+        "no valid lease for epoch {epoch}: the last lease is for epoch {board_epoch} until \
+         {board_kill_at:?} (now {now:?}); it must be renewed first"
     )]
     LeaseNotHeld {
         /// The command's epoch.
@@ -183,22 +183,22 @@ pub enum Refusal {
     #[error("{0}")]
     NoBoard(String),
     /// No postmaster runs.
-    #[error("no postmaster runs")]
+    #[error("no postmaster is running")]
     NotRunning,
     /// The tree is not that epoch's primary.
-    #[error("no tree of a primary of epoch {epoch}")]
+    #[error("PostgreSQL is not running as the primary of epoch {epoch}")]
     NotThatPrimary {
         /// The command's epoch.
         epoch: Epoch,
     },
     /// A reason that this version does not know.
-    #[error("a reason of another version: {0}")]
+    #[error("unrecognized reason from a different pgha version: {0}")]
     Other(String),
     /// The guard's current sidecar is still alive.
-    #[error("another sidecar has the guard: stop that one")]
+    #[error("another sidecar is attached to the guard; stop that sidecar first")]
     SidecarLives,
     /// The binary could not be started.
-    #[error("{program} cannot be started: {error}")]
+    #[error("could not start {program}: {error}")]
     Spawn {
         /// The binary.
         program: PathBuf,
@@ -206,7 +206,7 @@ pub enum Refusal {
         error: String,
     },
     /// The command's epoch is over.
-    #[error("epoch {epoch} is over, epoch {seen} has been seen")]
+    #[error("epoch {epoch} was superseded by epoch {seen}")]
     Stale {
         /// The command's epoch.
         epoch: Epoch,
@@ -214,22 +214,24 @@ pub enum Refusal {
         seen: Epoch,
     },
     /// The guard cannot exit yet.
-    #[error("the tree is not empty; order Empty and wait")]
+    #[error("PostgreSQL processes are still running and must be stopped first")]
     TreeNotEmpty,
     /// The guard does not know the command, or not in this form.
-    #[error("the guard is of version {version} and does not know this order")]
+    #[error("guard version {version} does not support this command")]
     Unknown {
         /// The guard's version.
         version: String,
     },
     /// A tree of this epoch has ended: each start as primary needs an epoch of its own.
-    #[error("epoch {epoch} has ended here; a primary needs an epoch of its own at each start")]
+    #[error(
+        "epoch {epoch} has already ended on this member; each start as primary requires a new epoch"
+    )]
     Used {
         /// The command's epoch.
         epoch: Epoch,
     },
     /// The host's watchdog device cannot be armed, and no primary runs without it.
-    #[error("watchdog.device {} cannot be armed: {error}", .device.display())]
+    #[error("could not arm watchdog.device {}: {error}", .device.display())]
     Watchdog {
         /// The device.
         device: PathBuf,
@@ -237,7 +239,7 @@ pub enum Refusal {
         error: String,
     },
     /// The guard has another watchdog device, or none.
-    #[error("another watchdog.device is set by now")]
+    #[error("watchdog.device has changed since the guard started")]
     WatchdogChanged,
     /// The tree is, or was, this epoch's primary.
     #[error("PostgreSQL is, or was, the primary of epoch {epoch}")]
@@ -370,7 +372,7 @@ impl TryFrom<String> for Secret {
             _ => {
                 let length = text.chars().count();
                 Err(format!(
-                    "an epoch's secret is 64 hexadecimal digits, this text of {length} characters is not"
+                    "invalid epoch secret ({length} characters): expected 64 hexadecimal digits"
                 ))
             }
         }
