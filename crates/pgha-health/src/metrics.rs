@@ -22,47 +22,47 @@ pub fn read(monitor: &HealthMonitor) -> Vec<Metric> {
     vec![
         metric(
             "pgha_sorts_differently",
-            "1 where this host sorts text in another order than the indexes have.",
+            "1 if this host's sort order differs from that of the indexes (collation mismatch).",
             (!server.differing_collations().is_empty()).into(),
         ),
         load(
             "pgha_stale_indexes",
-            "Indexes that are to be rebuilt for this primary's order of text.",
+            "Number of indexes that must be rebuilt to match this primary's collations.",
             &checks.stale_indexes,
         ),
         load(
             "pgha_damaged_pages",
-            "Pages that are known to be damaged here.",
+            "Number of known corrupt pages on this member.",
             &checks.corrupt_pages,
         ),
         load(
             "pgha_damage_found_total",
-            "How often damaged pages were found here.",
+            "Number of times corruption was detected on this member.",
             &checks.corruption_found,
         ),
         load(
             "pgha_verified_timestamp_seconds",
-            "When all pages were last read, in seconds since 1970.",
+            "Time of the last complete scrub, as Unix time.",
             &checks.scrubbed_at,
         ),
         load(
             "pgha_vacuum_held_transactions",
-            "By how many transactions something here holds vacuum back.",
+            "Number of transactions by which vacuum is held back on this member.",
             &checks.vacuum_held,
         ),
         load(
             "pgha_vacuum_holders_ended_total",
-            "What vacuum.hold_max has ended.",
+            "Number of times vacuum.hold_max terminated something that was holding back vacuum.",
             &checks.holders_terminated,
         ),
         load(
             "pgha_lock_queue_sessions",
-            "Sessions behind a statement that waits for a table.",
+            "Number of sessions blocked behind a statement that is waiting for a table lock.",
             &checks.lock_queue,
         ),
         load(
             "pgha_lock_queues_cancelled_total",
-            "Statements that lock_queue_max has cancelled.",
+            "Number of statements cancelled by lock_queue_max.",
             &checks.queue_heads_cancelled,
         ),
     ]

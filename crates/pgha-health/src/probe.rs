@@ -25,7 +25,10 @@ pub async fn probe_member(
         return probe_local(monitor, &request).await;
     }
     let to_error = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
-    let joined = monitor.node.joined().context("there is no cluster")?;
+    let joined = monitor
+        .node
+        .joined()
+        .context("this member has not joined a cluster")?;
     let reply = joined.forward(name, request).await;
     Ok(reply.map_err(to_error)?.into_inner())
 }

@@ -84,7 +84,7 @@ pub(super) async fn watch(monitor: Arc<HealthMonitor>, server: Arc<LocalPostgres
             // A stop of PostgreSQL or a dropped database explains a single failure.
             Err(_) if !has_failed => RETRY_DELAY_MIN,
             Err(error) => {
-                tracing::debug!(%error, "the order of text indexes is not known");
+                tracing::debug!(%error, "could not check collations");
                 server.set_collations_unchecked(error);
                 monitor.node.wake.wake();
                 retry_delay.min(CHECK_INTERVAL_MIN)
@@ -175,30 +175,48 @@ hint: "install PostgreSQL's contrib modules if amcheck is missing; pgha retries 
             format!("`pgha-ctl accept-collation {name}`"),
         );
         let differs = format!(
-            "this host sorts text in another order than the indexes have ({})",
+            "collation mismatch: this host's sort order differs from that of the indexes ({})",
             differing.join(", ")
         );
         let (text, hint) = match self.local_role {
             LocalRole::Primary(RecordPhase::Serving) if !indexes.is_empty() => (
-                "indexes were built in another order of text than this host's: they may miss rows, and unique ones take duplicates".to_owned(),
+                "collation mismatch: indexes were built with a different sort order than this \
+                 host's, so queries may miss rows and unique indexes may accept duplicates"
+                    .to_owned(),
                 rebuild,
             ),
             _ if differing.is_empty() => return None,
             LocalRole::Primary(RecordPhase::Serving) => (
-                format!("this host lacks a locale that the data uses ({})", differing.join(", ")),
-                "install it, then `pgha-ctl switchover`".to_owned(),
+                format!(
+                    "this host lacks a locale that the data uses ({})",
+                    differing.join(", ")
+                ),
+                "install the locale, then run `pgha-ctl switchover`".to_owned(),
             ),
             LocalRole::Primary(_) => {
                 let options = self.server.session_options();
-                let psql = format!("psql -h {} -p {} -U {}", options.socket_dir.display(), options.port, options.superuser);
+                let psql = format!(
+                    "psql -h {} -p {} -U {}",
+                    options.socket_dir.display(),
+                    options.port,
+                    options.superuser
+                );
                 (
-                    format!("{differs}, so clients are kept out"),
-                    format!("on this host, by `{psql}`: {rebuild}. Then clients get in. {accept} lets them in before, and they may write duplicates"),
+                    format!("{differs}, so client connections are blocked"),
+                    format!(
+                        "connect on this host with `{psql}` and {rebuild}. Clients can then \
+                         connect. To admit them earlier, at the risk of duplicate keys, run \
+                         {accept}"
+                    ),
                 )
             }
             LocalRole::Replica | LocalRole::None => (
-                format!("{differs}, so it gets no readers and is not promoted"),
-                format!("give it the primary's locales and libraries, and `pgha-ctl restart {name}`. Or {accept}, make it the primary, and then {rebuild}"),
+                format!("{differs}, so this member serves no reads and will not be promoted"),
+                format!(
+                    "install the same locales and libraries as on the primary, then run `pgha-ctl \
+                     restart {name}`. Alternatively, run {accept}, make this member the primary, \
+                     and then {rebuild}"
+                ),
             ),
         };
         Some(Finding { text, hint })
@@ -233,7 +251,7 @@ fn is_initial_start(monitor: &HealthMonitor) -> bool {
 /// whole.
 fn reindex_hint(indexes: &Indexes) -> String {
     if indexes.is_empty() {
-        return "rebuild the indexes that `status` names, if any".to_owned();
+        return "rebuild any indexes listed by `pgha-ctl status`".to_owned();
     }
     let each = indexes.0.iter().map(|(database, names)| {
         let statements: Vec<String> = match (names.len() > INDEXES_MAX, quote_identifier(database))
@@ -244,7 +262,7 @@ fn reindex_hint(indexes: &Indexes) -> String {
                 .map(|name| format!("REINDEX INDEX {name}"))
                 .collect(),
         };
-        format!("in {database} `{}`", statements.join("; "))
+        format!("run `{}` in database {database}", statements.join("; "))
     });
     join_truncated(each, DATABASES_MAX, ", ")
 }
@@ -252,7 +270,7 @@ fn reindex_hint(indexes: &Indexes) -> String {
 fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Option<Finding> {
     let each = found
         .iter()
-        .map(|(name, statements)| format!("in {name} `{}`", statements.join("; ")));
+        .map(|(name, statements)| format!("`{}` in database {name}", statements.join("; ")));
     let when = if writes {
         ""
     } else {
@@ -260,7 +278,8 @@ fn versions_warning(found: &BTreeMap<String, Vec<String>>, writes: bool) -> Opti
     };
     (!found.is_empty()).then(|| Finding {
         text: format!(
-            "another version of a library than this host's has sorted the text of {}: the order may differ",
+            "collation version mismatch in {}: text was sorted with a different library version \
+             than this host's, so the sort order may differ",
             join_truncated(found.keys().cloned(), DATABASES_MAX, ", ")
         ),
         hint: format!("{when}run {}", join_truncated(each, DATABASES_MAX, ", ")),
@@ -281,7 +300,7 @@ pub async fn accept(monitor: &HealthMonitor, server: &LocalPostgres) -> String {
     monitor.node.wake.wake();
     let name = &monitor.node.config.name;
     format!(
-        "{name} may become primary within {minutes} minutes. As soon as it is: {}",
+        "{name} is eligible for promotion for the next {minutes} minutes. As soon as it is the primary, {}",
         reindex_hint(&indexes)
     )
 }

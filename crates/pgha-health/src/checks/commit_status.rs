@@ -62,8 +62,9 @@ pub(super) async fn watch(
         }
         let warning = warning_about(
             listed.into_iter(),
-            "an outdated pgha_commits.status() can answer `committed` before a replica has the commit, in databases",
-            "run `pgha-ctl commit-status-sql | psql DATABASE` as the owner of each",
+            "pgha_commits.status() is outdated and can return `committed` before a replica has \
+             the commit; affected databases",
+            "run `pgha-ctl commit-status-sql | psql DATABASE` as the owner of each database",
         );
         monitor.node.findings.warn(NAME, warning);
     }

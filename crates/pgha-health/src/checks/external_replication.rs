@@ -80,12 +80,12 @@ async fn make_subscriptions_synchronous(
         match sql::durability::make_synchronous(session, subscription, STATEMENT_TIMEOUT).await {
             Ok(()) => changed.push(describe(subscription)),
             // The subscription shows up in a warning.
-            Err(error) => tracing::debug!(%error, "cannot alter a subscription"),
+            Err(error) => tracing::debug!(%error, "could not alter a subscription"),
         }
     }
     let event = warning_about(
         changed.into_iter(),
-        "set synchronous_commit = on, as sync.mode requires, for subscriptions",
+        "pgha set synchronous_commit = on, as sync.mode requires, for these subscriptions",
         "set it to local to opt out",
     );
     if let Some(Finding { text, hint }) = &event {
@@ -131,14 +131,15 @@ fn warnings(
             subscriptions
                 .filter(|it| is_synchronous && !waits_for_flush(it))
                 .map(describe),
-            "despite sync.mode, a failover can permanently lose rows of subscriptions",
+            "despite sync.mode, a failover can permanently lose rows received by these subscriptions",
             "run `ALTER SUBSCRIPTION name SET (synchronous_commit = on)`",
         ),
         warning_about(
             slots(found, |slot| {
                 is_synchronous && slot.is_logical && !slot.is_held_back
             }),
-            "despite sync.mode, consumers can get ahead of the replicas and keep rows that a failover loses, through logical slots",
+            "despite sync.mode, consumers can get ahead of the replicas and keep rows that a \
+             failover loses; affected logical slots",
             "use PostgreSQL 17.7, 18.1 or later and slots with failover = true, or compare the consumers' data after each failover",
         ),
         warning_about(
@@ -147,8 +148,9 @@ fn warnings(
                     && slot.is_logical
                     && !slot.fails_over.unwrap_or_else(|| is_declared(slot))
             }),
-            "a switchover or failover leaves behind logical slots that exist only on this member",
-            "declare each: `pgha-ctl settings set slots.NAME=logical:DATABASE:PLUGIN`; from PostgreSQL 17 on, it also needs failover = true",
+            "these logical slots exist only on this member and will not survive a switchover or failover",
+            "declare each slot with `pgha-ctl settings set slots.NAME=logical:DATABASE:PLUGIN`; \
+             on PostgreSQL 17 and later, the slot also needs failover = true",
         ),
         warning_about(
             slots(found, |slot| {
@@ -186,15 +188,15 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Finding>
                 slot.is_logical && !(guarantee_held && slot.is_held_back)
             })
             .chain(missing.map(|(name, _)| name.clone())),
-            "after the failover, consumers may be ahead of the cluster, with rows that it lost, for logical slots",
-            "compare their tables with the cluster's, or copy them again",
+            "consumers may have rows that the cluster lost in the failover; affected logical slots",
+            "compare the consumers' tables with the cluster's, or resynchronise them",
         ),
         warning_about(
             subscriptions
                 .filter(|it| !(guarantee_held && waits_for_flush(it)))
                 .map(describe),
-            "the failover may have lost rows that the publisher will not send again, for subscriptions",
-            "compare their tables with the publisher's, or copy them again",
+            "the failover may have lost rows that the publisher will not send again; affected subscriptions",
+            "compare the subscribed tables with the publisher's, or resynchronise them",
         ),
     ];
     events.into_iter().flatten().collect()

@@ -64,9 +64,13 @@ impl LockQueues {
             .iter()
             .find(|tracked| tracked.since.elapsed() >= REPORT_DELAY);
         let finding = persistent.map(|tracked| Finding {
-            text: format!("sessions queue behind a statement that waits: {}", tracked.text),
+            text: format!(
+                "sessions are blocked behind a statement that is waiting for a lock: {}",
+                tracked.text
+            ),
             hint: format!(
-                "`SELECT pg_cancel_backend({})` lets them go on; `pgha-ctl settings set lock_queue_max=2s` does that from now on",
+                "run `SELECT pg_cancel_backend({})` to unblock them; to cancel such statements \
+                 automatically, run `pgha-ctl settings set lock_queue_max=2s`",
                 tracked.queue.pid
             ),
         });
@@ -83,7 +87,7 @@ async fn describe(session: &Session, queue: &LockQueue) -> String {
         ..
     } = queue;
     let table = sql::lock_queues::awaited_relation(session, queue, NAME_LOOKUP_TIMEOUT).await;
-    format!("process {pid} of {user} wants {mode} on {table}, which is held by {holders}")
+    format!("process {pid} (user {user}) is waiting for {mode} on {table}, blocked by {holders}")
 }
 
 async fn cancel(
@@ -93,7 +97,7 @@ async fn cancel(
     max: Duration,
 ) -> Result<(), SessionError> {
     let why = format!(
-        "lock_queue_max of {max:?} cancelled a statement with {} sessions behind it: {}",
+        "lock_queue_max ({max:?}) exceeded: cancelled a statement that was blocking {} sessions: {}",
         tracked.queue.behind, tracked.text
     );
     let why = single_line(&why);

@@ -48,7 +48,7 @@ pub(crate) async fn watch_sessions(monitor: &HealthMonitor, session: &Session) {
         failed = external_replication::watch(monitor, session) => failed,
         failed = commit_status::watch(monitor, session) => failed,
     };
-    tracing::debug!(%error, "the sessions are not watched");
+    tracing::debug!(%error, "could not monitor sessions");
     if error.is_corruption() {
         // PostgreSQL's own counter may be unreadable now.
         monitor.checks.checksum_failures.fetch_add(1, Relaxed);

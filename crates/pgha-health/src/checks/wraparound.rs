@@ -74,12 +74,12 @@ async fn terminate(
 ) -> bool {
     let what = describe(holder);
     if let Err(error) = sql::horizon::terminate_holder(session, holder, STATEMENT_TIMEOUT).await {
-        tracing::warn!(%error, what, "vacuum.hold_max could not end it");
+        tracing::warn!(%error, what, "could not enforce vacuum.hold_max");
         return false;
     }
     monitor.checks.holders_terminated.fetch_add(1, Relaxed);
     let (max, name) = (settings.vacuum_hold_max, &monitor.node.config.name);
-    let text = format!("vacuum.hold_max of {max} ended on {name}: {what}");
+    let text = format!("vacuum.hold_max ({max}) exceeded on {name}: terminated {what}");
     record_event(monitor, "vacuum_holder", &text).await;
     true
 }
@@ -115,14 +115,18 @@ async fn wraparound_finding(session: &Session) -> Result<Option<Finding>, Sessio
     let hint = match table.ok().flatten() {
         Some(table) if table.contains("_temp_") => {
             format!(
-                "end the session with the temporary table {table} in {database}: no vacuum reaches it"
+                "terminate the session that owns temporary table {table} in database {database}: \
+                 no other session can vacuum it"
             )
         }
-        Some(table) => format!("`VACUUM (FREEZE)` in {database}, first of {table}"),
-        None => "`vacuumdb --all --freeze`; autovacuum does template0".to_owned(),
+        Some(table) => {
+            format!("run `VACUUM (FREEZE)` in database {database}, starting with {table}")
+        }
+        None => "run `vacuumdb --all --freeze`; autovacuum handles template0".to_owned(),
     };
     let text = format!(
-        "database {database} has rows that are {} transactions old and not frozen: writes stop at 2,100 million",
+        "transaction ID wraparound risk: database {database} has unfrozen rows that are {} \
+         transactions old; writes stop at 2,100 million",
         rounded(age)
     );
     Ok(Some(Finding { text, hint }))
@@ -132,11 +136,11 @@ fn describe(holder: &HorizonHolder) -> String {
     let HorizonHolder { id, state, .. } = holder;
     let what = match holder.kind {
         HolderKind::Session => format!("process {id} ({})", state.as_deref().unwrap_or("unknown")),
-        HolderKind::Prepared => format!("the prepared transaction '{id}'"),
+        HolderKind::Prepared => format!("prepared transaction '{id}'"),
         HolderKind::Slot if is_member_slot(id) && state.is_some() => {
-            format!("a reader on the replica with the slot {id}")
+            format!("a query or slot on the replica that uses slot {id}")
         }
-        HolderKind::Slot => format!("the slot {id}"),
+        HolderKind::Slot => format!("slot {id}"),
     };
     let part = |word, value: &Option<String>| {
         value
@@ -144,8 +148,8 @@ fn describe(holder: &HorizonHolder) -> String {
             .map_or_else(String::new, |it| format!(" {word} {it}"))
     };
     let parts = [
-        part("of", &holder.role),
-        part("in", &holder.database),
+        part("of user", &holder.role),
+        part("in database", &holder.database),
         part("since", &holder.since),
     ];
     format!(
@@ -160,14 +164,17 @@ fn hint(holder: &HorizonHolder) -> String {
     match (holder.kind, &holder.database) {
         (HolderKind::Prepared, Some(database)) => {
             format!(
-                "`{statement}` in {database}, or COMMIT PREPARED if its coordinator has committed"
+                "run `{statement}` in database {database}, or COMMIT PREPARED if its coordinator has committed"
             )
         }
         (HolderKind::Slot, _) if holder.state.is_some() => {
-            format!("end the oldest query or slot where {} is read", holder.id)
+            format!(
+                "cancel the oldest query or drop the oldest slot on the server that streams from slot {}",
+                holder.id
+            )
         }
-        (HolderKind::Slot, _) => format!("start its reader, or `{statement}`"),
-        _ => format!("`{statement}`"),
+        (HolderKind::Slot, _) => format!("start the slot's consumer, or run `{statement}`"),
+        _ => format!("run `{statement}`"),
     }
 }
 

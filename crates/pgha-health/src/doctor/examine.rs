@@ -105,7 +105,7 @@ pub async fn examine_local(
         false => server.try_start_with_rules(&state, &wanted, trial).await,
     };
     if let Err(error @ CheckError::CannotRun { .. }) = &outcome {
-        tracing::debug!(%error, "a start was not tried");
+        tracing::debug!(%error, "could not run a trial start of PostgreSQL");
     }
     v1::ExamineReply {
         tried: !matches!(outcome, Err(CheckError::CannotRun { .. })),
@@ -148,7 +148,7 @@ async fn examine_remote(
         Ok(reply) => Some(reply.into_inner()),
         Err(status) => {
             if status.code() != Code::Unimplemented {
-                tracing::debug!(%status, "a member did not examine itself");
+                tracing::debug!(%status, "could not get check results from a member");
             }
             None
         }

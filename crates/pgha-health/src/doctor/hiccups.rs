@@ -24,7 +24,7 @@ pub(super) fn check<'a>(
     };
     let lengths: Vec<u64> = hiccups.filter(is_recent).map(|it| it.ms).collect();
     let Some(&longest) = lengths.iter().max() else {
-        let text = "no primary is known to have lost contact with a quorum in the last day";
+        let text = "no known loss of contact between the primary and a quorum in the last 24 hours";
         return findings.add(CheckStatus::Ok, "hiccups", text, "");
     };
     let times = match lengths.len() {
@@ -32,7 +32,7 @@ pub(super) fn check<'a>(
         count => format!("{count} times"),
     };
     let text = format!(
-        "the primary lost contact with a quorum {times} in the last day, for up to {}",
+        "the primary lost contact with a quorum {times} in the last 24 hours, for up to {}",
         human_seconds(longest)
     );
     // 150% of the longest hiccup, so that the next one fits too.
@@ -45,7 +45,8 @@ pub(super) fn check<'a>(
     let tolerated = human_seconds(tolerated);
     let text = format!("{text}; a failover begins after {tolerated}");
     let hint = format!(
-        "`pgha-ctl settings set failover_delay_ms={}` waits longer for it, and unlike a longer lease_ms loses no more writes",
+        "run `pgha-ctl settings set failover_delay_ms={}` to tolerate such outages; unlike \
+         raising lease_ms, this does not increase data loss",
         needed.next_multiple_of(1000)
     );
     findings.add(CheckStatus::Warning, "hiccups", &text, &hint);

@@ -13,7 +13,8 @@ use pgha_core::{ClusterState, MemberName, Mono, RaftId};
 
 use super::{CheckStatus, Findings};
 
-const HINT: &str = "a promise was broken: keep the logs of all members, and report this as a bug";
+const HINT: &str =
+    "a safety guarantee was violated: save the logs of all members and report this as a bug";
 
 /// How old a report of an open gate may be. The next gate does not open before a third of the lease
 /// has passed since that one closed.
@@ -30,17 +31,25 @@ pub(super) fn check<'a>(
 ) {
     let gates = || reports.iter().filter_map(|report| gate(report));
     let one_gate = invariant::check_one_gate(gates());
-    findings.check_invariant("P1", "at most one gate is open", one_gate);
+    findings.check_invariant("P1", "at most one member is accepting writes", one_gate);
     let promoted = state.journal.iter().filter(|entry| should_check(entry));
     let promoted = promoted.map(|entry| invariant::check_promotion(entry, manual_target(entry)));
-    let text = "each promotion took the member with the most data";
+    let text = "every promotion chose the most up-to-date member";
     findings.check_invariant("P4", text, promoted.collect());
     if let Some(record) = state.primary().filter(|record| record.opened) {
         let earlier = invariant::check_one_lease(&record.node, record.epoch, gates());
-        findings.check_invariant("P5", "no gate of an earlier epoch is open", earlier);
+        findings.check_invariant(
+            "P5",
+            "no primary from an earlier epoch is accepting writes",
+            earlier,
+        );
     }
     let quorum = invariant::check_voters(state, voters);
-    findings.check_invariant("P9", "no member votes that was ruled out", quorum);
+    findings.check_invariant(
+        "P9",
+        "no member excluded by a quorum recovery is still a voter",
+        quorum,
+    );
 }
 
 /// The open gate in a report. The report shows that the gate was open when the member made it, so

@@ -55,11 +55,12 @@ impl Links {
 
     pub(super) fn check(&self, findings: &mut Findings) {
         let cut = self.broken_links();
-        let cut = cut.map(|(from, to)| format!("{from} does not reach {to}, which lives"));
+        let cut =
+            cut.map(|(from, to)| format!("{from} cannot reach {to}, although {to} is running"));
         let cut: Vec<String> = cut.collect();
-        let hint = "look for a firewall or a route between these hosts, and compare the addresses in `pgha-ctl status`";
+        let hint = "check firewalls and routes between these hosts, and verify the addresses in `pgha-ctl status`";
         let bad = (!cut.is_empty()).then(|| (CheckStatus::Problem, cut.join("; "), hint));
-        let good = (self.0.len() > 1).then_some("every member that answers reaches the others");
+        let good = (self.0.len() > 1).then_some("all responding members can reach each other");
         findings.check("links", good, bad);
     }
 }

@@ -217,7 +217,8 @@ fn check_preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findin
         false => names.join(", "),
     };
     let text = format!(
-        "pgha loads run/pgha-floor.so into PostgreSQL by LD_PRELOAD (verified on {members}); `disk.reserve: 0` turns that off"
+        "pgha loads run/pgha-floor.so into PostgreSQL with LD_PRELOAD (verified on {members}); \
+         `disk.reserve: 0` disables this"
     );
     findings.add(CheckStatus::Ok, "disk reserve", &text, "");
 }
@@ -226,16 +227,16 @@ fn check_preload(monitor: &HealthMonitor, joined: &Joined, findings: &mut Findin
 fn check_access(access: &Access, findings: &mut Findings) {
     let (text, hint) = match (access.is_open(), access.has_secret()) {
         (false, _) => {
-            let text = "callers have to prove that they belong to the cluster";
+            let text = "the gRPC port requires authentication";
             return findings.add(CheckStatus::Ok, "access", text, "");
         }
         (true, true) => (
-            "members have the secret, and callers without it are let in too",
-            "once every member has it: `pgha-ctl settings set require_secret=true`",
+            "a cluster secret is configured, but unauthenticated requests are still accepted",
+            "once every member has the secret, run `pgha-ctl settings set require_secret=true`",
         ),
         (true, false) => (
-            "the cluster is open: every host that reaches the gRPC port can change the primary and the settings",
-            "`pgha secret new` prints a secret; docs/security.md says how every member gets it",
+            "the cluster has no secret: any host that can reach the gRPC port can change the primary and the settings",
+            "generate a secret with `pgha secret new` and install it on every member; see docs/security.md",
         ),
     };
     findings.add(CheckStatus::Warning, "access", text, hint);

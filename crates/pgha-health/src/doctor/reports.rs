@@ -25,48 +25,53 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     let no_quorum = || {
         (
             level(reason),
-            "no quorum answers".to_owned(),
+            "no quorum is reachable".to_owned(),
             reason.sentence(),
         )
     };
     let no_quorum = (!role.quorum_fresh).then(no_quorum);
-    findings.check("quorum", Some("a quorum answers"), no_quorum);
+    findings.check("quorum", Some("a quorum is reachable"), no_quorum);
     let voters = role.voters.len();
     let few = (voters == 2 || voters == 1).then(|| {
-        let text = format!("{voters} voters: the loss of any one stops writes");
-        let advice = "start those that are lost or away, or add a member: `pgha run --join`";
+        let text = format!("too few voters ({voters}): losing one stops writes");
+        let advice = "start any members that are down, or add a member with `pgha run --join`";
         (CheckStatus::Warning, text, advice)
     });
     let silent = joined.silent_voters(&role);
     let few = few.or_else(|| {
-        let text = format!("{} of {voters} voters do not answer", silent.len());
-        let advice = "start them or mend the network: writes need a majority of the voters";
+        let text = format!("{} of {voters} voters unreachable", silent.len());
+        let advice = "check that pgha is running on each voter and is reachable over the network: \
+                      writes require a majority of voters";
         (!silent.is_empty()).then_some((CheckStatus::Warning, text, advice))
     });
-    findings.check("voters", Some("the loss of one voter is survived"), few);
+    findings.check(
+        "voters",
+        Some("the cluster can tolerate the loss of one voter"),
+        few,
+    );
     // A standby cluster has no primary, which is normal.
     let has_primary = state.source.is_some() || latest.primary(&view).is_some();
-    let advice = "see the reason in `pgha-ctl status`";
+    let advice = "run `pgha-ctl status` to see why";
     let absent = || {
         (
             CheckStatus::Problem,
-            "no member serves writes".to_owned(),
+            "no member is accepting writes".to_owned(),
             advice,
         )
     };
     let primary = latest.primary(&view).and_then(|name| latest.report(&name));
     let hung = primary.filter(|report| report.reason == Some(Reason::Hung));
     let hung = hung.map(|report| {
-        let detail = report.detail.as_deref().unwrap_or("PostgreSQL hangs");
-        let text = format!("{} cannot serve writes: {detail}", report.name);
+        let detail = report.detail.as_deref().unwrap_or("PostgreSQL is not responding");
+        let text = format!("{} cannot accept writes: {detail}", report.name);
         let hint =
-            "repair its host; pgha fails over once a replica is known to work and to have the data";
+            "repair the primary's host; pgha fails over once a replica is known to be healthy and to have the data";
         (CheckStatus::Problem, text, hint)
     });
     let absent = (!has_primary).then(absent).or(hung);
     let good = match &state.source {
-        Some(source) => format!("the cluster takes no writes, it follows {}", source.name()),
-        None => "one primary serves writes".to_owned(),
+        Some(source) => format!("this cluster is a read-only standby of {}", source.name()),
+        None => "one primary is accepting writes".to_owned(),
     };
     findings.check("primary", Some(&good), absent);
     let max_age = invariants::gate_report_max_age(state);
@@ -79,7 +84,7 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     for (name, known) in &state.members {
         if state.is_ruled_out(known) {
             let (check, reason) = (format!("member {name}"), Reason::RuledOut);
-            let text = "has no vote and is not back";
+            let text = "lost its vote in a quorum recovery and has not rejoined";
             findings.add(level(reason), &check, text, reason.sentence());
         } else {
             check_member(&latest, name, findings);
@@ -91,8 +96,8 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
         .is_some_and(|record| leader == Some(&record.node))
         && voters > 2
     {
-        let text = "the primary's member leads the Raft group as well";
-        let advice = "it moves by itself; the loss of both at once costs an election more";
+        let text = "the primary is also the Raft leader";
+        let advice = "Raft leadership moves automatically; until then, a failover needs an additional Raft election";
         findings.add(CheckStatus::Warning, "leadership", text, advice);
     }
     let skips = status::local_synchronous_commit(state, &latest);
@@ -101,7 +106,7 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     check_alter_system(&view.state, &latest, findings);
     check_backups(&latest, &view, findings);
     check_drill(joined, findings);
-    let good = "no change of primary is known to have lost a commit in the last day";
+    let good = "no known loss of commits from primary changes in the last 24 hours";
     let now = Timestamp::now();
     let lost = recent_loss(&state.journal, state.settings.sync_mode, now);
     findings.check("loss", Some(good), lost);
@@ -120,7 +125,7 @@ fn check_drill(joined: &Joined, findings: &mut Findings) {
         pgha_node::operations::describe::format_time(last.at),
         last.summary()
     );
-    let hint = "mend that, and run `pgha-ctl rehearse`";
+    let hint = "fix the cause, then run `pgha-ctl rehearse`";
     let bad = (!last.faults().is_empty()).then(|| (CheckStatus::Problem, text.clone(), hint));
     findings.check("rehearsal", Some(&text), bad);
 }
@@ -130,26 +135,28 @@ fn check_commit_durability(sync: &v1::SyncStatus, skips: Option<String>, finding
     let mode = &sync.mode;
     let hint = match skips {
         Some(value) => format!(
-            "take synchronous_commit = {value} out: `pgha-ctl settings show` says where it is set"
+            "remove synchronous_commit = {value}; run `pgha-ctl settings show` to see where it is set"
         ),
-        None => "see in `pgha-ctl status` why no replica keeps up".to_owned(),
+        None => "run `pgha-ctl status` to see why no replica is keeping up".to_owned(),
     };
     let lost = (mode != "async" && !sync.keeps_commits).then(|| {
         let text = format!(
-            "sync.mode is {mode}, and commits wait for no replica: a failover may lose some"
+            "sync.mode is {mode}, but commits are not waiting for any replica: a failover may lose commits"
         );
         (CheckStatus::Warning, text, hint.as_str())
     });
     let good = match sync.keeps_commits {
-        true => "a failover loses no acknowledged commit",
-        false => "a failover may lose the last commits; `sync.mode` makes them wait for a replica",
+        true => "a failover will not lose acknowledged commits",
+        false => {
+            "a failover may lose the most recent commits; set `sync.mode` for synchronous replication"
+        }
     };
     findings.check("commits", Some(good), lost);
     let unconfirmed = (sync.unconfirmed > 0).then(|| {
         let count = sync.unconfirmed;
-        let text = format!("the wait of {count} commits for a replica was cancelled");
+        let text = format!("the wait for synchronous replication was cancelled for {count} commits");
         let hint =
-            "a failover may lose them; look for clients that give up early, or a statement_timeout";
+            "a failover may lose these commits; check for client-side timeouts or a statement_timeout";
         (CheckStatus::Warning, text, hint)
     });
     findings.check("cancelled waits", None, unconfirmed);
@@ -178,11 +185,11 @@ fn check_alter_system(state: &ClusterState, latest: &LatestReports, findings: &m
     let names: Vec<_> = primary.altered.keys().filter(differs).cloned().collect();
     let alone = (!names.is_empty()).then(|| {
         let text = format!(
-            "ALTER SYSTEM has set {} on {} alone: after a change of primary it is not in force",
+            "ALTER SYSTEM set {} only on {}: this will not apply after a failover or switchover",
             names.join(", "),
             primary.name
         );
-        let hint = "for each `pgha-ctl settings set postgres.parameters.NAME=VALUE`, and ALTER SYSTEM RESET";
+        let hint = "for each parameter, run `pgha-ctl settings set postgres.parameters.NAME=VALUE`, then ALTER SYSTEM RESET";
         (CheckStatus::Warning, text, hint)
     });
     findings.check("ALTER SYSTEM", None, alone);
@@ -197,30 +204,30 @@ fn check_wal_receiver(state: &ClusterState, findings: &mut Findings) {
     let missing = set.receiver().is_none().then(|| {
         let (text, hint) = if state.members.contains_key(&slot.into()) {
             (
-                format!("commits do not wait for the receiver {slot}: a member has that name"),
-                "give the slot another name",
+                format!("commits do not wait for WAL receiver {slot}: a member has the same name"),
+                "use a different slot name",
             )
         } else if state.receiver().is_none() {
             (
-                format!("commits do not wait for the receiver {slot}: it would never replay them"),
-                "set postgres.parameters.synchronous_commit to another value than remote_apply",
+                format!("commits do not wait for WAL receiver {slot}, because it does not replay WAL"),
+                "set postgres.parameters.synchronous_commit to a value other than remote_apply",
             )
         } else if state.settings.sync_mode == SyncMode::Async {
             (
                 format!(
-                    "slots.{slot} is synchronous, and sync.mode is async: no commit waits for it"
+                    "slots.{slot} is synchronous, but sync.mode is async: commits do not wait for it"
                 ),
                 "set sync.mode to sync or strict",
             )
         } else {
             (
-                format!("the receiver with the slot {slot} is away or behind, and commits go on without it"),
-                "look at the log of `pgha receive` there",
+                format!("the WAL receiver on slot {slot} is disconnected or lagging, so commits are not waiting for it"),
+                "check the log of `pgha receive` on the receiver's host",
             )
         };
         (CheckStatus::Warning, text, hint)
     });
-    let good = "the receiver outside of the cluster has each commit";
+    let good = "the external WAL receiver has every commit";
     findings.check("receiver", Some(good), missing);
 }
 
@@ -257,8 +264,8 @@ fn check_backups(latest: &LatestReports, view: &StateView, findings: &mut Findin
         }
         if primary.as_ref() == Some(name) && report.findings.is_empty() {
             state = Some(match &report.kept {
-                Some(kept) if kept.count > 0 => "WAL and backups arrive where they are kept",
-                _ => "the first backup is being made",
+                Some(kept) if kept.count > 0 => "WAL archiving and backups are working",
+                _ => "the first backup is in progress",
             });
         }
     }
@@ -293,12 +300,13 @@ fn recent_loss(
         _ => format!("{least}{commits} {what}"),
     };
     let text =
-        format!("changes of primary in the last day have lost {commits}, {bytes} bytes of WAL");
+        format!("primary changes in the last 24 hours lost {commits} ({bytes} bytes of WAL)");
     let hint = match mode {
         SyncMode::Async => {
-            "`pgha-ctl history` has the ranges; after `pgha-ctl settings set sync.mode=sync` a failover loses no commit"
+            "see `pgha-ctl history` for the lost WAL ranges; to prevent such losses, run \
+             `pgha-ctl settings set sync.mode=sync`"
         }
-        SyncMode::Sync | SyncMode::Strict => "`pgha-ctl history` has the ranges",
+        SyncMode::Sync | SyncMode::Strict => "see `pgha-ctl history` for the lost WAL ranges",
     };
     (bytes > 0).then_some((CheckStatus::Warning, text, hint))
 }
@@ -308,7 +316,7 @@ fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findin
         Some(report) => check_report(report, findings),
         None => {
             let (check, reason) = (format!("member {name}"), Reason::Unreachable);
-            findings.add(level(reason), &check, "does not answer", reason.sentence());
+            findings.add(level(reason), &check, "is unreachable", reason.sentence());
         }
     }
 }
@@ -320,7 +328,12 @@ fn check_report(report: &MemberReport, findings: &mut Findings) {
         let text = format!("{} {}", report.role, report.state);
         findings.add(CheckStatus::Ok, &check, &text, "");
         if let Some(detail) = &report.detail {
-            findings.add(CheckStatus::Warning, &check, detail, "see its log");
+            findings.add(
+                CheckStatus::Warning,
+                &check,
+                detail,
+                "check the member's log",
+            );
         }
     } else {
         let detail = report.detail.as_ref().map(|detail| format!(": {detail}"));
@@ -332,7 +345,7 @@ fn check_report(report: &MemberReport, findings: &mut Findings) {
         );
         let (level, hint) = match report.reason {
             Some(reason) => (level(reason), reason.sentence()),
-            None => (CheckStatus::Problem, "see its log"),
+            None => (CheckStatus::Problem, "check the member's log"),
         };
         findings.add(level, &check, &text, hint);
     }
@@ -345,8 +358,9 @@ fn check_report(report: &MemberReport, findings: &mut Findings) {
         findings.add(CheckStatus::Warning, &check, &warning.text, &warning.hint);
     }
     if !report.restart_pending.is_empty() {
-        let text = format!("waits for a restart: {}", report.restart_pending.join(", "));
-        let hint = "when it suits, `pgha-ctl restart --pending`; `pgha-ctl status` has the values";
+        let text = format!("restart pending for: {}", report.restart_pending.join(", "));
+        let hint =
+            "run `pgha-ctl restart --pending` when convenient; `pgha-ctl status` shows the values";
         findings.add(CheckStatus::Warning, &check, &text, hint);
     }
 }

@@ -46,23 +46,23 @@ impl Takeover {
         for (name, found) in &self.examined {
             let check = format!("takeover by {name}");
             for text in &found.obstacles {
-                let hint = "fix it before the primary is lost: this member could not take over, or would not come back";
+                let hint = "fix this before the next failover: this member would fail to be promoted or to restart";
                 findings.add(CheckStatus::Problem, &check, text, hint);
             }
             if !found.tried && readiness(name).is_some() {
-                let text = "unknown: its trial start of PostgreSQL gave no result in time";
+                let text = "unknown: the trial start of PostgreSQL did not finish in time";
                 findings.add(
                     CheckStatus::Warning,
                     &check,
                     text,
-                    "check its load and disks, and run `pgha-ctl doctor` again",
+                    "check the member's load and disks, then run `pgha-ctl doctor` again",
                 );
             }
             is_good &= found.tried
                 && found.obstacles.is_empty()
                 && readiness(name) == Some(Readiness::Ready);
         }
-        let good = "nothing is known that would keep a data member from taking over";
+        let good = "no known problem prevents any data member from being promoted";
         findings.check("takeover", is_good.then_some(good), None);
         findings.check("unlogged tables", self.unlogged.as_deref(), None);
     }

@@ -49,7 +49,7 @@ fn check_round_trips(voters: &FactsByMember, lease_ms: u64, findings: &mut Findi
     }
     let text = format!("{text}; with lease_ms={lease_ms}, one lost packet can interrupt writes");
     let value = needed.next_multiple_of(500);
-    let hint = format!("`pgha-ctl settings set lease_ms={value}`");
+    let hint = format!("run `pgha-ctl settings set lease_ms={value}`");
     findings.add(CheckStatus::Warning, "round trips", &text, &hint);
 }
 
@@ -62,11 +62,12 @@ fn check_fsyncs(voters: &FactsByMember, findings: &mut Findings) {
     };
     let Some(text) = describe_slow_fsync(voters) else {
         let time = human_micros(us);
-        let text = format!("the slowest fsync of a Raft store takes {time}, on {name}");
+        let text = format!("the slowest Raft store fsync takes {time}, on {name}");
         return findings.add(CheckStatus::Ok, "fsync", &text, "");
     };
     let failover = human_micros(us.saturating_mul(FSYNCS_PER_FAILOVER));
-    let text = format!("{text}; a failover that needs the slowest can take {failover} longer");
+    let text =
+        format!("{text}; a failover that depends on the slowest member can take {failover} longer");
     let hint = "check the disk under data_dir, or move data_dir/raft to a faster one; a longer lease_ms does not help";
     findings.add(CheckStatus::Warning, "fsync", &text, hint);
 }
@@ -84,7 +85,8 @@ fn check_memory_lock(voters: &FactsByMember, findings: &mut Findings) {
         .join(", ");
     let bad = (!unlocked.is_empty()).then(|| {
         let text = format!(
-            "the sidecar may not lock its memory on {unlocked}, so memory pressure can page it out and cause a failover"
+            "the sidecar is not permitted to lock its memory on {unlocked}, so memory pressure \
+             can page it out and cause a failover"
         );
         let hint = "raise its memlock limit (systemd: `LimitMEMLOCK=infinity`, Docker: `--ulimit memlock=-1`), or give its \
                     container a memory limit and no swap";

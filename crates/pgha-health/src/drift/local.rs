@@ -56,8 +56,9 @@ pub(super) async fn watch(
                 .err();
             failures = error.as_ref().map_or(0, |_| failures + 1);
             let warning = error.filter(|_| failures >= FAILURES_MIN).map(|error| Finding {
-                text: format!("it is unknown whether this host has the files that the databases need: {error:#}"),
-                hint: "check that a superuser can connect to each database; until then this member is the last choice as primary".to_owned(),
+                text: format!("could not check that this host has the files that the databases need: {error:#}"),
+                hint: "check that a superuser can connect to each database; until then, this \
+                       member is the last choice for promotion".to_owned(),
             });
             monitor.node.findings.warn_unchecked("catalog", warning);
         }
@@ -82,7 +83,10 @@ async fn refresh(
 ) -> anyhow::Result<()> {
     server.parameters = sql::inventory::takeover_parameters(session, STATEMENT_TIMEOUT).await?;
     server.version = Some(session.version());
-    let joined = monitor.node.joined().context("there is no cluster")?;
+    let joined = monitor
+        .node
+        .joined()
+        .context("this member has not joined a cluster")?;
     let position = (joined.published.borrow().report.as_ref()).and_then(|it| it.replayed);
     let is_due = last.as_ref().is_none_or(|last| {
         let pause = if last.position == position {
@@ -142,5 +146,6 @@ pub(crate) async fn profile_reply(
 fn unlogged(inventory: &Inventory) -> Option<String> {
     let names = inventory.unlogged.iter().map(|name| single_line(name));
     let names = join_truncated(names, TABLES_SHOWN, ", ");
-    (!names.is_empty()).then(|| format!("a change of primary empties the unlogged tables {names}"))
+    (!names.is_empty())
+        .then(|| format!("a failover or switchover empties these unlogged tables: {names}"))
 }

@@ -57,7 +57,10 @@ pub async fn unlogged_tables(
     monitor: &HealthMonitor,
     read: bool,
 ) -> anyhow::Result<Option<String>> {
-    let joined = monitor.node.joined().context("there is no cluster")?;
+    let joined = monitor
+        .node
+        .joined()
+        .context("this member has not joined a cluster")?;
     let view = joined.raft.state().borrow().clone();
     match joined.latest_reports().primary(&view) {
         Some(primary) => Ok(request_profile(monitor, &primary, read).await?.unlogged),
@@ -75,7 +78,10 @@ async fn request_profile(
             return profile_reply(monitor, read).await;
         }
         let message = |status: tonic::Status| anyhow::anyhow!("{}", status.message());
-        let joined = monitor.node.joined().context("there is no cluster")?;
+        let joined = monitor
+            .node
+            .joined()
+            .context("this member has not joined a cluster")?;
         let request = v1::SurveyRequest {
             read_profile: Some(read),
             ..Default::default()
@@ -86,7 +92,7 @@ async fn request_profile(
     let limit = if read { READ_TIMEOUT } else { ANSWER_TIMEOUT };
     timeout(limit, reply)
         .await
-        .with_context(|| format!("{name} does not answer"))?
+        .with_context(|| format!("{name} did not respond in time"))?
 }
 
 /// The last profile of each member, with its hash. A failed primary's profile is kept, because the
@@ -137,9 +143,13 @@ fn drift_finding(joined: &Joined, me: &MemberName, cached: &Profiles) -> Option<
         compared.filter_map(|(name, _)| Some((name.clone(), cached.get(name)?.1.clone())));
     let found = differences(me, &profiles.collect(), primary);
     (!found.is_empty()).then(|| Finding {
-        text: format!("{me} {}", join_truncated(found.into_iter(), DIFFERENCES_SHOWN, "; ")),
+        text: format!(
+            "{me} {}",
+            join_truncated(found.into_iter(), DIFFERENCES_SHOWN, "; ")
+        ),
         hint: format!(
-            "give all members the same settings, files and packages, and restart what was changed; until then {me} is the last choice as primary"
+            "use the same settings, files and packages on all members, and restart those that you \
+             change; until then, {me} is the last choice for promotion"
         ),
     })
 }

@@ -11,15 +11,14 @@ use super::policy::check_idle;
 pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
     let view = joined.raft.state().borrow().clone();
     if view.state.level < Level::THIRD {
-        let text =
-            "not every member can rehearse: upgrade pgha first, see `pgha-ctl upgrade --check`";
+        let text = "some members do not support failover drills: upgrade pgha first; see `pgha-ctl upgrade --check`";
         return Err(Refused::because(RefusalCode::VersionTooOld, text));
     }
     let record = view.state.primary().filter(|record| record.opened);
     let none = || {
         Refused::because(
             RefusalCode::NoPrimary,
-            "no member takes writes: see `pgha-ctl status`",
+            "no member is accepting writes: see `pgha-ctl status`",
         )
     };
     record.map(|record| record.node.clone()).ok_or_else(none)
@@ -62,7 +61,7 @@ fn eligible_members(targets: &Targets<'_>) -> Result<Vec<MemberName>, Refused> {
     match names.is_empty() {
         true => Err(Refused::because(
             RefusalCode::NoReplica,
-            "no other member is meant to take over: add one",
+            "no other member is eligible for promotion: add one",
         )),
         false => Ok(names),
     }

@@ -21,15 +21,15 @@ pub(super) fn is_due(state: &ClusterState, now: u64) -> bool {
 /// Why a drill cannot run now.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Busy {
-    #[error("the cluster is paused: `pgha-ctl resume` first")]
+    #[error("the cluster is paused: run `pgha-ctl resume` first")]
     Paused,
-    #[error("an upgrade is under way: finish it first")]
+    #[error("an upgrade is in progress: finish it first")]
     Upgrade,
-    #[error("{0}: {1}: wait for its end")]
+    #[error("{0}: {1}; wait for it to finish")]
     Backup(MemberName, String),
-    #[error("{0} rehearses already: wait for its end")]
+    #[error("{0} is already running a failover drill: wait for it to finish")]
     Drill(MemberName),
-    #[error("{0} transactions a second write")]
+    #[error("the write load is too high ({0} transactions per second)")]
     Writes(u64),
 }
 

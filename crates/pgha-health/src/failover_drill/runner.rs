@@ -48,7 +48,8 @@ pub(super) async fn run(
     on_progress: &ProgressFn<'_>,
 ) -> Result<DrillReport, Status> {
     let lock = DRILL_LOCK.try_lock();
-    let _lock = lock.map_err(|_| Refused::from("a rehearsal runs already: wait for its end"))?;
+    let _lock = lock
+        .map_err(|_| Refused::from("a failover drill is already running: wait for it to finish"))?;
     let joined = monitor.node.require_joined()?;
     let candidates = obstacle::candidates(joined)?;
     let mut run = DrillRun {
@@ -75,7 +76,7 @@ pub(super) async fn run(
     if let Err(status) = report::record(monitor, by, &report).await {
         tracing::warn!(
             why = status.message(),
-            "the report of the rehearsal is not kept"
+            "could not save the failover drill report"
         );
     }
     Ok(report)
@@ -106,10 +107,10 @@ impl DrillRun<'_> {
             }
             ensure!(
                 may_continue(&self.report.switchovers),
-                "it stopped before {name}"
+                "the drill stopped before testing {name}"
             );
             obstacle::candidates(self.joined)
-                .map_err(|why| anyhow!("it stopped before {name}: {}", why.text))?;
+                .map_err(|why| anyhow!("the drill stopped before testing {name}: {}", why.text))?;
             let mut applications = self.applications(&original, true).await?;
             let outbound = self
                 .switch_and_check(&original, &name, &mut applications)
@@ -119,9 +120,9 @@ impl DrillRun<'_> {
                 let back = self
                     .switch_and_check(&name, &original, &mut applications)
                     .await;
-                back.with_context(|| format!("the way back from {name} has failed"))?;
+                back.with_context(|| format!("the switchover back from {name} failed"))?;
             }
-            outbound.with_context(|| format!("the switchover to {name} has failed"))?;
+            outbound.with_context(|| format!("the switchover to {name} failed"))?;
         }
         Ok(())
     }
@@ -130,7 +131,8 @@ impl DrillRun<'_> {
     /// reason.
     async fn find_unfit(&self, candidates: &[MemberName]) -> BTreeMap<MemberName, String> {
         (self.on_progress)(
-            "each member tries a start of PostgreSQL, is compared with the primary, and loads the libraries of its extensions"
+            "checking each member: trial start of PostgreSQL, comparison with the primary, and \
+             loading of extension libraries"
                 .to_owned(),
         );
         let obstacles = examine::obstacles(examine::all_members(self.monitor, None).await);
@@ -198,7 +200,7 @@ impl DrillRun<'_> {
                     .log_end,
             ));
         }
-        (self.on_progress)(format!("{from} hands over to {to}"));
+        (self.on_progress)(format!("switching over from {from} to {to}"));
         let mut switchover = Switchover {
             to: to.clone(),
             gap_ms: self.hand_over(to).await?,
@@ -253,7 +255,7 @@ impl DrillRun<'_> {
                 .max()
                 .unwrap_or_default());
         }
-        bail!("the Raft leader has ended without an outcome")
+        bail!("the Raft leader did not report the result of the switchover")
     }
 
     async fn wait_until_streaming(&self, former: &MemberName) -> anyhow::Result<()> {
@@ -299,7 +301,7 @@ impl DrillRun<'_> {
                 return Ok(missing);
             };
             if reported.replace(busy.clone()).as_ref() != Some(busy) {
-                (self.on_progress)(format!("waiting up to {wait:?} for {busy}"));
+                (self.on_progress)(format!("waiting up to {wait:?} for {busy} to reconnect"));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -329,6 +331,6 @@ impl DrillRun<'_> {
             probe::probe_member(self.monitor, name, request),
         )
         .await;
-        reply.with_context(|| format!("{name} does not answer"))?
+        reply.with_context(|| format!("{name} did not respond in time"))?
     }
 }

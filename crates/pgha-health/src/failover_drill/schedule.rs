@@ -36,8 +36,10 @@ async fn run_scheduler(monitor: Arc<HealthMonitor>) {
         let unlogged = monitor.checks.unlogged.borrow().clone();
         if let Some(unlogged) = unlogged {
             let warning = Finding {
-                text: format!("the scheduled rehearsal does not run: {unlogged}"),
-                hint: "use ALTER TABLE ... SET LOGGED, or run `pgha-ctl rehearse` when their rows may be lost".to_owned(),
+                text: format!("the scheduled failover drill is blocked: {unlogged}"),
+                hint: "use ALTER TABLE ... SET LOGGED, or run `pgha-ctl rehearse` when losing \
+                       their rows is acceptable"
+                    .to_owned(),
             };
             monitor.node.findings.warn(NAME, Some(warning));
             sleep(QUIET_PERIOD / 10).await;
@@ -47,14 +49,12 @@ async fn run_scheduler(monitor: Arc<HealthMonitor>) {
         if let Err(error) = drill_if_quiet(&monitor, view.state.settings.rehearse_max_writes).await
         {
             let finding = Finding {
-                text: format!(
-                    "the rehearsal of the failover has been due for over a day: {error:#}"
-                ),
+                text: format!("the scheduled failover drill is more than a day overdue: {error:#}"),
                 hint:
                     "raise rehearse.max_writes, or run `pgha-ctl rehearse` at a time of your choice"
                         .to_owned(),
             };
-            tracing::debug!("the rehearsal waits: {error:#}");
+            tracing::debug!("failover drill postponed: {error:#}");
             monitor
                 .node
                 .findings

@@ -33,7 +33,7 @@ const QUEUES: &str = "WITH locks AS MATERIALIZED (
     )
     SELECT heads.*, usename, query_start, (
         SELECT string_agg(CASE WHEN blocker = 0 THEN 'a prepared transaction'
-            ELSE format('process %s of %s (%s since %s)', blocker, coalesce(b.usename, b.backend_type), b.state, date_trunc('second', b.xact_start)) END, ', ')
+            ELSE format('process %s (%s, %s since %s)', blocker, coalesce(b.usename, b.backend_type), b.state, date_trunc('second', b.xact_start)) END, ', ')
         FROM (SELECT DISTINCT blocker FROM unnest(pg_blocking_pids(heads.pid)) AS blocker ORDER BY 1 LIMIT 3) AS blockers
             LEFT JOIN pg_stat_activity AS b ON b.pid = blocker
     ) AS holders
@@ -119,7 +119,7 @@ pub async fn cancel_head(
             .query(&format!("DO {}", quote_literal(&raise)?), limit)
             .await
         {
-            tracing::debug!(%error, "PostgreSQL's log does not say why a statement was cancelled");
+            tracing::debug!(%error, "could not write the reason for cancelling a statement to the PostgreSQL log");
         }
     }
     Ok(is_cancelled)

@@ -31,7 +31,7 @@ pub async fn flush_recovered_pages(
     }))
 }
 
-/// Describes the relation stored in `file`, such as `table public.orders of database shop`. Returns
+/// Describes the relation stored in `file`, such as `table public.orders in database shop`. Returns
 /// `None` for a file orphaned by a crash, or not yet committed.
 pub async fn relation_of(
     session: &Session,
@@ -63,7 +63,7 @@ pub(super) async fn relation(
     }
     let Some(name) = session.database_name(database, limit).await? else {
         return Ok(Some(format!(
-            "a relation of the database with the number {database}"
+            "a relation in the database with OID {database}"
         )));
     };
     let relation = session
@@ -71,5 +71,5 @@ pub(super) async fn relation(
         .await?
         .value(&sql, limit)
         .await?;
-    Ok(relation.map(|relation| format!("{relation} of database {name}")))
+    Ok(relation.map(|relation| format!("{relation} in database {name}")))
 }

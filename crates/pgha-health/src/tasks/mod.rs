@@ -60,7 +60,7 @@ async fn keep_session(
             };
             let log = async {
                 while let Err(error) = log_client_connections(&session, visits).await {
-                    tracing::debug!(%error, "PostgreSQL's log does not get the clients");
+                    tracing::debug!(%error, "could not write client connections to the PostgreSQL log");
                     tick::next(POLL_INTERVAL).await;
                 }
             };

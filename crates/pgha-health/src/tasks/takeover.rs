@@ -133,21 +133,27 @@ impl TakeoverMonitor {
         let found = tokio::task::spawn_blocking(move || FileState::read(&server, &state, serves));
         let Ok(found) = found.await else { return };
         if found.has_new_addresses {
-            tracing::info!("this host has other addresses: the rules for logins are written again");
+            tracing::info!(
+                "this host's addresses changed: regenerating the client authentication rules"
+            );
             self.send_event(Event::WriteAccess);
         }
         if found.is_overwritten {
-            tracing::warn!("somebody changed a file of pgha's: the sidecar writes it again");
+            tracing::warn!("a file managed by pgha was modified externally: regenerating it");
             self.send_event(Event::WriteAccess);
         }
         let Some(data) = found.data else { return };
         match data.lost_include {
             Ok(true) => {
-                tracing::warn!("somebody wrote postgresql.conf anew: it has pgha's settings again");
+                tracing::warn!(
+                    "postgresql.conf was overwritten externally: restored the include of pgha's settings"
+                );
                 self.send_event(Event::ApplyParameters);
             }
             Ok(false) => {}
-            Err(error) => tracing::warn!(%error, "postgresql.conf lacks pgha's settings"),
+            Err(error) => {
+                tracing::warn!(%error, "could not restore the include of pgha's settings in postgresql.conf")
+            }
         }
         self.report_manual_changes(data.has_unread_rules, data.altered);
         // Operators may set a size in PostgreSQL's files, or change a container's limit, without
@@ -167,8 +173,9 @@ impl TakeoverMonitor {
     /// expect.
     fn report_manual_changes(&mut self, has_unread_rules: bool, altered: BTreeMap<String, String>) {
         let unread = has_unread_rules.then(|| Finding {
-            text: "pg_hba.conf in the data directory was edited, and PostgreSQL does not read it".to_owned(),
-            hint: "`pgha-ctl settings set postgres.hba.NAME=LINE` for each rule, then put the file back as it was, or delete its first line".to_owned(),
+            text: "pg_hba.conf in the data directory was edited, but PostgreSQL does not use that file".to_owned(),
+            hint: "add each rule with `pgha-ctl settings set postgres.hba.NAME=LINE`, then revert \
+                   the file or delete its first line".to_owned(),
         });
         self.monitor.node.findings.set("pg_hba.conf", unread);
         let altered = altered.into_iter().map(|(name, value)| {
@@ -191,7 +198,7 @@ impl TakeoverMonitor {
         };
         // Only the primary can create the function; replicas get it through replication.
         if let Err(error) = session.ensure_clients_function(STATEMENT_TIMEOUT).await {
-            tracing::debug!(%error, "there is no function pgha.clients()");
+            tracing::debug!(%error, "could not create function pgha.clients()");
         }
         let found = session.superuser(&self.server.config.postgres.superuser, STATEMENT_TIMEOUT);
         let found = found.await.ok().flatten();
@@ -241,8 +248,10 @@ impl TakeoverMonitor {
             has_passed: obstacles.is_empty() && untried.is_none(),
         });
         let warning = untried.map(|why| Finding {
-            text: format!("it is unknown whether PostgreSQL would start again: {why}"),
-            hint: "check its installation and the load of its host; until then this member is the last choice as primary".to_owned(),
+            text: format!("could not check whether PostgreSQL can restart: {why}"),
+            hint: "check the PostgreSQL installation and the host's load; until then, this member \
+                   is the last choice for promotion"
+                .to_owned(),
         });
         self.monitor.node.findings.warn_unchecked("start", warning);
     }
@@ -262,8 +271,12 @@ fn check_config_files(server: &LocalPostgres) -> Option<Finding> {
     let mut lines = config::config_errors(&binary, data_dir).unwrap_or_default();
     lines.extend(disabled_lines(data_dir));
     (!lines.is_empty()).then(|| Finding {
-        text: format!("PostgreSQL refuses a line of its files: {}", lines.join("; ")),
-        hint: "correct the line, then `pgha-ctl reload`. pgha turns it into a comment where PostgreSQL has to read its files"
+        text: format!(
+            "invalid line in the PostgreSQL configuration: {}",
+            lines.join("; ")
+        ),
+        hint: "correct the line, then run `pgha-ctl reload`; pgha comments it out when PostgreSQL \
+               needs to read its configuration"
             .to_owned(),
     })
 }
@@ -271,7 +284,8 @@ fn check_config_files(server: &LocalPostgres) -> Option<Finding> {
 fn obstacles_finding(obstacles: &[String]) -> Option<Finding> {
     (!obstacles.is_empty()).then(|| Finding {
         text: obstacles.join("; "),
-        hint: "mend it before the primary is lost: this member could not take over, or would not come back"
-            .to_owned(),
+        hint:
+            "fix this before the next failover: this member would fail to be promoted or to restart"
+                .to_owned(),
     })
 }

@@ -99,7 +99,7 @@ impl Scrubber {
                     (Ok(text), None) => ScrubUpdate::Clean(text),
                     (_, Some(text)) => ScrubUpdate::Failed(format!("has {text}")),
                     (Err(error), None) => {
-                        ScrubUpdate::Failed(format!("has not read all pages: {error:#}"))
+                        ScrubUpdate::Failed(format!("could not verify all pages: {error:#}"))
                     }
                 };
                 let _ = listener.send(outcome).await;
@@ -119,7 +119,7 @@ impl Scrubber {
     }
 
     fn record_failure(&mut self, error: &anyhow::Error) {
-        tracing::debug!(error = format!("{error:#}"), "the pages are not read");
+        tracing::debug!(error = format!("{error:#}"), "could not scrub data pages");
         if error.is::<FileError>() {
             self.state.skipped = Some(error.to_string());
             self.publish();
@@ -204,7 +204,7 @@ impl Scrubber {
         let format = self.format().await?;
         let mut changed = BTreeSet::new();
         for (path, corruption) in &self.state.files {
-            let file = RelationFile::parse(path).context("no file of a relation")?;
+            let file = RelationFile::parse(path).context("not a relation file")?;
             let checked = scan::check(&self.server, &file, format, (corruption.first, 1)).await;
             changed.extend(
                 checked
@@ -292,10 +292,10 @@ impl Scrubber {
         let (read, seconds) = (human_bytes(scrub.read_bytes), began.elapsed().as_secs());
         let how = match format.checksums {
             true => "",
-            false => ", as far as their headers show: the data has no checksums",
+            false => " (only page headers were checked, because data checksums are disabled)",
         };
         Ok(format!(
-            "has read {read} in {seconds} s and found no damaged page{how}"
+            "verified {read} in {seconds} s and found no corrupt pages{how}"
         ))
     }
 
@@ -366,7 +366,10 @@ impl Scrubber {
 
     async fn record_result(&mut self, file_result: FileResult) -> anyhow::Result<()> {
         // Until recovery is over, a page may be half written.
-        ensure!(self.monitor.node.is_serving(), "PostgreSQL does not serve");
+        ensure!(
+            self.monitor.node.is_serving(),
+            "PostgreSQL is not serving clients"
+        );
         let was_corrupt = self.state.corruption.is_some();
         let is_known = self.state.files.contains_key(&file_result.path);
         let is_conclusive =
@@ -392,7 +395,7 @@ impl Scrubber {
             }
             None => Some((
                 "pages_mended",
-                format!("{name} has no damaged page any more"),
+                format!("{name} no longer has corrupt pages"),
             )),
         };
         if let Some((kind, text)) = event {
@@ -443,8 +446,8 @@ impl Scrubber {
             .as_ref()
             .filter(|_| self.inventory.keeps_failing);
         let warning = state.skipped.as_ref().or(failure).map(|why| Finding {
-            text: format!("not all files and pages are checked: {why}"),
-            hint: "fix that, then run `pgha-ctl verify`".to_owned(),
+            text: format!("could not check all files and pages: {why}"),
+            hint: "fix the cause, then run `pgha-ctl verify`".to_owned(),
         });
         monitor.node.findings.warn_unchecked(CORRUPT_PAGES, warning);
     }

@@ -184,7 +184,7 @@ async fn relation(server: &LocalPostgres, file: &RelationFile) -> Option<String>
             sql::relations::relation_of(&connect(server).await?, file, STATEMENT_TIMEOUT).await?,
         )
     };
-    let unknown = |_| Some("a relation that PostgreSQL cannot name".to_owned());
+    let unknown = |_| Some("an unidentified relation".to_owned());
     lookup.await.unwrap_or_else(unknown)
 }
 

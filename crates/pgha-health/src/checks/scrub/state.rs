@@ -61,7 +61,7 @@ impl ScrubState {
     pub(super) fn write(&self, directory: &Path) {
         let text = serde_json::to_vec(self).unwrap_or_default();
         if let Err(error) = write_atomically(&directory.join(FILE), &text) {
-            tracing::warn!(%error, "what is known of the pages is forgotten with this sidecar");
+            tracing::warn!(%error, "could not save the scrub state; it will be lost when the sidecar restarts");
         }
     }
 
@@ -113,9 +113,9 @@ impl ScrubState {
         let missing = self
             .missing
             .iter()
-            .map(|(path, owner)| format!("{path} of {owner}"));
+            .map(|(path, owner)| format!("{path} ({owner})"));
         let lists = [
-            ("damaged pages", join_truncated(each, REPORTED_MAX, ", ")),
+            ("corrupt pages", join_truncated(each, REPORTED_MAX, ", ")),
             ("missing files", join_truncated(missing, REPORTED_MAX, ", ")),
         ];
         let lists = lists.iter().filter(|(_, list)| !list.is_empty());
@@ -138,20 +138,23 @@ impl ScrubState {
             )
         } else if all_are_corrupt {
             let backup = backup.map_or_else(
-                || "No backup is known to be sound".to_owned(),
-                |label| format!("The backup {label} is sound"),
+                || "No backup is known to be intact".to_owned(),
+                |label| format!("Backup {label} is intact"),
             );
             format!(
-                "no clean member answers, so pgha replaces nothing. REINDEX mends an index. {backup}: see \"Damaged pages\" in docs/troubleshooting.md"
+                "no member with intact data is reachable, so pgha will not re-clone. Use REINDEX \
+                 to repair an index. {backup}: see \"Corrupt pages\" in docs/troubleshooting.md"
             )
         } else if lacks_space {
             format!(
-                "its disk has no room for a copy beside the data: make room, or delete the data of {name} while it is a replica"
+                "not enough disk space for a new clone next to the existing data: free up space, \
+                 or delete the data on {name} while it is a replica"
             )
         } else {
             String::from(
-                "look at the disk and the memory of this host. pgha copies the data anew once the others have read all their pages; \
-                 if this stays, see \"Damaged pages\" in docs/troubleshooting.md",
+                "check this host's disk and memory. pgha re-clones this member once the others \
+                 have verified all their pages; if the problem persists, see \"Corrupt pages\" in \
+                 docs/troubleshooting.md",
             )
         };
         Some(Finding {
