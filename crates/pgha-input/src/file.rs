@@ -29,7 +29,7 @@ pub fn read_text_from(input: impl Read, max: u64) -> io::Result<String> {
     // UTF-16 without a byte order mark can pass as UTF-8 with NULs.
     let text = pgha_core::text::decode(&bytes).map(Zeroizing::new);
     let text = text.filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| invalid("it is not UTF-8: save it as UTF-8"))?;
+    let text = text.ok_or_else(|| invalid("invalid encoding: save the file as UTF-8"))?;
     Ok(Zeroizing::new(text.replace("\r\n", "\n")).replace('\r', "\n"))
 }
 
@@ -40,7 +40,7 @@ pub fn read_value(path: &Path) -> io::Result<Secret> {
     let mut lines = text.lines().map(str::trim_end).filter(|it| !it.is_empty());
     let value = Secret::new(lines.next().unwrap_or_default().to_owned());
     match lines.next() {
-        Some(_) => Err(invalid("it has more than one line")),
+        Some(_) => Err(invalid("file has more than one line")),
         None => Ok(value),
     }
 }
@@ -55,7 +55,7 @@ pub fn password(text: &str) -> Result<Secret, String> {
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err("the password is empty".to_owned()),
         text if text.contains(|c: char| c.is_control() && c != '\t') => {
-            Err("the password has control characters; expected one line of text".to_owned())
+            Err("the password contains control characters; expected one line of text".to_owned())
         }
         text => Ok(Secret::new(text.to_owned())),
     }
@@ -66,7 +66,7 @@ fn read_limited(input: impl Read, max: u64) -> io::Result<Vec<u8>> {
     input.take(max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max {
         let max = format_size(max);
-        let message = format!("it is larger than the limit of {max}");
+        let message = format!("file exceeds the size limit of {max}");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)

@@ -33,7 +33,7 @@ pub fn check_visible(text: &str) -> Result<(), String> {
     };
     match text.chars().find(is_invisible).map(u32::from) {
         Some(code) => Err(format!(
-            "contains the invisible character U+{code:04X}: type it again"
+            "contains the invisible character U+{code:04X}: retype it"
         )),
         None => Ok(()),
     }

@@ -71,10 +71,10 @@ fn explain(error: &Error) -> String {
             breach: BudgetBreach::Depth { .. },
             ..
         } => {
-            format!("it is nested deeper than the limit of {DEPTH_MAX} levels")
+            format!("nesting exceeds the limit of {DEPTH_MAX} levels")
         }
         Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => format!(
-            "with aliases expanded it exceeds the limit of {NODES_MAX} keys and values, or of {EXPANDED_MIB_MAX}MiB"
+            "with aliases expanded, the document exceeds the limit of {NODES_MAX} keys and values or {EXPANDED_MIB_MAX}MiB"
         ),
         _ => {
             let syntax = error.render_with_formatter(&UserMessageFormatter);
@@ -130,7 +130,7 @@ fn to_node(node: Spanned<RawNode>, document: &str, key_bytes: usize) -> Result<N
     let line = node.referenced.line();
     if key_bytes > KEY_BYTES_MAX {
         return Err(format!(
-            "line {line}: a key with its parent keys exceeds the limit of {KEY_BYTES_MAX} bytes"
+            "line {line}: the full key path exceeds the limit of {KEY_BYTES_MAX} bytes"
         ));
     }
     Ok(match node.value {
@@ -176,7 +176,7 @@ impl<'de> Visitor<'de> for RawNodeVisitor {
     type Value = RawNode;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text, a number, true, false, a list or a mapping")
+        f.write_str("a string, a number, true, false, a list or a mapping")
     }
 
     fn visit_unit<E>(self) -> Result<RawNode, E> {
