@@ -109,7 +109,7 @@ pub(crate) fn unpack(
     let converted = read_stop_position(archive)?;
     if converted != stop {
         let why = format!(
-            "it is of a copy that stopped at {}, and this one stopped at {}",
+            "the catalog archive is from a clone that stopped at {}, but this one stopped at {}",
             converted.end, stop.end
         );
         return Err(io::Error::other(why)).at("use", archive);
@@ -185,7 +185,7 @@ fn append(tar: &mut Builder<impl io::Write>, name: &str, content: &[u8]) -> io::
 }
 
 fn truncated_error() -> io::Error {
-    io::Error::other("its end is missing")
+    io::Error::other("the catalog archive is truncated")
 }
 
 fn validate_relative_path(name: &Path) -> io::Result<PathBuf> {
@@ -194,7 +194,9 @@ fn validate_relative_path(name: &Path) -> io::Result<PathBuf> {
         .all(|it| matches!(it, Component::Normal(_)))
     {
         true => Ok(name.to_owned()),
-        false => Err(io::Error::other("it names a file outside of the data")),
+        false => Err(io::Error::other(
+            "the catalog archive contains a path outside the data directory",
+        )),
     }
 }
 

@@ -93,7 +93,7 @@ impl CatalogSync {
     }
 
     pub(crate) fn first(&self) -> anyhow::Result<&SessionPair> {
-        self.pairs.first().context("no database admits sessions")
+        self.pairs.first().context("no database allows connections")
     }
 
     /// Reopens the sessions that a restart or a recovery conflict has terminated.
@@ -119,7 +119,7 @@ impl CatalogSync {
         )?;
         if let Some(what) = wanted.structural_change(&found) {
             bail!(Fatal(format!(
-                "{what}: PostgreSQL {} cannot follow that",
+                "{what}: this change cannot be replicated to PostgreSQL {}",
                 worker.upgrade.other
             )));
         }
@@ -237,7 +237,7 @@ impl CatalogSync {
             .find(|pair| pair.shadow.database() == consumer.database());
         Ok(sql::consumers::advance_consumer_slot(
             &pair
-                .context("a slot is in a database that is not replicated")?
+                .context("a logical slot belongs to a database that is not replicated")?
                 .shadow,
             consumer,
             to,

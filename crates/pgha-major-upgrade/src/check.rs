@@ -23,11 +23,13 @@ use crate::work_dir::{QUERY_TIMEOUT, WorkDir, shadow_location, task};
 /// needed.
 pub(crate) async fn acquire_work_dir(node: &Arc<Node>) -> anyhow::Result<WorkDir<'_>> {
     ensure!(node.server.is_some(), "a witness has no data");
-    let joined = node.joined().context("it is no member yet")?;
+    let joined = node
+        .joined()
+        .context("this member has not joined a cluster yet")?;
     let state = || joined.raft.state().borrow().state.clone();
     ensure!(
         state().upgrade.is_none(),
-        "a change of version is under way: see `pgha-ctl upgrade postgres`"
+        "a major upgrade is in progress: see `pgha-ctl upgrade postgres`"
     );
     // Wait briefly, in case the member is only restarting.
     let is_ready = || task(joined, &state()) == ShadowTask::Remove && node.is_serving();
@@ -36,13 +38,13 @@ pub(crate) async fn acquire_work_dir(node: &Arc<Node>) -> anyhow::Result<WorkDir
         let is_late = Instant::now() > until;
         ensure!(
             !is_late || is_ready(),
-            "it neither serves nor streams: see `pgha-ctl status`"
+            "this member is neither a running primary nor a streaming replica: see `pgha-ctl status`"
         );
         match WorkDir::try_lock(node).filter(|_| is_ready()) {
             Some(work_dir) => break work_dir,
             None => ensure!(
                 !is_late,
-                "another check or rehearsal runs there: wait for its end"
+                "another upgrade check or dry run is in progress on this member: wait for it to finish"
             ),
         }
         tokio::time::sleep(crate::ACTIVE_POLL_INTERVAL).await;
@@ -56,14 +58,14 @@ pub(crate) fn target_binaries(work_dir: &WorkDir<'_>, major: u32) -> anyhow::Res
     let own = work_dir.server.installation().version.major;
     ensure!(
         major > own,
-        "it runs PostgreSQL {own}: name a later version by --to"
+        "this member already runs PostgreSQL {own}: specify a later version with --to"
     );
     let binaries = work_dir.binaries(major)?;
     for name in ["pg_upgrade", "pg_dump", "pg_restore"] {
         let (directory, exists) = (binaries.bin_dir.display(), binaries.binary(name).exists());
         ensure!(
             exists,
-            "{directory} lacks {name}: install all programs of PostgreSQL {major}"
+            "{name} is missing from {directory}: install all PostgreSQL {major} binaries"
         );
     }
     Ok(binaries)
@@ -86,7 +88,7 @@ pub(crate) async fn ensure_space_for_clone(
     if let Some(left) = free_space(parent).filter(|left| *left < needed) {
         let (left, needed) = (human_bytes(left), human_bytes(needed));
         bail!(
-            "the data is copied, which takes {needed}, and {left} are free in {}: make room",
+            "cloning the data needs {needed}, but only {left} is free in {}: free up disk space",
             parent.display()
         );
     }
@@ -131,17 +133,21 @@ async fn examine(
     }
     let to = target_binaries(work_dir, major)?;
     if work_dir.node.access.is_open() && state.data_members().count() > 1 {
-        found.obstacles.push("members reach each other's twins only where the cluster has a secret: see docs/security.md".to_owned());
+        found.obstacles.push(
+            "connecting to other members' shadow instances requires a cluster secret: see \
+             docs/security.md"
+                .to_owned(),
+        );
     }
     let data_dir = work_dir.data_dir();
     let is_mounted = is_mount_point(data_dir);
     ensure!(
         !is_mounted,
-        "{} is a mount point, and cannot change places with its twin: move the data to a directory below it",
+        "{} is a mount point and cannot be swapped with the shadow instance's directory: move the data to a subdirectory",
         data_dir.display()
     );
     shadow_directory::check_exchange(data_dir).context(
-        "its file system cannot exchange two directories, as ext4, XFS, Btrfs and ZFS 2.2 can",
+        "the data directory's file system cannot swap two directories atomically (ext4, XFS, Btrfs and ZFS 2.2 can)",
     )?;
     found.obstacles.extend(
         ensure_space_for_clone(work_dir, &own)
@@ -196,7 +202,7 @@ pub(crate) async fn check_primary(
     for consumer in sql::consumers::consumers(own).await? {
         let slot = consumer.slot;
         found.warnings.push(format!(
-            "the consumer of the slot {slot} has to run, and may get its last changes twice"
+            "the consumer of slot {slot} must be running during the upgrade, and may receive its last changes twice"
         ));
     }
     found.warnings.extend(

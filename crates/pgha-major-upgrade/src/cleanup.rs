@@ -48,9 +48,9 @@ impl Cleanup {
                 .then(|| send_report(ShadowState::Gone, String::new()))
                 .is_some(),
             Err(error) => {
-                let text = format!("it cannot tidy up: {error:#}");
+                let text = format!("could not clean up: {error:#}");
                 if state.upgrade.is_some() && text != self.last_error {
-                    tracing::warn!("what a change of version has left stays: {error:#}");
+                    tracing::warn!("could not clean up after the major upgrade: {error:#}");
                 }
                 self.last_error.clone_from(&text);
                 send_report(ShadowState::Building, text);
@@ -91,7 +91,7 @@ impl Cleanup {
                 // An in-place upgrade had time for rough statistics only.
                 if ending.is_some_and(|upgrade| upgrade.in_place && upgrade.serves > upgrade.other)
                 {
-                    on_progress("it gathers statistics for the planner".to_owned());
+                    on_progress("collecting planner statistics".to_owned());
                     sql::subscribe::analyze_all(&session, None).await?;
                 }
             }

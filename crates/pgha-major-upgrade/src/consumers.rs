@@ -128,7 +128,7 @@ pub(crate) async fn reconcile_slots(
     let has = |all: &[Consumer], slot: &str| all.iter().any(|it| it.slot == slot);
     if let Some(new) = consumers.iter().find(|it| !has(&own, &it.slot)) {
         bail!(Fatal(format!(
-            "the logical slot {} was made meanwhile, and its consumer would miss changes",
+            "logical slot {} was created during the upgrade, and its consumer would miss changes",
             new.slot
         )));
     }

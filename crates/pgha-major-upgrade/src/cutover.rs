@@ -47,7 +47,8 @@ pub(crate) async fn prove_cutover(
         .with_context(|| format!("pg_waldump could not read the WAL from {confirmed} to {end}"))?;
     ensure!(
         missing == 0,
-        "it has the changes up to {confirmed}, and the primary stopped at {end}: its connection was lost in that moment"
+        "the subscriber lost its connection during the cutover: it has changes up to {confirmed}, \
+         but the primary stopped at {end}"
     );
     let first = &catalog_sync.first()?.shadow;
     let ids = (
@@ -56,7 +57,7 @@ pub(crate) async fn prove_cutover(
     );
     ensure!(
         ids.0 <= ids.1,
-        "transaction IDs would go back from {} to {}",
+        "transaction IDs would go backwards from {} to {}",
         ids.0,
         ids.1
     );
@@ -76,7 +77,7 @@ pub(crate) async fn prove_cutover(
         } else {
             tracing::warn!(
                 slot = consumer.slot,
-                "the consumer had not confirmed all changes, and may get the last ones twice"
+                "the slot's consumer had not confirmed all changes and may receive the last ones twice"
             );
         }
     }
@@ -113,7 +114,7 @@ pub(crate) async fn wait_for_replay(standby: &Session, end: Lsn) -> anyhow::Resu
     }
     ensure!(
         !sql::obstacles::has_open_write_transaction(standby).await?,
-        "a transaction was prepared and not committed, which only the version that has prepared it can do: see pg_prepared_xacts"
+        "a prepared transaction is still open, and only the version that prepared it can commit it: see pg_prepared_xacts"
     );
     Ok(())
 }
@@ -128,10 +129,10 @@ pub(crate) fn cutover_proof(
     let control = worker
         .work_dir
         .control(binaries)
-        .context("its control file cannot be read")?;
+        .context("could not read the shadow instance's control file")?;
     ensure!(
         control.state == pgha_data::control::ClusterState::ShutDown,
-        "it has not stopped cleanly"
+        "the shadow instance did not shut down cleanly"
     );
     Ok(CutoverProof {
         revoke,

@@ -60,7 +60,7 @@ pub(crate) async fn run(
         return Err(fatal(error));
     }
     worker.set_progress(format!(
-        "pg_upgrade converts the copy to PostgreSQL {}, and clients wait",
+        "upgrading the clone to PostgreSQL {} with pg_upgrade; clients are waiting",
         upgrade.other
     ));
     let proof = convert_and_prove(worker, (clone, session), &binaries, revoke)
@@ -68,7 +68,7 @@ pub(crate) async fn run(
         .map_err(fatal)?;
     worker.set_state(
         ShadowState::Proven(proof),
-        "it is converted, and waits for the exchange".to_owned(),
+        "upgraded; waiting for the cutover".to_owned(),
     );
     std::future::pending().await
 }
@@ -100,7 +100,7 @@ async fn stop_at(
 ) -> anyhow::Result<StopPosition> {
     // A clone that lacks the last WAL would keep waiting for it, and so would the clients.
     let replayed = timeout(QUERY_TIMEOUT, wait_for_replay(clone, end)).await;
-    replayed.context("the copy lacks the last WAL of the primary")??;
+    replayed.context("the clone is missing the primary's final WAL")??;
     let end = clone.position().await?;
     clone.checkpoint(CHECKPOINT_TIMEOUT).await?;
     let binaries = work_dir.server.installation();
@@ -146,7 +146,7 @@ async fn convert_and_prove(
     let report = catalogs.compare(&shadow.session().await?).await?;
     ensure!(report.is_equal(), "{}", report.summary());
     tracing::info!(text = report.summary(), "compared both versions");
-    worker.set_progress("it is converted, and clients wait for its replicas".to_owned());
+    worker.set_progress("upgraded; clients are waiting until the replicas are ready".to_owned());
     while worker.awaits_standby() {
         sleep(POLL_INTERVAL).await;
     }
@@ -172,7 +172,7 @@ async fn follow(
     binaries: &Installation,
 ) -> anyhow::Result<Infallible> {
     let (subscriber, began) = (&worker.upgrade.subscriber, Instant::now());
-    worker.set_progress(format!("it waits for pg_upgrade on {subscriber}"));
+    worker.set_progress(format!("waiting for pg_upgrade on {subscriber}"));
     while worker
         .subscriber_report()
         .and_then(|it| it.system_identifier)
@@ -180,7 +180,9 @@ async fn follow(
     {
         sleep(POLL_INTERVAL).await;
     }
-    worker.set_progress(format!("it links its files as {subscriber} has"));
+    worker.set_progress(format!(
+        "linking data files to match the pg_upgrade result on {subscriber}"
+    ));
     let limit = began.elapsed().max(STANDBY_CONVERSION_TIMEOUT_MIN);
     let repeated = timeout(
         limit,
@@ -189,7 +191,7 @@ async fn follow(
     .await;
     let late = || {
         format!(
-            "it did not follow {subscriber} within {} s",
+            "could not apply the pg_upgrade result from {subscriber} within {} s",
             limit.as_secs()
         )
     };
@@ -214,7 +216,10 @@ async fn detect_missing_wal(worker: &Worker<'_>) -> anyhow::Error {
         if let Some(ShadowState::Proven(proof)) = subscriber
             && !matches!(worker.state(), ShadowState::Holds(end) if end >= proof.end.1)
         {
-            return anyhow::anyhow!("it lacks the last WAL of {}", worker.upgrade.subscriber);
+            return anyhow::anyhow!(
+                "the shadow instance is missing the final WAL from {}",
+                worker.upgrade.subscriber
+            );
         }
     }
 }

@@ -70,7 +70,7 @@ pub async fn stop(node: &Node) {
     if let Some(server) = &node.server
         && let Err(error) = kill_processes(&server.layout.data_dir).await
     {
-        tracing::warn!(%error, "the twin goes on without a sidecar");
+        tracing::warn!(%error, "could not stop the shadow instance; it keeps running without a sidecar");
     }
 }
 
@@ -163,8 +163,8 @@ async fn run(worker: &Worker<'_>, task: ShadowTask, shadow: &mut Option<Shadow>)
             if is_fatal(&error) || !attempts.retry(worker.state(), worker.work_dir.take_cloned()) {
                 break format!("{error:#}");
             }
-            tracing::info!("the twin begins anew: {error:#}");
-            worker.set_state(ShadowState::Building, format!("it tries again: {error:#}"));
+            tracing::info!("restarting the shadow instance: {error:#}");
+            worker.set_state(ShadowState::Building, format!("retrying: {error:#}"));
             sleep(RETRY_DELAY).await;
             if let Err(Fatal(why)) = worker.ensure_free_space() {
                 break why;
@@ -177,7 +177,7 @@ async fn run(worker: &Worker<'_>, task: ShadowTask, shadow: &mut Option<Shadow>)
     };
     tracing::warn!(
         why,
-        "PostgreSQL {} cannot follow here",
+        "the PostgreSQL {} shadow instance failed on this member",
         worker.upgrade.other
     );
     worker.set_state(ShadowState::Failed, why);

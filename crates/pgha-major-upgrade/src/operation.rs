@@ -17,10 +17,11 @@ pub fn resolve(
     // An upgrade that pgha 0.3 has begun can be finished while members of that version remain.
     let (is_current, rows) = (state.level >= Level::FOURTH, row_check(wanted.rows)?);
     if state.level < Level::THIRD || !is_current && matches!(wanted.step, Some(Wanted::Begin(_))) {
-        let text = "not every member can change the version of PostgreSQL: upgrade pgha first, see `pgha-ctl upgrade --check`";
+        let text = "not all members support this major upgrade operation: upgrade pgha first (see \
+                    `pgha-ctl upgrade --check`)";
         return Err(Refused::because(RefusalCode::VersionTooOld, text));
     }
-    let wanted = wanted.step.ok_or("no step was given")?;
+    let wanted = wanted.step.ok_or("no upgrade step was specified")?;
     let upgrade = state.upgrade.as_ref().filter(|upgrade| upgrade.is_live());
     if state.paused
         && matches!(
@@ -31,14 +32,20 @@ pub fn resolve(
             }) | Wanted::Back(_)
         )
     {
-        return Err("the cluster is paused: `pgha-ctl resume` first".into());
+        return Err("the cluster is paused: run `pgha-ctl resume` first".into());
     }
     if let (Wanted::Accept(_), Some(lost)) = (&wanted, &state.lost_rollback) {
         return Ok(UpgradeStep::Accept { index: lost.index });
     }
     let (wanted, upgrade) = match (wanted, upgrade) {
         (Wanted::Begin(begin), _) => return self::begin(joined, state, begin, rows),
-        (_, None) => return Err("no change of version is under way, and there is no way back: see `pgha-ctl upgrade postgres`".into()),
+        (_, None) => {
+            return Err(
+                "no major upgrade is in progress, and no rollback is available: see `pgha-ctl \
+                 upgrade postgres`"
+                    .into(),
+            );
+        }
         (wanted, Some(upgrade)) => (wanted, upgrade),
     };
     let Upgrade {
@@ -48,21 +55,33 @@ pub fn resolve(
         ..
     } = *upgrade;
     match (wanted, &upgrade.stage, upgrade.former.is_some()) {
-        (Wanted::Back(_), Stage::Switched, true) => Ok(UpgradeStep::Rollback { index, rows: is_current.then_some(rows) }),
+        (Wanted::Back(_), Stage::Switched, true) => Ok(UpgradeStep::Rollback {
+            index,
+            rows: is_current.then_some(rows),
+        }),
         (Wanted::Accept(_), Stage::Switched, _) if is_current => Ok(UpgradeStep::Accept { index }),
         (Wanted::Accept(_), Stage::Switched, _) => {
             let why = format!("PostgreSQL {serves} was accepted");
             Ok(UpgradeStep::End { index, why })
         }
         (Wanted::Cancel(_), Stage::Preparing | Stage::Switching, is_rollback) => {
-            let why = format!("it was cancelled, and PostgreSQL {serves} goes on");
-            Ok(if is_rollback { UpgradeStep::Stay { index, why } } else { UpgradeStep::End { index, why } })
+            let why = format!("cancelled; the cluster stays on PostgreSQL {serves}");
+            Ok(if is_rollback {
+                UpgradeStep::Stay { index, why }
+            } else {
+                UpgradeStep::End { index, why }
+            })
         }
         (_, Stage::Switched, true) => Err(format!(
-            "PostgreSQL {serves} has taken over already: `pgha-ctl upgrade postgres back` returns to {other}, and `accept` gives that up"
+            "the cutover to PostgreSQL {serves} is already complete: run `pgha-ctl upgrade \
+             postgres back` to roll back to {other}, or `accept` to make the upgrade permanent"
         )
         .into()),
-        _ => Err(format!("PostgreSQL {other} has not taken over: wait for that, or `pgha-ctl upgrade postgres cancel`").into()),
+        _ => Err(format!(
+            "the cutover to PostgreSQL {other} has not happened: wait for it, or run `pgha-ctl \
+             upgrade postgres cancel`"
+        )
+        .into()),
     }
 }
 
@@ -74,7 +93,7 @@ pub(crate) fn row_check(wanted: Option<v1::RowCheck>) -> Result<RowCheck, Refuse
     }
     let method = wanted.large_tables.map(|word| {
         word.parse()
-            .map_err(|why| format!("large_tables is {word:?}: {why}"))
+            .map_err(|why| format!("invalid large_tables {word:?}: {why}"))
     });
     Ok(RowCheck {
         large_tables: method.transpose()?.unwrap_or(default.large_tables),
@@ -90,27 +109,32 @@ fn begin(
     rows: RowCheck,
 ) -> Result<UpgradeStep, Refused> {
     if rows == RowCheck::SKIP {
-        return Err("only a rollback may skip the rows: use --large-tables to compare less".into());
+        return Err(
+            "only a rollback can skip the row comparison: use --large-tables to compare less data"
+                .into(),
+        );
     }
     if state.upgrade.is_some() {
-        return Err("a change of version is under way: see `pgha-ctl upgrade postgres`".into());
+        return Err(
+            "a major upgrade is already in progress: see `pgha-ctl upgrade postgres`".into(),
+        );
     }
     if state.source.is_some() {
         return Err(
-            "a standby cluster has the version of its source: change that, and copy the data anew"
+            "a standby cluster must run the same version as its source: upgrade the source, then re-clone this cluster"
                 .into(),
         );
     }
     if wanted.to <= wanted.from || state.major.is_some_and(|major| major != wanted.from) {
         return Err(format!(
-            "PostgreSQL {} does not come after the version that serves: name a later one by --to",
+            "PostgreSQL {} is not newer than the running version: specify a later version with --to",
             wanted.to
         )
         .into());
     }
     let record = state.primary().filter(|record| record.opened);
     let primary = &record
-        .ok_or("no member serves writes: see `pgha-ctl status`")?
+        .ok_or("no member is accepting writes: see `pgha-ctl status`")?
         .node;
     let reports = joined.latest_reports();
     let targets = Targets {

@@ -128,7 +128,11 @@ pub(crate) fn backrest_obstacle(printed: &str, major: u32) -> Option<String> {
         .next()?
         .parse()
         .ok()?;
-    (own < since).then(|| format!("pgBackRest 2.{version} makes no backups of PostgreSQL {major}: install 2.{since} or later"))
+    (own < since).then(|| {
+        format!(
+            "pgBackRest 2.{version} does not support PostgreSQL {major}: install 2.{since} or later"
+        )
+    })
 }
 
 pub(crate) fn is_worse_plan(cost_before: f64, cost_after: f64) -> bool {

@@ -31,7 +31,7 @@ use crate::worker::Worker;
 use crate::{policy, rollback_trial, sql};
 
 /// What the subscriber reports to end a rehearsal.
-pub(crate) const OVER: &str = "the rehearsal is over";
+pub(crate) const OVER: &str = "the dry run has ended";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What to rehearse.
@@ -64,7 +64,7 @@ pub(crate) async fn rehearse(
     };
     let outcome = tokio::select! {
         outcome = Box::pin(rehearsal.run(register)) => outcome,
-        () = cancelled => Err(anyhow!("it was cancelled")),
+        () = cancelled => Err(anyhow!("the dry run was cancelled")),
     };
     let outcome = work_dir
         .clear()
@@ -121,7 +121,7 @@ impl Rehearsal<'_> {
             plans.compare(shadow.options(), &mut self.report).await;
         }
         self.end_step("plans after");
-        (self.on_progress)("it checks the indexes".to_owned());
+        (self.on_progress)("checking indexes".to_owned());
         let session = shadow.session().await?;
         if let Some((count, corrupt)) = shadow::examine::check_indexes(&session).await? {
             (self.report.indexes, self.report.damaged_indexes) =
@@ -156,11 +156,11 @@ impl Rehearsal<'_> {
         let own = state.members.get(&work_dir.node.config.name);
         ensure!(
             own.is_none_or(|it| it.tags.apply_delay_ms == 0),
-            "it has an apply_delay, and cannot follow the primary: choose another member with --on"
+            "this member has an apply_delay and cannot keep up with the primary: choose another member with --on"
         );
         check_primary(work_dir, &primary, &mut check).await?;
         for obstacle in &check.obstacles_of_replication {
-            (self.on_progress)(format!("cannot follow the primary: {obstacle}"));
+            (self.on_progress)(format!("cannot replicate from the primary: {obstacle}"));
         }
         self.step_began = Instant::now();
         Ok(check.obstacles_of_replication.is_empty() && check.needs.is_empty())
@@ -175,12 +175,12 @@ impl Rehearsal<'_> {
             .await?;
         self.end_step("copy");
         if let Some(statements) = self.statements.take() {
-            on_progress(format!("it plans {} statements", statements.len()));
+            on_progress(format!("planning {} statements", statements.len()));
             self.plans = Some(Plans::collect(statements, clone.options()).await);
         }
         self.end_step("plans before");
         on_progress(format!(
-            "pg_upgrade converts the copy to PostgreSQL {major}"
+            "upgrading the clone to PostgreSQL {major} with pg_upgrade"
         ));
         let end = clone.promote().await?;
         // The rollback trial starts this clone with an apply worker, which would consume the
@@ -208,7 +208,7 @@ impl Rehearsal<'_> {
         let (report, comparing) = (catalogs.compare(&session).await?, self.end_step("catalogs"));
         self.report.comparison = Some(comparison(report, comparing));
         self.report.in_place_ms = millis(converting + comparing);
-        on_progress("it gathers statistics for the planner".to_owned());
+        on_progress("collecting planner statistics".to_owned());
         sql::subscribe::analyze_all(&session, None).await?;
         self.end_step("statistics");
         Ok((shadow, end))
@@ -249,7 +249,7 @@ impl Rehearsal<'_> {
         let (shadow, from) = self.build().await?;
         ensure!(
             from >= slots_begin,
-            "the copy ends at {from}, before the slots begin at {slots_begin}"
+            "the clone's WAL ends at {from}, before the replication slots start at {slots_begin}"
         );
         let mut shadow = subscriber.subscribe(shadow, &primary, from).await?;
         let catalog_sync = subscriber.follow(&shadow).await?;

@@ -49,7 +49,7 @@ pub(crate) async fn run(
     let mut trial = v1::RollbackTrial::default();
     for database in sql::replicated_databases(new).await? {
         progress(format!(
-            "trying the rollback path: database {}",
+            "testing the rollback path: database {}",
             database.name
         ));
         let source = new

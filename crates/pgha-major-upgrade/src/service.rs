@@ -113,7 +113,10 @@ impl Upgrade for UpgradeService {
             .clone();
         let upgrade = upgrade.filter(|it| it.has_shadows() && !it.in_place && !it.rehearsal);
         let subscriber = upgrade.map(|it| it.subscriber).ok_or_else(|| {
-            Status::failed_precondition("no online upgrade is under way, so there is nothing to compare: see `pgha-ctl upgrade postgres`")
+            Status::failed_precondition(
+                "no online upgrade is in progress, so there is nothing to compare: see `pgha-ctl \
+                 upgrade postgres`",
+            )
         })?;
         if subscriber != self.node.config.name && request.passed_on_by.is_none() {
             return self
@@ -132,7 +135,7 @@ impl Upgrade for UpgradeService {
                 )))
             }
             _ => Err(Status::failed_precondition(format!(
-                "the other version does not follow on {subscriber} yet: see `pgha-ctl upgrade postgres`"
+                "the shadow instance on {subscriber} is not replicating yet: see `pgha-ctl upgrade postgres`"
             ))),
         }
     }
@@ -153,7 +156,7 @@ impl Upgrade for UpgradeService {
         sender.require_authenticated_member()?;
         let mut requests = request.into_inner();
         let first = requests.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("no server was named"))?;
+        let first = first.ok_or_else(|| Status::invalid_argument("no server was specified"))?;
         self.node
             .require_joined()?
             .raft

@@ -39,7 +39,9 @@ pub(crate) async fn create_slot(
     tunnel: &Tunnel,
     source: &Session,
 ) -> anyhow::Result<ShadowRole> {
-    let own = worker.own_report().context("it is no member")?;
+    let own = worker
+        .own_report()
+        .context("this host is not a cluster member")?;
     let slot = format!("{OBJECT_NAME}_for_{}", own.raft_id);
     sql::publish::ensure_shadow_slot(source, &slot).await?;
     Ok(ShadowRole::Standby(Some((
@@ -88,7 +90,7 @@ pub(crate) async fn run(worker: &Worker<'_>, running: &mut Option<Shadow>) -> an
             Some(wanted) => break wanted,
             None => worker.set_state(
                 ShadowState::Building,
-                format!("it waits for {}", upgrade.subscriber),
+                format!("waiting for {}", upgrade.subscriber),
             ),
         }
         sleep(POLL_INTERVAL).await;
@@ -129,7 +131,7 @@ async fn discard_shadow(worker: &Worker<'_>, error: anyhow::Error) -> anyhow::Re
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("it cannot stream, and copies its twin anew")]
+#[error("the shadow instance cannot stream WAL and will be re-cloned")]
 pub(crate) struct Detached;
 
 /// Reports whether the standby keeps up, meaning that it has replayed everything its source had one
@@ -180,7 +182,7 @@ pub(crate) async fn watch(
             Err(_) if worker.work_dir.state().cutover_in_progress().is_some() => {}
             Err(error) => {
                 moved.1 = Instant::now();
-                worker.set_state(ShadowState::Building, format!("it waits: {error:#}"));
+                worker.set_state(ShadowState::Building, format!("waiting: {error:#}"));
             }
         }
     }
@@ -198,7 +200,7 @@ pub(crate) async fn report_final_position(
         if !sql::limits::is_streaming(session).await? {
             worker.set_state(
                 ShadowState::Holds(session.position().await?),
-                "it has stopped with the lead".to_owned(),
+                "stopped streaming because the subscriber shut down".to_owned(),
             );
         }
     }

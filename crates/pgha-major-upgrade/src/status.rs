@@ -21,7 +21,7 @@ pub(crate) fn status(node: &Node, joined: &Joined) -> v1::UpgradeState {
         stage: "none".to_owned(),
         major: state.major.or(own),
         text: last.map_or_else(
-            || "no change of version is under way".to_owned(),
+            || "no major upgrade is in progress".to_owned(),
             |event| describe::change(&event.operation.change),
         ),
         index: last.map_or(0, |event| event.index),
@@ -74,7 +74,7 @@ pub(crate) fn lost_rollback(state: &ClusterState, member: &MemberName) -> Option
     state.primary().filter(|record| record.node == *member)?;
     let lost = state.lost_rollback.as_ref()?;
     Some(Finding {
-        text: format!("the upgrade's rollback path to PostgreSQL {} has ended: {}", lost.major, lost.why),
+        text: format!("rollback to PostgreSQL {} is no longer possible: {}", lost.major, lost.why),
         hint: "check that the new version has a backup, and acknowledge this with `pgha-ctl upgrade postgres accept`".to_owned(),
     })
 }
@@ -91,7 +91,7 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
         (Stage::Preparing, _) if upgrade.rehearsal => (
             "rehearsing",
             format!(
-                "PostgreSQL {serves} serves, and {subscriber} rehearses the upgrade to PostgreSQL {other}"
+                "PostgreSQL {serves} is live; {subscriber} is doing a dry run of the upgrade to PostgreSQL {other}"
             ),
         ),
         (Stage::Preparing, is_rollback) => (
@@ -101,21 +101,25 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
                 "preparing"
             },
             format!(
-                "PostgreSQL {serves} serves, and PostgreSQL {other} takes over on {subscriber} once it is ready"
+                "PostgreSQL {serves} is live; the cluster will cut over to PostgreSQL {other} on \
+                 {subscriber} once it is ready"
             ),
         ),
         (Stage::Switching, _) => (
             "switching",
-            format!("PostgreSQL {other} takes over on {subscriber}"),
+            format!("cutting over to PostgreSQL {other} on {subscriber}"),
         ),
         (Stage::Switched, true) => (
             "switched",
             format!(
-                "PostgreSQL {serves} serves, and PostgreSQL {other} follows on {subscriber} as the way back"
+                "PostgreSQL {serves} is live; PostgreSQL {other} is kept in sync on {subscriber} for rollback"
             ),
         ),
-        (Stage::Switched, false) => ("switched", format!("PostgreSQL {serves} serves")),
-        (Stage::Ending { why }, _) => ("ending", format!("the change of version ends: {why}")),
+        (Stage::Switched, false) => ("switched", format!("PostgreSQL {serves} is live")),
+        (Stage::Ending { why }, _) => (
+            "ending",
+            format!("cleaning up after the major upgrade: {why}"),
+        ),
     }
 }
 

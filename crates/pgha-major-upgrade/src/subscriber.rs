@@ -57,24 +57,24 @@ pub(crate) async fn run(worker: &Worker<'_>, running: &mut Option<Shadow>) -> an
     let (consumers, began) = (subscriber.consumers.get(), Instant::now());
     let proven = tokio::select! {
         proven = prove_cutover(worker, (shadow, &subscriber.binaries), catalog_sync.get_mut(), revoke, (confirmed, &consumers)) => proven,
-        () = worker.wait_for_primary_resume() => Err(anyhow::anyhow!("it took longer than clients may wait")),
+        () = worker.wait_for_primary_resume() => Err(anyhow::anyhow!("the cutover exceeded the time that clients are allowed to wait")),
     };
     match proven {
         Ok(proof) => {
             tracing::info!(
-                "PostgreSQL {} has every commit, and has stopped in {:.2} s",
+                "PostgreSQL {} applied every commit and shut down in {:.2} s",
                 upgrade.other,
                 began.elapsed().as_secs_f32()
             );
             worker.set_state(
                 ShadowState::Proven(proof),
-                "it has every commit, and waits for the exchange".to_owned(),
+                "all commits applied; waiting for the cutover".to_owned(),
             );
         }
         Err(error) if error.is::<Fatal>() => return Err(error),
         Err(error) => {
             tracing::warn!(
-                "PostgreSQL {} does not take over now: {error:#}",
+                "aborted this attempt to cut over to PostgreSQL {}: {error:#}",
                 upgrade.other
             );
             worker.set_state(ShadowState::Unproven(revoke), format!("{error:#}"));
@@ -98,7 +98,7 @@ pub(crate) async fn catch_up_with_primary(
         primary.position().await?,
     );
     while own.position().await? < end {
-        worker.set_progress("it waits for its own PostgreSQL to catch up".to_owned());
+        worker.set_progress("waiting for the local PostgreSQL to catch up".to_owned());
         sleep(Duration::from_millis(100)).await;
     }
     Ok(now)
@@ -220,7 +220,7 @@ impl<'a> Subscriber<'a> {
         on_progress: &ProgressFn<'_>,
     ) -> anyhow::Result<Lsn> {
         let worker = self.worker;
-        on_progress("it prepares the primary".to_owned());
+        on_progress("preparing the primary".to_owned());
         sql::publish::drop_slots_matching(primary, is_own_slot).await?;
         for database in primary.databases().await? {
             sql::publish::guard_schema(
@@ -234,7 +234,7 @@ impl<'a> Subscriber<'a> {
         let first = self
             .databases
             .first()
-            .context("no database admits sessions")?;
+            .context("no database allows connections")?;
         sql::publish::freeze_schemas(primary, first, on_progress).await?;
         let mut obstacles = sql::obstacles::obstacles(primary).await?.into_iter();
         if let Some(obstacle) = obstacles.find(|obstacle| obstacle.prevents != Prevents::InPlace) {
@@ -246,7 +246,7 @@ impl<'a> Subscriber<'a> {
                 .await?;
             sql::publish::publish_all(&database_session, on_progress).await?;
             on_progress(format!(
-                "it waits for the transactions that write, to make the slot of database {}",
+                "creating the replication slot for database {}: waiting for open write transactions to finish",
                 database.name
             ));
             sql::publish::ensure_publisher_slot(&database_session, database, worker.upgrade.other)
@@ -266,7 +266,7 @@ impl<'a> Subscriber<'a> {
             .clone_local(&ShadowRole::Standby(None), &on_progress)
             .await?;
         on_progress(format!(
-            "pg_upgrade converts the copy to PostgreSQL {}",
+            "upgrading the clone to PostgreSQL {} with pg_upgrade",
             worker.upgrade.other
         ));
         let from = clone.promote().await.map_err(fatal)?;
@@ -278,10 +278,10 @@ impl<'a> Subscriber<'a> {
         worker.work_dir.remove_clone().await?;
         ensure!(
             from >= slots_begin,
-            "the copy ends at {from}, before the slots begin at {slots_begin}"
+            "the clone's WAL ends at {from}, before the replication slots start at {slots_begin}"
         );
         let shadow = self.start(primary).await?;
-        on_progress("it gathers statistics for the planner".to_owned());
+        on_progress("collecting planner statistics".to_owned());
         sql::subscribe::analyze_all(&shadow.session().await?, None).await?;
         self.subscribe(shadow, primary, from).await
     }
@@ -297,7 +297,7 @@ impl<'a> Subscriber<'a> {
         if self.worker.work_dir.identifier(&self.binaries) != Some(former.system_identifier) {
             let directory = self.worker.work_dir.directory();
             return Err(Fatal(format!(
-                "the data of PostgreSQL {major} is not in {} any more",
+                "the PostgreSQL {major} data is no longer in {}",
                 directory.display()
             ))
             .into());
@@ -316,7 +316,7 @@ impl<'a> Subscriber<'a> {
         let end = shadow.session().await?.position().await?;
         if end < former.end {
             return Err(Fatal(format!(
-                "the data of PostgreSQL {major} ends at {end}, and served until {}",
+                "the PostgreSQL {major} data ends at {end}, but that version accepted writes up to {}",
                 former.end
             ))
             .into());
@@ -406,7 +406,8 @@ impl<'a> Subscriber<'a> {
                 }
                 if let Some(slot) = sql::publish::lost_slot(&primary, &slots).await? {
                     let why = format!(
-                        "the primary has dropped the slot {slot}, or its WAL: see max_slot_wal_keep_size, and its room"
+                        "the primary dropped slot {slot} or removed WAL that it needs: check \
+                         max_slot_wal_keep_size and free space on the primary"
                     );
                     return Err(Fatal(why).into());
                 }
@@ -425,7 +426,7 @@ impl<'a> Subscriber<'a> {
                     .await?;
                 ensure!(
                     awaited.is_none(),
-                    "the consumer of the slot {} has to confirm what it has read",
+                    "the consumer of slot {} has not yet confirmed the changes it received",
                     awaited.unwrap_or_default()
                 );
                 anyhow::Ok(primary.position().await?)
@@ -434,12 +435,12 @@ impl<'a> Subscriber<'a> {
             worker.wait_for_next_poll(shadow).await?;
             ensure!(
                 !needs_skip,
-                "the primary's transaction IDs are about to overtake it"
+                "the primary's transaction IDs are about to overtake the shadow instance's"
             );
             if let Some(error) = shadow.subscription_errors().pop() {
                 let major = worker.upgrade.other;
                 return Err(Fatal(format!(
-                    "PostgreSQL {major} cannot take a change of the primary: {error}"
+                    "PostgreSQL {major} could not apply a change from the primary: {error}"
                 ))
                 .into());
             }
@@ -456,7 +457,7 @@ impl<'a> Subscriber<'a> {
                 // The primary may be stopping for this cutover.
                 Err(_) if worker.work_dir.state().cutover_in_progress().is_some() => {}
                 Err(error) => {
-                    worker.set_state(ShadowState::Building, format!("it waits: {error:#}"));
+                    worker.set_state(ShadowState::Building, format!("waiting: {error:#}"));
                 }
             }
         }

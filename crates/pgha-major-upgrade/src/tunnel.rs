@@ -95,7 +95,7 @@ impl Tunnel {
                     if let Err(error) =
                         forward_connection(&node, (&member, target), stream, &shared_streams).await
                     {
-                        tracing::debug!(%member, "a connection of the twin ends: {error:#}");
+                        tracing::debug!(%member, "shadow instance connection closed: {error:#}");
                     }
                 });
             }
@@ -197,7 +197,9 @@ async fn open_stream(
     sender: &mpsc::Sender<v1::RemoteBytes>,
     receiver: mpsc::Receiver<v1::RemoteBytes>,
 ) -> anyhow::Result<Streaming<v1::RemoteBytes>> {
-    let joined = node.joined().context("there is no cluster yet")?;
+    let joined = node
+        .joined()
+        .context("this member has not joined a cluster yet")?;
     let other = joined.connect_to_member(member).await?;
     let first = v1::RemoteBytes {
         identity: Some(other.identity),

@@ -53,7 +53,7 @@ impl Verifier<'_> {
                     () = self.compare_on_demand(rows, &replies) => {}
                     () = replies.closed() => {}
                     // A rollback does not wait for this.
-                    _ = self.due_request() => send_result(&replies, Err(anyhow::anyhow!("the comparison for the cutover has begun"))).await,
+                    _ = self.due_request() => send_result(&replies, Err(anyhow::anyhow!("interrupted because the comparison for the cutover has started"))).await,
                 },
                 () = sleep(MONITOR_INTERVAL), if worker.upgrade.former.is_some() => self.monitor().await,
             }
@@ -121,7 +121,7 @@ impl Verifier<'_> {
                 self.worker.upgrade.other
             ),
             hint:
-                "undo that change, or give up the rollback with `pgha-ctl upgrade postgres accept`"
+                "undo that change, or make the upgrade permanent with `pgha-ctl upgrade postgres accept`"
                     .to_owned(),
         });
         self.worker
@@ -238,7 +238,7 @@ async fn report_writers(
         }
         if let Some(pid) = sql::snapshot::oldest_writer(primary).await? {
             progress(format!(
-                "comparing rows: waiting for the transaction of process {pid}"
+                "comparing rows: waiting for a transaction to finish (PID {pid})"
             ));
         }
     }

@@ -118,7 +118,7 @@ impl<'a> WorkDir<'a> {
     /// A session with this member's own PostgreSQL.
     pub(crate) async fn own_session(&self) -> anyhow::Result<Session> {
         let session = Session::connect(&self.server.session_options(), QUERY_TIMEOUT).await;
-        session.context("its own PostgreSQL does not answer")
+        session.context("the local PostgreSQL is not responding")
     }
 
     pub(crate) fn binaries(&self, major: u32) -> anyhow::Result<Installation> {
@@ -173,7 +173,7 @@ impl<'a> WorkDir<'a> {
         on_progress: &ProgressFn<'_>,
     ) -> anyhow::Result<Shadow> {
         let (binaries, directory) = (self.server.installation(), self.clone_directory());
-        on_progress("it replays the WAL of the copy".to_owned());
+        on_progress("replaying WAL on the clone".to_owned());
         let limits = sql::limits::current_limits(&self.own_session().await?).await?;
         Ok(Shadow::start(
             &binaries,
@@ -198,7 +198,7 @@ impl<'a> WorkDir<'a> {
             run_dir: location.run_dir,
             ..self.server.layout.clone()
         };
-        on_progress("it copies the data".to_owned());
+        on_progress("cloning the data".to_owned());
         let mut running = job::clone(binaries.clone(), layout, options);
         let mut progress = running.progress();
         loop {
@@ -209,7 +209,7 @@ impl<'a> WorkDir<'a> {
                 }
                 Ok(()) = progress.changed() => {
                     let at = *progress.borrow_and_update();
-                    on_progress(format!("it copies the data: {} of {}", human_bytes(at.done_bytes), human_bytes(at.total_bytes)));
+                    on_progress(format!("cloning the data: {} of {}", human_bytes(at.done_bytes), human_bytes(at.total_bytes)));
                 }
             }
         }

@@ -84,7 +84,7 @@ impl<'a> Worker<'a> {
             TunnelTarget::Shadow => (&upgrade.subscriber, upgrade.other),
         };
         let tunnel = Tunnel::open(work_dir.node, work_dir.server, (member, target), major)?;
-        let silent = || format!("PostgreSQL {major} on {member} does not answer");
+        let silent = || format!("PostgreSQL {major} on {member} is not responding");
         let session = tunnel.session().await.with_context(silent)?;
         Ok((tunnel, session))
     }
@@ -163,9 +163,9 @@ impl<'a> Worker<'a> {
         let state = self.work_dir.state();
         let (major, handover) = (self.upgrade.other, handover(&state));
         let text = match lag {
-            None => format!("PostgreSQL {major} follows"),
+            None => format!("PostgreSQL {major} is caught up"),
             Some(bytes) => format!(
-                "PostgreSQL {major} catches up: {} of WAL are left",
+                "PostgreSQL {major} is catching up: {} of WAL left",
                 pgha_core::text::human_bytes(bytes)
             ),
         };
@@ -231,7 +231,7 @@ impl<'a> Worker<'a> {
         {
             true => Ok(()),
             false => Err(Fatal(
-                "its disk is full, and the data that serves needs the room".to_owned(),
+                "the disk is full, and the live database needs the space".to_owned(),
             )),
         }
     }
@@ -279,13 +279,14 @@ impl<'a> Worker<'a> {
         let (text, hint) = match self.upgrade.former {
             Some(_) => (
                 format!(
-                    "PostgreSQL {other} is kept as the way back: changes of the schema are refused, and the data takes its room twice"
+                    "PostgreSQL {other} is kept for rollback: schema changes are blocked, and the \
+                     data uses twice the disk space"
                 ),
-                "`pgha-ctl upgrade postgres accept` when you are content",
+                "run `pgha-ctl upgrade postgres accept` once you no longer need to roll back",
             ),
             None => (
-                format!("PostgreSQL {other} is prepared, to take the place of PostgreSQL {serves}"),
-                "`pgha-ctl upgrade postgres` shows how far it is",
+                format!("PostgreSQL {other} is being prepared to replace PostgreSQL {serves}"),
+                "run `pgha-ctl upgrade postgres` to see the progress",
             ),
         };
         let hint = hint.to_owned();

@@ -103,7 +103,7 @@ pub struct MoveArgs {
 fn parse_dsn(flag: &str, text: &str, variable: &str) -> anyhow::Result<Dsn> {
     let dsn: Dsn = text
         .parse()
-        .map_err(|why| anyhow::anyhow!("{flag} is not understood: {why}"))?;
+        .map_err(|why| anyhow::anyhow!("invalid {flag}: {why}"))?;
     Ok(dsn.or_password(std::env::var(variable).ok()))
 }
 
@@ -132,11 +132,11 @@ pub fn adopt(
             LocalPostgres::new(config, find_binaries(&config.postgres)?).session_options();
         let session = Session::connect(&options, RESPONSE_TIMEOUT).await;
         let mut session = session.context(
-            "no member runs on this host: start the cluster first, and run this on its primary",
+            "could not connect to a member on this host: start the cluster first, then run this command on the primary",
         )?;
         ensure!(
             !session.probe(RESPONSE_TIMEOUT).await?.in_recovery,
-            "{} is a replica: run this on the primary, which `pgha-ctl status` names",
+            "{} is a replica: run this command on the primary (see `pgha-ctl status`)",
             config.name
         );
         let to = Dsn::local(&options, session.database());

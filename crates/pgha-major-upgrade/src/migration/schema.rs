@@ -22,7 +22,7 @@ pub(super) fn find_dump_binaries(source: u32) -> anyhow::Result<Installation> {
     let own = binaries.version.major;
     ensure!(
         own >= source,
-        "pg_dump of PostgreSQL {own} cannot read the source: install PostgreSQL {source} on this host"
+        "pg_dump {own} is too old for the source: install PostgreSQL {source} on this host"
     );
     Ok(binaries)
 }
@@ -81,7 +81,7 @@ pub(super) async fn copy(from: (&Session, &Dsn), to: (&Session, &Dsn)) -> anyhow
     run(with_connection(&mut restore, to)?)
         .await
         .map(drop)
-        .context("the target does not take the schema")
+        .context("could not restore the schema on the target")
 }
 
 fn with_connection<'a>(
@@ -101,7 +101,7 @@ async fn run(command: &mut Command) -> anyhow::Result<String> {
         .stdin(Stdio::null())
         .output()
         .await;
-    let output = output.with_context(|| format!("{name} cannot be run"))?;
+    let output = output.with_context(|| format!("could not run {name}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     let last: Vec<_> = stderr.lines().rev().take(ERROR_LINES_MAX).collect();
     ensure!(

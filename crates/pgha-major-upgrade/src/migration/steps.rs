@@ -53,22 +53,22 @@ impl Migration {
         let source = from
             .session(RESPONSE_TIMEOUT)
             .await
-            .with_context(|| format!("the source {from} does not let pgha in"))?;
+            .with_context(|| format!("could not connect to the source {from}"))?;
         let major = source.version().major;
         ensure!(
             major >= SOURCE_MAJOR_MIN,
-            "the source runs PostgreSQL {major}, and a move needs {SOURCE_MAJOR_MIN} or later: use pg_dump"
+            "the source runs PostgreSQL {major}, but logical migration requires {SOURCE_MAJOR_MIN} or later: use pg_dump"
         );
         let server = to
             .session(RESPONSE_TIMEOUT)
             .await
-            .with_context(|| format!("the target {to} does not let pgha in"))?;
+            .with_context(|| format!("could not connect to the target {to}"))?;
         let database = source
             .databases()
             .await?
             .into_iter()
             .next()
-            .context("the source names no database")?;
+            .context("could not determine the source database")?;
         Ok(Self {
             pairing: ServerPair::for_migration(&source, &server, replication).await?,
             to: to.in_database(&database.name),
@@ -117,16 +117,22 @@ impl Migration {
                 .await?;
                 Ok(Outcome::new(
                     "cancelled",
-                    format!("the source is as it was; drop what the target has of database {name}"),
+                    format!(
+                        "migration cancelled: the source is back in its original state; drop any \
+                         partial copy of database {name} on the target"
+                    ),
                 ))
             }
             (_, Some(false)) => bail!(
-                "the target has changed its primary, and may lack rows: --cancel, drop database {name} there, and begin again"
+                "the target had a primary change and may be missing rows: run with --cancel, drop \
+                 database {name} on the target, and start again"
             ),
             (Some(target), Some(true)) if step.finish => self.finish(&target, step).await,
             (Some(target), Some(true)) => self.follow(&target).await,
             _ if step.finish => {
-                bail!("database {name} does not move: run the command without --finish first")
+                bail!(
+                    "database {name} is not being migrated: run the command without --finish first"
+                )
             }
             (target, _) => {
                 self.check(target.as_ref(), step).await?;
@@ -139,7 +145,7 @@ impl Migration {
                 if dry_run {
                     return Ok(Outcome::new(
                         "possible",
-                        format!("database {name} can move"),
+                        format!("database {name} can be migrated"),
                     ));
                 }
                 match self.begin().await {
@@ -151,7 +157,9 @@ impl Migration {
                             &print_throttled,
                         )
                         .await?;
-                        Err(error.context("the source is as it was"))
+                        Err(error.context(
+                            "could not start the migration (changes to the source were reverted)",
+                        ))
                     }
                 }
             }
@@ -169,7 +177,9 @@ impl Migration {
             .await?
             .filter(|_| target < source + margin);
         Ok(columns.map(|columns| {
-            format!("{columns}, and may go back: the source is at {source}, the target at {target}")
+            format!(
+                "{columns}, and may go backwards: the source is at {source}, the target at {target}"
+            )
         }))
     }
 
@@ -188,17 +198,23 @@ impl Migration {
             .await?
             .filter(|_| !step.allow_lower_xids)
         {
-            obstacles.push(format!("{text}. Give --allow-lower-xids if the application tolerates that, or raise the target's epoch first"));
+            obstacles.push(format!(
+                "{text}. Pass --allow-lower-xids if the application tolerates that, or raise the \
+                 target's transaction ID epoch first"
+            ));
         }
         let (level, _) = sql::limits::wal_level_and_slot_count(&self.source).await?;
         if level != "logical" {
-            obstacles.push(format!("the source has wal_level = {level}: set it to logical, or rds.logical_replication to 1, and restart it"));
+            obstacles.push(format!(
+                "the source has wal_level = {level}: set it to logical (or \
+                 rds.logical_replication to 1) and restart the source"
+            ));
         }
         if let Some(target) = target
             && sql::migration::has_tables(target).await?
         {
             obstacles.push(format!(
-                "database {} of the target has tables: drop it there",
+                "database {} already has tables on the target: drop the database there",
                 self.database.name
             ));
         }
@@ -213,7 +229,7 @@ impl Migration {
     async fn begin(&self) -> anyhow::Result<Session> {
         let (source, database) = (&self.source, &self.database);
         print_progress(format!(
-            "the source refuses changes of the schema of {} from now on",
+            "schema changes in database {} are now blocked on the source",
             database.name
         ));
         // An earlier try may have been interrupted.
@@ -225,7 +241,7 @@ impl Migration {
         for difference in refused {
             print_progress(format!("warning: {difference}"));
         }
-        print_progress("the schema is copied".to_owned());
+        print_progress("copying the schema".to_owned());
         let target = self.to.session(RESPONSE_TIMEOUT).await?;
         schema::copy((source, &self.from), (&target, &self.to)).await?;
         let baseline =
@@ -259,14 +275,16 @@ impl Migration {
             let health = monitor.observe(&workers, began.elapsed());
             if health != Health::Working {
                 let unknown = (health == Health::Failing).then(|| {
-                    "its workers keep failing, and this role cannot read why in its log".to_owned()
+                    "its replication workers keep failing, and this role cannot read the cause \
+                     from the server log"
+                        .to_owned()
                 });
                 if let Some(why) = sql::workers::worker_error(target, &self.source)
                     .await?
                     .or(unknown)
                 {
                     bail!(
-                        "the target cannot apply the rows: {why}; fix that and run this again, or give --cancel"
+                        "the target cannot apply the rows: {why}; fix the cause and rerun this command, or pass --cancel"
                     );
                 }
             }
@@ -276,10 +294,16 @@ impl Migration {
                 end,
             )
             .await?;
-            match (waiting, left.context("the source has lost its slot, as in a failover: --cancel, drop the database on the target, and begin again")?) {
+            match (
+                waiting,
+                left.context(
+                    "the source lost the replication slot, possibly in a failover: run with \
+                     --cancel, drop the database on the target, and start again",
+                )?,
+            ) {
                 (0, 0) => return Ok(()),
-                (0, left) => print_throttled(format!("{} of WAL are left", human_bytes(left))),
-                _ => print_throttled(format!("{} of {tables} tables are copied", tables - waiting)),
+                (0, left) => print_throttled(format!("{} of WAL left to apply", human_bytes(left))),
+                _ => print_throttled(format!("{} of {tables} tables copied", tables - waiting)),
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -287,14 +311,16 @@ impl Migration {
 
     async fn follow(&self, target: &Session) -> anyhow::Result<Outcome> {
         self.catch_up(target, pgha_core::Lsn::ZERO).await?;
-        print_progress("the target gathers statistics for the planner".to_owned());
+        print_progress("collecting planner statistics on the target".to_owned());
         sql::subscribe::analyze(target).await?;
         self.catch_up(target, self.source.position().await?).await?;
         let name = &self.database.name;
         Ok(Outcome::new(
             "following",
             format!(
-                "database {name} is copied, and follows the source. Stop its applications, run the same command with --finish, and start them on the target"
+                "database {name} has been copied and is replicating from the source. Stop its \
+                 applications, run the same command with --finish, then start them against the \
+                 target"
             ),
         ))
     }
@@ -309,7 +335,7 @@ impl Migration {
             if !result.as_ref().is_ok_and(Report::is_equal) {
                 sql::migration::set_read_only(source, false).await?;
             }
-            report = result.context("the source takes writes again")?;
+            report = result.context("cutover failed (the source is accepting writes again)")?;
         }
         let summary = report.summary();
         let outcome = if report.is_equal() {
@@ -320,10 +346,15 @@ impl Migration {
                 .into_iter()
                 .for_each(print_progress);
             print_progress(format!("the comparison found {summary}"));
-            let text = "start its applications on the target. The source keeps it, with default_transaction_read_only = on";
-            Outcome::new("moved", format!("database {name} has moved: {text}"))
+            let text = "start its applications against the target. The source database is kept, \
+                        with default_transaction_read_only = on";
+            Outcome::new(
+                "moved",
+                format!("database {name} has been migrated: {text}"),
+            )
         } else {
-            let text = "The source takes writes, and the target still follows: fix the target and run this again, or give --cancel";
+            let text = "The source is accepting writes and the target is still replicating: fix \
+                        the target and rerun this command, or pass --cancel";
             Outcome::new(
                 "failed",
                 format!("the target differs from the source: {summary}. {text}"),
@@ -361,7 +392,7 @@ impl Migration {
             sql::migration::refresh_views(target, source).await?;
             ensure!(
                 sql::migration::is_on_subscription_timeline(target).await? == Some(true),
-                "the target has changed its primary"
+                "the target had a primary change"
             );
             sql::subscribe::unsubscribe(target).await?;
         }
@@ -381,6 +412,6 @@ impl Migration {
             self.catch_up(target, sql::migration::flush_final_commit(source).await?),
         );
         last.await
-            .context("the target does not get the last changes")?
+            .context("timed out waiting for the target to apply the final changes")?
     }
 }

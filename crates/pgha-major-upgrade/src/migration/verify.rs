@@ -42,7 +42,7 @@ pub(super) async fn check_copied_schema(
     report.add_schema(source.database(), schema.objects(), &lost);
     ensure!(
         report.is_equal(),
-        "pg_dump does not reproduce the schema: {}",
+        "pg_dump did not reproduce the schema: {}",
         report.summary()
     );
     baseline
@@ -94,7 +94,7 @@ impl<'a> Verifier<'a> {
             }
             None => report
                 .not_compared
-                .push("roles and settings, as pgha 0.3 has begun this move".to_owned()),
+                .push("roles and settings, because pgha 0.3 started this migration".to_owned()),
         }
         let is_known = |it: &Difference| {
             is_targets_own(it)

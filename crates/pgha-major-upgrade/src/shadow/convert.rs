@@ -85,14 +85,12 @@ impl Conversion<'_> {
             let own = format!(" in file \"{}\"", new.join(INCLUDE_FILE).display());
             let text = |line: String| match line.split_once(&own) {
                 Some((why, _)) => format!(
-                    "PostgreSQL {major} refuses a setting: {why}; take it out of `pgha-ctl settings`, or of postgres.parameters"
+                    "PostgreSQL {major} rejects a setting: {why}; remove it from `pgha-ctl settings` or postgres.parameters"
                 ),
                 None => {
                     let line =
                         line.replace(&*new.to_string_lossy(), &self.data_dir.to_string_lossy());
-                    format!(
-                        "PostgreSQL {major} refuses a setting: {line}; change it or take it out"
-                    )
+                    format!("PostgreSQL {major} rejects a setting: {line}; change or remove it")
                 }
             };
             return Ok(refused.into_iter().map(text).collect());

@@ -184,10 +184,12 @@ impl Shadow {
         let messages = self.log_messages(|line| {
             line.contains(" FATAL: ") || line.contains(" PANIC: ") || line.contains("terminated by")
         });
-        let why = messages.last().map_or("it gave no reason", String::as_str);
+        let why = messages
+            .last()
+            .map_or("no reason was logged", String::as_str);
         let (major, log) = (self.options.major, self.log.display());
         Err(ShadowError::Failed(format!(
-            "PostgreSQL {major} has ended: {why}; see {log}"
+            "the PostgreSQL {major} shadow instance exited: {why}; see {log}"
         )))
     }
 

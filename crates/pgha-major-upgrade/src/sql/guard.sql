@@ -8,9 +8,9 @@ COMMENT ON SCHEMA pgha_upgrade IS 'pgha removes this when the upgrade, or the mo
 
 CREATE FUNCTION pgha_upgrade.refuse(command text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    RAISE EXCEPTION '% is refused while another PostgreSQL follows this database', command USING
+    RAISE EXCEPTION '% is refused while pgha is replicating this database to another PostgreSQL instance', command USING
         ERRCODE = 'object_not_in_prerequisite_state',
-        DETAIL = 'That server would not get the change.',
+        DETAIL = 'Logical replication would not apply this change to the other instance.',
         HINT = '{hint}';
 END $$;
 

@@ -14,7 +14,7 @@ use super::publish::{KEYLESS, PUBLISHED};
 pub(crate) const STATISTICS_DELAY: Duration = Duration::from_secs(11);
 
 const ADD_KEY_HINT: &str =
-    "give each a primary key, or REPLICA IDENTITY USING INDEX with a unique index";
+    "add a primary key to each, or set REPLICA IDENTITY USING INDEX with a unique index";
 const UPDATED: &str = "pg_stat_get_tuples_updated(c.oid) + pg_stat_get_tuples_deleted(c.oid) > 0";
 
 /// The obstacles among the tables of this database.
@@ -31,13 +31,13 @@ pub(super) async fn identity_obstacles(
         (
             format!("{KEYLESS} AND {UPDATED} AND NOT ({incomparable})"),
             format!(
-                "have no key, and their rows are updated or deleted: {ADD_KEY_HINT}, or REPLICA IDENTITY FULL if it is small"
+                "have no key but receive updates or deletes: {ADD_KEY_HINT}, or REPLICA IDENTITY FULL if the table is small"
             ),
         ),
         (
             format!("{PUBLISHED} AND {incomparable} AND ({UPDATED} OR {is_full})"),
             format!(
-                "have no key, and a column without an equality operator, such as json: {ADD_KEY_HINT}"
+                "have no key and contain a column without an equality operator, such as json: {ADD_KEY_HINT}"
             ),
         ),
     ];
@@ -58,7 +58,7 @@ pub(super) async fn identity_obstacles(
                  AND (relreplident = 'f' OR c.oid IN (SELECT c.oid FROM {KEYLESS}))"
             ),
             format!(
-                "have a generated column, and no key as their replica identity: {ADD_KEY_HINT}"
+                "have a generated column and do not use a key as their replica identity: {ADD_KEY_HINT}"
             ),
         ));
     }
@@ -79,8 +79,9 @@ pub(crate) async fn keyless_without_statistics(
         "{KEYLESS} AND NOT {UPDATED} AND pg_stat_get_tuples_inserted(c.oid) < greatest(reltuples * 0.9, 1) AND pg_relation_size(c.oid) > 0"
     );
     let problem = format!(
-        "have no key, and this server's statistics are too recent to show that they are append-only: {ADD_KEY_HINT}, \
-         or REPLICA IDENTITY FULL if it is small or append-only"
+        "have no key, and this server's statistics are too recent to show that they are \
+         append-only: {ADD_KEY_HINT}, or REPLICA IDENTITY FULL if the table is small or \
+         append-only"
     );
     loop {
         match describe_tables(session, &tables, &problem).await? {
@@ -94,7 +95,8 @@ pub(crate) async fn keyless_without_statistics(
 pub(super) async fn append_only_tables(session: &Session) -> Result<Option<String>, SessionError> {
     let tables = format!("{PUBLISHED} AND {}", incomparable_tables(session).await?);
     let problem = format!(
-        "have no key, and a column without an equality operator, so an UPDATE or DELETE there ends the replication: {ADD_KEY_HINT}"
+        "have no key and contain a column without an equality operator, so an UPDATE or DELETE on \
+         them will break replication: {ADD_KEY_HINT}"
     );
     describe_tables(session, &tables, &problem).await
 }

@@ -14,12 +14,14 @@ use super::{globals, names};
 /// Returns a warning and a hint about roles whose passwords may not work on the target.
 pub(crate) async fn password_warning(session: &Session) -> Result<Option<String>, SessionError> {
     if !globals::can_read_passwords(session).await? {
-        let message = "the source does not show passwords: give the roles theirs on the target, by ALTER ROLE";
+        let message =
+            "cannot read role passwords on the source: set them on the target with ALTER ROLE";
         return Ok(Some(message.to_owned()));
     }
     names::run_check(session, (
             "SELECT quote_ident(rolname) FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1",
-            "the passwords of {} are stored as md5, which a rule with scram-sha-256 refuses: set them again on the target, by ALTER ROLE",
+            "the passwords of {} are stored as md5, which scram-sha-256 authentication rejects: \
+             set them again on the target with ALTER ROLE",
         ))
         .await
 }
@@ -32,17 +34,19 @@ pub(crate) async fn migration_obstacles(
     let hidden = format!(
         "SELECT c.oid::regclass FROM {PUBLISHED} AND (row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT'))"
     );
-    let message = "the role cannot read all rows of {}: give it SELECT and BYPASSRLS, or disable row security there";
+    let message = "the migration role cannot read all rows of {}: grant it SELECT and BYPASSRLS, \
+                   or disable row-level security on those tables";
     let mut found = Vec::from_iter(names::run_database_check(session, (&hidden, message)).await?);
     let logins = (
         "SELECT evtname FROM pg_event_trigger WHERE evtevent = 'login' AND evtenabled <> 'D'",
-        "the login triggers {} would fire for pgha's sessions on both servers: disable them for the move",
+        "the login triggers {} would fire for pgha's sessions on both servers: disable them during the migration",
     );
     found.extend(names::run_database_check(session, logins).await?);
     if !skips_triggers(target).await? {
         let check = (
             "SELECT evtname FROM pg_event_trigger WHERE evtenabled = 'O'",
-            "the event triggers {} would fire on the target: disable them, or let the role there set session_replication_role",
+            "the event triggers {} would fire on the target: disable them, or allow the role on \
+             the target to set session_replication_role",
         );
         found.extend(names::run_database_check(session, check).await?);
     }

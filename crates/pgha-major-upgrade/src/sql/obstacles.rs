@@ -33,7 +33,7 @@ const SERVER_CHECKS: [(Check, Prevents); 4] = [
     (
         (
             "SELECT subname FROM pg_subscription WHERE NOT starts_with(subname, 'pgha_upgrade') OR subenabled",
-            "the subscriptions {} would lose their place: drop them, and make them again afterwards",
+            "the subscriptions {} would lose their replication position: drop them and re-create them afterwards",
         ),
         Prevents::Both,
     ),
@@ -47,14 +47,15 @@ const SERVER_CHECKS: [(Check, Prevents); 4] = [
     (
         (
             "SELECT slot_name FROM pg_replication_slots s WHERE to_jsonb(s) ->> 'two_phase' = 'true'",
-            "the slots {} give transactions when they are prepared, which the other version cannot: make them without two_phase",
+            "the slots {} use two-phase decoding, which cannot be carried over to the other \
+             version: re-create them without two_phase",
         ),
         Prevents::Replication,
     ),
     (
         (
             "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'",
-            "the consumers of the logical slots {} would miss changes: let them read all, and drop the slots",
+            "the consumers of the logical slots {} would miss changes: let them catch up, then drop the slots",
         ),
         Prevents::InPlace,
     ),
@@ -63,12 +64,12 @@ const SERVER_CHECKS: [(Check, Prevents); 4] = [
 const DATABASE_CHECKS: [Check; 5] = [
     (
         LARGE_OBJECTS,
-        "logical replication does not carry the large objects {}",
+        "logical replication cannot replicate the large objects {}",
     ),
     (
         "SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgenabled IN ('A', 'R') \
          AND tgname <> 'pgha_upgrade'",
-        "the triggers {} would fire a second time on the other version: use ENABLE TRIGGER in the place of ALWAYS or REPLICA",
+        "the triggers {} would fire a second time on the subscriber: use ENABLE TRIGGER without ALWAYS or REPLICA",
     ),
     (
         "SELECT evtname FROM pg_event_trigger WHERE evtenabled IN ('A', 'R') AND NOT starts_with(evtname, 'pgha_upgrade')",
@@ -76,11 +77,11 @@ const DATABASE_CHECKS: [Check; 5] = [
     ),
     (
         "SELECT extname FROM pg_extension WHERE extname IN ('timescaledb', 'citus', 'pglogical')",
-        "the extensions {} change the schema, or write, past logical replication",
+        "the extensions {} make schema changes or writes that bypass logical replication",
     ),
     (
         "SELECT nspname FROM pg_namespace WHERE nspname = 'pgha_upgrade' AND pg_get_userbyid(nspowner) <> current_user",
-        "the schema {} is in use: end the move, or the upgrade, that has made it",
+        "the schema {} is in use: finish or cancel the migration or upgrade that created it",
     ),
 ];
 
@@ -88,17 +89,19 @@ const DATABASE_CHECKS: [Check; 5] = [
 const WARNINGS: [Check; 3] = [
     (
         "SELECT partrelid::regclass FROM pg_partitioned_table WHERE partstrat <> 'h' AND partrelid NOT IN (SELECT inhrelid FROM pg_inherits)",
-        "no partition of {} can be created or dropped while the schema is frozen: create those that you will need beforehand",
+        "partitions of {} cannot be created or dropped while the schema is frozen: create any you will need in advance",
     ),
     (
         r"SELECT extname::text FROM pg_extension WHERE extname IN ('pg_partman', 'pg_pathman') UNION ALL
           SELECT oid::regprocedure::text FROM pg_proc WHERE oid >= 16384 AND prosrc ~* 'partition\s+of|(at|de)tach\s+partition|\minherits\s*\('
           AND oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e')",
-        "jobs that use {} to create partitions fail while the schema is frozen: run them beforehand, far enough ahead",
+        "jobs that use {} to create partitions will fail while the schema is frozen: run them \
+         first, and create enough partitions in advance",
     ),
     (
         "SELECT pubname FROM pg_publication WHERE puballtables AND pubname <> 'pgha_upgrade' AND EXISTS (SELECT FROM pg_matviews)",
-        "an upgrade refuses REFRESH MATERIALIZED VIEW, as the publications {} are FOR ALL TABLES: list their tables instead",
+        "REFRESH MATERIALIZED VIEW is blocked during an upgrade because the publications {} are \
+         FOR ALL TABLES: list their tables explicitly instead",
     ),
 ];
 
@@ -109,7 +112,8 @@ const LOSSES: [Check; 2] = [
     ),
     (
         "SELECT extname FROM pg_extension JOIN pg_roles r ON r.oid = extowner WHERE NOT rolsuper",
-        "pg_dump does not keep the owners of the extensions {}: afterwards an administrator has to update or drop them",
+        "pg_dump does not preserve the owners of the extensions {}: afterwards only an \
+         administrator can update or drop them",
     ),
 ];
 
@@ -201,7 +205,7 @@ pub(crate) async fn prepared_transactions(
         session,
         (
             "SELECT gid FROM pg_prepared_xacts",
-            "the transactions {} are prepared",
+            "the prepared transactions {} are still open",
         ),
     )
     .await
@@ -222,7 +226,7 @@ pub(crate) async fn foreign_standbys(
         session,
         (
             &sql,
-            "standby clusters and receivers of WAL have to copy the data anew afterwards: {}",
+            "these standby clusters and WAL receivers will need a new base backup afterwards: {}",
         ),
     )
     .await

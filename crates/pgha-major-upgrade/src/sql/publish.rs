@@ -16,10 +16,10 @@ use super::subscribe;
 
 const GUARD: &str = include_str!("guard.sql");
 const REFRESH: &str = include_str!("refresh.sql");
-const UPGRADE_HINT: &str =
-    "Run the statement again after \"pgha-ctl upgrade postgres accept\", or \"cancel\".";
+const UPGRADE_HINT: &str = "A major upgrade is in progress. Run the statement again after \
+    \"pgha-ctl upgrade postgres accept\" or \"pgha-ctl upgrade postgres cancel\".";
 const MIGRATION_HINT: &str =
-    "pgha moves this database. Run the statement on the other server, after the move.";
+    "pgha is migrating this database. Run the statement on the target server after the migration.";
 const CREATE_LOGICAL_SLOT: &str = "pg_create_logical_replication_slot($1, 'pgoutput')";
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -76,7 +76,7 @@ pub(crate) async fn freeze_schemas(
     database: &Database,
     progress: &(dyn Fn(String) + Sync),
 ) -> Result<(), SessionError> {
-    progress("it waits for the transactions that write".to_owned());
+    progress("waiting for open write transactions to finish".to_owned());
     create_slot_if_missing(session, &database.first_slot(), CREATE_LOGICAL_SLOT).await?;
     let now = session
         .value("SELECT clock_timestamp()", SHORT_TIMEOUT)
@@ -87,7 +87,7 @@ pub(crate) async fn freeze_schemas(
     );
     while let Some(pid) = session.value(&older, SHORT_TIMEOUT).await? {
         progress(format!(
-            "it waits for the transaction of process {pid}, which began before"
+            "waiting for an older transaction to finish (PID {pid})"
         ));
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -172,7 +172,7 @@ async fn alter_each(
             }
             let name = row.text("name").unwrap_or_default();
             progress(format!(
-                "it waits for a lock on {name} in database {}",
+                "waiting for a lock on {name} in database {}",
                 session.database()
             ));
             tokio::time::sleep(RETRY_INTERVAL * 5).await;

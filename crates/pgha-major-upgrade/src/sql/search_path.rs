@@ -68,8 +68,9 @@ pub(super) async fn search_path_obstacles(session: &Session) -> Result<Vec<Strin
             let (function, table): (String, String) =
                 (row.required("function")?, row.required("name")?);
             found.push(format!(
-                "database {}: table {table} needs the function {function}, which fails with the empty search_path of logical \
-                 replication ({why}): run ALTER FUNCTION {function} SET search_path = its schemas",
+                "database {}: table {table} depends on function {function}, which fails with the \
+                 empty search_path that logical replication uses ({why}): run ALTER FUNCTION \
+                 {function} SET search_path = ... with the schemas it needs",
                 session.database()
             ));
         }

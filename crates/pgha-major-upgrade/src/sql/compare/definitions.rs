@@ -106,5 +106,5 @@ async fn reparse(
         )
         .await?;
     let printed = results.iter().find_map(|rows| rows.first_column().pop());
-    printed.ok_or_else(|| SessionError::unexpected("a definition was not printed"))
+    printed.ok_or_else(|| SessionError::unexpected("the query returned no definition"))
 }

@@ -135,7 +135,7 @@ impl RowComparison {
                     return Ok(());
                 }
                 report.differences.push(format!(
-                    "{name} is truncated too often to be compared: pause that job"
+                    "{name} is truncated too often to be compared: pause the job that truncates it"
                 ));
                 self.tables.clear();
                 return Ok(());
@@ -151,8 +151,8 @@ impl RowComparison {
 impl Checksum {
     pub(crate) fn difference(self, copy: Self) -> Option<String> {
         (self != copy).then(|| match self.rows == copy.rows {
-            true => format!("the checksum of its {} rows", self.rows),
-            false => format!("it has {} rows, and {} in the copy", self.rows, copy.rows),
+            true => format!("checksum mismatch over its {} rows", self.rows),
+            false => format!("it has {} rows, but {} in the copy", self.rows, copy.rows),
         })
     }
 }
@@ -311,7 +311,7 @@ async fn scan(
 pub(crate) async fn checksum(session: &Session, sql: &str) -> Result<Checksum, SessionError> {
     let results = session.query(sql, LONG_TIMEOUT).await?;
     let row = results.iter().find_map(|rows| rows.first());
-    let row = row.ok_or_else(|| SessionError::unexpected("a checksum without a row"))?;
+    let row = row.ok_or_else(|| SessionError::unexpected("the checksum query returned no row"))?;
     Ok(Checksum {
         rows: row.required("rows")?,
         sum: row.required("sum")?,
