@@ -54,9 +54,13 @@ fn expiring_certificates(node: &Node) -> impl Iterator<Item = (String, Finding)>
     };
     let of_http = node.config.http.certificate.as_ref();
     let of_http = of_http.map(|files| files.certificate.clone());
-    let renew = "renew the file";
+    let renew = "renew the certificate";
     let all = [
-        ("ssl_cert_file", of_postgres(), ", then `pgha-ctl reload`"),
+        (
+            "ssl_cert_file",
+            of_postgres(),
+            ", then run `pgha-ctl reload`",
+        ),
         ("http.cert_file", of_http, ""),
     ];
     all.into_iter().filter_map(move |(key, file, then)| {

@@ -60,7 +60,7 @@ impl LocalFindings {
                 problems.insert(name.to_owned(), Finding { text, hint });
             }
             None => {
-                tracing::info!("{name}: mended");
+                tracing::info!("{name}: resolved");
                 problems.remove(name);
             }
         }

@@ -27,7 +27,11 @@ pub async fn watch_hba_reload(node: Arc<Node>) {
 
 fn stale_hba_finding() -> Finding {
     Finding {
-        text: "PostgreSQL has not read the present rules for logins: clients wait, or are judged by those before".to_owned(),
-        hint: "look into run/postgres.log under data_dir, and start PostgreSQL again by `pgha-ctl restart`".to_owned(),
+        text: "PostgreSQL has not loaded the current pg_hba.conf: clients are kept waiting or \
+               authenticated by the previous rules"
+            .to_owned(),
+        hint:
+            "check run/postgres.log under data_dir, then restart PostgreSQL with `pgha-ctl restart`"
+                .to_owned(),
     }
 }

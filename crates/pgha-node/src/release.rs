@@ -43,8 +43,8 @@ pub fn check(state: &ClusterState, request: &v1::ReleaseRequest) -> Result<(), S
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "the release is of cluster {}, generation {}; this member belongs to cluster {cluster}, \
-         generation {generation}",
+        "the lease release is for cluster {}, generation {}, but this member belongs to cluster \
+         {cluster}, generation {generation}",
         request.cluster_id, request.generation
     )))
 }
@@ -61,11 +61,11 @@ async fn send_to(address: &str, request: &v1::ReleaseRequest) -> bool {
         match tokio::time::timeout(SEND_TIMEOUT, send_once(address, request.clone())).await {
             Ok(Ok(reply)) if reply.accepted => return true,
             Ok(Ok(reply)) => {
-                tracing::info!(address, reason = reply.reason, "a release was not taken");
+                tracing::info!(address, reason = reply.reason, "lease release rejected");
                 return false;
             }
-            Ok(Err(error)) => tracing::debug!(address, %error, "a release did not arrive"),
-            Err(_) => tracing::debug!(address, "a release was not answered"),
+            Ok(Err(error)) => tracing::debug!(address, %error, "could not send the lease release"),
+            Err(_) => tracing::debug!(address, "lease release timed out"),
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -77,8 +77,8 @@ pub async fn send_once(
     address: &str,
     request: v1::ReleaseRequest,
 ) -> anyhow::Result<v1::ReleaseReply> {
-    let channel =
-        net::plain_channel(address).ok_or_else(|| anyhow::anyhow!("{address}: no address"))?;
+    let channel = net::plain_channel(address)
+        .ok_or_else(|| anyhow::anyhow!("invalid address \"{address}\""))?;
     let mut client = v1::member_client::MemberClient::new(channel);
     Ok(client.release(request).await?.into_inner())
 }
@@ -88,7 +88,9 @@ pub fn main() -> ExitCode {
     match run() {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => {
-            eprintln!("pgha release: no member took the release; the lease ends by time");
+            eprintln!(
+                "pgha release: no member accepted the release; the lease will expire instead"
+            );
             ExitCode::FAILURE
         }
         Err(error) => {

@@ -75,12 +75,11 @@ fn lock(path: &Path, key: &str, directory: &Path) -> anyhow::Result<GuardLock> {
     };
     taken.map_err(|error| match error {
         LockError::Held(_) => anyhow!(
-            "{key} = {directory} is in use by another sidecar: stop that one, or set another \
-             directory"
+            "{key} = {directory} is in use by another sidecar: stop that sidecar, or choose a different directory"
         ),
         LockError::Io(path, error) => anyhow!(
-            "{key} = {directory} cannot be locked by {} ({error}): make its directory this user's, or \
-             set another, which has to be a local one",
+            "could not lock {key} = {directory} using {} ({error}): chown the lock file's \
+             directory to this user, or choose a different directory on a local file system",
             path.display()
         ),
     })
@@ -94,7 +93,7 @@ fn ensure_directory(path: &Path, key: &str) -> anyhow::Result<()> {
             .create(path)
             .with_context(|| {
                 format!(
-                    "{key} = {} cannot be created: create it for this user, or set another",
+                    "could not create {key} = {} (create it with this user as owner, or choose a different directory)",
                     path.display()
                 )
             })?;
@@ -105,13 +104,13 @@ fn ensure_directory(path: &Path, key: &str) -> anyhow::Result<()> {
     let me = nix::unistd::geteuid();
     if !metadata.is_dir() {
         bail!(
-            "{key} = {} is no directory: move it away, or set another",
+            "{key} = {} is not a directory: move it aside, or choose a different path",
             path.display()
         );
     }
     if metadata.uid() != me.as_raw() {
         bail!(
-            "{key} = {} belongs to user id {}, this is {me}: run pgha as its owner, or chown it",
+            "{key} = {} is owned by UID {}, but pgha is running as UID {me}: run pgha as the owner, or chown the directory",
             path.display(),
             metadata.uid()
         );
@@ -123,7 +122,7 @@ fn ensure_directory(path: &Path, key: &str) -> anyhow::Result<()> {
 pub fn write_pid(config: &Config) -> anyhow::Result<()> {
     let path = config.run_dir().join("pgha.pid");
     let mut file =
-        File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
+        File::create(&path).with_context(|| format!("could not write {}", path.display()))?;
     writeln!(file, "{}", std::process::id())?;
     Ok(())
 }
@@ -137,18 +136,18 @@ pub fn check_data_dir(server: &LocalPostgres) -> anyhow::Result<()> {
         | DataDirectory::Cluster(_)
         | DataDirectory::Corrupt { .. } => Ok(()),
         DataDirectory::NotPostgres { example } => bail!(
-            "postgres.data_dir = {path} is not empty and not PostgreSQL's (it has {example}): \
-             empty it, or set another"
+            "postgres.data_dir = {path} is not empty and is not a PostgreSQL data directory (it \
+             contains {example}): empty it, or choose a different directory"
         ),
         DataDirectory::OtherMajor { major } => bail!(
-            "postgres.data_dir = {path} is of PostgreSQL {major}, found is {} in {}: install that \
-             version, or set postgres.bin_dir",
+            "postgres.data_dir = {path} requires PostgreSQL {major}, but found version {} in {}: \
+             install PostgreSQL {major}, or set postgres.bin_dir",
             server.installation().version,
             server.installation().bin_dir.display()
         ),
         DataDirectory::ForeignOwner { uid } => bail!(
-            "postgres.data_dir = {path} belongs to user id {uid}, this is {}: run pgha as its \
-             owner, or chown it",
+            "postgres.data_dir = {path} is owned by UID {uid}, but pgha is running as UID {}: run \
+             pgha as the owner, or chown the directory",
             nix::unistd::geteuid()
         ),
     }
@@ -163,10 +162,10 @@ pub fn check_port(config: &Config) -> anyhow::Result<()> {
 pub fn listen(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => anyhow!(
-            "{key} = {address} is taken by another process: stop that one, or set another address"
+            "{key} = {address} is in use by another process: stop that process, or choose a different address"
         ),
         _ => anyhow!(
-            "{key} = {address} cannot be listened on ({error}): set an address of this host"
+            "could not listen on {key} = {address} ({error}): specify an address of this host"
         ),
     })
 }
@@ -192,7 +191,7 @@ pub async fn kill_stray_process(pid_file: &Path, argument: &Path) -> anyhow::Res
         kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
         anyhow::ensure!(
             tokio::time::Instant::now() < until,
-            "process {pid} of an earlier sidecar, with {}, does not end",
+            "could not kill process {pid} (using {}), left over from a previous sidecar",
             argument.display()
         );
         tokio::time::sleep(POLL_INTERVAL).await;

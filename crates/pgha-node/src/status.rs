@@ -215,7 +215,7 @@ fn explain_missing_primary(
 ) -> (Option<String>, Option<String>) {
     if !role.quorum_fresh {
         let silent = joined.silent_voters(role).join(", ");
-        let detail = (!silent.is_empty()).then(|| format!("silent: {silent}"));
+        let detail = (!silent.is_empty()).then(|| format!("unreachable: {silent}"));
         let detail = slow_disks(joined).or(detail);
         return (Some(Reason::NoQuorum.code().to_owned()), detail);
     }
@@ -237,7 +237,7 @@ fn explain_missing_primary(
             format!("{} is becoming primary", record.node),
         ),
         Phase::Bootstrap { node, .. } => {
-            let text = format!("{node} is making the first data directory");
+            let text = format!("{node} is initializing the first data directory");
             (Reason::Initializing, text)
         }
         Phase::Empty | Phase::Revoked(_) => {
@@ -289,7 +289,7 @@ fn members(reports: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1
                 && !role.voters.contains(&member.raft_id)
                 && status.detail.is_none()
             {
-                status.detail = Some("has no vote yet: its log is catching up".to_owned());
+                status.detail = Some("not a voter yet: its Raft log is catching up".to_owned());
             }
             status
         })

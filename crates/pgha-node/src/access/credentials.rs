@@ -68,7 +68,8 @@ impl Access {
             return Ok(());
         }
         Err(Status::unauthenticated(
-            "the certificate names no member of this cluster, and no person: that takes a URI such as `pgha:viewer/ann`",
+            "the certificate identifies neither a member of this cluster nor a user: a user \
+             certificate needs a URI such as `pgha:viewer/ann`",
         ))
     }
 
@@ -82,7 +83,7 @@ impl Access {
         let keyring = self
             .keyring
             .as_ref()
-            .ok_or("this member began without a secret")?;
+            .ok_or("this member was started without a cluster secret")?;
         if keyring.fingerprints() == secrets.fingerprints() {
             return Ok(());
         }
@@ -90,7 +91,7 @@ impl Access {
         changed.map_err(|error| error.to_string())?;
         tracing::info!(
             accepts = secrets.fingerprints().join(", "),
-            "the secret has changed"
+            "cluster secret changed"
         );
         Ok(())
     }
@@ -99,7 +100,7 @@ impl Access {
 fn expiry_warning(valid: &Range<Duration>, now: Duration) -> Option<String> {
     let ends = describe_expiry(valid, now)?;
     Some(format!(
-        "the certificate in tls.cert_file {ends}: renew the file; members go on accepting it, other programs do not"
+        "the certificate in tls.cert_file {ends}: renew it; members accept an expired certificate, but other clients do not"
     ))
 }
 
@@ -115,7 +116,11 @@ fn describe_expiry(valid: &Range<Duration>, now: Duration) -> Option<String> {
     }
     let seconds = i64::try_from(valid.end.as_secs()).ok()?;
     let day = Timestamp::from_second(seconds).ok()?.strftime("%F");
-    let has = if now < valid.end { "ends" } else { "ended" };
+    let has = if now < valid.end {
+        "expires"
+    } else {
+        "expired"
+    };
     Some(format!("{has} on {day}"))
 }
 
@@ -130,7 +135,7 @@ impl SecretFile {
         let file = config.secret_file.clone().map(Self);
         file.ok_or_else(|| {
             format!(
-                "{} has its secret from PGHA_SECRET, which only a restart changes: give it secret_file",
+                "{} reads its secret from PGHA_SECRET, which cannot be changed without a restart: use secret_file instead",
                 config.name
             )
         })

@@ -47,7 +47,7 @@ pub async fn accept_connections(
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "the gRPC port accepts no connection");
+                tracing::warn!(%error, "could not accept a connection on the gRPC port");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
@@ -67,8 +67,8 @@ pub async fn accept_connections(
                 match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                     Ok(Ok((link, true))) => drop(members.send(Ok(link)).await),
                     Ok(Ok((link, false))) => drop(others.send(Ok(link)).await),
-                    Ok(Err(error)) => tracing::debug!(%address, %error, "no handshake"),
-                    Err(_) => tracing::debug!(%address, "the handshake takes too long"),
+                    Ok(Err(error)) => tracing::debug!(%address, %error, "handshake failed"),
+                    Err(_) => tracing::debug!(%address, "handshake timed out"),
                 }
             });
         }
@@ -145,7 +145,7 @@ pub async fn accept_local_connections(
     let listener = match listen_locally(listen) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::warn!(%error, "pgha-ctl needs an identity on this host, too");
+            tracing::warn!(%error, "could not listen on the local socket: pgha-ctl will need an identity even on this host");
             return;
         }
     };
@@ -160,7 +160,9 @@ pub async fn accept_local_connections(
                 name: user_name(uid),
                 role: Role::Admin,
             },
-            _ => Caller::Unauthenticated("this account is neither root nor the one that runs pgha"),
+            _ => {
+                Caller::Unauthenticated("this OS user is neither root nor the user that runs pgha")
+            }
         };
         let sender = access.sender(caller, None);
         let _ = queue

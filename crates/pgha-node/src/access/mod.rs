@@ -104,20 +104,23 @@ impl Access {
             && self.revoked.lock().contains(name)
         {
             return Err(Status::unauthenticated(format!(
-                "the identity {name} was revoked: ask an admin for another one"
+                "identity {name} has been revoked: ask an admin for a new one"
             )));
         }
         match permissions::requirement(path) {
             None => Err(Status::unimplemented(format!(
-                "{path} is not known here: the program of this member is older"
+                "{path} is not supported: this member runs an older version of pgha"
             ))),
             Some(Requirement::Nothing) => Ok(()),
             Some(_) if from.is_unrestricted => Ok(()),
             Some(Requirement::Member) => match &from.caller {
                 Caller::Member(_) => Ok(()),
-                Caller::Person { .. } => Err(Status::permission_denied("only members call this")),
+                Caller::Person { .. } => Err(Status::permission_denied(
+                    "only cluster members may send this request",
+                )),
                 Caller::Unauthenticated(why) => Err(Status::unauthenticated(format!(
-                    "this cluster asks for its secret or a certificate, and {why}: give every member the same secret_file, or a tls.cert_file"
+                    "this cluster requires its secret or a certificate, but {why}: configure the \
+                     same secret_file, or a tls.cert_file, on every member"
                 ))),
             },
             Some(Requirement::Role(role)) => {
@@ -145,7 +148,7 @@ impl Sender {
         let sender = request.extensions().get::<Self>().cloned();
         // Every request arrives over a `IncomingConnection`. Treat any other as unauthenticated.
         sender.unwrap_or_else(|| Self {
-            caller: Caller::Unauthenticated("it is not known who sent this"),
+            caller: Caller::Unauthenticated("the sender could not be identified"),
             address: String::new(),
             is_unrestricted: false,
             names: ProvenNames::default(),
@@ -159,7 +162,7 @@ impl Sender {
             Caller::Member(_) => Ok(()),
             Caller::Person { role: has, .. } if *has >= role => Ok(()),
             Caller::Person { name, role: has } => Err(Status::permission_denied(format!(
-                "{name} has the role {has}, and this needs the role {role}"
+                "{name} has role {has}, but this command requires role {role}"
             ))),
             Caller::Unauthenticated(why) => Err(unauthenticated(why)),
         }
@@ -170,7 +173,8 @@ impl Sender {
     pub fn require_authenticated(&self) -> Result<(), Status> {
         match self.caller {
             Caller::Unauthenticated(_) => Err(Status::permission_denied(
-                "roles and databases are applied only by the cluster's secret or an identity: see \"Close an open cluster\" in docs/security.md",
+                "applying roles and databases requires authentication with the cluster secret or \
+                 an identity: see docs/security.md",
             )),
             Caller::Member(_) | Caller::Person { .. } => Ok(()),
         }
@@ -182,7 +186,7 @@ impl Sender {
         match &self.caller {
             Caller::Member(_) => Ok(()),
             _ => Err(Status::permission_denied(
-                "only members with the secret pass one on",
+                "only authenticated members may distribute a cluster secret",
             )),
         }
     }
@@ -197,7 +201,9 @@ impl Sender {
         match &self.caller {
             _ if self.is_unrestricted => Ok(()),
             Caller::Member(_) => Ok(()),
-            _ => Err(Status::permission_denied("only members pass orders on")),
+            _ => Err(Status::permission_denied(
+                "only cluster members may forward commands",
+            )),
         }
     }
 
@@ -214,8 +220,8 @@ impl Sender {
 
 fn unauthenticated(why: &str) -> Status {
     Status::unauthenticated(format!(
-        "this cluster asks for an identity, and {why}: run pgha-ctl as root or as pgha's user on a member's host, or give \
-         --identity FILE"
+        "this cluster requires an identity, but {why}: run pgha-ctl on a member's host as root or \
+         as the user that runs pgha, or pass --identity FILE"
     ))
 }
 

@@ -152,7 +152,9 @@ where
                 request.extensions_mut().insert(sender.names);
                 authorized
             }
-            None => Err(tonic::Status::internal("it is not known who sent this")),
+            None => Err(tonic::Status::internal(
+                "could not identify the sender of the request",
+            )),
         };
         match authorized {
             Ok(()) => Box::pin(self.inner.call(request)),

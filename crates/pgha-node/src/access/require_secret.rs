@@ -25,7 +25,8 @@ const FILE: &str = "require-secret";
 pub async fn check(access: &Access, state: &ClusterState) -> Result<(), Status> {
     let Some(dialer) = access.strict_dialer() else {
         return Err(Status::failed_precondition(
-            "no secret is set here: give every member the same `secret_file` and restart its sidecar, one after the other",
+            "this member has no cluster secret: configure the same `secret_file` on every member, \
+             then restart the sidecars one at a time",
         ));
     };
     let mut missing = Vec::new();
@@ -39,7 +40,7 @@ pub async fn check(access: &Access, state: &ClusterState) -> Result<(), Status> 
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "these members would be shut out: {}; give them the secret and restart their sidecars",
+        "these members would be locked out: {}; configure the cluster secret on them and restart their sidecars",
         missing.join(", ")
     )))
 }
@@ -78,7 +79,7 @@ pub fn watch_settings(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
         let was_open = access.is_open.swap(!closed, Ordering::Relaxed);
         if was_open == closed || closed != is_closed(&data_dir) {
             let written = write(&data_dir, closed);
-            written.unwrap_or_else(|error| tracing::warn!(%error, "cannot write {FILE}"));
+            written.unwrap_or_else(|error| tracing::warn!(%error, "could not write {FILE}"));
         }
     };
     apply(&state.borrow_and_update().state);

@@ -115,14 +115,14 @@ impl ExistingCluster {
         }
         for changed in &preserved.settings.changed {
             tracing::warn!(
-                "{} of this PostgreSQL is now {:?}, and was {:?}",
+                "adoption changed PostgreSQL parameter {} to {:?} (was {:?})",
                 changed.name,
                 changed.now,
                 changed.was
             );
         }
         for (was, now) in rules_by_address(&preserved.access).changed {
-            tracing::warn!("the line `{was}` of pg_hba.conf is now `{now}`");
+            tracing::warn!("adoption changed pg_hba.conf line `{was}` to `{now}`");
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ fn inspect_unmarked(server: &LocalPostgres) -> anyhow::Result<Option<ExistingDat
         DataDirectory::Missing | DataDirectory::Empty => Ok(None),
         DataDirectory::Cluster(cluster) => Ok(Some(found(server, &cluster))),
         DataDirectory::Corrupt { reason } => bail!(
-            "postgres.data_dir = {} is damaged, and pgha did not make it: {reason}. Restore it, or move it away",
+            "postgres.data_dir = {} is corrupt and was not created by pgha: {reason}; restore it or move it aside",
             data_dir.display()
         ),
         other => bail!(
@@ -174,7 +174,8 @@ fn check_reject_rules(access: &[String]) -> anyhow::Result<()> {
     for (line, now) in rules_by_address(access).changed {
         if refuses(&line) {
             bail!(
-                "the line `{line}` of pg_hba.conf cannot be kept ({now}): say the same in another way there, then start pgha again"
+                "pg_hba.conf line `{line}` cannot be preserved ({now}): replace it with an \
+                 equivalent rule, then start pgha again"
             );
         }
     }
@@ -197,7 +198,7 @@ fn check_superuser(server: &LocalPostgres) -> anyhow::Result<()> {
         return Ok(());
     };
     bail!(
-        "postgres.superuser = {} is no superuser of the data in {}, which has {}: set it to {first}",
+        "postgres.superuser = {} is not a superuser in {} (superusers: {}): set it to {first}",
         server.config.postgres.superuser,
         server.layout.data_dir.display(),
         superusers.join(", ")
@@ -220,7 +221,7 @@ fn found(server: &LocalPostgres, cluster: &Cluster) -> ExistingData {
     };
     let end = end_of_wal(&server.installation(), data_dir, timeline, known);
     let end = end.unwrap_or_else(|error| {
-        tracing::warn!(%error, "how far the WAL of the existing data goes is not known");
+        tracing::warn!(%error, "could not determine the end of WAL in the existing data directory");
         known
     });
     ExistingData {

@@ -61,7 +61,7 @@ fn obstacle_for(process: &Process, data_dir: &Path) -> Option<Finding> {
         |unit| disable_command(unit),
     );
     Some(Finding {
-        text: format!("{name} runs (process {})", process.pid),
+        text: format!("{name} is running (PID {})", process.pid),
         hint: command,
     })
 }

@@ -58,7 +58,7 @@ pub fn refuse_managers(server: &LocalPostgres) -> anyhow::Result<()> {
         .map(|obstacle| format!("`{}`", obstacle.hint))
         .collect();
     bail!(
-        "postgres.data_dir = {} has another manager: {}. Take it away first, by {}",
+        "postgres.data_dir = {} is managed by another tool: {}; disable it first with {}",
         data_dir.display(),
         first.text,
         commands.join(" and ")

@@ -59,7 +59,7 @@ impl Plan {
     /// Builds the plan. Only reads files, so the server may be running.
     pub(super) fn of(config: &Config) -> anyhow::Result<Self> {
         if config.witness {
-            bail!("witness = true: a witness has no PostgreSQL to take over");
+            bail!("witness = true: a witness has no PostgreSQL to adopt");
         }
         let installation = find_binaries(&config.postgres)?;
         let server = LocalPostgres::new(config, installation);
@@ -67,15 +67,18 @@ impl Plan {
         let data_dir = &server.layout.data_dir;
         let shown = data_dir.display().to_string();
         if server.is_marked() {
-            bail!("postgres.data_dir = {shown} is pgha's already: start it with `pgha run`");
+            bail!(
+                "postgres.data_dir = {shown} is already managed by pgha: start it with `pgha run`"
+            );
         }
         let cluster = match DataDirectory::inspect(&server.installation(), data_dir)? {
             DataDirectory::Cluster(cluster) => cluster,
             DataDirectory::Corrupt { reason } => {
-                bail!("postgres.data_dir = {shown} is damaged: {reason}")
+                bail!("postgres.data_dir = {shown} is corrupt: {reason}")
             }
             _ => bail!(
-                "postgres.data_dir = {shown} has no data: name the directory of the server that is to move in, by --pg-data-dir"
+                "postgres.data_dir = {shown} contains no data: use --pg-data-dir to specify the \
+                 data directory of the server to adopt"
             ),
         };
         let mut first = obstacles(data_dir);
@@ -86,7 +89,7 @@ impl Plan {
         {
             let pg_ctl = server.installation().binary("pg_ctl");
             first.push(Finding {
-                text: format!("PostgreSQL runs (process {})", running.pid),
+                text: format!("PostgreSQL is running (PID {})", running.pid),
                 hint: running::stop_command(&running, &pg_ctl, data_dir),
             });
         }
@@ -172,7 +175,7 @@ pub(super) fn text(plan: &Plan) -> String {
     section("First:", first);
     let mut changes = vec![
         format!(
-            "port {}: leads applications to the primary",
+            "port {}: routes applications to the primary",
             plan.application_port
         ),
         format!(
@@ -201,19 +204,19 @@ pub(super) fn text(plan: &Plan) -> String {
     section("What changes:", changes);
     let rules = plan.rules.iter();
     let rules = rules.map(|AdoptedValue { was, now, .. }| format!("{was}\n    now {now}"));
-    section("Lines of pg_hba.conf that change:", rules.collect());
+    section("Changes to pg_hba.conf:", rules.collect());
     let parameters = plan.cluster_parameters.iter();
     let parameters = parameters.map(|(name, value)| format!("{name} = {value}"));
     section(
-        "Settings that go on in `pgha-ctl settings`:",
+        "Settings that move to `pgha-ctl settings`:",
         parameters.collect(),
     );
     section(
-        "Replication slots that stay; drop those of standbys that are gone:",
+        "Replication slots that are kept (drop any whose standby no longer exists):",
         plan.slots.clone(),
     );
     lines.push(String::new());
-    lines.push("All other data, roles, passwords, settings and rules stay as they are.".to_owned());
+    lines.push("All other data, roles, passwords, settings and rules are unchanged.".to_owned());
     lines.join("\n") + "\n"
 }
 

@@ -27,7 +27,7 @@ pub fn describe_foreign_server(server: &LocalPostgres) -> anyhow::Result<Option<
     };
     let program = server.installation().binary("pg_ctl");
     Ok(Some(format!(
-        "postgres.data_dir = {} is served by PostgreSQL (process {}), which pgha did not start: stop it first, by `{}`",
+        "postgres.data_dir = {} is in use by a PostgreSQL server (PID {}) that pgha did not start: stop it first with `{}`",
         data_dir.display(),
         running.pid,
         stop_command(&running, &program, data_dir)

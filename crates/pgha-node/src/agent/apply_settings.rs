@@ -143,7 +143,7 @@ impl Agent {
                 Ok(true) => drop(events.send(Event::ApplyParameters)),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::error!(%error, "pg_hba.conf cannot be written");
+                    tracing::error!(%error, "could not write pg_hba.conf");
                     runtime.spawn(async move {
                         tokio::time::sleep(RETRY_DELAY).await;
                         let _ = events.send(Event::WriteAccess);
@@ -185,9 +185,9 @@ impl Agent {
                     if let Some(SessionError::Refused(_) | SessionError::Starting(_)) =
                         error.downcast_ref()
                     {
-                        tracing::debug!(%error, "a reload waits for PostgreSQL");
+                        tracing::debug!(%error, "reload deferred until PostgreSQL accepts connections");
                     } else {
-                        tracing::warn!(%error, "PostgreSQL has not reloaded its settings and access rules");
+                        tracing::warn!(%error, "could not reload PostgreSQL settings and access rules; retrying");
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
                     let _ = events.send(Event::ApplyParameters);
@@ -218,8 +218,8 @@ fn warn_of_samehost(context: &Context, state: &ClusterState) {
         text: format!(
             "these pg_hba.conf lines match only clients on the member's own host or network, not every client as in pgha 0.2: {lines:?}"
         ),
-        hint: "write `all` as the address to match every client; if the lines are right, add `proxy.client_addresses=true` to \
-                  `initial` in the member's configuration"
+        hint: "use `all` as the address to match every client; if the lines are correct, add \
+               `proxy.client_addresses=true` to `initial` in the member's configuration"
             .to_owned(),
     });
     if let Some(new) = &warning

@@ -28,7 +28,11 @@ impl Agent {
         };
         let ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
         let epoch = lease.epoch.0;
-        tracing::warn!(epoch, ms, "the primary was out of contact with a quorum");
+        tracing::warn!(
+            epoch,
+            ms,
+            "the primary temporarily lost contact with the quorum"
+        );
         self.context.holder.gap_times.observe(length.as_secs_f64());
         let recent = &mut self.hiccups.recent;
         if recent.len() == MAX_RECENT {

@@ -26,7 +26,7 @@ impl Agent {
         macro_rules! say {
             ($level:ident) => {
                 tracing::$level!(
-                    %epoch, role = %why.role, state = %why.state, reason, detail, cluster, "this member"
+                    %epoch, role = %why.role, state = %why.state, reason, detail, cluster, "member state changed"
                 )
             };
         }

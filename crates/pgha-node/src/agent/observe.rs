@@ -101,7 +101,7 @@ impl Agent {
                     let silent_ms = silent.as_millis();
                     tracing::error!(
                         silent_ms,
-                        "the guard does not run: it is killed, and PostgreSQL with it"
+                        "the guard has stalled: killing the guard and PostgreSQL"
                     );
                 }
                 self.kill_guard();
@@ -115,7 +115,8 @@ impl Agent {
         if let Tree::Standby { since, .. } | Tree::Primary { since, .. } = self.local.tree
             && self.local.starting
         {
-            let late = format!("the guard has not answered to a start within {START_TIMEOUT:?}");
+            let late =
+                format!("the guard did not respond to a start command within {START_TIMEOUT:?}");
             let health = &self.local.health;
             let until = health.wait_start(since) + health.with_flushes(START_TIMEOUT);
             self.expect_guard_by(until, &late);
@@ -129,7 +130,7 @@ impl Agent {
             && !self.in_flight.stuck
         {
             let late = format!(
-                "the guard has not killed PostgreSQL within {KILL_TIMEOUT:?}, and says nothing"
+                "the guard did not kill PostgreSQL within {KILL_TIMEOUT:?} and is not responding"
             );
             self.expect_guard_by(since + KILL_TIMEOUT, &late);
         }
@@ -141,7 +142,7 @@ impl Agent {
             return;
         }
         if !self.in_flight.killing_guard {
-            tracing::error!("{late}: it is killed");
+            tracing::error!("{late}: killing the guard");
         }
         self.kill_guard();
     }
@@ -214,7 +215,7 @@ impl Agent {
         if let Err(why) = &answer
             && before.as_ref() != Some(why)
         {
-            tracing::warn!(why, "the source of this standby cluster does not answer");
+            tracing::warn!(why, "could not query the source of this standby cluster");
         }
         self.local.record_source(answer);
     }

@@ -16,7 +16,7 @@ impl Agent {
     pub(super) fn refusal_detail(&self) -> Option<String> {
         let runs = matches!(self.local.tree, Tree::Standby { .. } | Tree::Primary { .. });
         let refusal = self.refusal.as_ref().filter(|_| runs)?;
-        Some(format!("PostgreSQL answers: {refusal}"))
+        Some(format!("PostgreSQL reports: {refusal}"))
     }
 
     fn left_out_detail(&self) -> Option<String> {
@@ -25,7 +25,8 @@ impl Agent {
         let left_out = left_out.collect::<Vec<_>>().join(", ");
         let why = &self.left_out.values().next()?.why;
         Some(format!(
-            "PostgreSQL does not start here with {left_out}, and runs without: {why}; mend that, then `pgha-ctl reload`"
+            "ignoring {left_out}, with which PostgreSQL cannot start on this member: {why}; fix \
+             the cause, then run `pgha-ctl reload`"
         ))
     }
 
@@ -65,9 +66,10 @@ impl Agent {
         self.context.node.findings.set("slots", slots);
         let paused = self.local.probe.as_ref().is_some_and(|probe| probe.paused);
         let paused = paused.then(|| Finding {
-            text: "replay is paused by hand, so the data gets older: new readers are led to others"
+            text: "WAL replay was paused manually, so this replica is falling behind: new read \
+                   connections are routed to other members"
                 .to_owned(),
-            hint: "`SELECT pg_wal_replay_resume()` there".to_owned(),
+            hint: "run `SELECT pg_wal_replay_resume()` on that replica".to_owned(),
         });
         self.context.node.findings.set(REPLAY_PAUSED, paused);
         let facts = self.publish.borrow().facts.clone();

@@ -61,7 +61,7 @@ impl Agent {
         let reading = own.and_then(|own| own.reading).unwrap_or_default();
         let admitted = self.readers.are_admitted(reading, clock::now());
         if let Err(error) = self.context.admission.set(view.state.epoch, admitted) {
-            tracing::debug!(%error, "reads");
+            tracing::debug!(%error, "could not enable or disable read-only connections");
         }
         self.context.routes.send_if_modified(|current| {
             let changed = **current != routes;
@@ -118,7 +118,7 @@ impl Agent {
             && epoch == view.state.epoch
         {
             if !self.can_identify_clients(&view.state) {
-                return hold("PostgreSQL reads its rules for logins");
+                return hold("waiting for PostgreSQL to reload pg_hba.conf");
             }
             return Route::Local {
                 postgres: self.local_postgres_address(),
@@ -126,11 +126,14 @@ impl Agent {
         }
         if let (Some(source), Phase::Revoked(_)) = (&view.state.source, &view.state.phase) {
             return Route::Refuse {
-                why: format!("this cluster takes no writes, it follows {}", source.name()),
+                why: format!(
+                    "this cluster is a standby of {} and does not accept writes",
+                    source.name()
+                ),
             };
         }
         let Phase::Primary(record) = &view.state.phase else {
-            return hold("no primary: one is being chosen");
+            return hold("no primary: election in progress");
         };
         let peer = peers.get(&record.node);
         let reports_open = peer.is_some_and(|peer| peer.report.gate_open == Some(record.epoch));

@@ -130,12 +130,12 @@ impl Joined {
     pub async fn connect_to_member(&self, name: &MemberName) -> Result<PeerConnection, Status> {
         let state = self.raft.state().borrow().state.clone();
         let member = state.members.get(name);
-        let member =
-            member.ok_or_else(|| Status::not_found(format!("the cluster has no member {name}")))?;
+        let member = member
+            .ok_or_else(|| Status::not_found(format!("{name} is not a member of this cluster")))?;
         let address = &member.addresses.raft;
         let channel = self.connect(member.raft_id, address).await.ok_or_else(|| {
             Status::unavailable(format!(
-                "{name} does not answer at {address}: start it, or mend the network"
+                "{name} is unreachable at {address}: check that pgha is running there and that the port is reachable"
             ))
         })?;
         let store_id = Some(member.store_id.clone());

@@ -40,7 +40,10 @@ impl Node {
         access: Arc<Access>,
         server: Option<Arc<LocalPostgres>>,
     ) -> Self {
-        let forming = (Reason::Forming, "asking the listed peers".to_owned());
+        let forming = (
+            Reason::Forming,
+            "contacting the configured peers".to_owned(),
+        );
         let wake = Wake::default();
         Self {
             config,

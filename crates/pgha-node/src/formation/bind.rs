@@ -83,25 +83,29 @@ impl Formation {
                     tokio::time::sleep(RESTART_DELAY).await;
                     restart::reexec();
                 });
-                return Err("this member had begun another cluster, in which nothing was written: it starts anew".to_owned());
+                return Err(
+                    "this member is restarting to discard a different cluster that it had started \
+                     to form; nothing was written to that cluster"
+                        .to_owned(),
+                );
             }
-            return Err("this member takes part in a cluster already".to_owned());
+            return Err("this member already belongs to a cluster".to_owned());
         }
         pgha_proto::check_form(&request).map_err(|error| error.to_string())?;
         let cluster_id = ClusterId(request.cluster_id.clone());
         match self.storage_state(false) {
             StorageState::Nothing => {}
             StorageState::Bound(bound) if bound == cluster_id => {}
-            other => return Err(format!("this member is {other:?}")),
+            other => return Err(format!("this member's storage state is {other:?}")),
         }
         if request.cluster != self.config.cluster {
             return Err(format!(
-                "this member is for cluster {:?}",
+                "this member is configured for cluster {:?}",
                 self.config.cluster
             ));
         }
         if listed_members(&request) != self.peers() {
-            return Err("the list is not this member's peer list".to_owned());
+            return Err("the proposed member list differs from this member's peer list".to_owned());
         }
         self.bind(&request)
             .await
@@ -113,10 +117,10 @@ impl Formation {
             .members
             .iter()
             .find(|member| member.name == self.config.name.as_str())
-            .context("this member is not on the list")?;
+            .context("this member is not in the proposed member list")?;
         if mine.store_id != self.store.store_id().0 {
             bail!(
-                "the list has store {} for this member, it is {}",
+                "the proposed member list has store id {} for this member, but its store id is {}",
                 mine.store_id,
                 self.store.store_id()
             );
@@ -180,7 +184,7 @@ impl Formation {
                 replies
                     .get(name)
                     .and_then(Option::as_ref)
-                    .with_context(|| format!("{name} at {address} has not answered"))?
+                    .with_context(|| format!("{name} at {address} has not responded"))?
             };
             level = level.min(reply.knows);
             members.push(v1::FormMember {
@@ -209,7 +213,7 @@ impl Formation {
         match adopted {
             Some(data) => tracing::info!(
                 %cluster_id, system_identifier = %data.system_identifier,
-                "forming the cluster on the data of {}", data.node
+                "forming the cluster from the existing data on {}", data.node
             ),
             None => tracing::info!(%cluster_id, "forming the cluster"),
         }
@@ -259,7 +263,7 @@ impl Formation {
                 self.config.raft_dir().display()
             );
         }
-        tracing::info!(%cluster_id, %raft_id, "this member has its place in the cluster");
+        tracing::info!(%cluster_id, %raft_id, "this member was admitted to the cluster");
         let mut mine = formed(&member);
         mine.raft_id = raft_id;
         let binding = Binding {
@@ -285,15 +289,15 @@ async fn form_peer(
     within: Duration,
 ) -> anyhow::Result<()> {
     let channel = pgha_runtime::net::channel(address)
-        .with_context(|| format!("{name} cannot be reached: {address} is no host:port"))?;
+        .with_context(|| format!("invalid address \"{address}\" for {name}: expected host:port"))?;
     let mut client = v1::member_client::MemberClient::new(channel);
     let reply = tokio::time::timeout(within, client.form(request))
         .await
-        .with_context(|| format!("{name} at {address} does not answer within {within:.1?}"))?
-        .with_context(|| format!("{name} at {address} does not answer"))?
+        .with_context(|| format!("{name} at {address} did not respond within {within:.1?}"))?
+        .with_context(|| format!("{name} is unreachable at {address}"))?
         .into_inner();
     if !reply.accepted {
-        bail!("{name} does not join: {}", reply.reason);
+        bail!("{name} refused to join: {}", reply.reason);
     }
     Ok(())
 }

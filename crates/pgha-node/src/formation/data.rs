@@ -19,26 +19,26 @@ impl Formation {
         let adopted = self.read_record().and_then(|record| record.adopted);
         let why = match adopted {
             Some(adopted) if adopted.node == self.config.name => {
-                tracing::info!(timeline = %found.timeline, end = %found.end, "the cluster begins with the data that is here");
+                tracing::info!(timeline = %found.timeline, end = %found.end, "using this member's existing data as the cluster's initial data");
                 return self.keep_data();
             }
             Some(adopted) => self.find_divergence(&found, &adopted, seeds).await?,
             None => match self.cluster_system_identifier(seeds).await? {
                 theirs if theirs == found.system_identifier => {
-                    Some("the cluster has gone on without it".to_owned())
+                    Some("the cluster has been running without it".to_owned())
                 }
                 // The agent reports both identifiers and leaves the data untouched.
                 _ => return Ok(()),
             },
         };
         let Some(why) = why else {
-            tracing::info!(end = %found.end, "the data that is here is part of the cluster's, and goes on as a replica");
+            tracing::info!(end = %found.end, "the existing data matches the cluster's history: keeping it as a replica");
             return self.keep_data();
         };
         let data_dir = self.existing.reject().map_err(failed)?;
         tracing::warn!(
-            "the data that is here is replaced by a copy of the cluster's, as {why}. It is moved aside to {}, or \
-             the next free number, and never deleted",
+            "the existing data will be replaced by a clone from the cluster because {why}; it \
+             will be moved to {} (or the next free number) and never deleted",
             pgha_data::before_pgha_dir(&data_dir).display()
         );
         Ok(())
@@ -63,12 +63,12 @@ impl Formation {
         let node = &adopted.node;
         if found.timeline != adopted.timeline {
             return Ok(Some(format!(
-                "it is on timeline {}, and {node} is on timeline {}",
+                "it is on timeline {}, but {node} is on timeline {}",
                 found.timeline, adopted.timeline
             )));
         }
         let Some((range, own)) = self.existing.newest_wal() else {
-            return Ok(Some("its newest WAL is not there".to_owned()));
+            return Ok(Some("its latest WAL is missing".to_owned()));
         };
         let seed = seeds.get_key_value(node).into_iter();
         let seed = seed.map(|(name, seed)| (name.clone(), seed.clone()));
@@ -76,14 +76,14 @@ impl Formation {
         let Some(reply) = replies.into_iter().next() else {
             refuse!(
                 PeerMissing,
-                "{node} has the data that the cluster begins with, and does not answer"
+                "{node} has the cluster's initial data but is unreachable"
             );
         };
         // A clone that diverged has the same timeline but different WAL.
         Ok(
             (reply.wal_hash != own).then(|| match reply.wal_hash.is_empty() {
-                true => format!("{node} has no longer the WAL to compare it with"),
-                false => format!("its newest WAL is not that of {node}"),
+                true => format!("{node} no longer has the WAL needed to verify it"),
+                false => format!("its latest WAL differs from that on {node}"),
             }),
         )
     }
@@ -100,7 +100,7 @@ impl Formation {
             .filter_map(|reply| Some(reply.data_directory.as_ref()?.system_identifier))
             .filter(|identifier| *identifier != 0);
         known.next().map(SystemIdentifier).ok_or_else(|| {
-            let text = "no member with data answers, to compare the data here with".to_owned();
+            let text = "could not compare the existing data with the cluster's: no member with data is reachable".to_owned();
             Refusal::error(Reason::PeerMissing, text)
         })
     }

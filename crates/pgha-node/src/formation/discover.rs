@@ -122,10 +122,10 @@ impl Formation {
         let missing = |text: String| Err(Refusal::error(Reason::PeerMissing, text));
         let addresses = match resolve(name).await {
             Ok(addresses) if addresses.is_empty() => {
-                return missing(format!("{name} resolves to no address"));
+                return missing(format!("{name} does not resolve to any address"));
             }
             Ok(addresses) => addresses,
-            Err(error) => return missing(format!("{name} cannot be resolved: {error}")),
+            Err(error) => return missing(format!("could not resolve {name}: {error}")),
         };
         let mut resolved = self.resolved.lock().await;
         resolved.add(addresses, Instant::now());
@@ -146,9 +146,7 @@ impl Formation {
         }
         // A member that does not answer yet may belong to a cluster.
         if let Some(silent) = silent_member(&replies) {
-            return missing(format!(
-                "{name} resolves to {silent}, which does not answer"
-            ));
+            return missing(format!("{name} resolves to {silent}, which is unreachable"));
         }
         let found = answers
             .into_iter()
@@ -157,13 +155,13 @@ impl Formation {
         if found.len() < expected {
             let names: Vec<&str> = found.keys().map(MemberName::as_str).collect();
             return missing(format!(
-                "{name} leads to {} of the {expected} members that are expected: {}",
+                "found only {} of {expected} expected members through {name}: {}",
                 found.len(),
                 names.join(", ")
             ));
         }
         if !resolved.is_stable() {
-            refuse!(Forming, "looking whether {name} leads to others");
+            refuse!(Forming, "checking whether {name} resolves to more members");
         }
         let addresses = replies.values().flatten();
         let addresses = addresses.filter_map(|reply| {
@@ -180,7 +178,7 @@ impl Formation {
         let names: Vec<&str> = first.keys().map(MemberName::as_str).collect();
         refuse!(
             Forming,
-            "{} form the cluster, and this member joins it then",
+            "waiting for {} to form the cluster before joining it",
             names.join(", ")
         );
     }

@@ -64,7 +64,7 @@ impl Formation {
                 .join(", ")
         };
         if answers.is_empty() {
-            refuse!(PeerMissing, "no member answers at {}", listed());
+            refuse!(PeerMissing, "no member is reachable at {}", listed());
         }
         if let Some((seed, other)) = answers
             .iter()
@@ -72,7 +72,7 @@ impl Formation {
         {
             refuse!(
                 ForeignCluster,
-                "{seed} belongs to cluster {:?}, this member was started for {:?}: correct --cluster or --join",
+                "{seed} belongs to cluster {:?}, but this member is configured for {:?}: correct --cluster or --join",
                 other.cluster,
                 self.config.cluster
             );
@@ -101,7 +101,7 @@ impl Formation {
             (None, Some((seed, ..))) => {
                 refuse!(
                     NoQuorum,
-                    "the cluster at {seed} has no quorum: it takes no member before it has one"
+                    "the cluster at {seed} has no quorum: members cannot join until quorum is restored"
                 );
             }
             (None, None) => {
@@ -114,7 +114,7 @@ impl Formation {
 fn refused(seed: &str, error: &anyhow::Error) -> Refusal {
     let refusal = error.downcast_ref::<Refusal>();
     let reason = refusal.map_or(Reason::Forming, |refusal| refusal.reason);
-    let text = format!("{seed} does not take this member: {error:#}");
+    let text = format!("could not join through {seed}: {error:#}");
     if reason != Reason::ForeignCluster {
         return Refusal { reason, text };
     }
@@ -123,7 +123,7 @@ fn refused(seed: &str, error: &anyhow::Error) -> Refusal {
     Refusal {
         reason: Reason::NotAdmitted,
         text: format!(
-            "{text}. Release 0.1.0 runs there, which takes no new members: upgrade every member first"
+            "{text}; that member runs pgha 0.1.0, which cannot add members: upgrade every member first"
         ),
     }
 }
@@ -149,7 +149,7 @@ pub async fn request_admission(
     store.probe_fsync();
     let mut address = address.to_owned();
     for _ in 0..HOPS_MAX {
-        let channel = pgha_runtime::net::channel(&address).context("no address")?;
+        let channel = pgha_runtime::net::channel(&address).context("invalid member address")?;
         let mut client = v1::member_client::MemberClient::new(channel);
         let request = client.rejoin(request(cluster_id, &member));
         let within = ADMIT_TIMEOUT + store.fsync_time().unwrap_or_default() * FSYNCS_TO_ADMIT;
@@ -157,7 +157,7 @@ pub async fn request_admission(
         if reply.accepted && reply.generation < known_generation.0 {
             refuse!(
                 RuledOut,
-                "{address} is of generation {}, this member knows of generation {known_generation}",
+                "{address} is still at generation {}, but this member has seen generation {known_generation}",
                 reply.generation
             );
         }
@@ -169,7 +169,7 @@ pub async fn request_admission(
         }
         address = reply.leader_address;
     }
-    bail!("the Raft leadership moves too fast")
+    bail!("too many redirects: the Raft leader keeps changing")
 }
 
 /// Like `bail!`, but returns a [`Refusal`] with the given reason.
@@ -218,7 +218,7 @@ pub fn save_name(data_dir: &Path, name: &MemberName) {
         return;
     }
     if let Err(error) = write_atomically(&path, name.0.as_bytes()) {
-        tracing::warn!(%error, "the member's name was not noted");
+        tracing::warn!(%error, "could not save this member's name");
     }
 }
 
@@ -232,7 +232,7 @@ pub fn save_members(data_dir: &Path, me: &MemberName, state: &ClusterState) {
         return;
     }
     if let Err(error) = write_atomically(&path(data_dir), &text) {
-        tracing::warn!(%error, "the note of the members' addresses was not written");
+        tracing::warn!(%error, "could not save the other members' addresses");
     }
 }
 

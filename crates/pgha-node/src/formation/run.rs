@@ -66,8 +66,9 @@ impl Formation {
         if self.storage_state(false) == StorageState::Lost {
             let store = self.config.data_dir.join("raft");
             tracing::warn!(
-                "the Raft store {} is new, and the data directory is that of a member: the store was deleted, or is on \
-                 another disk. This member joins the cluster anew from the others, under a new raft id",
+                "the Raft store {} is new, but the data directory belongs to an existing member: \
+                 the store was deleted or is on a different disk; rejoining the cluster with a \
+                 new Raft id",
                 store.display()
             );
         }
@@ -135,7 +136,10 @@ impl Formation {
                 })))
             }
             FormationStep::Rejoin { via, cluster_id } => {
-                let address = me.peers.get(&via).context("an unknown member")?;
+                let address = me
+                    .peers
+                    .get(&via)
+                    .context("cannot rejoin through a member that is not in the peer list")?;
                 if let Err(error) = self.rejoin(address, cluster_id, &replies).await {
                     let refusal = error.downcast_ref::<Refusal>();
                     let reason = match refusal.map(|refusal| refusal.reason) {
@@ -144,7 +148,7 @@ impl Formation {
                         Some(reason) => reason,
                         None => Reason::StoreDamaged,
                     };
-                    let text = format!("{via} does not take this member: {error:#}");
+                    let text = format!("could not rejoin through {via}: {error:#}");
                     return Err(Refusal::error(reason, text));
                 }
                 // The next poll finds the cluster that this member is bound to, and compares its
@@ -153,7 +157,7 @@ impl Formation {
                 Ok((!has_data).then(|| self.mark_started(MemberStartup::default())))
             }
             FormationStep::Unbind => {
-                tracing::warn!("the formation that bound this member was lost: begun again");
+                tracing::warn!("the previous attempt to form the cluster was lost: starting over");
                 self.store.unbind().await?;
                 if self.existing.is_rejected() {
                     // The next process inspects this member's data again.

@@ -89,13 +89,13 @@ impl HolderShared {
 fn renewal_times() -> Histogram {
     let bounds = [0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0];
     let name = "pgha_lease_renewal_seconds";
-    let options = HistogramOpts::new(name, "Round trips of lease renewals.");
+    let options = HistogramOpts::new(name, "Round-trip time of lease renewals.");
     Histogram::with_opts(options.buckets(bounds.into())).expect("the bounds are sorted")
 }
 
 fn gap_times() -> Histogram {
     let bounds = [0.75, 1.0, 1.5, 2.5, 5.0, 10.0, 20.0];
-    let help = "Times without an answer of a quorum, during which the primary's clients waited.";
+    let help = "Duration of periods in which the primary could not reach a quorum and its clients had to wait.";
     let options = HistogramOpts::new("pgha_lease_gap_seconds", help);
     Histogram::with_opts(options.buckets(bounds.into())).expect("the bounds are sorted")
 }

@@ -45,7 +45,7 @@ impl LeaseService {
             .electorate
             .excludes(parties.from, renewal.membership)
         {
-            let text = format!("raft id {} is no member of this cluster", parties.from);
+            let text = format!("Raft id {} is not a member of this cluster", parties.from);
             return Err(Status::failed_precondition(text));
         }
         let outcome = self
@@ -55,7 +55,7 @@ impl LeaseService {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         if outcome == Err(RenewalRefusal::Unbelievable) {
             let text = format!(
-                "the renewal speaks of epoch {}, which no cluster reaches; this member knows of {}",
+                "implausible epoch {} in lease renewal: the latest epoch known to this member is {}",
                 renewal.epoch.max(renewal.adopted),
                 self.grants.known_epoch()
             );
@@ -106,7 +106,7 @@ impl v1::lease_server::Lease for LeaseSlot {
         let names = ProvenNames::of(&request);
         let mut requests = request.into_inner();
         let (answers, receiver) = mpsc::channel(REPLY_QUEUE_CAPACITY);
-        let absent = || Status::unavailable("this member grants nothing yet");
+        let absent = || Status::unavailable("this member is not ready to grant leases yet");
         let service = self.0.get().cloned().ok_or_else(absent)?;
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {

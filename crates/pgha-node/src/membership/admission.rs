@@ -60,7 +60,11 @@ async fn admit(
     let view = view.map_err(|error| Refusal::error(Reason::NoQuorum, error.to_string()))?;
     let state = &view.state;
     if request.cluster_id != state.cluster_id.0 {
-        refuse!(ForeignCluster, "this is cluster {}", state.cluster_id);
+        refuse!(
+            ForeignCluster,
+            "cluster id mismatch: this is cluster {}",
+            state.cluster_id
+        );
     }
     let mut listed = request.member.context("no member in the request")?;
     pgha_proto::check_member(&listed)?;
@@ -69,8 +73,8 @@ async fn admit(
     if supported_level < state.level {
         refuse!(
             VersionTooOld,
-            "{name} runs a program that knows feature level {supported_level}, the cluster is at {}: install the version that \
-             the other members run",
+            "pgha on {name} supports feature level {supported_level}, but the cluster is at level \
+             {}: install the version that the other members run",
             state.level
         );
     }
@@ -80,8 +84,8 @@ async fn admit(
     if known.store_id.0 == listed.store_id && state.is_ruled_out(known) {
         refuse!(
             RuledOut,
-            "raft id {} of {name} was ruled out with its store when the quorum was recovered: it \
-             comes back with a new store",
+            "Raft id {} of {name} and its Raft store were excluded during quorum recovery: the \
+             member must rejoin with a new store",
             known.raft_id
         );
     }
@@ -91,7 +95,7 @@ async fn admit(
         listed.raft_id = known.raft_id.0;
         let now = member(&listed).addresses;
         if now != known.addresses && state.level >= Level::SECOND {
-            tracing::info!(%name, from = known.addresses.raft, to = now.raft, "a member has other addresses by now");
+            tracing::info!(%name, from = known.addresses.raft, to = now.raft, "member addresses changed");
             let moved = Member {
                 addresses: now,
                 ..known.clone()
@@ -112,7 +116,7 @@ async fn admit(
         let address = &known.addresses.raft;
         refuse!(
             NameTaken,
-            "{name} is alive at {address} with another store: names are unique"
+            "a member named {name} is already running at {address} with a different Raft store: member names must be unique"
         );
     }
     let raft_id = next_id(joined, state);
@@ -167,7 +171,7 @@ async fn admit_new_member(
     {
         refuse!(
             NameTaken,
-            "{name} and {other} would share one replication slot: give the new member another name"
+            "{name} and {other} would use the same replication slot name: choose a different name for the new member"
         );
     }
     let raft_id = next_id(joined, state);
@@ -185,17 +189,17 @@ fn check_expected(state: &ClusterState, name: &MemberName, is_found: bool) -> an
         // and stop a primary among them.
         _ if state.level < Level::SECOND => (
             Reason::NotAdmitted,
-            "it is new, and not every member runs a version that takes new members",
-            "`pgha-ctl upgrade --check` names the one to upgrade next; then ",
+            "it is new, and some members run a pgha version that cannot add members",
+            "upgrade them (`pgha-ctl upgrade --check` shows which is next), then ",
         ),
         _ if may_return || state.admitted.contains(name) => return Ok(()),
-        Some(_) => (Reason::Removed, "an operator took it out", ""),
-        None => (Reason::NotAdmitted, "it is new", ""),
+        Some(_) => (Reason::Removed, "an operator removed it", ""),
+        None => (Reason::NotAdmitted, "it has not been added yet", ""),
     };
     let names: Vec<&str> = state.members.keys().map(MemberName::as_str).collect();
     let text = format!(
-        "{name} is no member of cluster {:?} ({}): {what}. {hint}`pgha-ctl member add {name}` on one of its members \
-         ({}) lets it join",
+        "{name} is not a member of cluster {:?} ({}): {what}; to let it join, {hint}run `pgha-ctl \
+         member add {name}` on an existing member ({})",
         state.cluster,
         state.cluster_id,
         names.join(", ")
@@ -305,7 +309,7 @@ async fn configured_addresses(context: &Context) -> PeerAddresses {
 pub async fn announce_addresses(context: &Context, state: &ClusterState) {
     let config = &context.node.config;
     let (member, store) = (context.formation.as_member(), &context.formation.store);
-    tracing::info!(addresses = ?config.addresses(), "this member has other addresses by now: telling the others");
+    tracing::info!(addresses = ?config.addresses(), "this member's addresses have changed: notifying the other members");
     loop {
         // The others know a Raft leader by its old address, so it handles its own request.
         if let Some(joined) = context.node.joined()
@@ -339,7 +343,7 @@ pub async fn announce_addresses(context: &Context, state: &ClusterState) {
                 Ok(_) => return,
                 Err(error) => {
                     let error = format!("{error:#}");
-                    tracing::debug!(%name, error, "the addresses were not taken");
+                    tracing::debug!(%name, error, "could not announce the new addresses");
                 }
             }
         }

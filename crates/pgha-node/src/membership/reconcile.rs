@@ -45,7 +45,7 @@ pub async fn reconcile_membership(raft: Arc<RaftNode>, context: Arc<Context>) {
             tracing::info!(?change, "changing the Raft membership");
             reconciler.last_failed = None;
             if let Err(error) = raft.change_membership(change, CHANGE_TIMEOUT).await {
-                tracing::warn!(%error, "the Raft membership was not changed");
+                tracing::warn!(%error, "could not change the Raft membership");
                 reconciler.last_failed = Some(name);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -84,10 +84,12 @@ async fn remove_expired_member(raft: &RaftNode, change: Change) {
         .await
     {
         Ok(Ok(())) => {
-            tracing::warn!("a member was away for longer than member_ttl, and was taken out");
+            tracing::warn!("removed a member that was unreachable for longer than member_ttl");
         }
-        Ok(Err(refusal)) => tracing::warn!(%refusal, "a member that is away was not taken out"),
-        Err(error) => tracing::warn!(%error, "a member that is away was not taken out"),
+        Ok(Err(refusal)) => {
+            tracing::warn!(%refusal, "could not remove a member that exceeded member_ttl")
+        }
+        Err(error) => tracing::warn!(%error, "could not remove a member that exceeded member_ttl"),
     }
     tokio::time::sleep(POLL_INTERVAL).await;
 }
@@ -252,7 +254,7 @@ pub async fn hand_over_leadership(joined: &Joined, me: &MemberName) {
     for (id, _) in others.into_iter().filter(|_| role.is_leader) {
         match joined.raft.transfer_leadership(id, TRANSFER_TIMEOUT).await {
             Ok(()) => return,
-            Err(error) => tracing::info!(%error, "the Raft leadership stays"),
+            Err(error) => tracing::info!(%error, "could not transfer Raft leadership"),
         }
     }
 }

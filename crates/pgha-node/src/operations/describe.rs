@@ -12,14 +12,14 @@ use pgha_proto::v1;
 /// Describes the effect of an operation.
 pub fn change(change: &Change) -> String {
     match change {
-        Change::Admit(name) => format!("a new member {name} may join"),
+        Change::Admit(name) => format!("new member {name} is allowed to join"),
         Change::Remove {
             name,
             may_return: false,
             ..
-        } => format!("{name} is no member any more"),
+        } => format!("{name} is removed from the cluster"),
         Change::Remove { name, .. } => {
-            format!("{name} was away for too long and is no member until it comes back")
+            format!("{name} was unreachable for too long and is removed until it returns")
         }
         Change::Tag { name, tags, .. } if tags.drained => format!("{name} is drained"),
         Change::Tag {
@@ -40,42 +40,41 @@ pub fn change(change: &Change) -> String {
             };
             format!("{name} has {tags}")
         }
-        Change::Stop(names) => format!("PostgreSQL of {} is stopped", join_names(names)),
-        Change::Start(names) => format!("PostgreSQL of {} starts again", join_names(names)),
-        Change::Pause { until: None } => "automatic changes of primary are off".to_owned(),
+        Change::Stop(names) => format!("stopping PostgreSQL on {}", join_names(names)),
+        Change::Start(names) => format!("starting PostgreSQL on {}", join_names(names)),
+        Change::Pause { until: None } => "automatic failover and switchover are paused".to_owned(),
         Change::Pause { until: Some(until) } => {
             let until = format_time(*until);
-            format!("automatic changes of primary are off until {until}")
+            format!("automatic failover and switchover are paused until {until}")
         }
-        Change::Resume => "automatic changes of primary are on".to_owned(),
+        Change::Resume => "automatic failover and switchover are enabled".to_owned(),
         Change::Schedule(plan) => {
             let to = plan
                 .to
                 .as_ref()
                 .map_or("the best replica", MemberName::as_str);
-            format!(
-                "a switchover to {to} is planned for {}",
-                format_time(plan.at)
-            )
+            format!("switchover to {to} scheduled for {}", format_time(plan.at))
         }
-        Change::Unschedule { why } => format!("no switchover is planned any more: {why}"),
-        Change::BeginScheduled { .. } => "the planned switchover begins".to_owned(),
+        Change::Unschedule { why } => format!("scheduled switchover cancelled: {why}"),
+        Change::BeginScheduled { .. } => "starting the scheduled switchover".to_owned(),
         Change::Switchover { to, .. } => {
             let to = to.as_ref().map_or("the best replica", MemberName::as_str);
-            format!("the primary hands over to {to}")
+            format!("switching over to {to}")
         }
         Change::Failover(revoke) => revoke.cause.to_string(),
         Change::RotateSecret { to } => {
-            format!("the secret {to} takes the place of the cluster's secret")
+            format!("rotating the cluster secret to {to}")
         }
-        Change::DemoteCluster(source) => format!("the cluster follows {}", source.name()),
-        Change::PromoteCluster => "the cluster follows no other one any more".to_owned(),
+        Change::DemoteCluster(source) => {
+            format!("the cluster is now a standby of {}", source.name())
+        }
+        Change::PromoteCluster => "the cluster is promoted and is no longer a standby".to_owned(),
         Change::Upgrade(step) => upgrade(step),
         Change::Drill(report) => report.summary(),
-        Change::RevokeIdentity(name) => format!("the identity {name} is revoked"),
-        Change::RestoreIdentity(name) => format!("the identity {name} counts again"),
+        Change::RevokeIdentity(name) => format!("identity {name} is revoked"),
+        Change::RestoreIdentity(name) => format!("identity {name} is valid again"),
         Change::SlotMade(made) => format!(
-            "the logical slot {} was made on {}: its consumer gets changes from {} on, and none from before",
+            "logical slot {} was created on {}: its consumer receives only changes from {} onward",
             made.slot, made.node, made.from
         ),
         Change::Settings(change) => {
@@ -87,13 +86,13 @@ pub fn change(change: &Change) -> String {
                 );
                 let why = diff.why.as_ref();
                 let why = why.map_or_else(String::new, |why| {
-                    format!(", as PostgreSQL did not start with it: {why}")
+                    format!(", because PostgreSQL could not start with the previous value: {why}")
                 });
                 format!("{key} {from} -> {to}{why}")
             });
             let diff: Vec<String> = diff.collect();
             let version = change.expected_version + 1;
-            format!("settings, version {version}: {}", diff.join(", "))
+            format!("settings version {version}: {}", diff.join(", "))
         }
     }
 }
@@ -105,34 +104,32 @@ fn upgrade(step: &UpgradeStep) -> String {
             to,
             subscriber,
             ..
-        } => format!("{subscriber} rehearses the upgrade to PostgreSQL {to}"),
+        } => format!("starting a dry run of the upgrade to PostgreSQL {to} on {subscriber}"),
         UpgradeStep::Begin {
             from,
             to,
             subscriber,
             ..
         } => {
-            format!(
-                "PostgreSQL {to} is prepared on {subscriber}, to take the place of PostgreSQL {from}"
-            )
+            format!("preparing the upgrade from PostgreSQL {from} to {to} on {subscriber}")
         }
         UpgradeStep::Cutover {
             compared: Some(text),
             ..
-        } => format!("the primary stops for the cutover; the comparison found {text}"),
+        } => format!("stopping the primary for the cutover; the comparison found {text}"),
         UpgradeStep::Cutover { .. } => {
-            "the primary stops for the other version of PostgreSQL".to_owned()
+            "stopping the primary for the cutover to the other PostgreSQL version".to_owned()
         }
-        UpgradeStep::Exchange { to, .. } => format!("PostgreSQL {to} takes over"),
+        UpgradeStep::Exchange { to, .. } => format!("cutting over to PostgreSQL {to}"),
         UpgradeStep::Rollback { .. } => {
-            "the former version of PostgreSQL is to take over again".to_owned()
+            "rolling back to the previous PostgreSQL version".to_owned()
         }
         UpgradeStep::Accept { .. } => "the new version of PostgreSQL is accepted".to_owned(),
         UpgradeStep::Stay { why, .. } => {
-            format!("the way back is not taken, and stays open: {why}")
+            format!("rollback cancelled (it can be retried): {why}")
         }
-        UpgradeStep::End { why, .. } => format!("the change of version ends: {why}"),
-        UpgradeStep::Done { why, .. } => format!("the change of version is over: {why}"),
+        UpgradeStep::End { why, .. } => format!("cleaning up after the major upgrade: {why}"),
+        UpgradeStep::Done { why, .. } => format!("major upgrade cleanup finished: {why}"),
     }
 }
 
@@ -205,7 +202,7 @@ pub fn reverted_setting((key, diff): (&String, &ValueChange)) -> String {
     );
     let why = diff.why.as_deref().unwrap_or_default();
     format!(
-        "{key} = {from} was taken back, and is {to} now: PostgreSQL did not start with it: {why}"
+        "{key} = {from} was reverted (now {to}) because PostgreSQL could not start with it: {why}"
     )
 }
 

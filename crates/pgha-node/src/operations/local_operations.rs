@@ -45,7 +45,7 @@ fn add(path: &Path, operation: LocalOperation) -> Vec<LocalOperation> {
     operations.drain(..operations.len().saturating_sub(KEPT_MAX));
     let text = serde_json::to_vec(&operations).unwrap_or_default();
     if let Err(error) = write_atomically(path, &text) {
-        tracing::warn!(%error, "an order is not noted, and is forgotten with this sidecar");
+        tracing::warn!(%error, "could not save the record of an operation: it will be lost when the sidecar restarts");
     }
     operations
 }

@@ -41,8 +41,8 @@ impl PrimaryChange {
         let answer = tokio::time::timeout(ACCEPT_TIMEOUT, answer).await;
         let answer = answer.unwrap_or_else(|_| {
             let text = format!(
-                "the Raft leader has not answered within {ACCEPT_TIMEOUT:?} and may carry the order out yet: see \
-                 `pgha-ctl status`"
+                "the Raft leader did not respond within {ACCEPT_TIMEOUT:?}, but the command may \
+                 still take effect: check `pgha-ctl status`"
             );
             Err(Status::deadline_exceeded(text))
         });

@@ -59,7 +59,7 @@ pub(super) async fn switch_over(
     check_seen_epoch(&view.state, request.seen_epoch)?;
     let record = view.state.primary().filter(|record| record.opened);
     let record = record.ok_or_else(|| {
-        let text = "there is no primary to switch from: wait for one, see `pgha-ctl status`, or order a failover";
+        let text = "there is no primary to switch over from: wait for one (see `pgha-ctl status`), or request a failover";
         Refused::because(RefusalCode::NoPrimary, text)
     })?;
     let reports = joined.latest_reports();
@@ -81,7 +81,8 @@ pub(super) async fn switch_over(
         .filter(|it| it.has_shadows() && !request.restart)
     {
         let text = format!(
-            "PostgreSQL {} follows {}, and could follow no other primary: `pgha-ctl upgrade postgres accept` or `cancel` first",
+            "a major upgrade is in progress, and PostgreSQL {} can replicate only from {}: run \
+             `pgha-ctl upgrade postgres accept` or `cancel` first",
             upgrade.other, record.node
         );
         return Err(Refused::from(text).into());
@@ -103,15 +104,19 @@ pub(super) async fn switch_over(
     let to = to.map_or_else(|| "the best replica".to_owned(), ToString::to_string);
     if request.dry_run {
         let text = match request.restart {
-            true => format!("{} would restart in its place", record.node),
-            false => format!("{} would hand over to {to}", record.node),
+            true => format!("{} would restart in place", record.node),
+            false => format!("would switch over from {} to {to}", record.node),
         };
         send_outcome(sender, Kind::Done, text, None).await;
         return Ok(());
     }
     propose(joined, command).await?;
     if !request.restart {
-        send_progress(sender, format!("{} hands over to {to}", record.node)).await;
+        send_progress(
+            sender,
+            format!("switching over from {} to {to}", record.node),
+        )
+        .await;
     }
     let wanted = target.map_or_else(
         || ExpectedPrimary::AnyBut(record.node.clone()),
@@ -146,12 +151,12 @@ pub(super) async fn fail_over(
     // The election would refuse this target, but only after revoking the epoch of a possibly
     // healthy primary.
     if let Some(why) = targets.check_reachable(&target)?.promotion_blocker() {
-        let text = format!("{target} cannot take over, {why}");
+        let text = format!("{target} cannot be promoted because {why}");
         return Err(Refused::because(RefusalCode::NotEligible, text).into());
     }
     let epoch = view.state.epoch;
     if request.dry_run {
-        let text = format!("{target} would become primary, and epoch {epoch} would end");
+        let text = format!("{target} would become primary, ending epoch {epoch}");
         send_outcome(sender, Kind::Done, text, None).await;
         return Ok(());
     }
@@ -171,7 +176,7 @@ pub(super) async fn fail_over(
     let change = Change::Failover(Box::new(revoke));
     let command = new_operation(&request.by, change).into_command(view.state.level);
     propose(joined, command).await?;
-    let text = format!("epoch {epoch} is revoked in favour of {target}");
+    let text = format!("failing over to {target} (epoch {epoch} revoked)");
     send_progress(sender, text).await;
     let timeout_ms = timeout_or_default_ms(request.timeout_ms);
     follow_change(
@@ -208,14 +213,17 @@ async fn follow_change(
             return send_change_outcome(&view.state.journal, entry, wanted, sender).await;
         }
         if last.is_none() && view.state.epoch == from && view.state.handover.is_none() {
-            let text = "the handover was given up; the primary stays".to_owned();
+            let text = "the switchover was aborted; the primary is unchanged".to_owned();
             return send_outcome(sender, Kind::Failed, text, None).await;
         }
         let text = last.map_or_else(
-            || "checkpoint, then the old primary stops".to_owned(),
+            || "running a checkpoint, then stopping the old primary".to_owned(),
             |entry| match &entry.primary {
-                Some(primary) => format!("{primary} becomes primary of epoch {}", entry.epoch),
-                None => format!("epoch {}: positions are being reported", entry.epoch),
+                Some(primary) => format!("{primary} is becoming primary (epoch {})", entry.epoch),
+                None => format!(
+                    "collecting WAL positions from the members (epoch {})",
+                    entry.epoch
+                ),
             },
         );
         if text != last_progress {
@@ -226,7 +234,7 @@ async fn follow_change(
         if rest.is_zero() {
             let waiting = joined.published.borrow().why.cluster.clone();
             let why = waiting.map_or(last_progress, |(_, text)| text);
-            let text = format!("no outcome within {timeout_ms} ms: {why}");
+            let text = format!("timed out after {timeout_ms} ms waiting for the result: {why}");
             return send_outcome(sender, Kind::TimedOut, text, None).await;
         }
         let _ = tokio::time::timeout(rest, state.changed()).await;
@@ -245,7 +253,7 @@ enum ExpectedPrimary {
 fn check_seen_epoch(state: &ClusterState, seen: Option<u64>) -> Result<(), ChangeError> {
     if let Some(source) = &state.source {
         let text = format!(
-            "this cluster follows {} and has no primary: `pgha-ctl promote-cluster` gives it one",
+            "this cluster is a standby of {} and has no primary: run `pgha-ctl promote-cluster` to promote it",
             source.name()
         );
         return Err(Refused::because(RefusalCode::StandbyCluster, text).into());
@@ -257,8 +265,8 @@ fn check_seen_epoch(state: &ClusterState, seen: Option<u64>) -> Result<(), Chang
         return Ok(());
     }
     let text = format!(
-        "{} has become primary of epoch {} since you looked: look again, and repeat the order if it is still \
-         wanted",
+        "{} became primary in the meantime (epoch {}): check `pgha-ctl status`, and repeat the \
+         command if it is still needed",
         last.node, last.epoch
     );
     Err(Refused::because(RefusalCode::ChangedMeanwhile, text).into())
@@ -274,7 +282,7 @@ async fn send_change_outcome(
     let wire = Some(explain::entry(entry, &Summary::new(journal, entry)));
     let timeline = entry.timeline.unwrap_or_default();
     let epoch = entry.epoch;
-    let text = format!("{primary} is primary of epoch {epoch}, timeline {timeline}");
+    let text = format!("{primary} is primary (epoch {epoch}, timeline {timeline})");
     let missed = match wanted {
         ExpectedPrimary::Exactly(target) => {
             (*target != primary).then(|| format!("{target} could not"))
@@ -285,7 +293,7 @@ async fn send_change_outcome(
     };
     match missed {
         Some(who) => {
-            let text = format!("{who} take over; {text}");
+            let text = format!("{who} become primary; {text}");
             send_outcome(sender, Kind::Failed, text, wire).await;
         }
         None => send_outcome(sender, Kind::Done, text, wire).await,

@@ -7,7 +7,7 @@ use pgha_core::{ClusterState, Lsn, Member, MemberName};
 use crate::peers::LatestReports;
 use crate::rpc::{RefusalCode, Refused};
 
-const OTHER_MEMBER: &str = "name another member";
+const OTHER_MEMBER: &str = "choose a different member";
 
 /// The members that an operator may choose to replace `primary`.
 pub struct Targets<'a> {
@@ -23,15 +23,17 @@ impl Targets<'_> {
         let member = self.data_member(target)?;
         if Some(target) == self.primary {
             let text = format!(
-                "{target} is the primary already: {}",
+                "{target} is already the primary: {}",
                 self.alternatives_hint()
             );
             return Err(Refused::because(RefusalCode::IsPrimary, text));
         }
         self.reports.report(target).ok_or_else(|| {
             let address = &member.addresses.raft;
-            let text =
-                format!("{target} does not answer at {address}: start it or mend the network");
+            let text = format!(
+                "{target} is unreachable at {address}: check that pgha is running there and that \
+                 the port is reachable"
+            );
             Refused::because(RefusalCode::Unreachable, text).with_alternative(OTHER_MEMBER)
         })
     }
@@ -46,7 +48,8 @@ impl Targets<'_> {
         let report = self.check_reachable(target)?;
         let member = self.state.members.get(target);
         if let Some(why) = member.and_then(Member::no_failover_reason) {
-            let text = format!("{target} is not to become primary, {why}: change that");
+            let text =
+                format!("{target} is not eligible for promotion because {why}: make it eligible");
             return Err(
                 Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)
             );
@@ -54,9 +57,9 @@ impl Targets<'_> {
         let corrupt = report
             .integrity
             .corruption
-            .map(|_| "it has damaged pages".to_owned());
+            .map(|_| "it has corrupt pages".to_owned());
         if let Some(why) = report.promotion_blocker().or(corrupt) {
-            let text = format!("{target} cannot take over, {why}");
+            let text = format!("{target} cannot be promoted because {why}");
             return Err(
                 Refused::because(RefusalCode::NotEligible, text).with_alternative(OTHER_MEMBER)
             );
@@ -65,15 +68,17 @@ impl Targets<'_> {
             let why = report.reason.map_or("", |reason| reason.code());
             let state = format!("{} {} {why}", report.role, report.state);
             let state = state.trim_end();
-            let text = format!("{target} is {state}: wait until it streams");
+            let text = format!(
+                "{target} is not a streaming replica ({state}): wait until it is streaming"
+            );
             return Err(
                 Refused::because(RefusalCode::NotStreaming, text).with_alternative(OTHER_MEMBER)
             );
         }
         if let Some(cloner) = self.member_cloning_from(target) {
             let text = format!(
-                "{cloner} is copying {target}'s data, which a change of primary would break off: wait until {cloner} \
-                 streams"
+                "{cloner} is cloning from {target}, and a primary change would interrupt the \
+                 clone: wait until {cloner} is streaming"
             );
             return Err(
                 Refused::because(RefusalCode::BeingCopied, text).with_alternative(OTHER_MEMBER)
@@ -88,7 +93,7 @@ impl Targets<'_> {
         let max = self.state.settings.max_lag_on_failover;
         if lag > max {
             let text = format!(
-                "{target} is {lag} bytes behind, max_lag_on_failover is {max}: wait until it has caught up"
+                "{target} is {lag} bytes behind, more than max_lag_on_failover ({max}): wait until it has caught up"
             );
             return Err(
                 Refused::because(RefusalCode::LagTooHigh, text).with_alternative(OTHER_MEMBER)
@@ -120,8 +125,10 @@ impl Targets<'_> {
             }
         }
         let text = match refusals.is_empty() {
-            true => "no other data member could take over: the cluster has one".to_owned(),
-            false => format!("no replica is fit to take over: {}", refusals.join("; ")),
+            true => {
+                "there is no replica to promote: the cluster has only one data member".to_owned()
+            }
+            false => format!("no replica can be promoted: {}", refusals.join("; ")),
         };
         Err(Refused::because(RefusalCode::NoReplica, text))
     }
@@ -136,7 +143,7 @@ impl Targets<'_> {
             }
             None => {
                 let cluster = &self.state.cluster;
-                let text = format!("{target} is no member of cluster {cluster}: {others}");
+                let text = format!("{target} is not a member of cluster {cluster}: {others}");
                 Err(Refused::because(RefusalCode::UnknownMember, text))
             }
         }
@@ -149,7 +156,7 @@ impl Targets<'_> {
         let names: Vec<&str> = names.map(MemberName::as_str).collect();
         match &names[..] {
             [] => "the cluster has no other data member".to_owned(),
-            names => format!("name a data member ({})", names.join(", ")),
+            names => format!("specify a data member ({})", names.join(", ")),
         }
     }
 }

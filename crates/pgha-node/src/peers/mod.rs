@@ -162,7 +162,11 @@ pub async fn ask_peers(
             let within = within + clock::now().since(began) * 2;
             let mut client = v1::member_client::MemberClient::new(channel);
             let answer = tokio::time::timeout(within, client.hello(request.clone())).await;
-            answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
+            answer.unwrap_or_else(|_| {
+                Err(Status::deadline_exceeded(
+                    "timed out waiting for a response",
+                ))
+            })
         };
         let answer = answer.await;
         require_secret::record_auth_result(address, &answer);

@@ -72,10 +72,10 @@ impl PeerState {
             if !std::mem::replace(&mut self.rolled_back, true) {
                 tracing::error!(
                     member = %name, told = before.sequence, is = reported.sequence,
-                    "its Raft store is older than the member reported before: an old copy was put back"
+                    "a member's Raft store is older than it previously reported: it was restored from an old copy"
                 );
             }
-            bail!("its Raft store is an old copy");
+            bail!("its Raft store was restored from an old copy");
         }
         self.rolled_back = false;
         self.store_sequence = Some(reported);
@@ -100,7 +100,7 @@ impl Watch {
         loop {
             let began = clock::now();
             if let Err(error) = self.receive_reports().await {
-                tracing::debug!(member = %self.name, %error, "no reports");
+                tracing::debug!(member = %self.name, %error, "could not receive member reports");
                 self.record_error(&error);
                 if net::is_refused(error.as_ref()) {
                     self.record_connection_refused();
@@ -113,7 +113,7 @@ impl Watch {
 
     async fn receive_reports(&self) -> anyhow::Result<()> {
         let channel = net::channel(&self.target.address)
-            .ok_or_else(|| anyhow::anyhow!("{} is no address", self.target.address))?;
+            .ok_or_else(|| anyhow::anyhow!("invalid address \"{}\"", self.target.address))?;
         let mut client = v1::member_client::MemberClient::new(channel);
         let identity = self
             .raft
@@ -170,7 +170,7 @@ impl Watch {
         // An error with a source comes from the transport, so no member answered.
         let answer = status.filter(|status| std::error::Error::source(*status).is_none());
         let address = &self.target.address;
-        let answer = answer.map(|status| format!("{address} answers: {}", status.message()));
+        let answer = answer.map(|status| format!("{address} responded: {}", status.message()));
         let answer = require_secret::last_auth_error(address)
             .map_or(answer, |why| Some(format!("{address}: {why}")));
         let mut table = self.table.lock();
@@ -214,7 +214,7 @@ impl Target {
         }
         let update: MemberReport = serde_json::from_slice(&report.report_json)?;
         if update.name != *name {
-            bail!("the report is of {}, and not of {name}", update.name);
+            bail!("received a report from {}, expected {name}", update.name);
         }
         self.check_identity(update.raft_id, &update.store_id)?;
         Ok(Some(update))
@@ -223,7 +223,7 @@ impl Target {
     fn check_identity(&self, raft_id: RaftId, store_id: &StoreId) -> anyhow::Result<()> {
         if (raft_id, store_id) != (self.raft_id, &self.store_id) {
             bail!(
-                "raft id {raft_id} with store {store_id} reports, and not raft id {} with store {}",
+                "received a report from Raft id {raft_id} with store {store_id}, expected Raft id {} with store {}",
                 self.raft_id,
                 self.store_id
             );

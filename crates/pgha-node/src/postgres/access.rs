@@ -54,7 +54,7 @@ impl LocalPostgres {
         {
             tracing::warn!(
                 error = format!("{error:#}"),
-                "PostgreSQL starts with access rules that somebody changed"
+                "could not regenerate access rules: starting PostgreSQL with rules that may have been modified outside pgha"
             );
         }
     }
@@ -93,7 +93,7 @@ impl LocalPostgres {
         let refused = refused_lines(state, &members);
         for error in &refused {
             tracing::warn!(
-                "{error}; it is not applied: pgha-ctl settings set --unset {}",
+                "{error}; the setting is ignored: remove it with `pgha-ctl settings set --unset {}`",
                 error.key
             );
         }
@@ -171,7 +171,7 @@ impl LocalPostgres {
             return lines;
         };
         if !known.is_empty() {
-            tracing::warn!("pg_hba.conf: {error}; the former rules stay in force");
+            tracing::warn!("pg_hba.conf: {error}; the previous rules remain in effect");
             return known.clone();
         }
         let valid = lines.into_iter().filter(|line| is_valid_line(line, None));
@@ -189,29 +189,31 @@ impl LocalPostgres {
         let members = (!state.settings.client_addresses).then_some(members.as_slice());
         if let Err(refused) = lint_hba(&self.config.postgres.hba, members) {
             return Some(Finding {
-                text: format!("postgres.hba: {refused}; the line is left out"),
-                hint: "correct it, or judge clients by their own addresses: `pgha-ctl settings set proxy.client_addresses=true`".to_owned(),
+                text: format!("postgres.hba: {refused}; the line is ignored"),
+                hint: "correct the line, or match clients by their real addresses with `pgha-ctl \
+                       settings set proxy.client_addresses=true`"
+                    .to_owned(),
             });
         }
         let kept = read_adopted_access(&self.layout.data_dir).ok()?;
         let file = self.layout.data_dir.join("pgha.hba");
-        let hint = |what: &str| format!("{what} in {}, then `pgha-ctl reload`", file.display());
+        let hint = |what: &str| format!("{what} in {}, then run `pgha-ctl reload`", file.display());
         if let Err(refused) = lint_hba(&kept.rules, None) {
             return Some(Finding {
                 text: format!(
-                    "{refused}; the rules before it stay in force, or else the line is left out"
+                    "{refused}; the previously loaded rules remain in effect or, if there are none, the line is ignored"
                 ),
-                hint: hint("correct it"),
+                hint: hint("correct the line"),
             });
         }
         let is_widened = state.settings.client_addresses && !kept.widened.is_empty();
         is_widened.then(|| Finding {
             text: format!(
-                "these rules of an earlier version admit clients from everywhere, as the addresses that they were for are not known \
-                 here: `{}`",
+                "these rules, written by an earlier pgha version, allow clients from any address \
+                 because their original addresses are unknown on this member: `{}`",
                 kept.widened.join("`, `")
             ),
-            hint: hint("write these addresses in the place of samehost"),
+            hint: hint("replace samehost with the intended addresses"),
         })
     }
 
@@ -239,13 +241,14 @@ impl LocalPostgres {
         let lines: Vec<String> = lines.into_iter().collect();
         (!lines.is_empty()).then(|| Finding {
             text: format!(
-                "through the ports these lines of pg_hba.conf do not judge clients by their addresses: `{}`",
+                "these pg_hba.conf lines are not matched against the real addresses of clients \
+                 that connect through the proxy: `{}`",
                 lines.join("`, `")
             ),
             hint: match state.level < Level::THIRD {
-                true => "install this version on every member".to_owned(),
-                false => "`pgha-ctl settings set proxy.client_addresses=true` puts them in force as they are written; whom they do \
-                          not mean is shut out then"
+                true => "upgrade every member to this pgha version".to_owned(),
+                false => "run `pgha-ctl settings set proxy.client_addresses=true` to enforce the \
+                          lines as written; clients that they do not allow will then be rejected"
                     .to_owned(),
             },
         })
@@ -256,7 +259,7 @@ fn is_valid_line(line: &String, members: Option<&[HbaAddress]>) -> bool {
     match lint_hba(std::slice::from_ref(line), members) {
         Ok(()) => true,
         Err(error) => {
-            tracing::warn!("pg_hba.conf: {error}; the line is left out");
+            tracing::warn!("pg_hba.conf: {error}; the line is ignored");
             false
         }
     }
@@ -281,10 +284,13 @@ pub fn ineffective_lines(state: &ClusterState) -> Option<Finding> {
     let keys: Vec<&str> = refused.iter().map(|error| error.key.as_str()).collect();
     (!refused.is_empty()).then(|| Finding {
         text: format!(
-            "not in force, while all others are: {}",
+            "these rules are ignored (all others are in effect): {}",
             text.join("; and ")
         ),
-        hint: format!("`pgha-ctl settings set --unset {}`", keys.join(" --unset ")),
+        hint: format!(
+            "run `pgha-ctl settings set --unset {}`",
+            keys.join(" --unset ")
+        ),
     })
 }
 

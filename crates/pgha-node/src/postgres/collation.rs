@@ -28,7 +28,7 @@ impl LocalPostgres {
         let failure = self.cache.collations.lock().failure.clone()?;
         Some(Finding {
             text: format!(
-                "it is unknown whether this host's collations match the indexes: {failure}"
+                "could not check whether this host's collations match the indexes: {failure}"
             ),
             hint: "pgha retries automatically; if this persists, check PostgreSQL's log".to_owned(),
         })
@@ -85,7 +85,7 @@ impl LocalPostgres {
             .record_collations(RecordPhase::Adopting, STATEMENT_TIMEOUT)
             .await;
         if let Some(error) = status.map_or_else(Some, |status| status.amcheck_error) {
-            tracing::warn!(%error, "the order of the indexes is not checked yet; the check continues in the background");
+            tracing::warn!(%error, "could not verify the sort order of indexes yet; the check continues in the background");
         }
     }
 
@@ -93,7 +93,9 @@ impl LocalPostgres {
     pub(super) async fn update_collation_record(&self, session: &Session) {
         let recorded = session.record_collations(RecordPhase::SwitchingOver, RECORD_TIMEOUT);
         if !matches!(timeout(RECORD_TIMEOUT, recorded).await, Ok(Ok(_))) {
-            tracing::debug!("the handover goes by the collations that were noted before");
+            tracing::debug!(
+                "could not update the collation record: the switchover uses the previous one"
+            );
         }
     }
 }

@@ -103,7 +103,8 @@ impl LocalPostgres {
         };
         let path = self.layout.run_dir.join(STOP_FILE);
         if let Err(error) = std::fs::write(&path, format!("{}{checkpoint}", epoch.0)) {
-            tracing::warn!(%error, path = %path.display(), "cannot record the clean shutdown: the next start empties unlogged tables");
+            tracing::warn!(%error, path = %path.display(), "could not record the clean shutdown: \
+                unlogged tables will be emptied at the next start");
         }
         cluster.stopped_epoch = self.stopped_epoch(cluster);
     }
@@ -124,7 +125,7 @@ impl LocalPostgres {
             .unwrap_or_else(|| cluster.redo_lsn.max(began));
         let data_dir = &self.layout.data_dir;
         end_of_wal(&self.installation(), data_dir, primary_run.timeline, from)
-            .inspect_err(|error| tracing::warn!(%error, "the end of WAL is not known"))
+            .inspect_err(|error| tracing::warn!(%error, "could not determine the end of WAL"))
             .ok()
             // Crash recovery begins at a record, so if there is none, this was the wrong starting
             // point.
@@ -139,11 +140,12 @@ impl LocalPostgres {
             primary_run.flush?,
         ) {
             Ok(end) => {
-                tracing::warn!(%end, "the data directory is gone; its newest WAL was held open");
+                tracing::warn!(%end, "the data directory has disappeared; read the end of WAL \
+                    from files that were still open");
                 Some(end)
             }
             Err(error) => {
-                tracing::warn!(%error, "the data directory is gone, and where its WAL ended is not known");
+                tracing::warn!(%error, "the data directory has disappeared; could not determine the end of WAL");
                 None
             }
         }
@@ -155,12 +157,12 @@ impl LocalPostgres {
         for _ in 1..MAX_INSPECT_ATTEMPTS {
             match self.inspect_once(ran) {
                 Ok(data) => return data,
-                Err(error) => tracing::warn!("the data directory cannot be looked into: {error:#}"),
+                Err(error) => tracing::warn!("could not inspect the data directory: {error:#}"),
             }
             std::thread::sleep(INSPECT_RETRY_DELAY);
         }
         self.inspect_once(ran).unwrap_or_else(|error| {
-            tracing::error!("the data directory cannot be looked into: {error:#}");
+            tracing::error!("could not inspect the data directory: {error:#}");
             Data::Unusable(Reason::DataUnreadable)
         })
     }
@@ -180,7 +182,7 @@ impl LocalPostgres {
             DataDirectory::NotPostgres { example } if ran => {
                 tracing::error!(
                     example,
-                    "the data directory was removed in part and will be cloned"
+                    "the data directory was partially deleted and will be re-cloned"
                 );
                 Data::Unfinished
             }
@@ -189,7 +191,10 @@ impl LocalPostgres {
             }
             // Without a credible control file the data can be neither started nor rewound.
             DataDirectory::Corrupt { reason } => {
-                tracing::error!(reason, "the data directory is damaged and will be cloned");
+                tracing::error!(
+                    reason,
+                    "the data directory is corrupt and will be re-cloned"
+                );
                 Data::Unfinished
             }
             DataDirectory::Cluster(cluster) => Data::Cluster(self.cluster(&cluster)),
@@ -222,7 +227,7 @@ impl LocalPostgres {
 
     fn rewound(&self) -> Option<Epoch> {
         rewound_to(&self.layout.run_dir).unwrap_or_else(|error| {
-            tracing::error!(%error, "whether the data directory was rewound is not known");
+            tracing::error!(%error, "could not determine whether the data directory was rewound");
             Some(Epoch::NONE)
         })
     }
@@ -251,7 +256,7 @@ impl LocalPostgres {
             return;
         }
         if let Err(error) = std::fs::write(self.mark_path(), text) {
-            tracing::warn!(%error, path = %self.mark_path().display(), "cannot mark the data directory");
+            tracing::warn!(%error, path = %self.mark_path().display(), "could not mark the data directory as belonging to this cluster");
         }
     }
 

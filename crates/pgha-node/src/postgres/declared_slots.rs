@@ -137,10 +137,10 @@ impl Worker {
         if state.slots_made.contains_key(name) {
             tracing::warn!(
                 %from,
-                "the logical slot {name} was made anew: its consumer gets no changes from before that position"
+                "re-created logical slot {name}: its consumer will not receive changes from before this WAL position"
             );
         } else {
-            tracing::info!(%from, "made the logical slot {name}");
+            tracing::info!(%from, "created logical slot {name}");
         }
         Ok(Some(SlotMade {
             slot: name.to_owned(),

@@ -27,7 +27,7 @@ impl DiskMonitor {
         let weak = Arc::downgrade(&shared);
         let thread = std::thread::Builder::new().name("pgha-disks".to_owned());
         if let Err(error) = thread.spawn(move || run(&weak, &data_dir, interval)) {
-            tracing::error!(%error, "the disks are not tested");
+            tracing::error!(%error, "could not start the disk monitor");
         }
         Self(shared)
     }
@@ -64,7 +64,7 @@ fn run_round(test: &mut FlushTest, shared: &Mutex<Shared>, data_dir: &Path, has_
         slowest = slowest.max(clock::now().since(began));
         (began, at) = (clock::now(), directory.to_owned());
         if !has_failed {
-            let problem = format!("I/O in {} does not return", at.display());
+            let problem = format!("I/O in {} is hanging", at.display());
             shared.lock().io.pending = Some((began, problem));
         }
     });
@@ -74,6 +74,6 @@ fn run_round(test: &mut FlushTest, shared: &Mutex<Shared>, data_dir: &Path, has_
         .is_ok()
         .then(|| slowest.max(clock::now().since(began)));
     if let Some(error) = outcome.err().filter(is_disk_failure) {
-        io.pending = Some((since, format!("I/O in {} fails: {error}", at.display())));
+        io.pending = Some((since, format!("I/O error in {}: {error}", at.display())));
     }
 }

@@ -39,13 +39,15 @@ impl LocalPostgres {
                 None
             }
             Err(RejectedConfigError::Unfixable(why)) => {
-                tracing::error!(%why, "PostgreSQL refuses a file that stays as it is: it starts without postgresql.conf");
+                tracing::error!(%why, "PostgreSQL rejects a configuration file that pgha cannot \
+                    fix: starting without postgresql.conf");
                 let own = data_dir.join(INCLUDE_FILE);
                 Some(format!("config_file={}", own.display()))
             }
             // The start will show whether PostgreSQL accepts the files.
             Err(error @ (RejectedConfigError::Unknown(_) | RejectedConfigError::File(_))) => {
-                tracing::warn!(%error, "PostgreSQL starts with its files as they are");
+                tracing::warn!(%error, "could not validate the configuration files: starting \
+                    PostgreSQL with them unchanged");
                 None
             }
         }
@@ -159,7 +161,7 @@ impl LocalPostgres {
         let key = parameters.get("ssl_key_file").unwrap_or("server.key");
         let why = certificate_problem(&file, &self.layout.data_dir.join(key)).await?;
         Some(format!(
-            "ssl_cert_file = {}: no member could copy or follow the data here: {why}",
+            "ssl_cert_file = {} would prevent other members from cloning or replicating from this member: {why}",
             file.display()
         ))
     }
@@ -178,7 +180,9 @@ impl LocalPostgres {
         match check_source_login(&source, RESPONSE_TIMEOUT).await {
             Err(SourceError::Session(
                 error @ (SessionError::Server { .. } | SessionError::Unexpected(_)),
-            )) => Some(format!("no member can copy the data here: {error}")),
+            )) => Some(format!(
+                "other members cannot clone from this member: {error}"
+            )),
             _ => None,
         }
     }

@@ -98,8 +98,9 @@ impl LocalPostgres {
             .find_map(|near| near.find_major(major));
         let found = found.with_context(|| {
             format!(
-                "PostgreSQL {major} is not installed: install its server package (Debian: postgresql-{major}, Red Hat: \
-                 postgresql{major}-server), or put its programs into the PATH of pgha"
+                "PostgreSQL {major} is not installed: install its server package (Debian: \
+                 postgresql-{major}, Red Hat: postgresql{major}-server), or add its binaries to \
+                 pgha's PATH"
             )
         })?;
         compatibility::check_formats(&found)?;

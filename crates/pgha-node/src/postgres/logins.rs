@@ -66,7 +66,7 @@ impl LoginProbe {
                     LoginOutcome::Failed(error) => (Some(error), None),
                     LoginOutcome::Unanswered(error) => (None, Some(error)),
                     LoginOutcome::Inconclusive(error) => {
-                        tracing::debug!(error, "a test login has no result");
+                        tracing::debug!(error, "test login was inconclusive");
                         continue;
                     }
                 };
@@ -78,7 +78,7 @@ impl LoginProbe {
                     *known = unanswered.map(|error| LoginHang {
                         attempts: before.0 + 1,
                         since: before.1,
-                        error: format!("no new client is let in: {error}"),
+                        error: format!("new clients cannot log in: {error}"),
                     });
                 });
             }

@@ -51,6 +51,7 @@ pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Splits a PostgreSQL address into host and port, removing the brackets of an IPv6 address.
 fn host_and_port(address: &str) -> anyhow::Result<(String, u16)> {
     let parts = address.rsplit_once(':');
-    let (host, port) = parts.with_context(|| format!("{address} has no port"))?;
+    let (host, port) =
+        parts.with_context(|| format!("invalid address \"{address}\": expected host:port"))?;
     Ok((host.trim_matches(['[', ']']).to_owned(), port.parse()?))
 }

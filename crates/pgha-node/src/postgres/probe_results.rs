@@ -153,11 +153,12 @@ pub(super) async fn terminate_impostors(session: &mut Session, probe: &session::
         let name = &sender.application_name;
         tracing::warn!(
             name,
-            "a receiver that is no member's is ended, as commits would wait for it: give it another application_name"
+            "disconnecting a replication client that is not a member but would count as a \
+             synchronous standby: give it a different application_name"
         );
         let filter = SessionFilter::WalSender(sender.pid);
         if let Err(error) = session.terminate_sessions(&filter, PROBE_TIMEOUT).await {
-            tracing::warn!(%error, name, "it is still there");
+            tracing::warn!(%error, name, "could not disconnect the replication client");
         }
     }
 }

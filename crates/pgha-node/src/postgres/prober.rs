@@ -281,10 +281,10 @@ impl ProbeLoop {
                     if probe.replay_paused && probe.receiver.is_none() && !too_low {
                         // PostgreSQL does not connect to a primary while replay is paused.
                         tracing::warn!(
-                            "replay goes on, as this replica has to follow another primary"
+                            "resuming paused WAL replay because this replica must follow a new primary"
                         );
                         if let Err(error) = session.resume_replay(PROBE_TIMEOUT).await {
-                            tracing::warn!(%error, "replay stays paused");
+                            tracing::warn!(%error, "could not resume WAL replay");
                         }
                     }
                     let is_idle = sent_at >= catches_up_until && replayed == probe.replay;

@@ -64,7 +64,7 @@ pub async fn check_scoped(
     let before = &state.settings.scoped_parameters;
     let is_new = |(key, value): &(&String, &String)| before.get(*key) != Some(*value);
     for (key, value) in changed.scoped_parameters.iter().filter(is_new) {
-        let refused = |why: String| format!("{key} = {value:?} is refused: {why}");
+        let refused = |why: String| format!("cannot set {key} = {value:?}: {why}");
         let name = parameter_name_in_key(state, key).map_err(refused)?;
         UserParameters::from_override(&name, value)
             .map_err(|error| refused(error.why.to_string()))?;
@@ -93,13 +93,14 @@ fn parameter_name_in_key(state: &ClusterState, key: &str) -> Result<String, Stri
     match candidates.len() {
         1 => Ok(candidates.remove(0).1),
         0 => Err(format!(
-            "it names no member and parameter; accepted is {MEMBER_PREFIX}MEMBER.NAME, and members are {}",
+            "expected {MEMBER_PREFIX}MEMBER.NAME, where MEMBER is one of {}",
             listed(&known)
         )),
         _ => {
             let names: Vec<&MemberName> = candidates.iter().map(|(member, _)| *member).collect();
             Err(format!(
-                "it could be a parameter of each of {}: set it in postgres.parameters of that member's configuration",
+                "the key is ambiguous between members {}: set the parameter in \
+                 postgres.parameters in the intended member's configuration",
                 listed(&names)
             ))
         }
@@ -129,7 +130,7 @@ pub fn check_own_parameters(config: &Config) -> Result<(), ConfigError> {
     match runtime.block_on(check) {
         Err(CheckError::Refused(what)) => Err(ConfigError::Refused {
             key: "postgres.parameters",
-            what: format!("PostgreSQL {} refuses them: {what}", installation.version),
+            what: format!("rejected by PostgreSQL {}: {what}", installation.version),
         }),
         Err(CheckError::CannotRun { .. }) | Ok(()) => Ok(()),
     }

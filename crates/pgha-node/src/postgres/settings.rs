@@ -93,7 +93,7 @@ impl ExclusiveSession {
             // PostgreSQL would keep all WAL until the disk is full.
             merged = merged.without(["archive_mode"]);
             let text = format!(
-                "archive_mode = {mode}: PostgreSQL here has no archive_command, so no WAL is archived"
+                "archive_mode = {mode}: archive_command is not set on this member, so no WAL is archived"
             );
             ineffective.push((self.removal_hint("archive_mode", &mode), text));
         }
@@ -121,7 +121,7 @@ impl ExclusiveSession {
         let (hints, texts): (Vec<String>, Vec<String>) = ineffective.into_iter().unzip();
         (!texts.is_empty()).then(|| Finding {
             text: format!(
-                "not in force here, while all others are: {}",
+                "these parameters are ignored on this member (all others are in effect): {}",
                 texts.join("; and ")
             ),
             hint: hints.join(", "),
@@ -210,7 +210,9 @@ impl ExclusiveSession {
             let hint = self.removal_hint(name, value);
             tracing::error!(
                 why,
-                "PostgreSQL here does not start with {name} = {value}; it is not applied, the others are. Mend the cause and run `pgha-ctl reload`, or give the value up: {hint}"
+                "ignoring {name} = {value}, with which PostgreSQL cannot start on this member \
+                 (other parameters are applied): fix the cause and run `pgha-ctl reload`, or \
+                 {hint}"
             );
             // Fall back from the member's own value to the cluster's.
             let from_cluster = self
@@ -234,9 +236,9 @@ impl ExclusiveSession {
         }
         if self.settings.auto_tuned.iter().any(|fitted| fitted == name) {
             let member = &self.server.config.name;
-            return format!("`pgha-ctl settings set {MEMBER_PREFIX}{member}.{name}=SIZE`");
+            return format!("run `pgha-ctl settings set {MEMBER_PREFIX}{member}.{name}=SIZE`");
         }
-        format!("`pgha-ctl settings set --unset {}`", self.key_of(name))
+        format!("run `pgha-ctl settings set --unset {}`", self.key_of(name))
     }
 
     /// The key of the cluster setting for this parameter.
@@ -277,7 +279,7 @@ impl ExclusiveSession {
             .apply(&server.layout.data_dir, &settings, STATEMENT_TIMEOUT)
             .await?;
         for name in &report.refused {
-            tracing::warn!(name, "PostgreSQL does not accept this parameter's value");
+            tracing::warn!(name, "PostgreSQL rejected the value of a parameter");
         }
         Ok(report.pending_restart)
     }

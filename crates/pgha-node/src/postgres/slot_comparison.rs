@@ -30,7 +30,7 @@ impl SlotComparison {
         if self.failed.get(name) != Some(&error) {
             tracing::warn!(
                 error,
-                "the copy of the logical slot {name} does not follow the primary's"
+                "could not synchronize logical slot {name} with the primary"
             );
             self.failed.insert(name.to_owned(), error);
         }

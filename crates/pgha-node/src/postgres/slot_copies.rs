@@ -90,9 +90,11 @@ pub(super) fn install_slot_copies(server: &LocalPostgres, files: &[SlotFile]) {
     for file in files {
         let name = &file.name;
         match install(&server.layout.data_dir, file) {
-            Ok(true) => tracing::info!("PostgreSQL starts with a copy of the logical slot {name}"),
-            Ok(false) => tracing::warn!("the WAL for a copy of the logical slot {name} is gone"),
-            Err(error) => tracing::warn!(%error, "no copy of the logical slot {name}"),
+            Ok(true) => tracing::info!("starting PostgreSQL with a copy of logical slot {name}"),
+            Ok(false) => tracing::warn!(
+                "could not install a copy of logical slot {name}: the required WAL is no longer retained"
+            ),
+            Err(error) => tracing::warn!(%error, "could not install a copy of logical slot {name}"),
         }
     }
 }

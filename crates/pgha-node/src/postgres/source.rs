@@ -53,7 +53,9 @@ impl SourceWatch {
                     if let Some(end) = end {
                         match advance_slot(&asked, seen, end).await {
                             Ok(()) => released = end,
-                            Err(error) => tracing::debug!(%error, "the slot at the source stays"),
+                            Err(error) => {
+                                tracing::debug!(%error, "could not advance the replication slot on the source")
+                            }
                         }
                     }
                 }
@@ -91,7 +93,7 @@ impl SourceWatch {
                         Ok(true) => return,
                         Ok(false) => {}
                         Err(error) => {
-                            tracing::debug!(%error, address, slot, "the slot at the source is not dropped yet");
+                            tracing::debug!(%error, address, slot, "could not drop the replication slot on the source yet");
                         }
                     }
                 }
@@ -123,7 +125,7 @@ async fn probe(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSo
         match probe_source(&options, RESPONSE_TIMEOUT).await {
             Ok(answer) if answer.history.system_identifier != source.system_identifier => {
                 failed = Some(anyhow::anyhow!(
-                    "{address} has another system identifier than the source that was named: {} instead of {}",
+                    "{address} has system identifier {}, but the configured source has {}",
                     answer.history.system_identifier,
                     source.system_identifier
                 ));
@@ -139,7 +141,8 @@ async fn probe(source: &Source, slot: Option<&str>) -> anyhow::Result<ObservedSo
             Err(error) => failed = Some(anyhow::Error::new(error).context(address.clone())),
         }
     }
-    found.ok_or_else(|| failed.unwrap_or_else(|| anyhow::anyhow!("no address was named")))
+    found
+        .ok_or_else(|| failed.unwrap_or_else(|| anyhow::anyhow!("no source address is configured")))
 }
 
 fn to_status(address: &str, answer: SourceProbe, slot: Option<&str>) -> ObservedSource {

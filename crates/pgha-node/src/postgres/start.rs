@@ -92,7 +92,7 @@ impl Worker {
         };
         tokio::task::spawn_blocking(plan)
             .await
-            .context("the start was not prepared")?
+            .context("could not prepare to start PostgreSQL")?
     }
 }
 
@@ -111,7 +111,7 @@ fn plan(
             prepare_primary(data_dir)?;
             server
                 .unmark_fresh()
-                .context("cannot take the mark of new data away")?;
+                .context("could not remove the marker of a newly initialized data directory")?;
             None
         }
         StartRole::Standby { .. } => {
@@ -194,7 +194,7 @@ impl LocalPostgres {
         // The standby may wait for WAL of a primary that no member knows any more.
         ensure!(
             rewound_to(&layout.run_dir)?.is_none(),
-            "its data was rewound and has not been consistent since"
+            "the standby has not reached a consistent state since it was rewound"
         );
         let until = clock::now() + OLD_SIDECAR_TIMEOUT;
         let adopted = loop {
@@ -210,7 +210,7 @@ impl LocalPostgres {
         let data = self.inspect(None, true).data;
         ensure!(
             matches!(data, Data::Cluster(_)),
-            "its data directory cannot be judged"
+            "could not verify the state of the data directory"
         );
         Ok(Some(AdoptedStandby { adopted, data }))
     }
@@ -221,7 +221,7 @@ impl LocalPostgres {
         let configured = fs::metadata(data_dir)?;
         ensure!(
             (postmaster_cwd.dev(), postmaster_cwd.ino()) == (configured.dev(), configured.ino()),
-            "another directory is at {} by now",
+            "data directory {} has been replaced since PostgreSQL started",
             data_dir.display()
         );
         let running = fs::read(format!("/proc/{postmaster}/cmdline"))?;
@@ -232,17 +232,17 @@ impl LocalPostgres {
         let minimums = ControlData::read(&self.installation(), data_dir)?.standby_minimums;
         let command = self.command(Some(minimums), UserParameters::default())?;
         if let Some(name) = changed_argument(&running, &command) {
-            bail!("{name} is to be another one than it was started with");
+            bail!("{name} has changed since PostgreSQL started");
         }
         let options = self.session_options();
         let mut session = Session::connect(&options, RESPONSE_TIMEOUT).await;
         let session = session.as_mut().map_err(|error| anyhow::anyhow!("{error}"));
-        let session = session.context("it does not answer")?;
+        let session = session.context("PostgreSQL is not responding")?;
         let probe = session.probe(RESPONSE_TIMEOUT).await?;
-        ensure!(probe.in_recovery, "it is no standby any more");
+        ensure!(probe.in_recovery, "PostgreSQL is no longer a standby");
         ensure!(
             !session.is_pinned(RESPONSE_TIMEOUT).await?,
-            "it is kept on its timeline"
+            "recovery_target_timeline is not set to latest"
         );
         Ok(())
     }

@@ -124,7 +124,7 @@ impl LocalPostgres {
         match self.try_start(parameters, beside).await {
             Ok(()) => {}
             Err(CheckError::Refused(why)) => {
-                found.push(format!("PostgreSQL would not start again: {why}"));
+                found.push(format!("PostgreSQL would fail to restart: {why}"));
             }
             Err(error @ CheckError::CannotRun { .. }) => untried = Some(error.to_string()),
         }
@@ -221,7 +221,7 @@ impl ExclusiveSession {
             return why;
         }
         format!(
-            "not with {} of postgres.parameters in this member's configuration: {why}",
+            "startup fails with {}, set in postgres.parameters in this member's configuration: {why}",
             code.join(", ")
         )
     }

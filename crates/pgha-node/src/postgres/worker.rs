@@ -114,8 +114,8 @@ impl Worker {
         let guard = Arc::clone(&self.directory).lock_owned();
         tokio::time::timeout(limit, guard).await.with_context(|| {
             format!(
-                "{} is still being worked on after {limit:?}: an earlier clone, rewind, \
-                     initdb or start has not ended",
+                "data directory {} is still busy after {limit:?}: an earlier clone, rewind, \
+                 initdb or start has not finished",
                 self.server.layout.data_dir.display()
             )
         })
@@ -148,7 +148,7 @@ impl Worker {
         let worker = self.clone();
         tokio::spawn(async move {
             if let Err(error) = worker.exclusive().await.session().await {
-                tracing::debug!(%error, "the worker's session is not open yet");
+                tracing::debug!(%error, "could not open the worker session yet");
             }
         });
     }

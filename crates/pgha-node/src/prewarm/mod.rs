@@ -71,10 +71,15 @@ pub async fn run(context: Arc<Context>) {
             .as_ref()
             .err()
             .filter(|error| error.to_string().contains("pg_buffercache"));
-        context.node.findings.warn(NAME, lacks.map(|error| Finding {
-            text: format!("replicas do not know which pages to keep in memory: {error}"),
-            hint: "install PostgreSQL's contrib package, or `pgha-ctl settings set prewarm.every=0`".to_owned(),
-        }));
+        context.node.findings.warn(
+            NAME,
+            lacks.map(|error| Finding {
+                text: format!("could not list cached pages for prewarming replicas: {error}"),
+                hint: "install PostgreSQL's contrib package, or disable prewarming with `pgha-ctl \
+                       settings set prewarm.every=0`"
+                    .to_owned(),
+            }),
+        );
         tracing::debug!(?done, took = ?began.elapsed(), "prewarm");
     }
 }
@@ -140,7 +145,7 @@ async fn analyze_tables(session: &Session, path: &Path) -> anyhow::Result<()> {
     if count > 0 {
         tracing::info!(
             tables = count,
-            "analysed the tables whose counters for autovacuum were lost"
+            "analyzed tables whose autovacuum counters were lost"
         );
     }
     Ok(())
@@ -183,20 +188,20 @@ async fn fetch(joined: &Joined, primary: &MemberName, path: &Path) -> anyhow::Re
         length += chunk.data.len();
         ensure!(
             length <= SNAPSHOT_BYTES_MAX,
-            "the note has more than {SNAPSHOT_BYTES_MAX} bytes"
+            "the prewarm snapshot exceeds {SNAPSHOT_BYTES_MAX} bytes"
         );
         file.write_all(&chunk.data).await?;
     }
     file.flush().await?;
     tokio::fs::rename(new, path)
         .await
-        .context("the note is not kept")
+        .context("could not save the prewarm snapshot")
 }
 
 /// Streams the snapshot to another member.
 pub async fn serve(server: &LocalPostgres) -> Result<RemoteStream, Status> {
     let file = tokio::fs::File::open(path(server)).await;
-    let file = file.map_err(|_| Status::not_found("there is no note yet"))?;
+    let file = file.map_err(|_| Status::not_found("no prewarm snapshot is available yet"))?;
     let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     tokio::spawn(async move { send(file, &sender, |data| Ok(bytes(data))).await });
     Ok(Box::pin(ReceiverStream::new(receiver)))

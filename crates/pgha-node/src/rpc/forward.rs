@@ -97,7 +97,9 @@ impl Node {
     pub fn require_joined(&self) -> Result<&Joined, Status> {
         self.joined().ok_or_else(|| {
             let (reason, text) = self.waiting.borrow().clone();
-            Status::failed_precondition(format!("no cluster yet ({reason}): {text}"))
+            Status::failed_precondition(format!(
+                "this member has not joined a cluster yet ({reason}): {text}"
+            ))
         })
     }
 

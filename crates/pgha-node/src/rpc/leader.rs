@@ -75,8 +75,9 @@ pub async fn with_leader<T, F: Future<Output = RpcResult<T>>>(
             // The client would mistake a transport error for a refusal by this member.
             Err(refusal) if refusal.source().is_some() => {
                 let why = refusal.message();
-                let text =
-                    format!("the Raft leader did not answer, and may carry this out yet: {why}");
+                let text = format!(
+                    "the Raft leader did not respond, but the command may still take effect: {why}"
+                );
                 return Err(Status::unknown(text));
             }
             outcome => return outcome,
@@ -102,12 +103,14 @@ fn voters(joined: &Joined, role: &RoleView) -> (usize, Vec<MemberName>) {
 fn no_quorum_message(voters: usize, silent: &[MemberName]) -> String {
     let names: Vec<&str> = silent.iter().map(MemberName::as_str).collect();
     if names.is_empty() {
-        let text = "the members answer and elect a Raft leader: try again in a moment";
+        let text =
+            "the members are reachable and are electing a Raft leader; try again in a moment";
         return format!("no quorum: {text}");
     }
     format!(
-        "no quorum: of {voters} voting members {} {} not answer; start enough of them, or mend the network",
+        "no quorum: {} {} unreachable (the cluster has {voters} voters); start enough members for \
+         a majority, or fix the network",
         names.join(", "),
-        if names.len() == 1 { "does" } else { "do" }
+        if names.len() == 1 { "is" } else { "are" }
     )
 }

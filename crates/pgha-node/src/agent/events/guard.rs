@@ -22,7 +22,7 @@ impl Agent {
                 epoch,
                 primary,
             } => {
-                tracing::info!(pid, %epoch, primary, "PostgreSQL was started");
+                tracing::info!(pid, %epoch, primary, "PostgreSQL started");
                 // If this PostgreSQL is not wanted any more, the next decision stops it.
                 self.local.confirm_start();
                 self.has_run_postgres = true;
@@ -35,34 +35,30 @@ impl Agent {
                 self.local.assume_primary(epoch, clock::now());
             }
             guard::Event::Suspended { epoch } => {
-                tracing::warn!(%epoch, "the lease was not renewed in time: PostgreSQL is suspended");
+                tracing::warn!(%epoch, "could not renew the lease in time: PostgreSQL suspended");
             }
             guard::Event::Resumed {
                 epoch,
                 suspended_ms,
             } => {
-                tracing::info!(%epoch, suspended_ms, "the lease is held again: PostgreSQL was resumed");
+                tracing::info!(%epoch, suspended_ms, "lease renewed: PostgreSQL resumed");
             }
             guard::Event::Adopted { .. } | guard::Event::StoodDown { .. } => {}
             guard::Event::Unread { name } => {
                 tracing::warn!(
                     name,
-                    "the guard is of another version, and says something unknown"
+                    "ignoring an unknown message from the guard, which runs a different pgha version"
                 );
             }
             guard::Event::PostmasterExited { pid, status, .. } => {
                 if self.local.stopping.is_some() {
-                    tracing::info!(pid, ?status, "PostgreSQL ended");
+                    tracing::info!(pid, ?status, "PostgreSQL exited");
                 } else {
-                    tracing::warn!(
-                        pid,
-                        ?status,
-                        "PostgreSQL ended without an order of the sidecar"
-                    );
+                    tracing::warn!(pid, ?status, "PostgreSQL exited unexpectedly");
                 }
             }
             guard::Event::Refused { command, why } => {
-                tracing::error!(order = command, %why, "the guard refused an order");
+                tracing::error!(order = command, %why, "the guard rejected a command");
                 if command == "assume" && self.in_flight.assuming.take().is_some() {
                     // The epoch's secret went to the guard with the command, so the sidecar cannot
                     // release the epoch. Without renewals the lease expires, which is sooner than
@@ -85,14 +81,17 @@ impl Agent {
                 tracing::error!(
                     since_us,
                     ?processes,
-                    "processes outlive SIGKILL: no release yet"
+                    "PostgreSQL processes are still running after SIGKILL: the lease cannot be released yet"
                 );
             }
             guard::Event::ReleaseFinished { epoch, outcome } => {
-                tracing::info!(%epoch, ?outcome, "the guard released an epoch by itself");
+                tracing::info!(%epoch, ?outcome, "the guard attempted to release the lease without the sidecar");
             }
             guard::Event::GuardGone { status } => {
-                tracing::error!(status, "the guard is gone: its tree is killed");
+                tracing::error!(
+                    status,
+                    "the guard exited: killing any remaining PostgreSQL processes"
+                );
                 self.kill_guard();
             }
         }
@@ -102,7 +101,7 @@ impl Agent {
         tracing::info!(
             epoch = %report.epoch, cause = %report.cause,
             fenced_us = report.seen_to_fenced_us, empty_us = report.seen_to_empty_us,
-            "no process of PostgreSQL is left"
+            "all PostgreSQL processes have exited"
         );
         self.context.gate.record_server_exit(report.epoch);
         self.check_failed_start();
@@ -132,19 +131,21 @@ impl Agent {
             .filter(|at| at.close <= report.seen_at);
         match (report.cause, self.local.stopping) {
             (guard::EmptyCause::Requested, Some(_)) if self.local.hung => {
-                "PostgreSQL did not answer any more".to_owned()
+                "PostgreSQL stopped responding".to_owned()
             }
             (guard::EmptyCause::Escaped, _) => {
-                "it could not renew the lease, and a process of PostgreSQL did not stay suspended"
+                "it could not renew the lease, and a PostgreSQL process did not stay suspended"
                     .to_owned()
             }
             (guard::EmptyCause::Deadline | guard::EmptyCause::Requested, _) if lease.is_some() => {
                 let timing = self.state.borrow().state.settings.lease();
                 let renewed = lease.map_or(report.seen_at, |at| at.close - timing.close_after());
                 let seconds = report.seen_at.since(renewed).as_secs_f64();
-                format!("it lost contact for {seconds:.1} s, and could not renew the lease")
+                format!("it lost contact for {seconds:.1} s and could not renew the lease")
             }
-            (guard::EmptyCause::PostmasterExited, None) => "PostgreSQL ended by itself".to_owned(),
+            (guard::EmptyCause::PostmasterExited, None) => {
+                "PostgreSQL exited unexpectedly".to_owned()
+            }
             (guard::EmptyCause::PostmasterExited | guard::EmptyCause::Requested, Some(_)) => {
                 "PostgreSQL was stopped".to_owned()
             }
@@ -165,7 +166,10 @@ impl Agent {
                 self.handle_tree_empty();
             }
             Err(error) => {
-                tracing::error!(error, "what the guard left cannot be killed: trying again");
+                tracing::error!(
+                    error,
+                    "could not kill the guard's remaining processes; retrying"
+                );
                 self.kill_guard();
             }
         }

@@ -19,7 +19,9 @@ impl Agent {
             Event::Guard(number, event) if number == self.guard_number => {
                 self.handle_guard_event(event);
             }
-            Event::Guard(_, event) => tracing::debug!(?event, "a guard of the past says something"),
+            Event::Guard(_, event) => {
+                tracing::debug!(?event, "ignoring an event from a previous guard")
+            }
             Event::Emptied(outcome) => self.handle_guard_killed(outcome),
             Event::Probe(report) => {
                 // How the probe's standby information is interpreted depends on whether the lease
@@ -43,10 +45,10 @@ impl Agent {
             Event::StartFailed(number, error) if number != self.guard_number => {
                 // The next start may already have begun under another guard. Its PostgreSQL must
                 // not be treated as exited.
-                tracing::warn!(error, "a start failed whose guard is gone");
+                tracing::warn!(error, "PostgreSQL failed to start under a previous guard");
             }
             Event::StartFailed(_, error) => {
-                tracing::error!(error, "PostgreSQL cannot be started");
+                tracing::error!(error, "could not start PostgreSQL");
                 if error.starts_with(pgha_data::tablespaces::MISSING) {
                     // A re-clone would fill the disk below the empty mount point.
                     self.local.record_start_blocked(error.clone());
@@ -63,14 +65,14 @@ impl Agent {
                 self.handled.parameters = 0;
             }
             Event::FollowFailed(upstream, error) => {
-                tracing::warn!(upstream = %upstream.node, error, "the receiver was not pointed");
+                tracing::warn!(upstream = %upstream.node, error, "could not point the WAL receiver at its upstream");
                 self.local.record_follow_failure(&upstream);
             }
             Event::Synchronized(applied) => self.handle_synchronized(applied),
             Event::Reconnected => self.probe_now(),
             Event::Slots(outcome) => {
                 if let Err(error) = outcome {
-                    tracing::warn!(error, "replication slots are not what they should be");
+                    tracing::warn!(error, "could not update replication slots");
                 }
                 self.probe_now();
             }
@@ -82,7 +84,7 @@ impl Agent {
                 {
                     tracing::warn!(
                         error = error.text,
-                        "a slot that was declared by slots.NAME is not there"
+                        "a replication slot declared in slots.NAME is missing"
                     );
                 }
                 self.handled.declared_slots_error = error;

@@ -57,7 +57,7 @@ impl Agent {
                 self.probe_now();
             }
             ProbeReport::Removed => {
-                tracing::error!("the data directory is gone: PostgreSQL is stopped");
+                tracing::error!("the data directory has disappeared: stopping PostgreSQL");
                 self.local.record_data_removed();
             }
         }
@@ -75,7 +75,7 @@ impl Agent {
             if let Err(error) = clear_rewound(&run_dir) {
                 // Retry after the next successful probe.
                 has_marker.store(true, Ordering::Release);
-                tracing::warn!(%error, "the note of a rewind stays: the next start may clone for nothing");
+                tracing::warn!(%error, "could not remove the rewind marker: the next start may re-clone unnecessarily");
             }
         });
     }
@@ -125,7 +125,10 @@ impl Agent {
     fn publish_hung(&self, error: &str) {
         let hung = self.local.hung;
         if !self.context.holder.hung.swap(hung, Ordering::AcqRel) && hung {
-            tracing::error!(error, "PostgreSQL hangs: its lease is not renewed any more");
+            tracing::error!(
+                error,
+                "PostgreSQL is not responding: no longer renewing the lease"
+            );
         }
     }
 

@@ -45,13 +45,13 @@ impl Agent {
         let path = folder.display();
         if let Err(error) = std::fs::create_dir_all(folder) {
             let why = format!(
-                "the folder {path} of a tablespace is missing here and cannot be made ({error}): make it, and give it to \
-                 the user that runs pgha"
+                "could not create missing tablespace directory {path} ({error}): create it and \
+                 chown it to the user that runs pgha"
             );
             self.count_start_failure(why.clone());
             self.local.record_start_blocked(why);
         } else {
-            tracing::warn!("the folder {path} of a tablespace was missing here: it was made");
+            tracing::warn!("created missing tablespace directory {path}");
         }
     }
 
@@ -81,7 +81,10 @@ impl Agent {
         match diagnosis {
             StartDiagnosis::CausedByData => self.local.start_failures.unrelated_to_data = false,
             StartDiagnosis::Prevented(why) => {
-                tracing::error!(why, "PostgreSQL does not start here, whatever its data is");
+                tracing::error!(
+                    why,
+                    "PostgreSQL cannot start on this member, for a reason unrelated to its data"
+                );
                 self.local.record_start_blocked(why);
             }
             StartDiagnosis::LeftOut(parameters) => {
@@ -99,7 +102,7 @@ impl Agent {
     }
 
     pub(in crate::agent) fn count_start_failure(&mut self, detail: String) {
-        tracing::warn!(detail, "PostgreSQL did not start, or ended at once");
+        tracing::warn!(detail, "PostgreSQL failed to start or exited immediately");
         self.local.record_start_failure(detail, clock::now());
     }
 

@@ -52,7 +52,7 @@ impl Agent {
         };
         match opened {
             Ok(()) => {
-                tracing::info!(%epoch, "the gate is open");
+                tracing::info!(%epoch, "now accepting writes");
                 self.context
                     .holder
                     .open_epoch
@@ -64,7 +64,7 @@ impl Agent {
                 self.mark_data();
             }
             Err(error) => {
-                tracing::error!(%epoch, %error, "the gate does not open: the epoch is given up");
+                tracing::error!(%epoch, %error, "could not start accepting writes: giving up the primary role");
                 self.lease.drop_lease();
             }
         }
@@ -125,9 +125,7 @@ impl Agent {
                         tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
                         continue;
                     }
-                    tracing::warn!(
-                        "another session changed a role of pgha: the sidecar restores it"
-                    );
+                    tracing::warn!("another session altered one of pgha's roles: restoring it");
                 }
                 let outcome = exclusive.ensure_roles(&state.state).await;
                 drop(exclusive);
@@ -135,7 +133,7 @@ impl Agent {
                 let _ = events.send(Event::RolesTried(epoch));
                 match outcome {
                     Ok(now) => expected = now,
-                    Err(error) => tracing::warn!(%error, "pgha's roles are not made yet"),
+                    Err(error) => tracing::warn!(%error, "could not create pgha's roles; retrying"),
                 }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(ROLE_CHECK_INTERVAL);
@@ -147,7 +145,7 @@ impl Agent {
         self.context.holder.open_epoch.store(0, Ordering::Release);
         self.context.gate.close();
         if self.local.gate_open.take().is_some() {
-            tracing::info!("the gate is closed");
+            tracing::info!("no longer accepting writes");
         }
         self.local.gate_opened_at = None;
     }
@@ -171,7 +169,9 @@ impl Agent {
             wait_for_drain(&gate, epoch).await;
             let logins = wait_for_logins(&gate, epoch, worker.as_ref());
             if tokio::time::timeout(LOGIN_TIMEOUT, logins).await.is_err() {
-                tracing::warn!("PostgreSQL is stopped while clients are logging in");
+                tracing::warn!(
+                    "timed out waiting for client logins to finish: stopping PostgreSQL anyway"
+                );
             }
             if let Some(worker) = worker.as_ref().filter(|_| in_place.is_some()) {
                 worker.await_consumers().await;
@@ -209,7 +209,7 @@ async fn wait_for_logins(gate: &Gate, epoch: Epoch, worker: Option<&Worker>) {
             Ok(known) if pending.iter().all(|from| known.contains(from)) => return,
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(%error, "it is not known whether clients are logging in");
+                tracing::warn!(%error, "could not check for client logins in progress");
                 return;
             }
         }

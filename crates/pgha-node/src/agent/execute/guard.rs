@@ -33,7 +33,7 @@ impl Agent {
             match spawned {
                 Ok(guard) => self.set_guard(guard),
                 Err(error) => {
-                    tracing::error!(%error, "the guard cannot be started");
+                    tracing::error!(%error, "could not start the guard");
                     self.count_start_failure(format!("{error:#}"));
                     return None;
                 }
@@ -60,12 +60,15 @@ impl Agent {
 
     /// Takes over the standby that an earlier sidecar left running, together with its guard.
     pub fn adopt_running_standby(&mut self, running: AdoptedStandby) -> anyhow::Result<()> {
-        let worker = self.worker.as_ref().context("a witness has none")?;
+        let worker = self
+            .worker
+            .as_ref()
+            .context("a witness has no PostgreSQL")?;
         let options = worker.server().guard_options()?;
         let AdoptedStandby { adopted, data } = running;
         tracing::info!(
             pid = adopted.standby.pid, epoch = %adopted.standby.epoch, guard = adopted.standby.version,
-            "PostgreSQL runs on as an earlier sidecar left it"
+            "reattached to the PostgreSQL standby left running by the previous sidecar"
         );
         let since = adopted.standby.since;
         let guard = GuardHandle::from_adopted(adopted, &options, self.on_guard_event())?;
@@ -130,7 +133,7 @@ impl Agent {
         let grants = Arc::clone(&self.joined.grants);
         self.spawn_task(async move {
             if let Err(error) = grants.adopt(epoch).await {
-                tracing::error!(%error, %epoch, "an epoch was not adopted: trying again");
+                tracing::error!(%error, %epoch, "could not adopt the new epoch; retrying");
                 tokio::time::sleep(ADOPT_RETRY_DELAY).await;
             }
             Event::Adopted(epoch)
@@ -178,7 +181,7 @@ impl Agent {
 /// left.
 pub(in crate::agent) fn send_command(guard: &GuardHandle, command: &GuardCommand) {
     if let Err(error) = guard.send(command) {
-        tracing::error!(%error, "an order did not reach the guard");
+        tracing::error!(%error, "could not send a command to the guard");
     }
 }
 

@@ -35,7 +35,7 @@ impl Agent {
             // bypass the gate.
             let epoch = self.state.borrow().state.epoch;
             if let Err(error) = self.context.admission.set(epoch, false) {
-                tracing::warn!(%error, "reads");
+                tracing::warn!(%error, "could not disconnect read-only sessions before promotion");
             }
         }
         let (events, progress) = (self.events(), self.events());
@@ -81,7 +81,7 @@ impl Agent {
         if !self.local.cancel_job() {
             return;
         }
-        tracing::info!("{}: it is to end", doing.unwrap_or_default());
+        tracing::info!("{}: cancelling", doing.unwrap_or_default());
         if self.local.data_replacement_job().is_some() {
             // The job finishes in the usual way once its subprocess has exited.
             if let Some(job) = &self.job {
@@ -151,25 +151,31 @@ fn is_init_script_error(error: &anyhow::Error) -> bool {
 /// Log phrases for a job: one while it runs, one after it succeeds.
 fn log_phrases(kind: &JobKind) -> [String; 2] {
     let (does, did, what) = match kind {
-        JobKind::Initialize => ("making", "made", "a new data directory".to_owned()),
+        JobKind::Initialize => (
+            "initializing",
+            "initialized",
+            "a new data directory".to_owned(),
+        ),
         JobKind::DetachAndReadEnd => (
-            "ending the WAL receiver to see",
-            "ended the WAL receiver and saw",
-            "what the data holds".to_owned(),
+            "stopping the WAL receiver to read",
+            "stopped the WAL receiver and read",
+            "the WAL position".to_owned(),
         ),
         JobKind::Promote { epoch } => (
             "promoting",
             "promoted",
             format!("PostgreSQL for epoch {epoch}"),
         ),
-        JobKind::Clone { from, .. } => ("copying", "copied", format!("the data from {from}")),
-        JobKind::Rewind { from, .. } => ("rewinding", "rewound", format!("the data to {from}")),
+        JobKind::Clone { from, .. } => ("cloning", "cloned", format!("the data from {from}")),
+        JobKind::Rewind { from, .. } => {
+            ("rewinding", "rewound", format!("the data to follow {from}"))
+        }
         JobKind::Exchange => (
-            "putting",
-            "put",
-            "the data of the other version in place".to_owned(),
+            "switching",
+            "switched",
+            "to the data directory of the other major version".to_owned(),
         ),
-        JobKind::Checkpoint { .. } => ("making", "made", "a checkpoint".to_owned()),
+        JobKind::Checkpoint { .. } => ("running", "completed", "a checkpoint".to_owned()),
     };
     [does, did].map(|verb| format!("{verb} {what}"))
 }

@@ -63,9 +63,7 @@ impl Agent {
             Action::ReconnectStandbys(standbys) => self.reconnect(standbys),
             Action::GiveTurn(name) => self.local.set_clone_turn(name.clone(), clock::now()),
             Action::Repair(corruption) => {
-                tracing::warn!(
-                    "the data has damaged pages, and is copied anew from a clean member"
-                );
+                tracing::warn!("found corrupt pages: re-cloning from a healthy member");
                 self.local.request_repair(*corruption);
                 self.context.node.wake.wake();
             }
@@ -87,9 +85,9 @@ impl Agent {
             tracing::debug!(?command, "proposed");
             match raft.propose(command, PROPOSE_TIMEOUT).await {
                 Ok(Ok(())) => {}
-                Ok(Err(refusal)) => tracing::info!(%refusal, "a proposal was refused"),
+                Ok(Err(refusal)) => tracing::info!(%refusal, "Raft proposal rejected"),
                 Err(error) => {
-                    tracing::warn!(%error, "a proposal has no outcome");
+                    tracing::warn!(%error, "could not confirm a Raft proposal");
                     if matches!(error, ProposeError::NoQuorum { .. }) {
                         tokio::time::sleep(NO_QUORUM_DELAY).await;
                     }
@@ -111,8 +109,10 @@ impl Agent {
         let (raft, name) = (Arc::clone(&self.joined.raft), name.clone());
         tokio::spawn(async move {
             match raft.transfer_leadership(target, TRANSFER_TIMEOUT).await {
-                Ok(()) => tracing::info!(to = %name, "the Raft leadership was handed over"),
-                Err(error) => tracing::info!(to = %name, %error, "the Raft leadership stays"),
+                Ok(()) => tracing::info!(to = %name, "transferred Raft leadership"),
+                Err(error) => {
+                    tracing::info!(to = %name, %error, "could not transfer Raft leadership")
+                }
             }
         });
     }

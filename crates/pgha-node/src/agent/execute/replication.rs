@@ -85,7 +85,7 @@ impl Agent {
         if self.local.upstream.as_ref() == Some(upstream) || self.local.job.is_some() {
             return;
         }
-        tracing::info!(node = %upstream.node, epoch = %upstream.epoch, slot = upstream.slot, "following");
+        tracing::info!(node = %upstream.node, epoch = %upstream.epoch, slot = upstream.slot, "following upstream");
         self.local.set_upstream(upstream.clone(), clock::now());
         let (events, upstream) = (self.events.0.clone(), upstream.clone());
         let state = self.state.borrow().clone();
@@ -95,7 +95,7 @@ impl Agent {
         tokio::spawn(async move {
             let mut exclusive = worker.exclusive().await;
             if superseded.is_cancelled() {
-                let why = "something else was ordered meanwhile".to_owned();
+                let why = "superseded by a later command".to_owned();
                 let _ = events.send(Event::FollowFailed(upstream, why));
                 return;
             }
@@ -190,7 +190,7 @@ impl Agent {
                 // Otherwise the next PostgreSQL would wait for different standbys than this member
                 // assumes.
                 let mut read = match superseded.is_cancelled() {
-                    true => Err(anyhow::anyhow!("another PostgreSQL was started meanwhile")),
+                    true => Err(anyhow::anyhow!("PostgreSQL was restarted in the meantime")),
                     false => exclusive.synchronize(&set).await,
                 };
                 drop(exclusive);
@@ -222,7 +222,7 @@ impl Agent {
                 if let Err(error) = worker.exclusive().await.reconnect(&standbys).await {
                     tracing::warn!(
                         error = format!("{error:#}"),
-                        "standbys were not asked to connect again"
+                        "could not force standbys to reconnect"
                     );
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -239,9 +239,7 @@ impl Agent {
         match outcome {
             Ok(found) => {
                 for name in found.safe.difference(&self.local.slot_copies.safe) {
-                    tracing::info!(
-                        "a consumer of the logical slot {name} can go on here after a failover"
-                    );
+                    tracing::info!("logical slot {name} is ready for failover to this member");
                 }
                 self.local
                     .record_slot_comparison(upstream, found, clock::now());
@@ -252,7 +250,7 @@ impl Agent {
             Err(error) if self.handled.slot_copies_error.as_ref() != Some(&error) => {
                 tracing::warn!(
                     error,
-                    "copies of logical slots were not compared with the primary's"
+                    "could not compare logical slot copies with the primary's slots"
                 );
                 self.handled.slot_copies_error = Some(error);
             }
@@ -288,7 +286,7 @@ impl Agent {
             // If PostgreSQL was promoted meanwhile, it rereads the list.
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(error, "PostgreSQL was not told which standbys to wait for");
+                tracing::warn!(error, "could not apply synchronous_standby_names");
             }
         }
         self.probe_now();

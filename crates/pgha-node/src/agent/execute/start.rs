@@ -183,7 +183,7 @@ impl Agent {
         if !self.local.request_stop(mode, clock::now()) {
             return;
         }
-        tracing::info!(?mode, "PostgreSQL is stopped");
+        tracing::info!(?mode, "stopping PostgreSQL");
         if self
             .job_kind()
             .is_some_and(|kind| !matches!(kind, JobKind::Checkpoint { .. }))
@@ -221,7 +221,7 @@ impl Agent {
         self.in_flight.forced_shutdown = true;
         self.cancel_job();
         if !matches!(self.local.tree, Tree::Empty | Tree::Unknown) {
-            tracing::warn!("PostgreSQL is killed");
+            tracing::warn!("forced shutdown: killing PostgreSQL");
             self.stop(StopMode::Kill);
         }
     }

@@ -63,7 +63,7 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
         false => None,
     };
     // A job cancelled before it acquired the directory leaves it untouched.
-    anyhow::ensure!(!context.cancel.is_cancelled(), "it was cancelled");
+    anyhow::ensure!(!context.cancel.is_cancelled(), "the job was cancelled");
     match kind {
         JobKind::Initialize => initialize(&context).await,
         JobKind::DetachAndReadEnd => promotion::detach_and_read_end(&context).await,
@@ -76,7 +76,10 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
                 let ran = context.worker.server().run_script(ScriptHook::BeforeStop);
                 if let Err(error) = ran.await {
                     let error = format!("{error:#}");
-                    tracing::warn!(error, "the handover goes on without it");
+                    tracing::warn!(
+                        error,
+                        "the before_stop script failed: continuing with the switchover"
+                    );
                 }
             } else {
                 wait_for_opening(&context.holder.open_epoch).await;
@@ -114,7 +117,7 @@ async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {
         cancel: context.cancel.clone(),
     };
     if options.post_init.is_some() {
-        (context.progress)("the new database is filled".to_owned());
+        (context.progress)("populating the new database".to_owned());
     }
     initdb(&server.installation(), &server.layout, &options).await?;
     server.mark_fresh()?;
@@ -158,9 +161,9 @@ fn generated_password(path: &Path) -> anyhow::Result<Secret> {
         .truncate(true)
         .mode(0o600)
         .open(path)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+        .with_context(|| format!("could not write {}", path.display()))?;
     writeln!(file, "{text}")?;
     file.sync_all()?;
-    tracing::info!(path = %path.display(), "the superuser's password was drawn; it is in this file");
+    tracing::info!(path = %path.display(), "generated a superuser password and saved it to a file");
     Ok(Secret::new(text))
 }

@@ -96,7 +96,7 @@ async fn read_position(
             }
             EndOfWal::Replaying { at, waits_for } if clock::now() >= deadline => {
                 bail!(
-                    "replay of pg_wal has stood at {at} for {REPLAY_STALL_TIMEOUT:?} and waits for {waits_for:?}"
+                    "WAL replay has been stuck at {at} for {REPLAY_STALL_TIMEOUT:?}, waiting for {waits_for:?}"
                 )
             }
             EndOfWal::Replaying { .. } => tokio::time::sleep(POLL_INTERVAL * 5).await,
@@ -136,7 +136,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     let record = context.state.primary();
     let record = record
         .filter(|record| record.epoch == epoch && record.kind == StartKind::Promotion)
-        .with_context(|| format!("epoch {epoch} has no promotion any more"))?;
+        .with_context(|| format!("the promotion for epoch {epoch} is no longer pending"))?;
     let fork = context
         .state
         .lineage
@@ -171,7 +171,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         let mut last_reported = last_reported.lock();
         if clock::now() >= *last_reported + PROGRESS_INTERVAL {
             *last_reported = clock::now();
-            (context.progress)("the promotion advances".to_owned());
+            (context.progress)("promotion in progress".to_owned());
         }
     };
     session

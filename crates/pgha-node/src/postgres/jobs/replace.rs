@@ -40,7 +40,7 @@ pub(super) async fn clone(
             Err(why) if context.cancel.is_cancelled() => bail!("{why}"),
             Err(why) => tracing::warn!(
                 why,
-                "the repository does not give the WAL that is missing, so the data is copied"
+                "could not fetch the missing WAL from the backup repository: re-cloning instead"
             ),
         }
     }
@@ -71,7 +71,7 @@ pub(super) async fn clone(
     let running = job::clone(server.installation(), server.layout.clone(), options);
     let outcome = wait_with_progress(running, from, "copied", context).await?;
     if let JobOutcome::Cloned { aside: Some(aside) } = &outcome {
-        tracing::info!(path = %aside.display(), "the data directory that was here is kept");
+        tracing::info!(path = %aside.display(), "moved the previous data directory aside");
     }
     blocking_io(|| server.mark(&context.state));
     // The clone includes the access rules preserved from before adoption.
@@ -101,14 +101,18 @@ pub(super) async fn rewind(
     let running = job::rewind(server.installation(), server.layout.clone(), options);
     match wait_with_progress(running, from, "rewound", context).await? {
         JobOutcome::RewindNotNeeded => {
-            bail!("pg_rewind found nothing to do, although the data has left the line")
+            bail!(
+                "pg_rewind found nothing to do, although the data has diverged from the cluster's timeline history"
+            )
         }
         JobOutcome::Rewound { diverged } => Ok(JobDone::Replaced {
             lost: lost_range(context, diverged.map(|(lsn, _)| lsn)),
             commits,
             rewound: Some(epoch),
         }),
-        JobOutcome::Cloned { .. } => bail!("a rewind does not clone"),
+        JobOutcome::Cloned { .. } => {
+            bail!("internal error: a rewind returned the result of a clone")
+        }
     }
 }
 
@@ -157,7 +161,10 @@ pub async fn check_clone_source(
     let password = password(state);
     match timeout(QUERY_TIMEOUT, job::check_clone_source(&source, &password)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{}:{} does not answer", source.host, source.port)),
+        Err(_) => Err(format!(
+            "PostgreSQL at {}:{} is not responding",
+            source.host, source.port
+        )),
     }
 }
 
@@ -279,6 +286,6 @@ fn postgres_address(state: &ClusterState, name: &MemberName) -> anyhow::Result<(
     let source = state.source.as_ref();
     let source = source.and_then(|source| source.addresses.iter().find(|at| **at == name.0));
     let address = member.map(|member| &member.addresses.postgres).or(source);
-    let address = address.with_context(|| format!("no member {name}"))?;
+    let address = address.with_context(|| format!("unknown member {name}"))?;
     host_and_port(address)
 }
