@@ -184,13 +184,15 @@ async fn run(node: &Node, action: &'static str, role: Role, superseded: impl Fut
         // An address may still point to another host.
         Err(error) if is_new_primary => {
             let finding = Finding {
-                text: format!("it is the primary, and its script has failed: {error:#}"),
-                hint: "do the script's work by hand, and mend it; this ends with the next change of role".to_owned(),
+                text: format!("callback script failed on the new primary: {error:#}"),
+                hint: "perform the script's actions manually, then fix the script; this problem \
+                       clears at the next role change"
+                    .to_owned(),
             };
             node.findings.set(NAME, Some(finding));
         }
         // Scripts often fail when releasing an address that the host does not have.
-        Err(error) => tracing::warn!(error = format!("{error:#}"), "a script has failed"),
+        Err(error) => tracing::warn!(error = format!("{error:#}"), "callback script failed"),
         Ok(()) => {}
     }
 }

@@ -48,7 +48,7 @@ pub trait ProblemSource: Send + Sync + 'static {
 fn record_delivery(node: &Node, target: &str, failure: Option<String>) {
     let finding = failure.map(|text| Finding {
         text,
-        hint: "mend the target in the file of notify_file, then `pgha-ctl notify test`".to_owned(),
+        hint: "fix the target in notify_file, then run `pgha-ctl notify test`".to_owned(),
     });
     let name = format!("notifications to {target}");
     node.findings.set(&name, finding);
@@ -65,12 +65,12 @@ fn load_targets(
     let read = read.map_err(|error| format!("notify_file = {}: {error}", path.display()));
     let finding = read.as_ref().err().map(|text| Finding {
         text: text.clone(),
-        hint: "mend the file: it is read again within ten seconds".to_owned(),
+        hint: "fix the file; pgha reloads it within 10 seconds".to_owned(),
     });
     node.findings.set("notify_file", finding);
     let targets = read?;
     let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
-    tracing::info!("notifications go to {}", names.join(", "));
+    tracing::info!("notification targets: {}", names.join(", "));
     for target in current.borrow().clone().iter() {
         record_delivery(node, &target.name, None);
     }

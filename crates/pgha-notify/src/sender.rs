@@ -49,7 +49,7 @@ pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receive
                 continue;
             }
             Err(Unsent::Refused(error)) => {
-                let failure = format!("{} refuses notifications: {error}", target.name);
+                let failure = format!("{} rejected a notification: {error}", target.name);
                 record_delivery(&node, &target.name, Some(failure));
                 refused_at = delivery_position(&node, &target);
                 next = Instant::now() + target.pause;
@@ -58,9 +58,9 @@ pub(crate) async fn run(node: Arc<Node>, target: Target, changes: watch::Receive
             Err(Unsent::Failed(error)) => {
                 tracing::warn!(
                     target = target.name,
-                    "a notification was not sent, and is tried again: {error}"
+                    "could not send a notification, will retry: {error}"
                 );
-                let failure = format!("{} gets no notifications: {error}", target.name);
+                let failure = format!("could not send notifications to {}: {error}", target.name);
                 record_delivery(&node, &target.name, Some(failure));
                 refused_at = delivery_position(&node, &target);
                 next = Instant::now() + pause;
@@ -121,7 +121,7 @@ async fn send_pending(node: &Node, target: &Target) -> Result<(), Unsent> {
                 let text = &messages[0].text;
                 tracing::error!(
                     target = target.name,
-                    "a notification is left out, as it is never taken: {why}: {text}"
+                    "dropping a notification that the target rejected: {why}: {text}"
                 );
                 refusal = Some(why);
                 (due[0].0, true)
@@ -146,7 +146,7 @@ async fn send_pending(node: &Node, target: &Target) -> Result<(), Unsent> {
         Ok(_) if sent => Ok(()),
         Ok(_) => Err(Unsent::Nothing),
         Err(error) => {
-            tracing::debug!(%error, "what was sent is not noted, and may be sent again by another leader");
+            tracing::debug!(%error, "could not record the delivery; another Raft leader may send the notification again");
             Err(Unsent::Nothing)
         }
     }
@@ -174,7 +174,12 @@ pub async fn test(node: &Node, targets: Targets) -> Vec<(String, Result<(), Stri
         let result = test_one(node, target).await;
         let result = result.map_err(|error| error.to_string());
         let failure = result.as_ref().err();
-        let failure = failure.map(|why| format!("{} refuses notifications: {why}", target.name));
+        let failure = failure.map(|why| {
+            format!(
+                "could not send a test notification to {}: {why}",
+                target.name
+            )
+        });
         record_delivery(node, &target.name, failure);
         (target.name.clone(), result)
     });
@@ -252,9 +257,9 @@ fn is_outage_reporter(node: &Node, joined: &Joined) -> bool {
 
 fn outage_message(node: &Node, since: &str, is_over: bool) -> Message {
     let (stage, text, hint) = match is_over {
-        true => (Stage::Ended, "a quorum of members answers again", ""),
+        true => (Stage::Ended, "quorum restored", ""),
         false => {
-            let text = "no quorum of members answers: no member takes writes";
+            let text = "quorum lost: the cluster is not accepting writes";
             (Stage::Began, text, Reason::NoQuorum.sentence())
         }
     };
@@ -265,7 +270,7 @@ fn outage_message(node: &Node, since: &str, is_over: bool) -> Message {
         subject: "quorum".to_owned(),
         stage,
         at: jiff::Timestamp::now().to_string(),
-        text: format!("{text}, says {}", node.config.name),
+        text: format!("{text} (reported by {})", node.config.name),
         hint: hint.to_owned(),
     }
 }
