@@ -57,7 +57,7 @@ impl Entry {
     fn text(&mut self, key: &str) -> Result<Option<String>, String> {
         let text = |node: Node| {
             node.typed()
-                .ok_or_else(|| format!("`{key}` needs one value"))
+                .ok_or_else(|| format!("`{key}` requires a single value"))
         };
         self.0.remove(key).map(text).transpose()
     }
@@ -94,7 +94,7 @@ pub fn parse(text: &str, host: &str) -> Result<Vec<Target>, FileError> {
     };
     let count = entries.len();
     if count > TARGETS_MAX {
-        let what = format!("{count} targets are too many: at most {TARGETS_MAX}");
+        let what = format!("too many targets ({count}): the maximum is {TARGETS_MAX}");
         return Err(FileError::Syntax(what));
     }
     let mut names = BTreeSet::new();
@@ -104,7 +104,7 @@ pub fn parse(text: &str, host: &str) -> Result<Vec<Target>, FileError> {
         let target = target(entry, host).map_err(|what| FileError::Target { number, what })?;
         if !names.insert(target.name.clone()) {
             let name = target.name;
-            let what = format!("another one is called {name:?} as well: give it a `name`");
+            let what = format!("duplicate target name {name:?}: set a unique `name`");
             return Err(FileError::Target { number, what });
         }
         targets.push(target);
@@ -130,7 +130,7 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
         .unwrap_or_else(|| channel_name.to_owned());
     if name.is_empty() || name.len() > 63 || name.contains(char::is_control) {
         return Err(format!(
-            "name {name:?}: expected 1 to 63 characters on one line"
+            "invalid name {name:?}: expected 1 to 63 characters on one line"
         ));
     }
     let pause = entry
@@ -139,7 +139,7 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
         .map_or(Ok(Duration::ZERO), pause)?;
     if let Some(key) = entry.0.keys().next() {
         return Err(format!(
-            "`{key}` means nothing for {channel_name}: leave it out"
+            "`{key}` does not apply to {channel_name} targets: remove it"
         ));
     }
     Ok(Target {
@@ -153,7 +153,7 @@ fn target(node: Node, host: &str) -> Result<Target, String> {
 fn kinds(texts: Vec<String>) -> Result<Vec<NotificationKind>, String> {
     let kind = |text: String| {
         let kind = text.parse();
-        kind.map_err(|expected| format!("events {text:?}: {expected}"))
+        kind.map_err(|expected| format!("invalid value {text:?} in `events`: {expected}"))
     };
     texts.into_iter().map(kind).collect()
 }
@@ -169,12 +169,14 @@ fn channel(entry: &mut Entry, host: &str) -> Result<(&'static str, Channel), Str
             [] => "none".to_owned(),
             channels => channels.join(" and "),
         };
-        return Err(format!("expected one of {all}, found {found}"));
+        return Err(format!("expected exactly one of {all}, found {found}"));
     };
     if let Some(script) = entry.text("script")?.map(PathBuf::from) {
         return match script.is_absolute() {
             true => Ok((channel_name, Channel::Script(script))),
-            false => Err(format!("script {script:?}: expected an absolute path")),
+            false => Err(format!(
+                "invalid script {script:?}: expected an absolute path"
+            )),
         };
     }
     if let Some(to) = entry.items("mail")? {
@@ -199,7 +201,7 @@ fn channel(entry: &mut Entry, host: &str) -> Result<(&'static str, Channel), Str
     };
     if !url.starts_with("https://") && !url.starts_with("http://") {
         return Err(format!(
-            "{channel_name} {url:?}: expected an address that begins with https://"
+            "invalid {channel_name} URL {url:?}: expected it to start with https:// or http://"
         ));
     }
     let ca_file = entry.text("ca_file")?.map(PathBuf::from);
@@ -209,7 +211,7 @@ fn channel(entry: &mut Entry, host: &str) -> Result<(&'static str, Channel), Str
 fn mail(to: &[String], entry: &mut Entry, host: &str) -> Result<Mail, String> {
     let mailbox = |text: &String| {
         let mailbox = text.parse::<Mailbox>();
-        mailbox.map_err(|error| format!("mail address {text:?}: {error}"))
+        mailbox.map_err(|error| format!("invalid mail address {text:?}: {error}"))
     };
     let to: Vec<Mailbox> = to.iter().map(mailbox).collect::<Result<_, _>>()?;
     if to.is_empty() {
@@ -222,11 +224,11 @@ fn mail(to: &[String], entry: &mut Entry, host: &str) -> Result<Mail, String> {
     let server = entry.text("server")?.ok_or(expected)?;
     let (host, port) = server.rsplit_once(':').unwrap_or((&server, "587"));
     let port = port.parse();
-    let port = port.map_err(|_| format!("server {server:?}: expected HOST:PORT"))?;
+    let port = port.map_err(|_| format!("invalid server {server:?}: expected HOST:PORT"))?;
     let login = match (entry.text("user")?, entry.text("password")?) {
         (Some(user), Some(password)) => Some((user, password)),
         (None, None) => None,
-        _ => return Err("`user` and `password` belong together: give both or none".to_owned()),
+        _ => return Err("`user` and `password` must be specified together".to_owned()),
     };
     let tls = entry
         .text("tls")?
@@ -243,7 +245,9 @@ fn mail(to: &[String], entry: &mut Entry, host: &str) -> Result<Mail, String> {
 }
 
 fn pause(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("pause {text:?}: expected a time such as 30s, 10m or 2h, at most a day");
+    let wrong = || {
+        format!("invalid pause {text:?}: expected a duration such as 30s, 10m or 2h, up to one day")
+    };
     let pause = duration::parse(&text.trim().to_ascii_lowercase());
     pause
         .filter(|pause| *pause <= Duration::from_secs(86_400))

@@ -52,7 +52,7 @@ impl Mail {
         }
         let mail = mail
             .body(texts.join("\n\n"))
-            .map_err(|error| failed("the mail cannot be written: ", &error))?;
+            .map_err(|error| failed("could not build the email: ", &error))?;
         let server = format!("{}:{}: ", self.host, self.port);
         let sent = match &self.ca_file {
             Some(path) => self.send_with_ca_file(&mail, path),
@@ -61,7 +61,7 @@ impl Mail {
         match sent.map_err(|error| failed(&server, &error))? {
             Ok(()) => Ok(()),
             Err(error) if is_timeout(&error) => {
-                let text = format!("it did not answer within {} s", RESPONSE_TIMEOUT.as_secs());
+                let text = format!("no response within {} s", RESPONSE_TIMEOUT.as_secs());
                 Err(failed(&server, &text))
             }
             Err(error) => Err(failed(&server, &error_chain(&error))),

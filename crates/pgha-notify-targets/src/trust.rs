@@ -38,7 +38,7 @@ pub(crate) fn check(ca_file: &Path, host: &str, presented: &[Vec<u8>]) -> Result
             chain.push(X509::from_der(certificate)?)?;
         }
         let Some(first) = chain.iter().next().map(ToOwned::to_owned) else {
-            return Ok(Some("it shows no certificate".to_owned()));
+            return Ok(Some("no certificate was presented".to_owned()));
         };
         let mut context = X509StoreContext::new()?;
         context.init(&store, &first, &chain, |context| {
@@ -48,8 +48,8 @@ pub(crate) fn check(ca_file: &Path, host: &str, presented: &[Vec<u8>]) -> Result
     };
     match verdict() {
         Ok(None) => Ok(()),
-        Ok(Some(why)) => Err(format!("its certificate is refused: {why}")),
-        Err(error) => Err(format!("its certificate is refused: {error}")),
+        Ok(Some(why)) => Err(format!("could not verify the server certificate: {why}")),
+        Err(error) => Err(format!("could not verify the server certificate: {error}")),
     }
 }
 
@@ -59,7 +59,7 @@ fn store(ca_file: &Path, host: Option<&str>) -> Result<X509Store, String> {
     let pem = pem.map_err(|error| wrong(error.to_string()))?;
     let trusted = X509::stack_from_pem(pem.as_bytes()).map_err(|error| wrong(error.to_string()))?;
     if trusted.is_empty() {
-        return Err(wrong("it has no certificate in PEM".to_owned()));
+        return Err(wrong("no PEM certificate found".to_owned()));
     }
     let store = || {
         let mut store = X509StoreBuilder::new()?;
@@ -113,11 +113,11 @@ impl<In: Transport> Connector<In> for Trusting {
 
 fn describe_handshake_error(error: HandshakeError<TransportAdapter>) -> String {
     let (HandshakeError::Failure(stream) | HandshakeError::WouldBlock(stream)) = error else {
-        return "TLS cannot be prepared".to_owned();
+        return "could not initialize TLS".to_owned();
     };
     match stream.ssl().verify_result() {
         X509VerifyResult::OK => stream.error().to_string(),
-        verdict => format!("its certificate is refused: {verdict}"),
+        verdict => format!("could not verify the server certificate: {verdict}"),
     }
 }
 

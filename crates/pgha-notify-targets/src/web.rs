@@ -91,7 +91,7 @@ impl Hook {
         let moved_to = answer.headers().get("Location");
         let moved_to = moved_to.and_then(|location| location.to_str().ok());
         let moved_to = moved_to.filter(|_| status.is_redirection());
-        let moved_to = moved_to.map(|location| format!("its address is now {location}; "));
+        let moved_to = moved_to.map(|location| format!("moved to {location}; "));
         let response_body = answer.into_body().read_to_string().unwrap_or_default();
         if status.is_success() && !is_refusal(&response_body) {
             return Ok(());
@@ -101,7 +101,7 @@ impl Hook {
             .chars()
             .take(SHOWN_MAX)
             .collect();
-        let text = format!("the server answered {status}: {response_body}");
+        let text = format!("the server returned {status}: {response_body}");
         Err(match status.as_u16() {
             // The server rejects this particular body, so a retry would not help.
             400 | 413 | 422 => SendError::Refused(text),
