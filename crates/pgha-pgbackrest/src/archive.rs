@@ -106,7 +106,7 @@ impl ArchiveCommand {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        eprintln!("{name} stays here until the primary has archived it: see `pgha-ctl doctor`");
+        eprintln!("keeping {name} until the primary has archived it: see `pgha-ctl doctor`");
         Outcome::Retry
     }
 
@@ -140,7 +140,7 @@ impl ArchiveCommand {
             // history is the one that counts.
             Err((EXIT_CONTENT_DIFFERS, _)) if self.has_newer_history(name) => {}
             Err((_, why)) => {
-                eprintln!("{name} is not archived: {why}");
+                eprintln!("could not archive {name}: {why}");
                 let since = failing_since(&self.directory).map_or_else(now, |(since, _)| since);
                 write_state(&self.directory.join(FAILING), &format!("{since}\n{why}"));
                 return Outcome::Retry;
@@ -198,14 +198,17 @@ impl ArchiveCommand {
             if Instant::now() >= until {
                 kill_and_wait(&mut sending);
                 let limit = PUSH_TIMEOUT.as_secs();
-                let why = format!("the repository did not take it within {limit} s");
+                let why = format!("archive-push to the repository timed out after {limit} s");
                 return Err((0, why));
             }
             if Instant::now() >= count_at {
                 count_at += BACKLOG_CHECK_INTERVAL;
                 if self.is_backlog_full() {
                     kill_and_wait(&mut sending);
-                    return Err((0, "more WAL waits than there is room for".to_owned()));
+                    return Err((
+                        0,
+                        "unarchived WAL exceeds the space available for it".to_owned(),
+                    ));
                 }
             }
             std::thread::sleep(PUSH_POLL_INTERVAL);

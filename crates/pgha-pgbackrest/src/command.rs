@@ -95,7 +95,7 @@ impl Pgbackrest {
         let arguments = ["--output=json", "repo-ls", directory];
         let (text, _) = self.capture(&arguments, timeout).await?;
         let files: BTreeMap<String, IgnoredAny> = serde_json::from_str(&text)
-            .map_err(|error| Failure::new(format!("its answer is not understood: {error}")))?;
+            .map_err(|error| Failure::new(format!("could not parse pgBackRest output: {error}")))?;
         Ok(files.into_keys().collect())
     }
 
@@ -136,8 +136,12 @@ impl Pgbackrest {
             .arg(format!("--stanza={}", self.stanza))
             .args(arguments);
         let output = tokio::time::timeout(timeout, command.output()).await;
-        let output = output
-            .map_err(|_| Failure::new(format!("no answer within {} s", timeout.as_secs())))?;
+        let output = output.map_err(|_| {
+            Failure::new(format!(
+                "pgBackRest timed out after {} s",
+                timeout.as_secs()
+            ))
+        })?;
         let output = output.map_err(|error| spawn_failure(&error))?;
         let log = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
@@ -204,7 +208,7 @@ impl Pgbackrest {
             .filter(|(role, _)| role.ends_with(":remote"))
         else {
             return Err(Failure::new(
-                "a member asks for a command that serves no other member",
+                "another member requested a pgBackRest command that is not a remote command",
             ));
         };
         let forwarded = options.iter().filter(|option| !is_host_specific(option));
@@ -237,9 +241,9 @@ fn is_host_specific(option: &str) -> bool {
 fn spawn_failure(error: &std::io::Error) -> Failure {
     Failure::new(match error.kind() {
         std::io::ErrorKind::NotFound => {
-            "pgbackrest is not installed: install the package pgbackrest".to_owned()
+            "pgBackRest is not installed: install the pgbackrest package".to_owned()
         }
-        _ => format!("pgbackrest cannot be run: {error}"),
+        _ => format!("could not run pgbackrest: {error}"),
     })
 }
 
@@ -271,12 +275,12 @@ pub(crate) fn parse_failure(log: &str, code: Option<i32>) -> Failure {
     let first = lines.find_map(|line| line.split_once("ERROR: [").map(|(_, rest)| rest));
     let Some(first) = first else {
         let how = match code {
-            Some(code) => format!("with code {code}"),
-            None => "by a signal".to_owned(),
+            Some(code) => format!("exited with code {code}"),
+            None => "was terminated by a signal".to_owned(),
         };
         return Failure {
             code,
-            text: format!("pgbackrest ended {how}, and said nothing"),
+            text: format!("pgbackrest {how} and printed no error message"),
         };
     };
     let (number, text) = first.split_once("]: ").unwrap_or(("", first));
@@ -307,8 +311,8 @@ pub(crate) fn reason(text: &str) -> &str {
     reason.map_or(text, |(_, reason)| reason)
 }
 
-const WRONG_CIPHER_KEY: &str = "the repository was made with another key, or none: give repo1-cipher-type and repo1-cipher-pass \
-                         as they were then";
+const WRONG_CIPHER_KEY: &str = "the repository was created with a different encryption key, or \
+    without one: set repo1-cipher-type and repo1-cipher-pass to their original values";
 
 /// Detects a wrong encryption key, which shows as unparsable content or an invalid header.
 fn is_wrong_cipher_key(log: &str) -> bool {

@@ -225,7 +225,7 @@ impl Stanza {
         // pgBackRest quotes an unreadable file without escaping it.
         let json = single_line(json);
         let answers: Vec<StanzaInfo> = serde_json::from_str(&json)
-            .map_err(|error| format!("its answer is not understood: {error}"))?;
+            .map_err(|error| format!("could not parse pgBackRest output: {error}"))?;
         let Some(answer) = answers.into_iter().next() else {
             return Ok(Self::default());
         };

@@ -121,7 +121,7 @@ pub fn parse(line: &str) -> Result<(String, String), String> {
         return Err(EXPECTED.to_owned());
     }
     if MANAGED_OPTIONS.contains(&name) || name.starts_with("config-") || is_pg_option(name) {
-        return Err(format!("pgha sets {name} itself; leave it out"));
+        return Err(format!("option {name} is managed by pgha: remove it"));
     }
     Ok((name.to_owned(), value.to_owned()))
 }

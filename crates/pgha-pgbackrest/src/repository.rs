@@ -6,8 +6,8 @@ use std::str::FromStr;
 
 use crate::options::Options;
 
-const EXPECTED: &str = "expected a directory (/backup), that of another member (NAME:/backup), s3://BUCKET/PATH, \
-                        azure://CONTAINER/PATH or gs://BUCKET/PATH";
+const EXPECTED: &str = "expected a directory (/backup), a directory on another member \
+    (NAME:/backup), s3://BUCKET/PATH, azure://CONTAINER/PATH or gs://BUCKET/PATH";
 
 /// The location of backups and archived WAL, as configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,7 +152,10 @@ fn parse_object_store(scheme: &str, text: &str) -> Result<RepoOptions, String> {
                 .iter()
                 .map(|(known, _)| format!("{known}=..."));
             let keys: Vec<_> = keys.collect();
-            return Err(format!("behind the ? it takes {}", keys.join(", ")));
+            return Err(format!(
+                "invalid query parameter: expected {}",
+                keys.join(", ")
+            ));
         };
         given.entry(key).or_insert_with(|| value.to_owned());
     }

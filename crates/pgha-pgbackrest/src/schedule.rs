@@ -41,7 +41,7 @@ impl FromStr for CronSchedule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const EXPECTED: &str = "expected five fields as for cron, for example `0 1 * * 0` for Sundays at 1:00, or none";
+        const EXPECTED: &str = "expected a five-field cron expression, such as `0 1 * * 0` for Sundays at 1:00, or none";
         let text = text.trim();
         if text == "none" {
             return Ok(Self {

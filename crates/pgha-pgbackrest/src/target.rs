@@ -21,8 +21,8 @@ pub enum Target {
     Name(String),
 }
 
-const EXPECTED: &str = "expected latest, a time such as 2026-12-24 18:00, a position such as 1/5A000028, the label of a backup, \
-                        or the name of a restore point";
+const EXPECTED: &str = "expected latest, a time such as 2026-12-24 18:00, an LSN such as \
+    1/5A000028, a backup label, or a restore point name";
 /// Maximum length of a restore point's name (`MAXFNAMELEN`).
 const NAME_BYTES_MAX: usize = 63;
 
