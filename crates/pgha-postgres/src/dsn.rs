@@ -29,7 +29,9 @@ impl FromStr for Dsn {
     /// extracted first.
     fn from_str(text: &str) -> Result<Self, String> {
         if text.len() > CHARS_MAX {
-            return Err(format!("it has more than {CHARS_MAX} characters"));
+            return Err(format!(
+                "the connection string is longer than {CHARS_MAX} characters"
+            ));
         }
         let (head, pairs, separator) = match text.starts_with("postgres") && text.contains("://") {
             true => text
@@ -61,14 +63,14 @@ impl FromStr for Dsn {
         let mut config: Config = text.parse().map_err(parse_error)?;
         if config.get_hosts().is_empty() || config.get_user().is_none() {
             return Err(
-                "it names no host, or no user: expected postgresql://USER@HOST:PORT/DATABASE"
-                    .to_owned(),
+                "missing host or user: expected postgresql://USER@HOST:PORT/DATABASE".to_owned(),
             );
         }
         let verification = match (root, checks_name) {
             (None, Some(_)) => {
                 return Err(
-                    "its sslmode needs sslrootcert, the file of the server's authority".to_owned(),
+                    "this sslmode requires sslrootcert, the path of the server's CA certificate"
+                        .to_owned(),
                 );
             }
             (None, None) => None,

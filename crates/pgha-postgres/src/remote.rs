@@ -109,7 +109,7 @@ async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
         None => Ok(tls::LibpqTls::new(false)),
     };
     let libpq = libpq
-        .map_err(|error| SessionError::Refused(format!("sslrootcert cannot be used: {error}")))?;
+        .map_err(|error| SessionError::Refused(format!("could not load sslrootcert: {error}")))?;
     let mut config = dsn.config.clone();
     // Exempts this session from the guard that a logical migration installs.
     config
@@ -141,6 +141,6 @@ impl Remote {
         let answer = self.0.simple_query(sql).await;
         let answer = answer.map_err(|error| SessionError::from_query(error, self.is_closed()))?;
         let last = split_results(answer).pop();
-        last.ok_or_else(|| SessionError::unexpected("an answer without a result"))
+        last.ok_or_else(|| SessionError::unexpected("no result set"))
     }
 }

@@ -27,7 +27,7 @@ pub async fn kill_processes(data_dir: &Path) -> io::Result<()> {
         if began.elapsed() > KILL_TIMEOUT {
             let shadow = shadow_directory::directory(data_dir);
             let why = format!(
-                "process {first} in {} does not end: it is stuck in the kernel",
+                "process {first} in {} did not exit: it is stuck in the kernel",
                 shadow.display()
             );
             return Err(io::Error::other(why));

@@ -120,7 +120,7 @@ impl SlotSource {
             }
         }
         Err(SessionError::unexpected(format!(
-            "the slot {name} moves on too fast to be read"
+            "slot {name} is advancing too fast to be read consistently"
         )))
     }
 
@@ -134,7 +134,7 @@ impl SlotSource {
             return Ok(None);
         };
         if hex.len() >= 2 * FILE_MAX {
-            let what = format!("{path} has more than {FILE_MAX} bytes");
+            let what = format!("{path} is larger than {FILE_MAX} bytes");
             return Err(SessionError::unexpected(what));
         }
         let digits = hex.as_bytes().chunks(2);
@@ -142,7 +142,7 @@ impl SlotSource {
         let bytes: Option<Vec<u8>> = digits.map(byte).collect();
         bytes
             .map(Some)
-            .ok_or_else(|| SessionError::unexpected("digits that are not hexadecimal"))
+            .ok_or_else(|| SessionError::unexpected("invalid hexadecimal data"))
     }
 }
 

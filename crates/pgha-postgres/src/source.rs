@@ -46,13 +46,14 @@ pub struct SourceProbe {
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     /// The source is itself a standby cluster.
-    #[error("it takes no writes now: {0}")]
+    #[error("the source is not accepting writes: {0}")]
     StandbyCluster(String),
     /// The role lacks a privilege that members need on the source.
     #[error(
-        "{user} may not {what} there: run GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), \
-         pg_stat_file(text, boolean), pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {user}, \
-         in the database postgres"
+        "role {user} lacks permission to {what} on the source; in its postgres database, run: \
+         GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, \
+         boolean), pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) \
+         TO {user}"
     )]
     NotAllowed {
         /// The role.
@@ -200,7 +201,7 @@ async fn switchpoints(
         match error.is_code(&SqlState::INSUFFICIENT_PRIVILEGE) {
             true => SourceError::NotAllowed {
                 user: options.user.clone(),
-                what: "read the history of the timelines",
+                what: "read the timeline history",
             },
             false => error.into(),
         }

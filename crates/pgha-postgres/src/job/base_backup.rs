@@ -157,7 +157,10 @@ async fn try_restore(
         () = control.cancel.cancelled() => return Err(JobError::Cancelled { kind: JobKind::Clone }),
     };
     if let Err(why) = &restored {
-        tracing::info!(why, "the data is copied from the source");
+        tracing::info!(
+            why,
+            "not restoring from a backup; cloning from the source instead"
+        );
         blocking_io(|| clear_staging(data_dir))?;
     }
     Ok(restored.is_ok())
@@ -177,7 +180,7 @@ async fn tablespaces_of(
         SessionError::Timeout { waited: limit } => JobError::Stalled {
             kind,
             limit,
-            tail: "it does not say where its tablespaces are".to_owned(),
+            tail: "the source did not report its tablespace locations".to_owned(),
         },
         error => JobError::Source {
             kind,

@@ -19,7 +19,7 @@ pub enum JobError {
         kind: JobKind,
     },
     /// The job made no progress.
-    #[error("{kind} made no progress for {limit:?} and was ended; last words: {tail}")]
+    #[error("{kind} made no progress for {limit:?} and was terminated; last output: {tail}")]
     Stalled {
         /// The job.
         kind: JobKind,
@@ -30,8 +30,7 @@ pub enum JobError {
     },
     /// The disk is full. Another source would not help.
     #[error(
-        "{kind} ran out of disk space; free some (directories moved aside end in .aside-N) or \
-         enlarge the disk: {tail}"
+        "{kind} ran out of disk space; free up space (old data directories end in .aside-N) or enlarge the disk: {tail}"
     )]
     DiskFull {
         /// The job.
@@ -41,7 +40,7 @@ pub enum JobError {
     },
     /// The source refused, is unreachable or disconnected. Another source may work, or the same one
     /// later.
-    #[error("{kind}: the source could not be reached or ended the connection: {tail}")]
+    #[error("{kind} failed: the source is unreachable or closed the connection: {tail}")]
     Source {
         /// The job.
         kind: JobKind,
@@ -49,15 +48,15 @@ pub enum JobError {
         tail: String,
     },
     /// `pg_rewind` cannot repair the directory: clone it.
-    #[error("rewind is not possible ({reason}): a clone is needed")]
+    #[error("cannot rewind ({reason}); a re-clone is required")]
     NotRewindable {
         /// Why not.
         reason: String,
     },
     /// `initdb` needs an empty data directory.
     #[error(
-        "{} is not empty ({what}): initdb is refused, nothing was touched; empty it, or set \
-         postgres.data_dir to another directory", data_dir.display()
+        "cannot run initdb: {} is not empty ({what}) and was left unchanged; empty it, or set \
+         postgres.data_dir to a different directory", data_dir.display()
     )]
     NotEmpty {
         /// The data directory.
@@ -76,10 +75,10 @@ pub enum JobError {
         tail: String,
     },
     /// The setup after `initdb` failed. The next attempt starts from an empty cluster.
-    #[error("the new database could not be filled, and is made anew at the next start: {0}")]
+    #[error("setup after initdb failed; the database will be reinitialized at the next start: {0}")]
     PostInit(#[source] Box<Self>),
     /// The job's task panicked or was aborted.
-    #[error("{kind} broke off: {reason}")]
+    #[error("{kind} was aborted: {reason}")]
     Aborted {
         /// The job.
         kind: JobKind,

@@ -24,7 +24,7 @@ impl Tail {
 
     pub(crate) fn text(&self) -> String {
         if self.0.is_empty() {
-            return "(it said nothing)".to_owned();
+            return "(no output)".to_owned();
         }
         self.0
             .iter()

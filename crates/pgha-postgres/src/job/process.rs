@@ -175,7 +175,7 @@ fn spawn_held(run: &Invocation<'_>) -> io::Result<(Child, ProcessGroup)> {
     }
     let child = command.spawn()?;
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
-    let pid = pid.ok_or_else(|| io::Error::other("it ended at once"))?;
+    let pid = pid.ok_or_else(|| io::Error::other("the process exited immediately"))?;
     Ok((child, ProcessGroup(pid)))
 }
 
@@ -221,7 +221,10 @@ async fn kill_and_reap(child: &mut Child, group: &ProcessGroup) {
     let ended = tokio::time::timeout(super::KILL_TIMEOUT, ended).await;
     if ended.is_err() {
         let pid = group.0;
-        tracing::warn!(pid, "a killed job does not end: it is stuck in the kernel");
+        tracing::warn!(
+            pid,
+            "job did not exit after being killed: the process is stuck in the kernel"
+        );
     }
 }
 

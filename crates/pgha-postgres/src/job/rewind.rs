@@ -105,8 +105,8 @@ impl RewindOutput {
                 self.touched = true;
                 Err(JobError::NotRewindable {
                     reason: format!(
-                        "it was rewound to {lsn} on timeline {timeline}, which this data made by \
-                         itself: the source has another one of that number"
+                        "the data was rewound to {lsn} on timeline {timeline}, which was created \
+                         locally; the source has a different timeline with the same number"
                     ),
                 })
             }
@@ -124,12 +124,14 @@ fn refuse_unfinished(layout: &Layout) -> Result<(), JobError> {
         })
     };
     if layout.data_dir.join("backup_label").exists() {
-        return refuse("the directory has a backup_label: it was never replayed to consistency");
+        return refuse(
+            "the data directory contains a backup_label: recovery never reached a consistent state",
+        );
     }
     if let Some(kept) = swap::mount_point::nonempty_swap_dir(&layout.data_dir) {
         // `pg_rewind` removes files that the source does not have.
         return refuse(&format!(
-            "pg_rewind would delete the former data in {}, which is yours to delete",
+            "pg_rewind would delete the old data in {}, which is kept until you delete it",
             kept.display()
         ));
     }
@@ -170,7 +172,7 @@ fn refine_error(error: JobError, output: &RewindOutput) -> JobError {
             JobError::NotRewindable { reason: tail }
         }
         other if output.touched => JobError::NotRewindable {
-            reason: format!("it was interrupted half way: {other}"),
+            reason: format!("pg_rewind was interrupted partway: {other}"),
         },
         other => other,
     }

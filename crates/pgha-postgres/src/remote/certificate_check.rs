@@ -17,7 +17,8 @@ use super::tls::{LibpqTls, hash};
 /// Short, because both ends of the handshake are in this process.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-const HANDSHAKE_FAILED: &str = "clients of PostgreSQL and this key find no way to encrypt: take an RSA key, or one on the curve P-256, P-384 or P-521";
+const HANDSHAKE_FAILED: &str = "PostgreSQL clients cannot complete a TLS handshake with this key; \
+    use an RSA key, or an ECDSA key on curve P-256, P-384 or P-521";
 
 /// Tries a handshake and returns why members could not connect to a PostgreSQL with this
 /// certificate and key. Also returns `None` if the check is inconclusive, as with an encrypted key:

@@ -133,7 +133,8 @@ where
                 let checks = stream.ssl().verify_mode() != SslVerifyMode::NONE;
                 return Err(match checks && verified != X509VerifyResult::OK {
                     true => format!(
-                        "its certificate is refused ({verified}): use a host name of that certificate, and its authority's file as sslrootcert"
+                        "could not verify the server certificate ({verified}); use a host name \
+                         listed in the certificate, and set sslrootcert to its CA certificate file"
                     )
                     .into(),
                     false => error.into(),
@@ -206,8 +207,8 @@ pub(super) fn hash(certificate: &X509Ref) -> Result<Vec<u8>, String> {
     hash.map(|hash| hash.to_vec()).ok_or_else(|| {
         let algorithm = certificate.signature_algorithm().object().to_string();
         format!(
-            "its certificate is signed with {algorithm}, for which PostgreSQL has no channel binding: \
-             have it signed with an RSA or ECDSA key"
+            "the certificate is signed with {algorithm}, for which PostgreSQL does not support \
+             channel binding; have it signed with an RSA or ECDSA key"
         )
     })
 }

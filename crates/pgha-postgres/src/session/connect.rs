@@ -97,7 +97,7 @@ impl Session {
         tokio::spawn(async move {
             // The next statement detects the lost connection; the error is logged once here.
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "session to the local PostgreSQL ended");
+                tracing::debug!(%error, "connection to the local PostgreSQL closed");
             }
         });
         let session = Self::from_client(client, options.clone(), (role, database)).await?;
@@ -153,7 +153,7 @@ impl Session {
         let text = self.value(sql, SETUP_TIMEOUT).await?.unwrap_or_default();
         let number = text
             .parse()
-            .map_err(|_| SessionError::unexpected(format!("version {text}")))?;
+            .map_err(|_| SessionError::unexpected(format!("invalid version {text}")))?;
         Ok(Version::from_number(number))
     }
 
@@ -292,7 +292,7 @@ impl Session {
                     tracing::debug!(
                         name,
                         message,
-                        "this setting stays as it is in pgha's session"
+                        "could not override setting in pgha's session"
                     );
                 }
                 done => drop(done?),

@@ -20,7 +20,7 @@ pub(crate) const FORK_ROWS: &str = "SELECT roname FROM pg_catalog.pg_replication
 #[derive(Debug, thiserror::Error)]
 pub enum ForkRowError {
     /// The id does not form a valid name.
-    #[error("fork id `{0}` cannot be stored: 1 to 64 letters, digits, - and _ are accepted")]
+    #[error("invalid fork id `{0}`: expected 1 to 64 letters, digits, - or _")]
     Id(ForkId),
     /// The query failed.
     #[error(transparent)]

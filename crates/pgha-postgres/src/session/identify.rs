@@ -73,7 +73,7 @@ impl Session {
                 // There may be no free WAL sender. The result is not remembered, so the next probe
                 // asks again.
                 Err(error) => {
-                    tracing::debug!(%error, "cannot ask the standby for its timeline");
+                    tracing::debug!(%error, "could not query the standby's timeline");
                     return known;
                 }
             },

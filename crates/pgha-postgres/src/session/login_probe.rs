@@ -57,8 +57,8 @@ pub async fn try_login(options: &SessionOptions, limit: Duration) -> LoginOutcom
     let error = match tokio::time::timeout(limit, asked).await {
         Ok(Ok(b'E')) => "PostgreSQL cannot start a new process".to_owned(),
         Ok(Ok(_)) => return LoginOutcome::Answered,
-        Ok(Err(error)) => format!("the connection was closed without an answer: {error}"),
-        Err(_) => format!("no answer within {limit:?}"),
+        Ok(Err(error)) => format!("the connection was closed without a response: {error}"),
+        Err(_) => format!("no response within {limit:?}"),
     };
     match postmaster.is_some_and(is_stuck) {
         true => LoginOutcome::Unanswered(error),

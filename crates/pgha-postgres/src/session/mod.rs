@@ -211,5 +211,5 @@ impl Session {
 
 fn last(mut results: Vec<Rows>) -> Result<Rows, SessionError> {
     let last = results.pop();
-    last.ok_or_else(|| SessionError::unexpected("an answer without a result"))
+    last.ok_or_else(|| SessionError::unexpected("no result set"))
 }

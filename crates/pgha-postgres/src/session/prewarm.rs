@@ -94,7 +94,7 @@ impl Session {
             {
                 // The table was dropped meanwhile, or an index function fails.
                 Err(error @ SessionError::Server { .. }) => {
-                    tracing::debug!(%error, "a table is not analysed");
+                    tracing::debug!(%error, "could not analyze table");
                 }
                 done => count += done.map(|_| 1)?,
             }

@@ -144,7 +144,7 @@ impl Session {
         ];
         let answer = self.query_prepared(&statements, main_limit).await?;
         let [base, receiver, senders, slots] = answer.as_slice() else {
-            let what = format!("{} results of 4", answer.len());
+            let what = format!("got {} result sets, expected 4", answer.len());
             return Err(SessionError::unexpected(what));
         };
         let base = base.one()?;
@@ -195,7 +195,7 @@ impl Session {
             return Ok(Lsn::ZERO);
         };
         text.parse()
-            .map_err(|_| SessionError::unexpected(format!("position {text}")))
+            .map_err(|_| SessionError::unexpected(format!("invalid LSN {text}")))
     }
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn timeline_of_walfile(name: &str) -> Result<TimelineId, SessionError
         .and_then(|digits| u32::from_str_radix(digits, 16).ok());
     digits
         .map(TimelineId)
-        .ok_or_else(|| SessionError::unexpected(format!("WAL file {name}")))
+        .ok_or_else(|| SessionError::unexpected(format!("invalid WAL file name {name}")))
 }
 
 fn parse_base(row: &Row) -> Result<Probe, SessionError> {
@@ -352,7 +352,7 @@ impl Session {
         {
             match self.database_names(limit.min(DATABASE_NAMES_TIMEOUT)).await {
                 Ok(names) => self.databases.names = names,
-                Err(error) => tracing::debug!(%error, "the names of databases are not known"),
+                Err(error) => tracing::debug!(%error, "could not read database names"),
             }
             self.databases.fetched_at = Some(Instant::now());
         }

@@ -34,7 +34,7 @@ pub enum PromoteError {
     #[error(transparent)]
     Timeline(#[from] TimelineError),
     /// PostgreSQL is a primary already.
-    #[error("PostgreSQL is not in recovery: it was promoted before, on timeline {timeline}")]
+    #[error("PostgreSQL is not in recovery: it was already promoted and is on timeline {timeline}")]
     NotInRecovery {
         /// Its timeline.
         timeline: TimelineId,
@@ -42,7 +42,7 @@ pub enum PromoteError {
     /// The promotion made no progress within the limit. It may still happen: stop PostgreSQL
     /// before trying anything else.
     #[error(
-        "PostgreSQL was not promoted, and made no progress for {waited:?}: replay is at {replay}, startup waits for {waits_for:?}"
+        "promotion made no progress for {waited:?} and has not completed: replay is at {replay}, startup process wait event: {}", .waits_for.as_deref().unwrap_or("none")
     )]
     Stalled {
         /// How long pgha waited.
@@ -53,7 +53,9 @@ pub enum PromoteError {
         waits_for: Option<String>,
     },
     /// PostgreSQL took another timeline number.
-    #[error("the promotion took timeline {found}, {assigned} was assigned: it is void")]
+    #[error(
+        "invalid promotion: PostgreSQL selected timeline {found} instead of the assigned timeline {assigned}"
+    )]
     OtherTimeline {
         /// The number that PostgreSQL took.
         found: TimelineId,
@@ -165,7 +167,7 @@ impl Session {
             tracing::warn!(
                 ended,
                 ?startup_wait,
-                "ended sessions that kept replay from moving"
+                "terminated sessions that were blocking WAL replay"
             );
         }
         Ok(ended)

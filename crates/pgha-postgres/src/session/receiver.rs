@@ -29,7 +29,7 @@ pub enum StopReceiverError {
     #[error(transparent)]
     Session(#[from] SessionError),
     /// The receiver is still alive.
-    #[error("the WAL receiver is still there {waited:?} after its end was ordered: {last}")]
+    #[error("the WAL receiver did not stop within {waited:?}: {last}")]
     StillRunning {
         /// How long pgha waited.
         waited: Duration,
@@ -126,8 +126,9 @@ impl Session {
             }
             if Instant::now() >= deadline {
                 let last = format!(
-                    "processes {:?}, startup waits for {:?}",
-                    status.receivers, status.wait
+                    "PIDs {:?}, startup process wait event: {}",
+                    status.receivers,
+                    status.wait.as_deref().unwrap_or("none")
                 );
                 return Err(StopReceiverError::StillRunning {
                     waited: limit,
@@ -185,7 +186,7 @@ impl Session {
         let receivers: Result<_, _> = receivers.split_whitespace().map(str::parse).collect();
         Ok(RecoveryStatus {
             receivers: receivers
-                .map_err(|_| SessionError::unexpected("a process that is no number"))?,
+                .map_err(|_| SessionError::unexpected("invalid WAL receiver PID"))?,
             receive: row.optional("receive")?,
             replay: row.optional("replay")?,
             wait: row.text("wait").map(str::to_owned),
@@ -201,7 +202,7 @@ pub(super) fn signal(pid: i32, signal: Signal) -> Result<(), SessionError> {
     match kill(Pid::from_raw(pid), signal) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(error) => Err(SessionError::unexpected(format!(
-            "cannot signal process {pid}: {error}"
+            "could not signal process {pid}: {error}"
         ))),
     }
 }

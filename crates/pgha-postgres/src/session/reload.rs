@@ -40,8 +40,8 @@ pub enum ReloadError {
     Session(#[from] SessionError),
     /// PostgreSQL received the reload, and still uses the old file.
     #[error(
-        "PostgreSQL did not take the new settings within {waited:?}; it takes no file with an \
-         error in it: {problems}"
+        "PostgreSQL did not apply the new settings within {waited:?} (it ignores configuration \
+         files that contain errors): {problems}"
     )]
     NotApplied {
         /// How long pgha waited.
@@ -132,13 +132,13 @@ impl Session {
         match tokio::task::spawn_blocking(repair).await {
             Ok(Ok(true)) => {
                 tracing::warn!(
-                    "PostgreSQL refused a line of its files: `pgha-ctl status` names it"
+                    "commented out a configuration line that PostgreSQL rejected; run `pgha-ctl status` for details"
                 );
                 true
             }
             Ok(Ok(false)) | Err(_) => false,
             Ok(Err(error)) => {
-                tracing::warn!(%error, "PostgreSQL refuses a file, which stays as it is");
+                tracing::warn!(%error, "PostgreSQL rejected a configuration file, and pgha could not fix it");
                 false
             }
         }

@@ -57,7 +57,8 @@ impl ReplicationConnection {
     pub async fn command(&mut self, text: &str) -> Result<Vec<String>, SessionError> {
         self.send(|buffer| frontend::query(text, buffer)).await?;
         let row = self.until_ready().await?;
-        let row = row.ok_or_else(|| SessionError::unexpected(format!("{text} without a row")))?;
+        let row =
+            row.ok_or_else(|| SessionError::unexpected(format!("{text} returned no rows")))?;
         let fields = row.ranges().map(|range| {
             let bytes = range.and_then(|range| row.buffer().get(range));
             Ok(String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned())
@@ -95,7 +96,7 @@ impl ReplicationConnection {
                 | Message::AuthenticationMd5Password(_)
                 | Message::AuthenticationSasl(_) => {
                     return Err(SessionError::unexpected(
-                        "it asks for a password over the socket",
+                        "password requested on the Unix socket",
                     ));
                 }
                 // Parameters, cancel key, row description, command tag, notices.
@@ -110,11 +111,11 @@ impl ReplicationConnection {
                 return Ok(message);
             }
             if self.buffer.len() > ANSWER_BYTES_MAX {
-                return Err(SessionError::unexpected("an answer that is too long"));
+                return Err(SessionError::unexpected("the response is too long"));
             }
             let read = self.stream.read_buf(&mut self.buffer).await;
             if read.map_err(broken)? == 0 {
-                return Err(SessionError::Closed("before it answered".to_owned()));
+                return Err(SessionError::Closed("no response was received".to_owned()));
             }
         }
     }

@@ -16,23 +16,23 @@ pub enum SessionError {
     Refused(String),
     /// PostgreSQL is running but not accepting connections: it is starting, not yet consistent in
     /// recovery, or stopping.
-    #[error("PostgreSQL takes no sessions now: {0}")]
+    #[error("PostgreSQL is not accepting connections: {0}")]
     Starting(String),
     /// No response in time. PostgreSQL may be hung or the machine slow: a single timeout proves
     /// nothing.
-    #[error("PostgreSQL gave no answer within {waited:?}")]
+    #[error("PostgreSQL did not respond within {waited:?}")]
     Timeout {
         /// How long pgha waited.
         waited: Duration,
     },
     /// All connections are in use. PostgreSQL is alive.
-    #[error("PostgreSQL has no free connection: {0}")]
+    #[error("PostgreSQL has no free connection slots: {0}")]
     TooManyConnections(String),
     /// An open session was terminated.
-    #[error("PostgreSQL ended the session: {0}")]
+    #[error("PostgreSQL closed the connection: {0}")]
     Closed(String),
     /// PostgreSQL answered with an error.
-    #[error("PostgreSQL answered: {message}")]
+    #[error("PostgreSQL reported: {message}")]
     Server {
         /// The five characters of the SQLSTATE (manual, appendix A).
         code: String,
@@ -43,7 +43,7 @@ pub enum SessionError {
     #[error("{0}")]
     Login(String),
     /// The response does not match the query.
-    #[error("PostgreSQL's answer is not understood: {0}")]
+    #[error("unexpected response from PostgreSQL: {0}")]
     Unexpected(String),
     /// A string cannot be quoted for use in a statement.
     #[error(transparent)]
@@ -192,7 +192,7 @@ impl Rows {
     /// The first row, or an error if there is none.
     pub fn one(&self) -> Result<&Row, SessionError> {
         self.first()
-            .ok_or_else(|| SessionError::unexpected("no row where one was expected"))
+            .ok_or_else(|| SessionError::unexpected("the query returned no rows"))
     }
 
     /// The first column of every row.
@@ -234,7 +234,7 @@ impl Row {
         match text.parse() {
             Ok(value) => Ok(Some(value)),
             Err(_) => Err(SessionError::unexpected(format!(
-                "column {column} is `{text}`"
+                "invalid value `{text}` in column {column}"
             ))),
         }
     }

@@ -33,7 +33,7 @@ pub(super) fn immutable_difference(found: &Rows, wanted: &Database) -> Option<St
     all.into_iter().find_map(|(key, wanted)| {
         let (has, wanted) = (found.first()?.text(key)?, wanted.as_ref()?);
         (plain(has) != plain(wanted)).then(|| {
-            format!("its {key} is {has}, and cannot become {wanted}: change the file, or dump it into a new database")
+            format!("cannot change {key} from {has} to {wanted}; edit the file, or dump and restore into a new database")
         })
     })
 }

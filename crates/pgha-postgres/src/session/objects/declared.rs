@@ -90,14 +90,16 @@ impl Objects {
         let is_own = |name: &&String| [SIDECAR_ROLE, replication_role].contains(&name.as_str());
         if let Some(name) = objects.named_roles().find(is_own) {
             return Err(format!(
-                "{name} is pgha's own role: take it out of the file"
+                "role {name} is reserved for pgha; remove it from the file"
             ));
         }
         let is_protected = |(name, it): &(&String, &Database)| {
             it.absent && PROTECTED_DATABASES.contains(&name.as_str())
         };
         if let Some((name, _)) = objects.databases.iter().find(is_protected) {
-            return Err(format!("pgha needs the database {name}: take `absent` out"));
+            return Err(format!(
+                "cannot drop database {name} because pgha requires it; remove `absent`"
+            ));
         }
         let inside = objects.databases.values().flat_map(|it| it.schemas.keys());
         let names = objects.named_roles().chain(objects.databases.keys());
@@ -106,7 +108,7 @@ impl Objects {
         };
         if let Some(name) = names.chain(inside).find(is_invalid) {
             return Err(format!(
-                "{name:?} is no name for PostgreSQL: expected 1 to {NAME_BYTES_MAX} bytes in one line"
+                "invalid name {name:?}: expected 1 to {NAME_BYTES_MAX} bytes without control characters"
             ));
         }
         Ok(objects)

@@ -203,7 +203,7 @@ async fn check(session: &Session, wanted: &Objects) -> Result<(), String> {
             None => exists(("1", "pg_roles", "rolname"), name).await?,
         };
         if !will_exist {
-            return Err(format!("there is no role {name}: add it under `roles`"));
+            return Err(format!("role {name} does not exist; add it under `roles`"));
         }
     }
     for (name, database) in wanted.databases.iter().filter(|(_, it)| !it.absent) {
@@ -214,7 +214,7 @@ async fn check(session: &Session, wanted: &Objects) -> Result<(), String> {
         for (name, _) in database.extensions.iter().filter(|(_, it)| !it.absent) {
             if !exists(("1", "pg_available_extensions", "name"), name).await? {
                 return Err(format!(
-                    "the extension {name} is not installed: install its package on every host"
+                    "extension {name} is not available; install its package on every host"
                 ));
             }
         }

@@ -98,7 +98,7 @@ pub(super) fn revoke_all(name: &str) -> Result<String, SessionError> {
     let guard = format!(
         "DECLARE obstacles text := (SELECT string_agg(DISTINCT CASE
             WHEN classid = 'pg_auth_members'::regclass THEN 'it has granted memberships: grant them as another role, and revoke its own grants'
-            WHEN deptype = 'r' THEN format('a policy in database %I names it: change that with `ALTER POLICY`', datname)
+            WHEN deptype = 'r' THEN format('a policy in database %I references it: change the policy with `ALTER POLICY`', datname)
             WHEN dbid = 0 THEN format('it owns %s: change the `owner`', pg_describe_object(classid, objid, 0))
             ELSE format('it owns objects in database %I: run `REASSIGN OWNED BY %s TO ...` there', datname, refobjid::regrole) END, '; ')
             {} AND (deptype IN ('o', 'r') AND classid <> 'pg_default_acl'::regclass OR classid = 'pg_auth_members'::regclass

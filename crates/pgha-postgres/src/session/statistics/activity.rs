@@ -4,14 +4,14 @@ use super::{Family, Metric, MetricQuery, counter, gauge, used_databases};
 
 const SESSIONS: Family = Family {
     prefix: "pg_stat_activity_",
-    help: "Sessions of clients, and seconds since the oldest of their transactions began.",
+    help: "Number of client sessions, and age of their oldest transaction in seconds.",
     labels: &["datname", "state", "wait_event_type"],
     metrics: &[gauge("count"), gauge("max_tx_duration")],
 };
 
 const TRANSACTIONS: Family = Family {
     prefix: "pg_long_running_",
-    help: "Open transactions of clients, and how many seconds ago the oldest began.",
+    help: "Number of open client transactions, and age of the oldest in seconds.",
     labels: &[],
     metrics: &[
         gauge("transactions"),
@@ -21,7 +21,7 @@ const TRANSACTIONS: Family = Family {
 
 const LOCKS: Family = Family {
     prefix: "pg_locks_",
-    help: "Locks that are held or waited for.",
+    help: "Number of locks held or awaited.",
     labels: &["datname", "mode"],
     metrics: &[gauge("count")],
 };
@@ -55,14 +55,15 @@ const DATABASE_COLUMNS: [Metric; 17] = [
 
 const BUSY: Family = Family {
     prefix: "pg_stat_database_",
-    help: "Seconds that sessions spent with statements.",
+    help: "Time spent executing statements, in seconds.",
     labels: &["datid", "datname"],
     metrics: &[counter("active_time_seconds_total")],
 };
 
 const AGE: Family = Family {
     prefix: "pg_database_wraparound_",
-    help: "How many transactions ago the oldest one was that is not frozen: at two thousand million PostgreSQL takes no writes.",
+    help: "Age of the oldest unfrozen transaction or multixact ID, in IDs. At about 2 billion, \
+           PostgreSQL stops accepting writes.",
     labels: &["datname"],
     metrics: &[
         gauge("age_datfrozenxid_seconds"),

@@ -40,7 +40,7 @@ fn the_manual_has_all_statistics() {
     }
     assert_eq!(
         found, wanted,
-        "docs/reference/http.md is not what the program does"
+        "docs/reference/http.md does not match the code"
     );
 }
 
@@ -64,8 +64,7 @@ fn each_version_has_each_name_once() {
 }
 
 fn table() -> String {
-    let mut text =
-        "| begin | labels | names go on with | what it says |\n|---|---|---|---|\n".to_owned();
+    let mut text = "| prefix | labels | suffixes | description |\n|---|---|---|---|\n".to_owned();
     for family in families() {
         let labels = quoted(family.labels.iter().copied());
         let names = quoted(family.metrics.iter().map(|metric| metric.name));

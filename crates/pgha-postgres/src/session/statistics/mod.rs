@@ -139,7 +139,7 @@ impl Statistics {
     fn ok_or_count_failure<T>(&mut self, answer: Result<T, SessionError>) -> Option<T> {
         answer
             .inspect_err(|error| {
-                tracing::debug!(%error, "some statistics are missing");
+                tracing::debug!(%error, "could not collect some statistics");
                 self.failures += 1;
             })
             .ok()

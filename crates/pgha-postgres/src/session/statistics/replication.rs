@@ -7,7 +7,7 @@ const ROWS_MAX: u32 = 50;
 
 const ROLE: Family = Family {
     prefix: "pg_replication_",
-    help: "Whether this is a replica, and how old its newest transaction is, in seconds.",
+    help: "Whether this is a replica, and age of its last replayed transaction in seconds.",
     labels: &[],
     metrics: &[
         gauge("is_replica"),
@@ -18,21 +18,21 @@ const ROLE: Family = Family {
 
 const RECEIVERS: Family = Family {
     prefix: "pg_stat_replication_",
-    help: "The end of WAL here, and how much of it a receiver has not replayed.",
+    help: "Current WAL position, and replay lag of each receiver, in bytes.",
     labels: &["application_name", "client_addr", "state", "slot_name"],
     metrics: &[gauge("pg_current_wal_lsn_bytes"), gauge("pg_wal_lsn_diff")],
 };
 
 const SLOTS: Family = Family {
     prefix: "pg_replication_slots_",
-    help: "Whether the slot is read, and how much WAL it keeps.",
+    help: "Whether the slot is active, and bytes of WAL it retains.",
     labels: &["slot_name", "database"],
     metrics: &[gauge("active"), gauge("pg_wal_lsn_diff")],
 };
 
 const SLOT_POSITIONS: Family = Family {
     prefix: "pg_replication_slots_",
-    help: "Positions as bytes of WAL, and how much more may be written until the slot is lost.",
+    help: "WAL positions of the slot in bytes, and how much more WAL can be written before the slot is lost.",
     labels: &["slot_name", "slot_type"],
     metrics: &[
         gauge("slot_is_active"),
@@ -44,7 +44,7 @@ const SLOT_POSITIONS: Family = Family {
 
 const ARCHIVER: Family = Family {
     prefix: "pg_stat_archiver_",
-    help: "Files of WAL that were archived, failed tries, and seconds since the last file.",
+    help: "WAL files archived, failed attempts, and seconds since the last file was archived.",
     labels: &[],
     metrics: &[
         counter("archived_count"),

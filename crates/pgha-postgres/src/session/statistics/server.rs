@@ -4,14 +4,14 @@ use super::{Family, Metric, MetricQuery, counter, gauge, used_databases};
 
 const START: Family = Family {
     prefix: "pg_postmaster_",
-    help: "When PostgreSQL was started, in seconds since 1970.",
+    help: "PostgreSQL start time, in seconds since the Unix epoch.",
     labels: &[],
     metrics: &[gauge("start_time_seconds")],
 };
 
 const VERSION: Family = Family {
     prefix: "pg_",
-    help: "The version of PostgreSQL.",
+    help: "PostgreSQL version.",
     labels: &["short_version", "version"],
     metrics: &[gauge("static")],
 };
@@ -63,14 +63,14 @@ const CHECKPOINTS: Family = Family {
 
 const SIZES: Family = Family {
     prefix: "pg_database_",
-    help: "Bytes on the disk.",
+    help: "Database size on disk, in bytes.",
     labels: &["datname"],
     metrics: &[gauge("size_bytes")],
 };
 
 const WAL: Family = Family {
     prefix: "pg_wal_",
-    help: "Files of WAL on the disk, and their size.",
+    help: "Number and total size of WAL segments on disk.",
     labels: &[],
     metrics: &[gauge("segments"), gauge("size_bytes")],
 };
@@ -146,7 +146,7 @@ pub(super) fn slow_queries() -> [MetricQuery; 2] {
 
 const SETTINGS: Family = Family {
     prefix: "pg_settings_",
-    help: "The setting of PostgreSQL with this name, in the unit at its end.",
+    help: "Value of the PostgreSQL setting, in the unit given by the metric's suffix.",
     labels: &[],
     metrics: &LIST,
 };
