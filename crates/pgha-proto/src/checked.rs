@@ -108,7 +108,7 @@ fn text(field: &'static str, value: &str) -> Result<String, FieldError> {
     Err(FieldError {
         field,
         value: format!("{:?}", value.chars().take(40).collect::<String>()),
-        expected: "1 to 128 bytes without blanks or control characters",
+        expected: "1 to 128 bytes without whitespace or control characters",
     })
 }
 
@@ -134,7 +134,7 @@ pub fn check_form(request: &v1::FormRequest) -> Result<(), FieldError> {
             return Err(FieldError {
                 field: "member.raft_id",
                 value: id.to_string(),
-                expected: "an id of its own for each member",
+                expected: "a unique id for each member",
             });
         }
     }
