@@ -51,8 +51,8 @@ async fn wait_for_capacity(shared: &Shared, port: PortKind, logged_at: &mut Opti
             tracing::warn!(
                 max,
                 ?port,
-                "as many connections as the limit of open files allows: new ones wait in the \
-                 kernel's backlog; raise the hard limit (LimitNOFILE of systemd, `ulimit -Hn`)"
+                "open file limit reached: new connections wait in the listen backlog; raise the \
+                 hard limit (systemd: LimitNOFILE; shell: `ulimit -Hn`)"
             );
         }
         // Woken or not, the count decides.
@@ -66,7 +66,7 @@ async fn pause_after(error: &io::Error, port: PortKind, shared: &Shared) {
         return;
     }
     count(&shared.stats.accept_failures_total);
-    tracing::warn!(%error, ?port, "cannot accept; new connections wait in the kernel's backlog");
+    tracing::warn!(%error, ?port, "could not accept connection; new connections wait in the listen backlog");
     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
 }
 
@@ -102,7 +102,7 @@ fn assign_to_worker(
         let _counted = (worker_slot, connection_slot);
         match detached.and_then(TcpStream::from_std) {
             Ok(client) => handshake::serve(client, peer, port, shared, worker).await,
-            Err(error) => tracing::warn!(%error, %peer, "cannot watch an accepted connection"),
+            Err(error) => tracing::warn!(%error, %peer, "could not register an accepted connection for polling"),
         }
     });
 }

@@ -12,7 +12,7 @@ use crate::gate::{BootClock, GateCell, Permit};
 
 /// The request's epoch is lower than that of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("read admission was set for epoch {current}: an order of epoch {asked} comes too late")]
+#[error("stale command for epoch {asked}: read admission is already set for epoch {current}")]
 pub struct AdmissionRefused {
     pub asked: Epoch,
     pub current: Epoch,

@@ -101,7 +101,7 @@ impl ClientMap {
         let text = format!("{text:<width$}\n", width = LINE_BYTES - 1);
         let at = line * LINE_BYTES as u64;
         if let Err(error) = self.file.write_all_at(text.as_bytes(), at) {
-            tracing::debug!(%error, "the client of a session is not noted");
+            tracing::debug!(%error, "could not record the client address of a session");
         }
     }
 }

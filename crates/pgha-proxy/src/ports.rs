@@ -26,10 +26,10 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Another process is using the port.
-    #[error("the {0} port {1} is taken by another process: stop that one or change {2}")]
+    #[error("the {0} port {1} is already in use; stop the process that uses it, or change {2}")]
     Taken(PortKind, SocketAddr, &'static str),
     /// Any other reason.
-    #[error("cannot listen on the {0} port {1}: {3}; change {2}")]
+    #[error("could not listen on the {0} port {1}: {3}; change {2}")]
     Refused(PortKind, SocketAddr, &'static str, io::Error),
 }
 
@@ -37,10 +37,10 @@ pub enum BindError {
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The threads could not be started.
-    #[error("cannot start the threads of the client ports: {0}")]
+    #[error("could not start the proxy threads: {0}")]
     Threads(#[source] io::Error),
     /// A listening socket failed.
-    #[error("a client port cannot be listened on any more: {0}")]
+    #[error("could not continue listening on a client port: {0}")]
     Accept(#[source] io::Error),
 }
 
@@ -177,7 +177,7 @@ impl Ports {
 }
 
 fn address_of(listener: Option<&TcpListener>) -> io::Result<SocketAddr> {
-    let listener = listener.ok_or_else(|| io::Error::other("this port is turned off"))?;
+    let listener = listener.ok_or_else(|| io::Error::other("this port is disabled"))?;
     listener.local_addr()
 }
 

@@ -103,13 +103,13 @@ impl Preamble {
     pub(crate) fn decode(packet: &[u8]) -> Result<Self, &'static str> {
         match (packet.len(), packet.get(17)) {
             (PREAMBLE_BYTES, Some(1)) | (WITH_CLIENT_BYTES, Some(2)) => {}
-            (PREAMBLE_BYTES | WITH_CLIENT_BYTES, _) => return Err("its version"),
-            _ => return Err("its length"),
+            (PREAMBLE_BYTES | WITH_CLIENT_BYTES, _) => return Err("unsupported version"),
+            _ => return Err("wrong length"),
         }
         let kind = match packet[16] {
             b'w' => PortKind::ReadWrite,
             b'r' => PortKind::ReadOnly,
-            _ => return Err("its kind"),
+            _ => return Err("unknown port type"),
         };
         let mut epoch = [0; 8];
         epoch.copy_from_slice(&packet[8..16]);

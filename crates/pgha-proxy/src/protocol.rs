@@ -49,10 +49,12 @@ pub enum FirstPacket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// Too short or too long.
-    #[error("a first packet of {0} bytes: PostgreSQL accepts 8 to {STARTUP_BYTES_MAX}")]
+    #[error("invalid startup packet length {0}: expected 8 to {STARTUP_BYTES_MAX} bytes")]
     Length(u32),
     /// A preamble that this version does not understand.
-    #[error("a forwarded connection whose preamble is not understood ({0}): run one version")]
+    #[error(
+        "invalid preamble on a forwarded connection ({0}); run the same pgha version on all members"
+    )]
     Preamble(&'static str),
 }
 

@@ -60,15 +60,15 @@ impl Resolver {
             Ok(Ok(answer)) => match answer.clone() {
                 Some(Ok(found)) => return Ok(found),
                 Some(Err(error)) => error,
-                None => "no answer".to_owned(),
+                None => "no response".to_owned(),
             },
-            Ok(Err(_)) => "no answer".to_owned(),
-            Err(_) => format!("no answer in {limit:?}"),
+            Ok(Err(_)) => "no response".to_owned(),
+            Err(_) => format!("timed out after {limit:?}"),
         };
         // Treat the stale result as fresh, or every connection would wait for the unresponsive name
         // service.
         let stale = self.cached(host, None);
-        let stale = stale.ok_or_else(|| format!("cannot resolve {host}: {error}"))?;
+        let stale = stale.ok_or_else(|| format!("could not resolve {host}: {error}"))?;
         self.0.lock().insert(host, stale.clone());
         Ok(stale)
     }
@@ -134,7 +134,7 @@ impl HostNames {
             return known;
         }
         let found = timeout(limit, lookup(address)).await.unwrap_or_else(|_| {
-            tracing::debug!(%address, "the name service does not tell the name of a client's host");
+            tracing::debug!(%address, "reverse DNS lookup of the client address timed out");
             None
         });
         let mut known = self.0.lock();

@@ -55,7 +55,7 @@ pub(crate) async fn connect_local(
         // Otherwise bind would reserve a port exclusively for each of these many connections.
         if let Err(error) = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true) {
             // Emulators such as qemu-user lack it.
-            tracing::debug!(%error, "cannot set IP_BIND_ADDRESS_NO_PORT");
+            tracing::debug!(%error, "could not set IP_BIND_ADDRESS_NO_PORT");
         }
         socket.bind((from, 0).into())?;
     }
@@ -86,7 +86,7 @@ pub(crate) async fn connect_member(
 pub(crate) fn set_user_timeout(stream: &TcpStream, bounded: bool) {
     let limit = bounded.then_some(MEMBER_USER_TIMEOUT);
     if let Err(error) = SockRef::from(stream).set_tcp_user_timeout(limit) {
-        tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT");
+        tracing::debug!(%error, "could not set TCP_USER_TIMEOUT");
     }
 }
 
@@ -105,7 +105,7 @@ async fn connect(socket: TcpSocket, address: SocketAddr, limit: Duration) -> io:
         Ok(connected) => connected,
         Err(_) => Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("silent for {limit:?}"),
+            format!("timed out after {limit:?}"),
         )),
     }
 }
@@ -114,7 +114,7 @@ async fn connect(socket: TcpSocket, address: SocketAddr, limit: Duration) -> io:
 /// were not delivered when the gate shut must not be delivered afterwards.
 pub(crate) fn reset_on_close(stream: &TcpStream) {
     if let Err(error) = SockRef::from(stream).set_linger(Some(Duration::ZERO)) {
-        tracing::warn!(%error, "cannot set SO_LINGER: the session is closed without a reset");
+        tracing::warn!(%error, "could not set SO_LINGER; closing the connection without a TCP reset");
     }
 }
 

@@ -22,10 +22,12 @@ pub(crate) use cell::{GateCell, Login, Permit};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GateRefused {
     /// The gate has seen a higher epoch, or was never set to this one.
-    #[error("the gate is set to epoch {current}, not to {asked}: ask with the current epoch")]
+    #[error("the command is for epoch {asked}, but the gate is set to epoch {current}")]
     OtherEpoch { asked: Epoch, current: Epoch },
     /// The gate has closed for this epoch, and nothing opens it for the same epoch again.
-    #[error("the gate has closed for epoch {epoch} for good: only a higher epoch opens it")]
+    #[error(
+        "the gate is permanently closed for epoch {epoch}; writes can resume only in a later epoch"
+    )]
     Closed { epoch: Epoch },
 }
 

@@ -57,7 +57,7 @@ pub(super) async fn attempt(
         Ok(_) | Err(AttemptError::Client) => {}
         Err(AttemptError::Server(why)) => {
             count(&shared.stats.attempts_failed_total);
-            tracing::debug!(%name, %why, "attempt failed before the first answer");
+            tracing::debug!(%name, %why, "connection attempt failed before the server responded");
             if let Some(key) = target {
                 shared.balancer.avoid(&key);
             }
@@ -85,7 +85,7 @@ async fn try_candidate(
         server = connecting => server.map_err(|error| failed(&error))?,
         // A host that is gone does not even refuse the connection: stop waiting for it when its
         // epoch ends.
-        () = wait_until_closed(&permit, shared) => return Err(failed(&"its epoch ended before it was reached")),
+        () = wait_until_closed(&permit, shared) => return Err(failed(&"the epoch ended while connecting")),
     };
     let (mut greeting, login) = match &address {
         // Count the login before the first check of the gate: either this attempt sees a handover,
@@ -178,11 +178,11 @@ pub(super) async fn connect(
             };
             let connected = connect_local(*postgres, from, limit).await;
             connected
-                .map_err(|error| format!("cannot connect to PostgreSQL on {postgres}: {error}"))
+                .map_err(|error| format!("could not connect to PostgreSQL on {postgres}: {error}"))
         }
         Address::Member(port, kind) => {
             let connected = connect_member(*port, *kind, limit).await;
-            connected.map_err(|error| format!("cannot connect: {error}"))
+            connected.map_err(|error| format!("could not connect: {error}"))
         }
         Address::Sidecar(address, preamble) => {
             let (epoch, limits) = (preamble.epoch, &shared.limits);
@@ -213,7 +213,7 @@ async fn connect_sidecar(
 ) -> Result<TcpStream, String> {
     let limit = shared.limits.resolve_timeout;
     let resolved = shared.resolver.resolve(address, limit).await?;
-    let mut last = format!("{address} resolves to no address");
+    let mut last = format!("{address} did not resolve to any address");
     // All addresses share one limit, so that a name with many of them does not hold the client for
     // long. Each gets only its share, so that a first address that drops packets leaves time to the
     // others.
@@ -223,7 +223,7 @@ async fn connect_sidecar(
         let left = deadline.saturating_duration_since(Instant::now());
         match connect_member(candidate, kind, left / shares).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = format!("cannot connect to {address}: {error}"),
+            Err(error) => last = format!("could not connect to {address}: {error}"),
         }
     }
     Err(last)
@@ -243,7 +243,7 @@ pub(super) async fn exchange(
     let mut greeted = false;
     loop {
         if permit.is_closed() || permit.is_draining() {
-            let why = "its epoch ends and it has not answered";
+            let why = "no response before the end of the epoch";
             return Err(AttemptError::Server(why.to_owned()));
         }
         let unsent = if greeted {
@@ -273,9 +273,9 @@ async fn read_answer(server: &TcpStream) -> Result<Vec<u8>, AttemptError> {
         server.readable().await.map_err(server_error)?;
         let mut answer = [0; ANSWER_BYTES];
         match server.try_read(&mut answer) {
-            Ok(0) => return refused("closed without an answer"),
+            Ok(0) => return refused("closed the connection without responding"),
             Ok(count) if is_cannot_connect_now(&answer[..count]) => {
-                return refused("accepts no connections at the moment");
+                return refused("not currently accepting connections");
             }
             Ok(count) => return Ok(answer[..count].to_vec()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -290,7 +290,7 @@ fn server_error(error: io::Error) -> AttemptError {
 
 fn timeout_error(shared: &Shared) -> AttemptError {
     let limit = shared.limits.answer_timeout;
-    AttemptError::Server(format!("no answer within {limit:?}"))
+    AttemptError::Server(format!("no response within {limit:?}"))
 }
 
 /// Continues with a server that has declined to encrypt.

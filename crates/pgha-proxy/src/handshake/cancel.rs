@@ -42,8 +42,8 @@ pub(super) async fn send(request: &[u8], candidate: Candidate, shared: &Shared) 
     let sent = timeout(limit, deliver(request, candidate, shared)).await;
     match &sent {
         Ok(Ok(())) => count(&shared.stats.cancels_total),
-        Ok(Err(why)) => tracing::info!(%name, %why, "cancel request not delivered"),
-        Err(_) => tracing::info!(%name, "cancel request not confirmed in time"),
+        Ok(Err(why)) => tracing::info!(%name, %why, "could not deliver cancel request"),
+        Err(_) => tracing::info!(%name, "cancel request timed out"),
     }
     matches!(sent, Ok(Ok(())))
 }

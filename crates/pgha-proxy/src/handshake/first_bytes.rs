@@ -21,21 +21,21 @@ const READ_BYTES: usize = 1024;
 /// Why a client's first packet was not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum StartupError {
-    #[error("the client left")]
+    #[error("the client disconnected")]
     Closed,
-    #[error("no first packet within {0:?}")]
+    #[error("no startup packet within {0:?}")]
     Timeout(Duration),
     #[error(transparent)]
     NotPostgres(#[from] ProtocolError),
-    #[error("the client asked for encryption again and again")]
+    #[error("the client sent too many encryption requests")]
     TooManyOffers,
     #[error("{0}")]
     Header(&'static str),
-    #[error("its address has too many silent connections")]
+    #[error("too many connections from this address have not sent a startup packet")]
     TooManySilent,
     #[error(
-        "a connection from {0} begins with the PROXY protocol and is refused: if that is your load balancer, add its address \
-         to proxy.trusted_proxies"
+        "rejected a PROXY protocol connection from untrusted address {0}; if this is your load \
+         balancer, add its address to proxy.trusted_proxies"
     )]
     UntrustedProxyHeader(IpAddr),
 }
@@ -199,7 +199,9 @@ pub(super) async fn write_all(
     while !bytes.is_empty() {
         stream.writable().await?;
         if !may_pass() {
-            return Err(io::Error::other("the gate is shut"));
+            return Err(io::Error::other(
+                "the server is not accepting client traffic",
+            ));
         }
         match stream.try_write(bytes) {
             Ok(count) => bytes = &bytes[count..],

@@ -65,7 +65,7 @@ pub(super) async fn wait_for_server(
             let max = shared.limits.held_max;
             held = Gauge::enter_below(&shared.stats.held_now, max);
             if held.is_none() {
-                let why = format!("{why}, and {max} others wait already");
+                let why = format!("{why}, and {max} other connections are already waiting");
                 return Err(refused(packet, CANNOT_CONNECT_NOW, why));
             }
             count(&shared.stats.held_total);

@@ -285,7 +285,7 @@ fn not_served(failed: AttemptError) -> HandshakeEnd {
     match failed {
         AttemptError::Client => HandshakeEnd::ClientGone,
         AttemptError::Server(why) => {
-            tracing::debug!(%why, "forwarded connection not served");
+            tracing::debug!(%why, "could not serve forwarded connection");
             HandshakeEnd::ForwardRefused
         }
     }

@@ -123,7 +123,7 @@ pub(super) fn forwarded(
 
 fn read_only(shared: &Shared, routes: &Routes, client: IpAddr) -> Plan {
     let mut candidates = replicas(shared, routes, Some(client));
-    let mut why = "no replica is fit to serve reads".to_owned();
+    let mut why = "no replica is available for reads".to_owned();
     if routes.fallback_to_primary {
         match primary(shared, routes, Gate::enter) {
             Ok(primary) => candidates.extend(primary),
@@ -192,8 +192,8 @@ fn primary(
             Some(permit) if permit.epoch() == routes.epoch => {
                 Ok(vec![local_primary(*postgres, permit)])
             }
-            Some(_) => Err("the primary's lease is of another epoch".to_owned()),
-            None => Err("the gate of the primary is shut".to_owned()),
+            Some(_) => Err("the primary's lease is for a different epoch".to_owned()),
+            None => Err("the primary is not accepting writes".to_owned()),
         },
         Route::Remote {
             member,

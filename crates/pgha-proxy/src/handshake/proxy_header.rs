@@ -35,9 +35,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Option<SocketAddr>, usize)>, 
             };
             Ok(Some((client, header.len())))
         }
-        HeaderResult::V1(Err(_)) | HeaderResult::V2(Err(_)) => {
-            Err("no header of the PROXY protocol")
-        }
+        HeaderResult::V1(Err(_)) | HeaderResult::V2(Err(_)) => Err("invalid PROXY protocol header"),
     }
 }
 

@@ -69,7 +69,8 @@ impl Relay {
         if !idle {
             return Poll::Pending;
         }
-        let message = "pgha ends this session between two transactions: connect again";
+        let message =
+            "pgha is terminating this connection between transactions; reconnect to continue";
         let response = error_response(ADMIN_SHUTDOWN, message);
         match self.to_client.finish_with(
             cx,
@@ -89,7 +90,8 @@ impl Relay {
         cx: &mut Context<'_>,
         whole: bool,
     ) -> SessionEnd {
-        let message = "the wait for the replicas was cancelled: the commit is on this member, and a failover may take it back";
+        let message = "the wait for synchronous replication was cancelled: the transaction has \
+                       committed on this member, but could be lost in a failover";
         let response = error_response(TRANSACTION_RESOLUTION_UNKNOWN, message);
         if whole {
             let gate = || self.permit.may_pass();
