@@ -22,8 +22,8 @@ pub enum StateError {
 /// The cluster's feature level is higher than this binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at feature level {level}, and this program (pgha {}) knows level {} at the most: install the \
-     version that the other members run, or a later one",
+    "the cluster is at feature level {level}, but this binary (pgha {}) only supports up to level \
+     {}: install the version that the other members run, or a later one",
     env!("CARGO_PKG_VERSION"),
     Level::KNOWN
 )]

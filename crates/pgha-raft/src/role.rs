@@ -110,7 +110,7 @@ pub enum RaftFailure {
     #[error(transparent)]
     Outdated(Outdated),
     /// openraft stopped, for the reason it gives.
-    #[error("Raft has ended on this member: {0}")]
+    #[error("Raft has stopped on this member: {0}")]
     Raft(String),
 }
 
@@ -174,7 +174,7 @@ impl Publisher {
             (None, Some(outdated)) => RaftFailure::Outdated(outdated),
             (None, None) => {
                 RaftFailure::Raft(match &self.core.raft.metrics().borrow().running_state {
-                    Ok(()) => "its task ended".to_owned(),
+                    Ok(()) => "the Raft task exited".to_owned(),
                     Err(error) => error.to_string(),
                 })
             }

@@ -45,8 +45,7 @@ impl RaftService {
 
     fn core(&self) -> Result<Arc<Core>, Status> {
         let core = self.core.read();
-        let absent =
-            || Status::unavailable("this member takes no part in Raft yet, or not any more");
+        let absent = || Status::unavailable("Raft is not running on this member");
         core.clone().ok_or_else(absent)
     }
 
@@ -73,7 +72,7 @@ impl RaftService {
         // While the disk is stalled, the leader keeps resending entries. Without a limit they would
         // exhaust memory.
         let _one = core.appends.try_acquire().map_err(|_| {
-            Status::unavailable("earlier entries are still being written: the disk stands still")
+            Status::unavailable("the disk is stalled: earlier entries are still being written")
         })?;
         let response = core.raft.append_entries(rpc).await.map_err(stopped)?;
         if response.is_success() {
@@ -145,7 +144,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::SnapshotReply>, Status> {
         let names = ProvenNames::of(&request);
         let mut stream = request.into_inner();
-        let nothing = || Status::invalid_argument("a snapshot stream without a chunk");
+        let nothing = || Status::invalid_argument("the snapshot stream is empty");
         let first = stream.message().await?.ok_or_else(nothing)?;
         let core = self.admit(&names, first.identity.as_ref())?;
         let vote = codec::vote_from_proto("vote", first.vote.as_ref()).map_err(invalid)?;
@@ -189,5 +188,5 @@ fn record_leader_contact(core: &Core, vote: &Vote) {
 }
 
 fn stopped(error: impl std::error::Error) -> Status {
-    Status::unavailable(format!("Raft has ended here: {error}"))
+    Status::unavailable(format!("Raft has stopped on this member: {error}"))
 }

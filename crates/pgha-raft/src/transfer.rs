@@ -26,10 +26,10 @@ pub enum TransferError {
     #[error(transparent)]
     NotLeader(#[from] ProposeError),
     /// The target has no vote.
-    #[error("Raft id {0} has no vote, only a voter can lead")]
+    #[error("Raft id {0} is not a voter and cannot become Raft leader")]
     NotVoter(RaftId),
     /// The target did not become leader in time. It may still do so.
-    #[error("Raft id {to} did not take the lead within {waited:?}: {reason}")]
+    #[error("Raft id {to} did not become Raft leader within {waited:?}: {reason}")]
     TimedOut {
         /// The target.
         to: RaftId,
@@ -93,7 +93,7 @@ impl Drop for HeartbeatPause<'_> {
 }
 
 async fn try_until(core: &Core, to: RaftId, peer: &Peer, end: Mono) -> Result<(), String> {
-    let mut reason = "it was not asked yet".to_owned();
+    let mut reason = "no transfer request was sent".to_owned();
     loop {
         let remaining = end.since(clock::now());
         if remaining.is_zero() {
@@ -107,7 +107,7 @@ async fn try_until(core: &Core, to: RaftId, peer: &Peer, end: Mono) -> Result<()
             Some(leader) if leader == to.0 => return Ok(()),
             // Another member won the election, and only it could transfer leadership now.
             Some(leader) if leader != core.my_id() => {
-                return Err(format!("Raft id {leader} took the lead instead"));
+                return Err(format!("Raft id {leader} became leader instead"));
             }
             _ => tokio::time::sleep(RETRY_DELAY.min(remaining)).await,
         }
@@ -123,7 +123,7 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, remaining: Duration) -> 
     // Block new entries (thesis, 3.10). A target that lacks an entry loses the votes of the members
     // that have it, and this leader would step down before noticing.
     let exclusive = timeout(end.since(clock::now()), core.proposals.write()).await;
-    let _exclusive = exclusive.map_err(|_| "a command before it has no outcome yet".to_owned())?;
+    let _exclusive = exclusive.map_err(|_| "an earlier command is still pending".to_owned())?;
     let last = wait_for_catch_up(core, to.0, end.since(clock::now())).await?;
     let remaining = end.since(clock::now());
     let (mut client, identity) = core
@@ -143,7 +143,7 @@ async fn try_once(core: &Core, to: RaftId, peer: &Peer, remaining: Duration) -> 
             (!reply.started).then_some(reply.reason)
         }
         Ok(Err(status)) => Some(status.message().to_owned()),
-        Err(_) => Some(format!("no answer within {remaining:?}")),
+        Err(_) => Some(format!("no response within {remaining:?}")),
     };
     if let Some(reason) = refusal {
         return Err(reason);
@@ -173,7 +173,9 @@ async fn wait_for_catch_up(
     });
     match timeout(remaining, waited).await {
         Ok(Ok(_)) => Ok(last),
-        Ok(Err(_)) => Err("Raft has ended here".to_owned()),
-        Err(_) => Err(format!("it did not get the whole log within {remaining:?}")),
+        Ok(Err(_)) => Err("Raft has stopped on this member".to_owned()),
+        Err(_) => Err(format!(
+            "it did not catch up with the Raft log within {remaining:?}"
+        )),
     }
 }

@@ -235,36 +235,36 @@ pub const COMMAND_BYTES_MAX: usize = 16 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was written. Propose to the leader instead.
-    #[error("this member does not lead the Raft group, {}", describe_leader(.leader.as_ref()))]
+    #[error("this member is not the Raft leader; {}", describe_leader(.leader.as_ref()))]
     NotLeader {
         /// The Raft leader, if known.
         leader: Option<Leader>,
     },
     /// Nothing was written. openraft would accept the command and keep it until a quorum is back,
     /// perhaps long after the caller gave up.
-    #[error("no quorum answered this leader for {}", describe_silence(.silent))]
+    #[error("the Raft leader has not heard from a quorum for {}", describe_silence(.silent))]
     NoQuorum {
         /// Time since a quorum last answered; `None` if none ever did.
         silent: Option<Duration>,
     },
     /// The command may have been written and may still be committed.
-    #[error("no outcome after {0:?}; the command may still be committed")]
+    #[error("timed out after {0:?}; the command may still be committed")]
     TimedOut(Duration),
     /// The command was written, then this member lost leadership. The command may still be
     /// committed.
-    #[error("this member lost the lead before the outcome was known, {}", describe_leader(.leader.as_ref()))]
+    #[error("this member lost Raft leadership before the outcome was known; {}", describe_leader(.leader.as_ref()))]
     LeadershipLost {
         /// The current Raft leader, if known.
         leader: Option<Leader>,
     },
     /// Nothing was written.
-    #[error("the command takes {bytes} bytes, at most {COMMAND_BYTES_MAX} are taken")]
+    #[error("the command is too large: {bytes} bytes, maximum {COMMAND_BYTES_MAX}")]
     TooLarge {
         /// Its size.
         bytes: usize,
     },
     /// Raft has stopped on this member, and the process has to exit.
-    #[error("Raft has ended on this member: {0}")]
+    #[error("Raft has stopped on this member: {0}")]
     Fatal(String),
 }
 
@@ -280,14 +280,19 @@ impl ProposeError {
 
 fn describe_leader(leader: Option<&Leader>) -> String {
     leader.map_or_else(
-        || "who leads is not known".to_owned(),
-        |leader| format!("{} at {} leads", leader.name, leader.address),
+        || "the current leader is unknown".to_owned(),
+        |leader| {
+            format!(
+                "the current leader is {} at {}",
+                leader.name, leader.address
+            )
+        },
     )
 }
 
 fn describe_silence(silent: &Option<Duration>) -> String {
     silent.map_or_else(
-        || "as long as it leads".to_owned(),
+        || "its entire term".to_owned(),
         |silent| format!("{silent:?}"),
     )
 }

@@ -75,7 +75,7 @@ fn ping_overdue(core: &Core, now: Mono) -> Mono {
 }
 
 fn enter_phase(core: &Core, now: Mono, silent: bool) -> Phase {
-    tracing::debug!(silent, "no quorum answers this leader");
+    tracing::debug!(silent, "this Raft leader cannot reach a quorum");
     core.raft.runtime_config().heartbeat(!silent);
     let leases = if silent {
         SILENT_LEASES

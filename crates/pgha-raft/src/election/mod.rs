@@ -82,7 +82,7 @@ impl ElectionTask {
     fn detect_pause(&mut self, planned: Mono) {
         let now = clock::now();
         if now.since(planned) > LEASE / 2 {
-            tracing::warn!(late = ?now.since(planned), "this process was paused; waiting for the leader anew");
+            tracing::warn!(late = ?now.since(planned), "this process was paused; restarting the Raft election timer");
             self.core.leader_contact.reset_silence(now);
             self.timer = ElectionTimer::new(random_jitter());
         }
@@ -182,7 +182,7 @@ impl ElectionTask {
         tracing::info!(
             term = term(&before.vote) + 1,
             gone = contact.gone.is_some(),
-            "standing for election"
+            "starting a Raft election"
         );
         elect(&self.core).await;
     }
@@ -227,7 +227,7 @@ pub(crate) async fn accept_transfer(
     if !matches!(timeout(deadline, caught_up).await, Ok(Ok(_))) {
         let last = core.store.log_bounds().1.as_ref().map(log_id_to_proto);
         return Err(format!(
-            "the log ends at {} after {deadline:?}, {} is needed",
+            "its Raft log ends at {} after waiting {deadline:?}, but must reach {}",
             log_id_text(last.as_ref()),
             log_id_text(at_least),
         ));
@@ -243,17 +243,17 @@ pub(crate) async fn accept_transfer(
         .voter_ids()
         .any(|id| id == me)
     {
-        return Err("this member has no vote".to_owned());
+        return Err("this member is not a voter".to_owned());
     }
     if core.vote_hold_remaining(clock::now()).is_some() {
-        return Err("no other member has confirmed its store yet".to_owned());
+        return Err("no other member has confirmed its Raft store yet".to_owned());
     }
     if core.is_writing(clock::now()) {
-        return Err("its disk has not finished a write".to_owned());
+        return Err("it is waiting for a disk write".to_owned());
     }
     let term = term(&server.vote) + 1;
     core.transport.transfer_term.store(term, Ordering::SeqCst);
-    tracing::info!(term, "taking the lead at the leader's request");
+    tracing::info!(term, "taking over Raft leadership at the leader's request");
     elect(core).await;
     Ok(())
 }

@@ -43,21 +43,24 @@ pub(crate) async fn handle_request(core: &Core, request: &v1::PreVoteRequest) ->
 async fn refusal(core: &Core, request: &v1::PreVoteRequest) -> Option<String> {
     if let Some(rest) = core.vote_hold_remaining(clock::now()) {
         return Some(format!(
-            "no other member has confirmed its store yet, it votes in {rest:?} at the latest"
+            "no other member has confirmed its Raft store yet; it can vote in {rest:?} at the latest"
         ));
     }
     let mine = term(&core.server_metrics().vote);
     if request.term <= mine {
-        return Some(format!("term {} is not above {mine}", request.term));
+        return Some(format!(
+            "term {} is not newer than term {mine}",
+            request.term
+        ));
     }
     // The write may be a vote, whose election a new one would abort.
     if core.is_writing(clock::now()) {
-        return Some("its disk has not finished a write".to_owned());
+        return Some("it is waiting for a disk write".to_owned());
     }
     let last = core.store.log_bounds().1;
     if request.last_log.as_ref().map(log_id_from_proto) < last {
         return Some(format!(
-            "its log ends at {}, this one at {}",
+            "the candidate's log ends at {}, behind this voter's at {}",
             log_id_text(request.last_log.as_ref()),
             log_id_text(last.as_ref().map(log_id_to_proto).as_ref()),
         ));
@@ -66,10 +69,12 @@ async fn refusal(core: &Core, request: &v1::PreVoteRequest) -> Option<String> {
         verify_leader_gone(core, request.gone_leader_raft_id).await;
     }
     match core.leader_presence(clock::now()) {
-        LeaderPresence::Fresh(rest) if core.is_leader() => {
-            Some(format!("this member leads, for {rest:?} more at least"))
-        }
-        LeaderPresence::Fresh(rest) => Some(format!("the leader is not missed before {rest:?}")),
+        LeaderPresence::Fresh(rest) if core.is_leader() => Some(format!(
+            "this member is the Raft leader for at least another {rest:?}"
+        )),
+        LeaderPresence::Fresh(rest) => Some(format!(
+            "the current Raft leader does not time out for another {rest:?}"
+        )),
         LeaderPresence::Silent | LeaderPresence::Gone => None,
     }
 }
@@ -143,7 +148,7 @@ pub(crate) async fn request_votes(core: &Core, term: u64, gone_leader: Option<u6
         if reply.granted {
             granted.insert(id);
         } else {
-            tracing::debug!(voter = id, reason = %reply.reason, "would not vote for this member");
+            tracing::debug!(voter = id, reason = %reply.reason, "Raft pre-vote was rejected");
         }
     }
     Tally {

@@ -57,19 +57,21 @@ pub enum MembershipError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// No such member.
-    #[error("Raft id {0} is no member")]
+    #[error("Raft id {0} is not a member")]
     NotMember(RaftId),
     /// Another store has this id already: ids are never used again.
-    #[error("Raft id {0} belongs to another store already")]
+    #[error("Raft id {0} already belongs to a different store")]
     IdTaken(RaftId),
     /// The leader cannot leave, because it is part of its own majority.
-    #[error("Raft id {0} leads: move the lead to another voter first")]
+    #[error("Raft id {0} is the Raft leader: transfer leadership to another voter first")]
     IsLeader(RaftId),
     /// The group already has the maximum number of voters.
-    #[error("there are {VOTERS_MAX} voters already, remove one first")]
+    #[error("the limit of {VOTERS_MAX} voters has been reached: remove one first")]
     TooManyVoters,
     /// Too few of the remaining voters are alive.
-    #[error("of the voters {voters:?} that it leaves only {alive:?} answer, that is no majority")]
+    #[error(
+        "this change would lose the quorum: of the resulting voters {voters:?}, only {alive:?} are reachable"
+    )]
     LosesQuorum {
         /// The voters after the change.
         voters: BTreeSet<RaftId>,
@@ -77,7 +79,7 @@ pub enum MembershipError {
         alive: BTreeSet<RaftId>,
     },
     /// The new voter has not caught up. It remains a learner and continues to replicate.
-    #[error("Raft id {id} did not get the log within {waited:?}; it goes on as a learner")]
+    #[error("Raft id {id} did not catch up within {waited:?}; it remains a non-voting learner")]
     Behind {
         /// The new voter.
         id: RaftId,
@@ -85,7 +87,7 @@ pub enum MembershipError {
         waited: Duration,
     },
     /// Another change is not committed yet.
-    #[error("another change of the membership is not committed yet: {0}")]
+    #[error("another membership change is still in progress: {0}")]
     InProgress(String),
 }
 
@@ -119,7 +121,7 @@ impl ChangeQueue {
             deadline,
             done,
         };
-        let ended = || ProposeError::Fatal("its membership task ended".to_owned()).into();
+        let ended = || ProposeError::Fatal("the membership task exited".to_owned()).into();
         let placed = async {
             self.requests.send(request).await.ok()?;
             outcome.await.ok()

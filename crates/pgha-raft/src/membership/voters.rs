@@ -84,7 +84,7 @@ async fn wait_for_log(core: &Core, id: RaftId, deadline: Duration) -> Outcome {
     });
     match timeout(waited, near).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(ProposeError::Fatal("its task ended".to_owned()).into()),
+        Ok(Err(_)) => Err(ProposeError::Fatal("the Raft task exited".to_owned()).into()),
         Err(_) => Err(MembershipError::Behind { id, waited }),
     }
 }

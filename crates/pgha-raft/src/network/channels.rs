@@ -126,7 +126,7 @@ impl AppendStream {
 
     async fn reply(mut self) -> Result<(Self, v1::AppendReply), Status> {
         let reply = unless_replaced(&mut self.connection, self.replies.message()).await?;
-        let ended = || Status::unavailable("the stream ended without an answer");
+        let ended = || Status::unavailable("the stream closed without a response");
         Ok((self, reply.ok_or_else(ended)?))
     }
 }

@@ -122,7 +122,7 @@ impl Transport {
     }
 
     fn handle_refusal(&self, refusal: Status) -> RpcError {
-        tracing::debug!(%refusal, "a member does not take what Raft sends");
+        tracing::debug!(%refusal, "Raft request to a member failed");
         self.observe_refusal(&refusal);
         unreachable_error(refusal)
     }
@@ -191,7 +191,7 @@ impl RaftNetwork<TypeConfig> for Sender {
         let sent = clock::now();
         let deadline = self.transport.pace([self.target], sent).append_timeout();
         let reply = timeout(deadline, self.append(connection, request)).await;
-        let late = |_| Err(Status::deadline_exceeded("no answer in time"));
+        let late = |_| Err(Status::deadline_exceeded("request timed out"));
         let reply = reply.unwrap_or_else(late);
         let reply = reply.map_err(|status| self.transport.handle_refusal(status))?;
         let response = codec::append_reply_from_proto(&reply).map_err(unreachable_error)?;
@@ -205,7 +205,7 @@ impl RaftNetwork<TypeConfig> for Sender {
                 if acks.had_stored(&rpc.vote, self.target, rpc.prev_log_id) =>
             {
                 return Err(unreachable_error(Status::data_loss(
-                    "the member lacks entries that it had stored: an old copy of its Raft store was put back",
+                    "the member is missing entries that it had stored: its Raft store was restored from an old copy",
                 )));
             }
             AppendEntriesResponse::Conflict => {}

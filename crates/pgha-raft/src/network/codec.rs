@@ -84,7 +84,7 @@ pub(crate) fn membership_from_proto(membership: &v1::Membership) -> Result<Membe
         return Err(FieldError {
             field: "membership.voters",
             value: unknown.to_string(),
-            expected: "voters that are among the members",
+            expected: "only voters that are members",
         });
     }
     Ok(Membership::new(sets, nodes))
@@ -124,8 +124,8 @@ pub(crate) fn entry_from_proto(entry: &v1::Entry) -> Result<Entry, FieldError> {
 fn command(json: &[u8]) -> Result<Command, FieldError> {
     serde_json::from_slice(json).map_err(|error| FieldError {
         field: "entries.command_json",
-        value: format!("not understood ({error})"),
-        expected: "a command that this version knows",
+        value: format!("unparsable ({error})"),
+        expected: "a command that this version supports",
     })
 }
 
@@ -161,7 +161,7 @@ pub(crate) fn append_from_proto(request: &v1::AppendRequest) -> Result<AppendReq
             return Err(FieldError {
                 field: "entries",
                 value: entry.log_id.to_string(),
-                expected: "consecutive entries behind `previous`",
+                expected: "consecutive entries after `previous`",
             });
         }
         before = next;
@@ -176,7 +176,7 @@ pub(crate) fn append_from_proto(request: &v1::AppendRequest) -> Result<AppendReq
             return Err(FieldError {
                 field: "entries",
                 value: entry.log_id.to_string(),
-                expected: "entries of the leader that sends them, or of earlier ones in their order",
+                expected: "entries from the sending leader or earlier leaders, in order",
             });
         }
         newest = by;
@@ -320,7 +320,7 @@ pub(crate) async fn receive_snapshot(
     let meta = snapshot_meta_from_proto(head).map_err(invalid)?;
     if head.size_bytes > STATE_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
-            "a snapshot of {} bytes, at most {STATE_BYTES_MAX} are taken",
+            "the snapshot is too large: {} bytes, maximum {STATE_BYTES_MAX}",
             head.size_bytes
         )));
     }
@@ -335,7 +335,7 @@ pub(crate) async fn receive_snapshot(
     let (size, crc) = (state.len() as u64, crc32fast::hash(&state));
     if (size, crc) != (head.size_bytes, head.crc32) {
         return Err(Status::data_loss(format!(
-            "the snapshot came as {size} bytes with checksum {crc:08x}, announced were {} with {:08x}",
+            "received a snapshot of {size} bytes with checksum {crc:08x}, expected {} bytes with checksum {:08x}",
             head.size_bytes, head.crc32
         )));
     }
@@ -343,7 +343,7 @@ pub(crate) async fn receive_snapshot(
     // accepted, and the restarted process would receive the same one.
     if let Err(error) = encoding::decode(&state) {
         return Err(Status::failed_precondition(format!(
-            "the snapshot is of a newer version of pgha than this member's: {error}"
+            "the snapshot is from a newer version of pgha than this member runs: {error}"
         )));
     }
     Ok(Snapshot {

@@ -16,7 +16,7 @@ pub enum IdentityError {
     #[error(transparent)]
     Field(#[from] FieldError),
     /// The generations differ because of a quorum recovery.
-    #[error("this member lives in generation {mine}, the sender in {theirs}")]
+    #[error("this member is at generation {mine}, but the sender is at generation {theirs}")]
     Generation {
         /// This member's generation.
         mine: Generation,
@@ -30,8 +30,8 @@ pub enum IdentityError {
     /// A quorum recovery excluded the sender, yet it is in the same generation. It was recovered
     /// separately, so there are two clusters (split brain).
     #[error(
-        "Raft id {0} was ruled out when the quorum was recovered without it, and speaks in the same \
-         generation: it was recovered as well, there are two clusters now"
+        "split brain: Raft id {0} was excluded by a quorum recovery but is active in the same \
+         generation; it was recovered separately, so there are now two clusters"
     )]
     RuledOut(RaftId),
     /// The cluster's feature level is higher than this binary supports.
@@ -117,7 +117,7 @@ impl LocalIdentity {
         if parties.cluster_id != self.cluster_id {
             let (mine, theirs) = (&self.cluster_id, parties.cluster_id);
             return mismatch(format!(
-                "this member belongs to cluster {mine}, the message to cluster {theirs}"
+                "the message is for cluster {theirs}, but this member belongs to cluster {mine}"
             ));
         }
         if parties.generation != self.generation {
@@ -129,20 +129,20 @@ impl LocalIdentity {
         if parties.to != self.raft_id {
             let (mine, wanted) = (self.raft_id, parties.to);
             return mismatch(format!(
-                "the message is for Raft id {wanted}, this member has {mine}"
+                "the message is for Raft id {wanted}, but this member has Raft id {mine}"
             ));
         }
         if let Some(wanted) = parties.to_store.as_ref().filter(|id| **id != self.store_id) {
             let mine = &self.store_id;
             return mismatch(format!(
-                "the message is for store {wanted}, this member has {mine}"
+                "the message is for store {wanted}, but this member has store {mine}"
             ));
         }
         match admitted(parties.from) {
             Some(admitted) if admitted != parties.from_store => {
                 let (from, theirs) = (parties.from, parties.from_store);
                 mismatch(format!(
-                    "Raft id {from} was admitted with store {admitted}, the message comes from {theirs}"
+                    "Raft id {from} was admitted with store {admitted}, but the message is from store {theirs}"
                 ))
             }
             _ => Ok(parties),

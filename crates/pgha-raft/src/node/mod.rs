@@ -91,7 +91,7 @@ impl RaftNode {
         if let Some(peer) = known.next() {
             let channels = &self.core.transport.channels;
             if channels.address(store, &peer.address) != address {
-                tracing::info!(name = %peer.name, address, "a member was found at another address");
+                tracing::info!(name = %peer.name, address, "found a member at a different address");
                 channels.override_address(store, &peer.address, address);
             }
         }
@@ -247,8 +247,10 @@ impl RaftNode {
         self.stop_tasks();
         match tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.raft.shutdown()).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(format!("Raft did not end in order: {error}")),
-            Err(_) => Err(format!("Raft did not end within {SHUTDOWN_TIMEOUT:?}")),
+            Ok(Err(error)) => Err(format!("Raft did not shut down cleanly: {error}")),
+            Err(_) => Err(format!(
+                "Raft did not shut down within {SHUTDOWN_TIMEOUT:?}"
+            )),
         }
     }
 

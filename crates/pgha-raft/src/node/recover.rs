@@ -34,7 +34,9 @@ pub enum RecoverError {
     Store(#[from] StoreError),
     /// The disk takes too long. The next start shows whether the recovery was written; the process
     /// has to exit.
-    #[error("no outcome after {0:?}; whether it was done is known at the next start")]
+    #[error(
+        "timed out after {0:?}; the next start will show whether the quorum recovery succeeded"
+    )]
     TimedOut(Duration),
 }
 

@@ -33,15 +33,15 @@ const APPENDS_MAX: usize = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The store belongs to no cluster yet.
-    #[error("the Raft store belongs to no cluster yet: form one or join one first")]
+    #[error("the Raft store does not belong to a cluster yet: form or join one first")]
     Unbound,
     /// The snapshot is intact but not understood: a newer version wrote it.
     #[error(
-        "the state in the Raft snapshot is not understood ({0}): start the version that wrote it, or a later one"
+        "could not parse the state in the Raft snapshot ({0}): run the pgha version that wrote it, or a later one"
     )]
     Snapshot(#[source] StateError),
     /// The error as openraft reports it.
-    #[error("Raft does not start: {0}")]
+    #[error("could not start Raft: {0}")]
     Raft(String),
 }
 
@@ -142,13 +142,13 @@ fn initial_leader_contact(store: &Store, me: u64) -> LeaderContact {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InitializeError {
     /// This member has a Raft log already.
-    #[error("this member has a Raft log already ({0}), a cluster is created once")]
+    #[error("cannot create a cluster: this member already has a Raft log ({0})")]
     NotPristine(String),
     /// This member is not in the list.
-    #[error("Raft id {0}, this member, is not in the list of members")]
+    #[error("this member (Raft id {0}) is not in the member list")]
     NotListed(RaftId),
     /// Raft has stopped, and the process has to exit.
-    #[error("Raft has ended on this member: {0}")]
+    #[error("Raft has stopped on this member: {0}")]
     Fatal(String),
 }
 

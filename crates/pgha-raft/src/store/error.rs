@@ -12,7 +12,7 @@ use super::record::RecordError;
 pub enum StoreError {
     /// Another process has the store open.
     #[error(
-        "the Raft store {dir} is in use by {holder}: stop that process, or give this one another data_dir"
+        "the Raft store {dir} is in use by {holder}: stop that process, or use a different data_dir"
     )]
     Locked {
         /// The store.
@@ -21,7 +21,7 @@ pub enum StoreError {
         holder: String,
     },
     /// The host refuses access; the content was not checked.
-    #[error("the Raft store {dir} cannot be used, {action} failed: {reason}")]
+    #[error("cannot use the Raft store {dir}: {action} failed: {reason}")]
     Host {
         /// The store.
         dir: PathBuf,
@@ -32,8 +32,8 @@ pub enum StoreError {
     },
     /// The store is intact but was written by a newer version. Nothing was changed.
     #[error(
-        "the Raft store {dir} was written by a newer version of pgha: {found}. Nothing was changed; the way out: \
-         start the version that wrote it again"
+        "the Raft store {dir} was written by a newer version of pgha: {found}. Nothing was \
+         changed; run the version that wrote it"
     )]
     Newer {
         /// The store.
@@ -43,10 +43,10 @@ pub enum StoreError {
     },
     /// The store is corrupt. It was moved aside; nothing was deleted.
     #[error(
-        "the Raft store {dir} is damaged: {found}. It was moved to {moved_to} and will not be used \
-         again, as a forgotten vote could elect two leaders. The way out: start this member again, \
-         it joins the cluster anew from the others. Where most members are in this state none of them can: go on \
-         with one whose store is whole, by `pgha-ctl quorum recover`, and never move a store back"
+        "the Raft store {dir} is corrupt: {found}. It was moved to {moved_to} and will not be \
+         used again, because a lost vote could elect two leaders. Restart this member to rejoin \
+         the cluster. If most members are in this state, none can rejoin: run `pgha-ctl quorum \
+         recover` with a member whose store is intact. Never move a store back"
     )]
     Quarantined {
         /// The store.
@@ -59,9 +59,9 @@ pub enum StoreError {
     /// The cluster was recovered without this store. The whole store was moved aside; nothing was
     /// deleted.
     #[error(
-        "the quorum was lost and recovered without the Raft store {dir}: the cluster is of generation \
-         {generation} by now. The store was moved to {moved_to} and will not be used again; this \
-         member joins the cluster anew from the others"
+        "the quorum was lost and recovered without the Raft store {dir}: the cluster is now at \
+         generation {generation}. The store was moved to {moved_to} and will not be used again; \
+         this member will rejoin the cluster"
     )]
     RuledOut {
         /// The store.
@@ -72,12 +72,12 @@ pub enum StoreError {
         moved_to: PathBuf,
     },
     /// The store belongs to no cluster, so there is nothing to recover.
-    #[error("this store belongs to no cluster: there is nothing to recover")]
+    #[error("this Raft store does not belong to a cluster: there is nothing to recover")]
     Unbound,
     /// The store is corrupt, and could not be moved aside.
     #[error(
-        "the Raft store {dir} is damaged: {found}. It could not be moved to {target} ({reason}): \
-         move it away by hand, do not delete it, and start this member again"
+        "the Raft store {dir} is corrupt: {found}. It could not be moved to {target} ({reason}): \
+         move it away manually (do not delete it) and restart this member"
     )]
     QuarantineFailed {
         /// The store.
@@ -91,15 +91,15 @@ pub enum StoreError {
     },
     /// A write failed earlier. The content of the disk is unknown since then, and the process has
     /// to exit.
-    #[error("the Raft store takes no more writes: {0}")]
+    #[error("the Raft store no longer accepts writes: {0}")]
     Failed(StoreFailure),
     /// The store is already bound to the first cluster, so it cannot be bound to the second.
-    #[error("this store belongs to cluster {0}, it cannot be bound to {1}")]
+    #[error("this Raft store belongs to cluster {0} and cannot be used for cluster {1}")]
     BoundElsewhere(ClusterId, ClusterId),
     /// The store holds committed entries.
     #[error(
-        "this store holds committed entries of cluster {0}, it cannot be unbound: remove the member \
-         from its cluster and start it with an empty data_dir instead"
+        "this Raft store holds committed entries of cluster {0} and cannot be detached from it: \
+         remove the member from that cluster and start it with an empty data_dir instead"
     )]
     NotPristine(ClusterId),
     /// One record would be larger than the store can make durable.
@@ -120,7 +120,9 @@ impl StoreError {
 /// The write that failed. The failure is final: a failed fsync may have dropped the data, and
 /// reports the error only once.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{action} failed: {reason}; this process has to end, the next one checks what is on disk")]
+#[error(
+    "{action} failed: {reason}; this process must exit, and the store will be verified at the next start"
+)]
 pub struct StoreFailure {
     /// What was tried.
     pub action: &'static str,

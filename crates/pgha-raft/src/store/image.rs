@@ -168,12 +168,12 @@ pub(crate) fn from_records(
 ) -> Result<Image, ImageError> {
     let (head, entries) = decode(records)?;
     let Some(durable_sequence) = durable_sequence else {
-        return inconsistent("neither half of the file `tip` is whole");
+        return inconsistent("both halves of the file `tip` are corrupt");
     };
     if head.sequence < durable_sequence {
         let found = head.sequence;
         return inconsistent(format!(
-            "write {durable_sequence} was made durable and the newest one found is {found}"
+            "write {durable_sequence} was flushed to disk, but the newest write found is {found}"
         ));
     }
     let indexes = indexes(&head);
@@ -239,7 +239,7 @@ fn check_entries(
     if before != head.last {
         let expected = head.last;
         return inconsistent(format!(
-            "the last entry is {before:?} where {expected:?} was written"
+            "the last entry is {before:?}, expected {expected:?}"
         ));
     }
     Ok(())
@@ -250,13 +250,13 @@ fn check_marks(head: &Head, snapshot: Option<LogId>) -> Result<(), ImageError> {
         && snapshot.is_none_or(|snapshot| snapshot.index < purged.index)
     {
         return inconsistent(format!(
-            "entries up to {purged} were replaced by a snapshot and the snapshot reaches {snapshot:?}"
+            "entries up to {purged} were replaced by a snapshot, but the snapshot ends at {snapshot:?}"
         ));
     }
     let end = head.last.max(snapshot);
     match head.committed {
         Some(committed) if end.is_none_or(|end| end.index < committed.index) => inconsistent(
-            format!("entry {committed} is committed and the log ends at {end:?}"),
+            format!("entry {committed} is committed, but the log ends at {end:?}"),
         ),
         _ => Ok(()),
     }

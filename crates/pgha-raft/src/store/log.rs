@@ -108,7 +108,9 @@ impl Store {
         if !matches!(replaced.await, Ok(Ok(_))) {
             return Err(StoreError::Failed(StoreFailure {
                 action: "waiting for a snapshot before the log is purged",
-                reason: format!("none up to {upto} was written within {SNAPSHOT_WRITE_TIMEOUT:?}"),
+                reason: format!(
+                    "no snapshot up to {upto} was written within {SNAPSHOT_WRITE_TIMEOUT:?}"
+                ),
             }));
         }
         self.update_durably(|image| image.purge(upto)).await
@@ -230,8 +232,8 @@ fn fail_unsent(unsent: Option<(WriteCallback, StoreFailure)>) {
 
 fn writer_stopped() -> StoreFailure {
     StoreFailure {
-        action: "reaching the writer thread",
-        reason: "it has ended".to_owned(),
+        action: "sending to the writer thread",
+        reason: "the thread has exited".to_owned(),
     }
 }
 

@@ -85,7 +85,10 @@ pub(crate) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
                 generation,
                 moved_to,
             }),
-            Err(error) => Err(host("moving a store aside that was ruled out", error)),
+            Err(error) => Err(host(
+                "moving aside a store excluded by quorum recovery",
+                error,
+            )),
         },
     }
 }
@@ -130,7 +133,7 @@ fn holder(file: &mut File) -> String {
     let mut text = String::new();
     match file.read_to_string(&mut text) {
         Ok(_) if !text.trim().is_empty() => format!("process {}", text.trim()),
-        _ => "a process that left no name".to_owned(),
+        _ => "an unknown process".to_owned(),
     }
 }
 
@@ -143,7 +146,7 @@ fn open_locked(dir: &Path, lock: File) -> Result<OpenedStore, Failure> {
     }
     let unfinished = dir.join("store.new");
     ignore_not_found(fs::remove_dir_all(&unfinished))
-        .map_err(at("removing a store that was never finished"))?;
+        .map_err(at("removing an incomplete store"))?;
     let store_dir = dir.join("store");
     if !store_dir
         .try_exists()
@@ -152,8 +155,8 @@ fn open_locked(dir: &Path, lock: File) -> Result<OpenedStore, Failure> {
         create(&unfinished)?;
         // Once this store has answered other members, it must not vanish together with a directory
         // above it.
-        sync_ancestors(dir).map_err(at("syncing the directories above"))?;
-        rename(&unfinished, &store_dir).map_err(at("putting a new store in place"))?;
+        sync_ancestors(dir).map_err(at("syncing the parent directories"))?;
+        rename(&unfinished, &store_dir).map_err(at("moving the new store into place"))?;
     }
 
     // Corruption of the file `told` does not affect the rest of the store.
@@ -168,7 +171,7 @@ fn open_locked(dir: &Path, lock: File) -> Result<OpenedStore, Failure> {
     }
     let (disk, tip, image, snapshot) = content?;
     // If the file reappeared after a power loss, it would count a crash that never happened.
-    sync_dir(&store_dir).map_err(at("syncing the directory of the store"))?;
+    sync_dir(&store_dir).map_err(at("syncing the store directory"))?;
     Ok(OpenedStore {
         lock,
         disk: Box::new(disk),
@@ -189,7 +192,7 @@ fn read_content(
     let (tip, durable_sequence) =
         SlotFile::open(&store_dir.join("tip"), TIP_MAGIC).map_err(DiskError::from_io)?;
     ignore_not_found(fs::remove_file(store_dir.join(snapshot_file::TEMP_FILE)))
-        .map_err(at("removing a snapshot that was never finished"))?;
+        .map_err(at("removing an incomplete snapshot"))?;
     let snapshot = snapshot_file::read(store_dir).map_err(|error| match error {
         SnapshotError::Read(error) => DiskError::from_io(error).into(),
         newer @ SnapshotError::Meta(_) => Failure::Newer(newer.to_string()),
@@ -211,7 +214,7 @@ fn read_content(
     check_feature_level(&image, snapshot.as_ref()).map_err(|Outdated { level }| {
         let known = Level::KNOWN;
         Failure::Newer(format!(
-            "its cluster is at feature level {level}, this program knows {known}"
+            "its cluster is at feature level {level}, but this binary only supports up to level {known}"
         ))
     })?;
     Ok((disk, tip, image, snapshot))
@@ -261,7 +264,7 @@ fn record_open_attempt(store_dir: &Path) -> Result<(), Failure> {
     };
     if crashes >= OPEN_CRASHES_MAX {
         return Err(Failure::Corruption(format!(
-            "{crashes} processes in a row died while opening it"
+            "pgha died {crashes} times in a row while opening it"
         )));
     }
     fs::write(&path, (crashes + 1).to_string())
@@ -278,11 +281,11 @@ fn open_disk(log: &Path) -> Result<SledDisk, Failure> {
     match SledDisk::open(log) {
         Err(DiskError::Corruption(found)) => {
             let aside = SledDisk::set_index_aside(log)
-                .map_err(|error| Failure::Host("setting a broken index aside", error))?;
+                .map_err(|error| Failure::Host("moving a corrupt index aside", error))?;
             if !aside {
                 return Err(Failure::Corruption(found));
             }
-            tracing::warn!(%found, "the database did not open; trying once without its index");
+            tracing::warn!(%found, "could not open the Raft store's database; retrying once without its index");
             Ok(SledDisk::open(log)?)
         }
         other => Ok(other?),

@@ -26,7 +26,7 @@ impl Store {
     /// opened, and only the generation is lost.
     pub fn rule_out(dir: &Path, generation: Generation) -> io::Result<PathBuf> {
         if let Err(error) = write_marker(dir, generation) {
-            tracing::warn!(%error, %generation, "the Raft store is moved aside without the file `{RULED_OUT_FILE}`");
+            tracing::warn!(%error, %generation, "could not write the file `{RULED_OUT_FILE}`; moving the Raft store aside anyway");
         }
         Self::quarantine(dir)
     }

@@ -24,14 +24,14 @@ pub(super) enum Fault {
     #[error("has only {0} bytes")]
     Short(usize),
     /// The record is intact but was written by a newer version.
-    #[error("has format {0}, this program knows format {FORMAT}")]
+    #[error("has format {0}, but this binary supports format {FORMAT}")]
     Format(u8),
-    #[error("has checksum {found:08x} where its content gives {computed:08x}")]
+    #[error("has a checksum mismatch: stored {found:08x}, computed {computed:08x}")]
     Checksum { found: u32, computed: u32 },
     /// The checksum matches, but the content cannot be parsed.
-    #[error("is not understood: {0}")]
+    #[error("could not be parsed: {0}")]
     Content(String),
-    #[error("would take {0} bytes, at most {RECORD_BYTES_MAX} are possible")]
+    #[error("is too large: {0} bytes, maximum {RECORD_BYTES_MAX}")]
     Large(usize),
 }
 

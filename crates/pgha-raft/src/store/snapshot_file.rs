@@ -23,15 +23,15 @@ pub(crate) struct SnapshotFile {
 /// Why a snapshot file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
-    #[error("the snapshot cannot be read: {0}")]
+    #[error("could not read the snapshot: {0}")]
     Read(#[source] io::Error),
     #[error("the snapshot's first line is not `{MAGIC} <checksum> <length>`")]
     Head,
-    #[error("the snapshot has {found} bytes where {expected} were written")]
+    #[error("the snapshot has {found} bytes, expected {expected}")]
     Length { expected: usize, found: usize },
-    #[error("the snapshot has checksum {found:08x} where its content gives {computed:08x}")]
+    #[error("the snapshot has a checksum mismatch: stored {found:08x}, computed {computed:08x}")]
     Checksum { found: u32, computed: u32 },
-    #[error("the snapshot's description is not understood: {0}")]
+    #[error("could not parse the snapshot's metadata: {0}")]
     Meta(#[source] serde_json::Error),
 }
 
