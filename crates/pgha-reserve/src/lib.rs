@@ -55,7 +55,7 @@ pub fn check_loads(postgres: &Path, variables: &Variables) -> Result<(), String>
     {
         Some((line, false)) => Err(line.to_owned()),
         _ if !output.status.success() => {
-            Err(format!("`postgres --version` ended with {}", output.status))
+            Err(format!("`postgres --version` failed ({})", output.status))
         }
         Some(_) => Ok(()),
         None => Err(format!("{} ignores LD_PRELOAD", postgres.display())),
