@@ -25,7 +25,7 @@ pub fn restrict_capabilities(mut config: Config) -> Config {
     if let Err(error) = rights::disable_inheritance()
         && has_capabilities
     {
-        tracing::warn!(%error, "PostgreSQL and scripts inherit CAP_NET_ADMIN and CAP_NET_RAW");
+        tracing::warn!(%error, "could not prevent PostgreSQL and scripts from inheriting CAP_NET_ADMIN and CAP_NET_RAW");
     }
     if config.virtual_ip.is_given() && !has_capabilities {
         tracing::warn!("{}", Warning::MissingCapabilities);
@@ -61,7 +61,7 @@ pub fn start(routing: &Arc<Routing>) -> anyhow::Result<Option<VirtualIpThread>> 
     let thread = std::thread::Builder::new()
         .name("virtual-ip".to_owned())
         .spawn(move || runtime.block_on(follow(&routing, ended)))
-        .context("no thread for the virtual address")?;
+        .context("could not start the virtual IP thread")?;
     Ok(Some(VirtualIpThread {
         stop: Some(end),
         thread: Some(thread),
@@ -87,7 +87,9 @@ async fn follow(routing: &Routing, mut ended: oneshot::Receiver<()>) {
                 held,
                 failure: None,
             }),
-            Err(error) => tracing::error!("virtual address {}: {error}", address.addr()),
+            Err(error) => {
+                tracing::error!("could not set up virtual IP {}: {error}", address.addr())
+            }
         }
     }
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
@@ -128,17 +130,17 @@ impl ManagedAddress {
                 match change {
                     AddressChange::None => {}
                     AddressChange::Acquired(interface) => {
-                        tracing::info!("virtual address {address}: taken, on {interface}");
+                        tracing::info!("virtual IP {address}: acquired on {interface}");
                     }
                     AddressChange::Released => {
-                        tracing::info!("virtual address {address}: given back");
+                        tracing::info!("virtual IP {address}: released");
                     }
                 }
             }
             Err(error) => {
                 let failure = error.to_string();
                 if self.failure.as_ref() != Some(&failure) {
-                    tracing::error!("virtual address {address}: {failure}");
+                    tracing::error!("virtual IP {address}: {failure}");
                 }
                 self.failure = Some(failure);
             }

@@ -120,8 +120,9 @@ impl Pooler {
             if let Err(error) = self.serve().await {
                 let port = self.files.listen;
                 self.set_finding(Some(Finding {
-                    text: format!("the pooler on {port} does not run: {error:#}"),
-                    hint: "mend what it names; pgha starts it again by itself".to_owned(),
+                    text: format!("the pooler on {port} is not running: {error:#}"),
+                    hint: "fix the reported error; pgha restarts the pooler automatically"
+                        .to_owned(),
                 }));
             }
             self.send_event(Event::PoolExited {
@@ -138,18 +139,19 @@ impl Pooler {
     /// Runs PgBouncer until it exits.
     async fn serve(&mut self) -> anyhow::Result<()> {
         let binary = find_binary().context(
-            "pgbouncer is not installed: install the package pgbouncer, or take pooler.listen out",
+            "pgbouncer is not installed: install the pgbouncer package, or remove pooler.listen",
         )?;
         self.files.version = version_of(&binary).await;
         if !self.files.supports_prepared_statements() && self.files.mode != PoolMode::Session {
             tracing::info!(
-                "this pgbouncer loses prepared statements between transactions: turn them off in drivers, or install 1.21 or later"
+                "this PgBouncer version does not keep prepared statements across transactions: \
+                 disable them in your drivers, or install 1.21 or later"
             );
         }
         std::fs::create_dir_all(&self.files.directory)?;
         while let Err(error) = self.refresh_files().await {
             // PostgreSQL is starting or being cloned, so no client could log in yet.
-            tracing::debug!(%error, "the users are not known yet");
+            tracing::debug!(%error, "could not load the pooler's user list yet");
             tokio::time::sleep(RETRY_DELAY_MIN).await;
         }
         let (fence, port) = (Arc::clone(&self.fence), self.port);
@@ -176,7 +178,7 @@ impl Pooler {
             console = self.console() => console?,
             why = process.wait_for_exit() => bail!("{why}"),
         };
-        tracing::info!(listen = %self.files.listen, "the pooler of the {} port is up", self.port);
+        tracing::info!(listen = %self.files.listen, "the pooler for the {} port is running", self.port);
         self.report_config_errors(process);
         let mut ticker = tokio::time::interval(POLL_INTERVAL);
         loop {
@@ -213,9 +215,15 @@ impl Pooler {
     /// may be missing.
     fn report_config_errors(&self, process: &mut PoolerProcess) {
         let port = self.files.listen;
-        self.set_finding(process.take_config_errors().map(|why| Finding {
-            text: format!("the pooler on {port} runs, and has refused a part of its files: {why}"),
-            hint: "rename what it names, or reach it through the port without a pooler".to_owned(),
+        self.set_finding(process.take_config_errors().map(|why| {
+            Finding {
+                text: format!(
+                    "the pooler on {port} is running, but rejected part of its configuration: {why}"
+                ),
+                hint:
+                    "rename the role or database in the error, or connect through the unpooled port"
+                        .to_owned(),
+            }
         }));
     }
 
@@ -246,7 +254,7 @@ impl Pooler {
                 is_over.await;
             }
             _ = &mut is_over => tracing::warn!(
-                "transactions of pooled clients went on for longer than the primary waits, and were cut"
+                "pooled transactions did not finish in time for the switchover and were terminated"
             ),
         }
         self.console().await?.resume(self.files.size).await?;
@@ -265,7 +273,12 @@ impl Pooler {
         };
         let opened = tokio::time::timeout(START_TIMEOUT, opens).await;
         let log = self.files.log();
-        opened.with_context(|| format!("its console does not answer: see {}", log.display()))
+        opened.with_context(|| {
+            format!(
+                "the PgBouncer admin console is not responding: see {}",
+                log.display()
+            )
+        })
     }
 
     /// Updates PgBouncer's files with the current users and databases. Returns true if anything
@@ -276,7 +289,7 @@ impl Pooler {
             self.files.hold_timeout = Duration::from_millis(hold);
         }
         let server = self.routing.node.server.as_ref();
-        let server = server.context("a witness has no users")?;
+        let server = server.context("a witness has no database users")?;
         let session = Session::connect(&server.session_options(), QUERY_TIMEOUT).await?;
         let joined = self.routing.node.joined();
         let state = joined.map(|joined| joined.raft.state().borrow().state.clone());

@@ -28,13 +28,14 @@ impl PoolerProcess {
         let port = std::net::TcpListener::bind(files.listen);
         port.with_context(|| {
             format!(
-                "{} is taken: if Debian's service has it, run `systemctl disable --now pgbouncer`, or give another port",
+                "could not listen on {} (if Debian's pgbouncer service is using the port, run \
+                 `systemctl disable --now pgbouncer`; otherwise choose a different port)",
                 files.listen
             )
         })?;
         let log = files.log();
         let stderr = std::fs::File::create(&log);
-        let stderr = stderr.with_context(|| format!("{} cannot be written", log.display()))?;
+        let stderr = stderr.with_context(|| format!("could not create {}", log.display()))?;
         let child = Command::new(binary)
             .arg(files.ini())
             .current_dir(&files.directory)
@@ -45,7 +46,7 @@ impl PoolerProcess {
             .kill_on_drop(true)
             .spawn();
         Ok(Self {
-            child: child.with_context(|| format!("{} does not start", binary.display()))?,
+            child: child.with_context(|| format!("could not start {}", binary.display()))?,
             log,
             log_offset: 0,
         })
@@ -53,7 +54,7 @@ impl PoolerProcess {
 
     /// Kills the process and waits for its exit, after which no client is connected.
     pub(super) async fn kill(mut self) -> anyhow::Result<()> {
-        self.child.kill().await.context("cannot kill pgbouncer")
+        self.child.kill().await.context("could not kill pgbouncer")
     }
 
     /// The configuration errors that PgBouncer has logged since the last call.
@@ -72,7 +73,7 @@ impl PoolerProcess {
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().map(strip_log_prefix).collect();
         let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("; ");
-        format!("pgbouncer ended ({status}): {tail}")
+        format!("pgbouncer exited ({status}): {tail}")
     }
 }
 
