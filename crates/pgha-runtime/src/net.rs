@@ -39,14 +39,14 @@ pub fn plain_channel(address: &str) -> Option<Channel> {
 
 /// Connects to `address` with the timeout `within`.
 pub async fn connect(address: &str, within: Duration) -> Result<Channel, Status> {
-    let endpoint = endpoint(address).ok_or_else(|| Status::unavailable("it is no address"))?;
+    let endpoint = endpoint(address).ok_or_else(|| Status::unavailable("invalid address"))?;
     let opened = pgha_tls::open(&endpoint.connect_timeout(within)).await;
     opened.map_err(|error| Status::from_error(error.into()))
 }
 
 /// Connects to `address` through `dialer`. The error is the root cause.
 pub async fn open(dialer: &pgha_tls::Dialer, address: &str) -> Result<Channel, String> {
-    let endpoint = endpoint(address).ok_or("it is no address")?;
+    let endpoint = endpoint(address).ok_or("invalid address")?;
     let opened = dialer
         .open(&endpoint.connect_timeout(OPERATION_CONNECT_TIMEOUT))
         .await;

@@ -50,7 +50,7 @@ pub fn keep() {
     let Err(error) = lock() else {
         return set(MemoryResidency::Locked);
     };
-    tracing::debug!(%error, "memory cannot be locked");
+    tracing::debug!(%error, "could not lock memory");
     set(MemoryResidency::Unlocked);
     let Some(limit) = Memory::detect().filter(|memory| memory.is_limit) else {
         return;
@@ -100,7 +100,7 @@ fn keep_copying(budget: u64) -> io::Result<()> {
             }
             copied += pages.bytes;
             if copied > budget {
-                return Err(io::Error::other("the memory limit is too low for it"));
+                return Err(io::Error::other("the memory limit is too low"));
             }
             pages.copy(address)?;
         }

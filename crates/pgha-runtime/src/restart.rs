@@ -20,7 +20,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// gate are closed. PostgreSQL is left as after a kill: a primary's guard kills its tree, and a
 /// replica's waits for the new sidecar.
 pub fn reexec() -> ! {
-    tracing::info!("the sidecar starts anew");
+    tracing::info!("restarting the sidecar");
     logging::shutdown();
     // A failure only matters if a second request arrives at the same time.
     let _ = pgha_guard::ignore_reexec_signal();
@@ -39,7 +39,7 @@ pub fn reexec() -> ! {
         .exec();
     let _ = writeln!(
         std::io::stderr(),
-        "the sidecar cannot start itself anew ({error}): start it again"
+        "could not restart the sidecar ({error}): start it manually"
     );
     std::process::exit(1);
 }
@@ -49,7 +49,7 @@ pub fn reexec() -> ! {
 pub async fn check(level: Level) -> anyhow::Result<()> {
     let name = started_as();
     let binary =
-        installed_binary(&name).with_context(|| format!("{} is not found", name.display()))?;
+        installed_binary(&name).with_context(|| format!("could not find {}", name.display()))?;
     // The arguments of `run` are those of `check-config`.
     let args: Vec<OsString> = std::env::args_os().skip(2).collect();
     check_config(&binary, &args).await?;
@@ -63,8 +63,8 @@ async fn check_feature_level(binary: &Path, level: Level) -> anyhow::Result<()> 
     // Release 0.1.0 supports the first level, but lacks this subcommand.
     ensure!(
         level.is_first() || output(binary, &args).await?.status.success(),
-        "{} is too old for this cluster, which is at feature level {level}: install the version that the other members \
-         run, or a later one",
+        "{} is too old for this cluster (feature level {level}): install the version that the \
+         other members run, or a later one",
         binary.display()
     );
     Ok(())
@@ -76,8 +76,8 @@ async fn output(binary: &Path, args: &[OsString]) -> anyhow::Result<Output> {
     command.stdin(Stdio::null()).kill_on_drop(true);
     let binary = binary.display();
     let ended = tokio::time::timeout(CHECK_TIMEOUT, command.output()).await;
-    let ended = ended.with_context(|| format!("{binary} does not answer"))?;
-    ended.with_context(|| format!("{binary} cannot be run"))
+    let ended = ended.with_context(|| format!("{binary} is not responding"))?;
+    ended.with_context(|| format!("could not run {binary}"))
 }
 
 async fn check_config(binary: &Path, args: &[OsString]) -> anyhow::Result<()> {
@@ -87,13 +87,13 @@ async fn check_config(binary: &Path, args: &[OsString]) -> anyhow::Result<()> {
     // anything.
     ensure!(
         checked.status.code().is_some(),
-        "{binary} crashes ({}): install it again",
+        "{binary} crashed ({}): reinstall it",
         checked.status
     );
     let stderr = String::from_utf8_lossy(&checked.stderr);
     ensure!(
         checked.status.success(),
-        "{binary} refuses the configuration: {}",
+        "{binary} rejected the configuration: {}",
         stderr.trim()
     );
     Ok(())

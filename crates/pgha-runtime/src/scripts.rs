@@ -113,7 +113,7 @@ async fn run_until(
     tracing::info!(script = %script.display(), "running scripts.{name}");
     let outcome = tokio::select! {
         outcome = run(script, arguments, None) => outcome,
-        time = limit => Err(anyhow::anyhow!("it was killed after {time:.0?}")),
+        time = limit => Err(anyhow::anyhow!("script was killed after {time:.0?}")),
     };
     outcome.with_context(|| format!("scripts.{name} = {}", script.display()))
 }
@@ -137,7 +137,7 @@ pub async fn run_with_input(
     timeout: Duration,
 ) -> anyhow::Result<()> {
     let ended = tokio::time::timeout(timeout, run(script, &[], Some(input))).await;
-    ended.with_context(|| format!("it was killed after {timeout:?}"))?
+    ended.with_context(|| format!("script timed out after {timeout:?} and was killed"))?
 }
 
 async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyhow::Result<()> {
@@ -153,10 +153,13 @@ async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyho
         .stderr(Stdio::piped())
         .process_group(0)
         .spawn()
-        .context("it does not start")?;
+        .context("could not start script")?;
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     let mut group = ProcessGroup(id.map(Pid::from_raw));
-    let mut errors = child.stderr.take().context("no standard error")?;
+    let mut errors = child
+        .stderr
+        .take()
+        .context("could not capture the script's standard error")?;
     let reader = tokio::spawn(async move {
         let mut output = Vec::new();
         let _ = (&mut errors)
@@ -185,15 +188,15 @@ async fn run(script: &Path, arguments: &[&str], input: Option<Vec<u8>>) -> anyho
 
 /// Splits a command as a shell would. An executable without a directory is searched for in `PATH`.
 pub fn parse_command(text: &str) -> Result<Callback, String> {
-    let words = shlex::split(text).ok_or("a quote is not closed")?;
-    let executable = words.first().ok_or("it names no program")?;
+    let words = shlex::split(text).ok_or("unterminated quoted string")?;
+    let executable = words.first().ok_or("command is empty")?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let has_executable = |directory: PathBuf| check_executable(&directory.join(executable)).is_ok();
     if executable.starts_with('/') {
         check_executable(Path::new(executable))?;
     } else if executable.contains('/') || !std::env::split_paths(&path).any(has_executable) {
         return Err(format!(
-            "{executable} is no program of PATH: give its whole path"
+            "{executable} was not found in PATH: specify its absolute path"
         ));
     }
     Ok(Callback(words))
@@ -206,7 +209,7 @@ pub fn check_executable(path: &Path) -> Result<(), String> {
     let may_run = found.is_file() && found.permissions().mode() & 0o111 != 0;
     may_run
         .then_some(())
-        .ok_or_else(|| "it is no file that can be executed".to_owned())
+        .ok_or_else(|| "not an executable file".to_owned())
 }
 
 #[cfg(test)]

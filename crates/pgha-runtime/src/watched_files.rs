@@ -45,8 +45,10 @@ impl WatchedFiles {
                     continue;
                 }
                 match read() {
-                    Ok(()) => tracing::info!("read {:?} again after a change", self.files),
-                    Err(why) => tracing::warn!("{why}; what was read before stays in use"),
+                    Ok(()) => tracing::info!("reloaded {:?} after a change", self.files),
+                    Err(why) => {
+                        tracing::warn!("{why}; continuing to use the previously loaded version")
+                    }
                 }
             }
         };
