@@ -158,7 +158,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|role| role.name() == text);
-        found.ok_or_else(|| format!("`{text}` is no role: viewer, operator or admin"))
+        found.ok_or_else(|| format!("invalid role `{text}`: expected viewer, operator or admin"))
     }
 }
 

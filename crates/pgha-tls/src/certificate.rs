@@ -52,13 +52,13 @@ impl CertificateFiles {
             Ok(true) => {}
             Ok(false) => {
                 let what = format!(
-                    "it is not the key of the certificate in {:?}",
+                    "the private key does not match the certificate in {:?}",
                     self.certificate
                 );
                 return Err(FileError::new(&self.key, what));
             }
             Err(error) => {
-                let what = format!("its first certificate is damaged: {error}");
+                let what = format!("the first certificate is invalid: {error}");
                 return Err(FileError::new(&self.certificate, what));
             }
         }
@@ -102,25 +102,25 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
         pem::Error::NoItemsFound if text.contains("BEGIN ENCRYPTED PRIVATE KEY") => FileError::new(
             path,
-            "its key has a password: `openssl pkey -in FILE` writes it without",
+            "the private key is encrypted; remove the passphrase with `openssl pkey -in FILE`",
         ),
         pem::Error::NoItemsFound => FileError::new(path, NO_KEY),
         error => corrupt_pem(path, &error),
     })
 }
 
-const UNSUPPORTED_KEY: &str = "keys of this kind are not supported: expected RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, \
-                         or Ed25519";
-const NO_CERTIFICATE: &str = "it has no certificate in PEM (`-----BEGIN CERTIFICATE-----`); \
-                              `openssl x509 -inform der -in FILE` writes it from DER";
-const NO_KEY: &str = "it has no private key in PEM (`-----BEGIN PRIVATE KEY-----`); \
-                      `openssl pkey -inform der -in FILE` writes it from DER";
+const UNSUPPORTED_KEY: &str = "unsupported key type: expected RSA with 2048 to 4096 bits, ECDSA \
+    with P-256 or P-384, or Ed25519";
+const NO_CERTIFICATE: &str = "no PEM certificate found (`-----BEGIN CERTIFICATE-----`); to \
+    convert from DER, run `openssl x509 -inform der -in FILE`";
+const NO_KEY: &str = "no PEM private key found (`-----BEGIN PRIVATE KEY-----`); to convert from \
+    DER, run `openssl pkey -inform der -in FILE`";
 
 fn unreadable(path: &Path, error: &io::Error) -> FileError {
     match error.kind() {
         io::ErrorKind::InvalidData => FileError::new(
             path,
-            "it is no text: expected PEM; `openssl x509` and `openssl pkey` write it from DER with `-inform der`",
+            "not a text file: expected PEM; to convert from DER, run `openssl x509` or `openssl pkey` with `-inform der`",
         ),
         _ => FileError::new(path, error),
     }
@@ -130,7 +130,7 @@ fn unreadable(path: &Path, error: &io::Error) -> FileError {
 fn corrupt_pem(path: &Path, _error: &pem::Error) -> FileError {
     FileError::new(
         path,
-        "its PEM is cut off or damaged: copy it again as a whole",
+        "the PEM data is truncated or corrupt; copy the whole file again",
     )
 }
 
@@ -142,9 +142,7 @@ pub fn read_private(path: &Path) -> io::Result<Zeroizing<String>> {
     // them.
     let in_memory = || fstatfs(&file).is_ok_and(|system| system.filesystem_type() == TMPFS_MAGIC);
     if mode & 0o004 != 0 && !in_memory() {
-        return Err(refused(
-            "every user of this host can read it: `chmod 600` it",
-        ));
+        return Err(refused("the file is world-readable; run `chmod 600` on it"));
     }
     read_text(file)
 }

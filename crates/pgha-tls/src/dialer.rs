@@ -122,8 +122,10 @@ fn explain_handshake_error(error: io::Error) -> io::Error {
     let text = match cause {
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => "the member there has another secret, or a certificate of another authority",
-        Some(rustls::Error::InvalidMessage(_)) => "the member there has no secret",
+        )) => {
+            "the remote member has a different cluster secret, or a certificate from a different CA"
+        }
+        Some(rustls::Error::InvalidMessage(_)) => "the remote member has no cluster secret",
         _ => return error,
     };
     io::Error::new(io::ErrorKind::PermissionDenied, text)
@@ -182,7 +184,9 @@ pub struct Identity {
 
 /// A file does not contain a complete identity.
 #[derive(Debug, thiserror::Error)]
-#[error("it has no certificate, key and authority; `pgha-ctl identity new` writes such a file")]
+#[error(
+    "the file must contain a certificate, a private key and a CA certificate; create one with `pgha-ctl identity new`"
+)]
 pub struct IdentityError;
 
 /// Refuses a name that would not read well in a certificate and on one line.

@@ -210,7 +210,7 @@ impl Keys {
         // authenticate them, and members keep a responsive connection.
         let unauthenticated = |why| (Caller::Unauthenticated(why), Arc::clone(&self.is_valid));
         let Some([certificate, rest @ ..]) = chain else {
-            return unauthenticated("no identity was given");
+            return unauthenticated("no identity was provided");
         };
         let check = |verifier: &Arc<dyn ClientCertVerifier>, now| {
             verifier.verify_client_cert(certificate, rest, now)
@@ -220,24 +220,24 @@ impl Keys {
             return (caller, Arc::new(AtomicBool::new(true)));
         }
         let named = Caller::from_certificate(certificate);
-        let mut why = "the identity is of another secret or authority than this cluster's";
+        let mut why = "the identity was not issued with this cluster's secret or CA";
         for secret in &self.accepted {
             let is_valid = Arc::clone(&secret.is_valid);
             if check(&secret.members, FIXED_VERIFICATION_TIME).is_ok() {
                 return match named {
                     Some(member @ Caller::Member(_)) => (member, is_valid),
-                    _ => unauthenticated("the certificate names no member"),
+                    _ => unauthenticated("the certificate does not identify a member"),
                 };
             }
             match check(&secret.operators, UnixTime::now()) {
                 Ok(_) => {
                     return match named {
                         Some(person @ Caller::Person { .. }) => (person, is_valid),
-                        _ => unauthenticated("the certificate names no person"),
+                        _ => unauthenticated("the certificate does not identify a user"),
                     };
                 }
                 Err(error) if has_expired(&error) => {
-                    why = "the identity has expired: `pgha-ctl identity new` makes another one";
+                    why = "the identity has expired; create a new one with `pgha-ctl identity new`";
                 }
                 Err(_) => {}
             }

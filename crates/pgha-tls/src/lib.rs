@@ -51,7 +51,7 @@ impl<T> Latest<T> {
 
 /// Creating a certificate or TLS configuration failed. User input cannot cause this.
 #[derive(Debug, thiserror::Error)]
-#[error("TLS cannot be prepared: {0}")]
+#[error("could not set up TLS: {0}")]
 pub struct SetupError(String);
 
 impl From<rcgen::Error> for SetupError {

@@ -22,21 +22,19 @@ pub struct ClusterSecret(Zeroizing<[u8; BYTES]>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// Empty or only whitespace.
-    #[error("it is empty; `pgha secret new` prints a secret")]
+    #[error("the secret is empty; generate one with `pgha secret new`")]
     Empty,
     /// The prefix is missing, as in a password.
-    #[error("it does not begin with `{PREFIX}`; `pgha secret new` prints a secret")]
+    #[error("the secret must begin with `{PREFIX}`; generate one with `pgha secret new`")]
     Foreign,
     /// Cut off, or pasted together with something else.
-    #[error("it has {0} characters instead of {CHARS}: copy it again as a whole")]
+    #[error("the secret has {0} characters instead of {CHARS}; copy it again in full")]
     Length(usize),
     /// A character is wrong.
-    #[error("its checksum does not match: copy it again as a whole")]
+    #[error("the secret's checksum does not match; copy it again in full")]
     Checksum,
     /// More secrets than a rotation needs.
-    #[error(
-        "it has {0} secrets, and at most two are accepted: the new one first, then the old one"
-    )]
+    #[error("found {0} secrets, expected at most two: the new one first, then the old one")]
     TooMany(usize),
 }
 

@@ -188,7 +188,7 @@ impl ProvenNames {
         }
         let names = names.join(", ");
         Err(Status::unauthenticated(format!(
-            "the sender calls itself {claimed}, and its certificate is for {names}"
+            "the sender claims to be {claimed}, but its certificate is for {names}"
         )))
     }
 }

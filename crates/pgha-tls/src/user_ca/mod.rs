@@ -91,11 +91,12 @@ impl OwnCertificate {
             Some(Caller::Person { .. }) => Caller::Unauthenticated("the certificate has expired"),
             // A misspelt role must not authenticate the caller as a member.
             _ if Caller::has_pgha_uri(first) => Caller::Unauthenticated(
-                "the URI in the certificate is none such as `pgha:viewer/ann` (viewer, operator or admin)",
+                "invalid URI in the certificate: expected a role (viewer, operator or admin) and \
+                 a name, such as `pgha:viewer/ann`",
             ),
             _ => match trust::names(first).into_iter().next() {
                 Some(name) => Caller::Member(name),
-                None => Caller::Unauthenticated("the certificate names no member"),
+                None => Caller::Unauthenticated("the certificate does not identify a member"),
             },
         })
     }
@@ -132,14 +133,14 @@ fn read(files: &OwnFiles, member: &str) -> Result<(LoadedCertificate, Trust), Fi
     let first = certified.end_entity_cert();
     let first = first.map_err(|error| refused(error.to_string()))?;
     if Caller::has_pgha_uri(first) {
-        let what = "it has a URI that begins with `pgha:`, as only certificates of people have";
+        let what = "the certificate has a `pgha:` URI, which is allowed only in user certificates";
         return Err(refused(what.to_owned()));
     }
     let names = trust::names(first);
     if !names.iter().any(|name| trust::is_for(name, member)) {
         let names = names.join(", ");
         return Err(refused(format!(
-            "it is for `{names}`, and this member is {member}: have one issued with the DNS name {member}"
+            "the certificate is for `{names}`, but this member is {member}; reissue it with the DNS name {member}"
         )));
     }
     for usage in [KeyUsage::client_auth(), KeyUsage::server_auth()] {
@@ -158,22 +159,24 @@ fn read(files: &OwnFiles, member: &str) -> Result<(LoadedCertificate, Trust), Fi
 fn rejection_reason(error: &webpki::Error, files: &OwnFiles) -> String {
     match error {
         webpki::Error::UnknownIssuer => format!(
-            "the authority in {:?} has not signed it; if another one is between them, its certificate has to follow in this file",
+            "the certificate is not signed by the CA in {:?}; if an intermediate CA signed it, \
+             append that CA's certificate to this file",
             files.authority
         ),
         webpki::Error::RequiredEkuNotFoundContext(_) => {
-            "members are clients and servers: have it issued for both (clientAuth, serverAuth)"
+            "a member certificate must be valid for both client and server authentication; \
+             reissue it with clientAuth and serverAuth"
                 .to_owned()
         }
         webpki::Error::CaUsedAsEndEntity => {
-            "it is the certificate of an authority: have that one sign one for this member"
-                .to_owned()
+            "this is a CA certificate; use the CA to issue a certificate for this member".to_owned()
         }
         webpki::Error::UnsupportedCertVersion => {
-            "it was made without extensions: have it issued with subjectAltName=DNS:NAME and extendedKeyUsage=serverAuth,clientAuth"
+            "the certificate has no X.509v3 extensions; reissue it with subjectAltName=DNS:NAME \
+             and extendedKeyUsage=serverAuth,clientAuth"
                 .to_owned()
         }
-        error => format!("members would refuse it: {error}"),
+        error => format!("other members would reject the certificate: {error}"),
     }
 }
 
