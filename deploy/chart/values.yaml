@@ -35,7 +35,7 @@ settings:
   # A member that has not answered for so long is taken out, as after scaling down. It comes back when it runs again.
   member_ttl: 2min
 
-# Roles, databases and more, which a pod applies at each change: docs/reference/apply.md
+# Roles, databases and more, which a pod applies at each change: docs/apply.md
 apply:
   # {roles: {app: {password: {file: /run/passwords/shop-app/password}}}, databases: {shop: {owner: app}}}
   file: {}

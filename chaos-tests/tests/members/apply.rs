@@ -12,7 +12,7 @@ use tokio::process::Command;
 use crate::access::{SECRET_FLAG, new_secret};
 use crate::helpers::{TIMEOUT, others, path_string, until_value};
 
-const MANUAL: &str = include_str!("../../../docs/reference/apply.md");
+const MANUAL: &str = include_str!("../../../docs/apply.md");
 
 /// What psql prints, as this role in the database `shop`.
 async fn psql(port: &Target, (role, password): (&str, &str), sql: &str) -> anyhow::Result<String> {

@@ -9,7 +9,7 @@ use pgha_harness::{Cluster, ClusterOptions, http, wait};
 
 use crate::helpers::{TIMEOUT, kill_primary, read_write_ports, until_rows, until_value};
 
-const MANUAL: &str = include_str!("../../../docs/standby-cluster.md");
+const MANUAL: &str = include_str!("../../../docs/disaster-recovery.md");
 
 async fn demote_to_standby(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
     let ports = read_write_ports(source);

@@ -191,7 +191,7 @@ async fn apply_objects(
                 .to_owned(),
         )),
         Err(status) if status.code() == Code::InvalidArgument => Err(CtlError::Usage(format!(
-            "{}; nothing was changed; see docs/reference/apply.md for valid keys",
+            "{}; nothing was changed; see docs/apply.md for valid keys",
             status.message()
         ))),
         Err(status) => Err(change_error(status)),

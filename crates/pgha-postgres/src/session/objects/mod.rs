@@ -1,4 +1,4 @@
-//! Reconciles roles and databases with a declarative file: docs/reference/apply.md. Every
+//! Reconciles roles and databases with a declarative file: docs/apply.md. Every
 //! difference is read from the catalogs, so it is idempotent.
 
 mod database;
