@@ -26,7 +26,7 @@ pub use facts::{
     BackupReport, BackupSummary, Disk, Facts, Finding, Hiccup, LocalOperation, MemoryResidency,
     PendingValue, PoolReport, RejectedParameter, RestoreTest, Restored, human_micros,
 };
-pub use states::{MemberState, ReadStatus, Role};
+pub use states::{MemberState, ReadStatus, Role, state_label};
 
 /// A member's final WAL position, reported in answer to a Revoke once it can receive no more WAL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

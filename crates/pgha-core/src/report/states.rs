@@ -90,3 +90,12 @@ impl fmt::Display for MemberState {
         })
     }
 }
+
+/// A member's state as shown to humans. A `fenced` replica only lacks an upstream, as during every
+/// start and failover, while DBAs understand the word as a primary that was forced to stop.
+pub fn state_label<'a>(role: &str, state: &'a str) -> &'a str {
+    match (role, state) {
+        ("replica", "fenced") => "waiting",
+        _ => state,
+    }
+}

@@ -126,7 +126,7 @@ fn list(members: &[Member]) -> String {
             member.name.clone(),
             member.kind.clone(),
             member.role.clone(),
-            member.state.clone(),
+            member.state_label().to_owned(),
             output::cell(Some(tags).filter(|tags| !tags.is_empty())),
         ]
     };

@@ -108,7 +108,7 @@ fn members(status: &Status) -> String {
         [
             member.name.clone(),
             member.role.clone(),
-            member.state.clone(),
+            member.state_label().to_owned(),
             output::cell(member.lag_bytes.map(human_bytes)),
             output::cell(member.timeline),
             raft_role(status, &member.name).to_owned(),

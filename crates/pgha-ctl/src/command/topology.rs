@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pgha_core::report::state_label;
 use pgha_proto::v1;
 use serde::Serialize;
 
@@ -144,7 +145,11 @@ fn row(branch: &str, node: &TreeNode) -> Vec<String> {
     vec![
         format!("{branch}{}", node.name),
         node.role.clone(),
-        output::cell(node.state.as_ref()),
+        output::cell(
+            node.state
+                .as_ref()
+                .map(|state| state_label(&node.role, state)),
+        ),
         output::cell(node.lag_bytes.map(human_bytes)),
         output::cell(node.site.as_deref().map(on_one_line)),
     ]

@@ -182,7 +182,7 @@ fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>
     let follows = status.reason.as_deref() == Some(Reason::StandbyCluster.code());
     if follows && args.goal == Goal::Healthy && status.quorum {
         let behind = status.members.iter().find(|member| !is_healthy(member, ""));
-        return Ok(behind.map(|member| format!("{} is {}", member.name, member.state)));
+        return Ok(behind.map(|member| format!("{} is {}", member.name, member.state_label())));
     }
     let Some(primary) = &status.primary else {
         let why = status.detail.as_ref().map(|detail| format!(": {detail}"));
@@ -200,7 +200,7 @@ fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>
     let needed = |member: &&Member| args.goal == Goal::Healthy || member.name == *primary;
     let members = status.members.iter().filter(needed);
     let unhealthy = members.filter(|member| !is_healthy(member, primary));
-    let unhealthy = unhealthy.map(|member| format!("{} is {}", member.name, member.state));
+    let unhealthy = unhealthy.map(|member| format!("{} is {}", member.name, member.state_label()));
     let voteless = pending_voter(status).filter(|_| args.goal == Goal::Healthy);
     let voteless = voteless.map(|name| format!("{name} is not a voter yet"));
     Ok(unhealthy.chain(voteless).next())

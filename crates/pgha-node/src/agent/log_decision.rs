@@ -1,7 +1,7 @@
 //! Logs decisions.
 
 use pgha_core::decide::{Decision, Rationale};
-use pgha_core::report::MemberState;
+use pgha_core::report::{MemberState, state_label};
 use pgha_core::{Reason, Severity};
 use pgha_runtime::logging::field;
 use tracing::Level;
@@ -19,21 +19,25 @@ impl Agent {
         if self.handled.why.as_ref().map(summary) == Some(summary(why)) {
             return;
         }
-        let reason = field(why.reason.map(Reason::sentence));
+        let name = self.context.node.config.name.as_str();
+        let reason = why.reason.map(|it| it.sentence().replace("NAME", name));
+        let reason = field(reason.as_deref());
         let detail = field(why.detail.as_deref());
         let cluster = field(why.cluster.as_ref().map(|(_, text)| text.as_str()));
         let epoch = self.state.borrow().state.epoch;
-        macro_rules! say {
+        let state = why.state.to_string();
+        let state = state_label(&why.role.to_string(), &state);
+        macro_rules! log {
             ($level:ident) => {
                 tracing::$level!(
-                    %epoch, role = %why.role, state = %why.state, reason, detail, cluster, "member state changed"
+                    %epoch, role = %why.role, %state, reason, detail, cluster, "member state changed"
                 )
             };
         }
         match level(why) {
-            Level::ERROR => say!(error),
-            Level::WARN => say!(warn),
-            _ => say!(info),
+            Level::ERROR => log!(error),
+            Level::WARN => log!(warn),
+            _ => log!(info),
         }
         self.handled.why = Some(why.clone());
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use pgha_core::Lsn;
-use pgha_core::report::Facts;
+use pgha_core::report::{Facts, state_label};
 use serde::Serialize;
 
 use super::{lsn, time};
@@ -135,6 +135,13 @@ pub struct Member {
     /// The facts that it reports about itself.
     #[serde(flatten)]
     pub facts: Facts,
+}
+
+impl Member {
+    /// The state as shown to humans.
+    pub fn state_label(&self) -> &str {
+        state_label(&self.role, &self.state)
+    }
 }
 
 impl From<v1::StatusReply> for Status {

@@ -57,11 +57,12 @@ export function members({ status, reasons }) {
     const isHere = member.name === status.answered_by;
     const name = isHere || !member.http ? element("span", {}, member.name) : pageOf(member);
     const why = member.reason && (reasons[member.reason] ?? member.reason);
+    const state = member.role === "replica" && member.state === "fenced" ? "waiting" : member.state;
     const good = ["running", "streaming"].includes(member.state);
     return element("tr", { class: member.role === "primary" ? "primary" : null }, [
       element("th", { scope: "row" }, [name]),
       cell(member.role === "none" ? "–" : member.role),
-      cell([element("span", { class: good ? null : "bad" }, member.state), why && element("small", {}, why)]),
+      cell([element("span", { class: good ? null : "bad" }, state), why && element("small", {}, why)]),
       cell(member.role === "primary" || member.lag_bytes === null ? "–" : bytes(member.lag_bytes), "number"),
       cell(dash(member.timeline), "number extra"),
       cell(raftRole(status, member.name), "extra"),

@@ -1,6 +1,7 @@
 //! The view as text, for a terminal of any width.
 
 use comfy_table::{ContentArrangement, Table, presets};
+use pgha_core::report::state_label;
 use pgha_proto::v1::HistoryEntry;
 
 use super::snapshot::{Row, Snapshot};
@@ -99,7 +100,7 @@ fn cells(row: &Row) -> [String; HEADINGS.len()] {
     [
         row.name.clone(),
         row.role.clone(),
-        row.state.clone(),
+        state_label(&row.role, &row.state).to_owned(),
         output::cell(row.lag_bytes.map(human_bytes)),
         output::cell(row.lag_bytes_per_second.filter(|_| is_behind).map(rate)),
         output::cell(row.sessions),
