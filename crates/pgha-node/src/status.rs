@@ -66,7 +66,7 @@ pub fn status(context: &Context) -> v1::StatusReply {
         paused: view.state.paused,
         raft: Some(raft_status(&role)),
         sync: Some(sync_status(&view, &reports)),
-        members: members(&reports, &view, &role),
+        members: members(&reports, &view, &role, &context.node.config.name),
         reason,
         detail,
         answered_by: context.node.config.name.0.clone(),
@@ -247,7 +247,12 @@ fn explain_missing_primary(
     (Some(reason.code().to_owned()), Some(text))
 }
 
-fn members(reports: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1::MemberStatus> {
+fn members(
+    reports: &LatestReports,
+    view: &StateView,
+    role: &RoleView,
+    me: &MemberName,
+) -> Vec<v1::MemberStatus> {
     let of_primary = || {
         let primary = reports.report(&view.state.primary()?.node)?;
         primary.received.filter(|_| primary.role == Role::Primary)
@@ -280,7 +285,8 @@ fn members(reports: &LatestReports, view: &StateView, role: &RoleView) -> Vec<v1
                 }
                 None => {
                     mark_unreachable(&mut status, member.kind);
-                    status.detail = reports.peer_error(name).cloned();
+                    // This member's own report is missing only if its agent has stalled.
+                    status.detail = (name != me).then(|| reports.absence(name));
                 }
             }
             if view.state.is_ruled_out(member) {

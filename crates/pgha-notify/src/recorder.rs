@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::journal::JournalEntry;
-use pgha_core::notification::{Notification, Notifications, Topic};
+use pgha_core::notification::{Notification, Topic};
 use pgha_core::report::Finding;
 use pgha_core::{ClusterState, Command, MemberName};
 use pgha_node::context::{Joined, Node, PROPOSE_TIMEOUT};
@@ -59,7 +59,7 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
         let mut found = problems.reported();
         found.extend(examined.iter().flat_map(|(_, found)| found.clone()));
         let mut pending = journal_notifications(&view.state);
-        pending.extend(timers.update(&view.state.notifications, found, Instant::now()));
+        pending.extend(timers.update(&view.state, found, Instant::now()));
         for (about, text, hint) in pending {
             record(joined, about, &text, hint).await;
         }
@@ -137,11 +137,11 @@ impl ProblemTimers {
     /// resolved for as long.
     fn update(
         &mut self,
-        notifications: &Notifications,
+        state: &ClusterState,
         found: Problems,
         now: Instant,
     ) -> Vec<PendingNotification> {
-        let open: BTreeMap<&str, &Notification> = notifications.problems().collect();
+        let open: BTreeMap<&str, &Notification> = state.notifications.problems().collect();
         self.present_since
             .retain(|name, _| found.contains_key(name));
         self.absent_since
@@ -163,7 +163,14 @@ impl ProblemTimers {
             let since = *self.absent_since.entry((*name).to_owned()).or_insert(now);
             if now - since >= DEBOUNCE_DELAY {
                 let about = Topic::Solved((*name).to_owned());
-                pending.push((about, notification.text.clone(), String::new()));
+                let text = match name.strip_prefix("member ") {
+                    Some(member) if state.members.contains_key(&member.into()) => {
+                        format!("{member} is back")
+                    }
+                    Some(member) => format!("{member} was removed"),
+                    None => notification.text.clone(),
+                };
+                pending.push((about, text, String::new()));
             }
         }
         pending
@@ -217,7 +224,7 @@ mod tests {
             };
             let found = is_there.then(|| ("member n3".to_owned(), text));
             let now = began + Duration::from_secs(second);
-            let pending = timers.update(&state.notifications, found.into_iter().collect(), now);
+            let pending = timers.update(&state, found.into_iter().collect(), now);
             for (about, text, hint) in pending {
                 reported.push((second, about.clone()));
                 let notification = Notification {

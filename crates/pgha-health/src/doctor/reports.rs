@@ -316,7 +316,8 @@ fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findin
         Some(report) => check_report(report, findings),
         None => {
             let (check, reason) = (format!("member {name}"), Reason::Unreachable);
-            findings.add(level(reason), &check, "is unreachable", reason.sentence());
+            let text = format!("unreachable {}", latest.absence(name));
+            findings.add(level(reason), &check, &text, reason.sentence());
         }
     }
 }

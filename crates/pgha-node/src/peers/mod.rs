@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pgha_core::decide::ReceivedReport;
 use pgha_core::report::MemberReport;
-use pgha_core::{ClusterState, Lsn, MemberName, StoreId};
+use pgha_core::{ClusterState, Lsn, MemberName, Mono, StoreId};
 use pgha_guard::clock;
 use pgha_proto::v1;
 use pgha_raft::{RaftNode, StateView};
@@ -39,6 +39,7 @@ pub struct Peers {
     rollback_detector: Arc<RollbackDetector>,
     wake: Wake,
     table: Table,
+    started: Mono,
     watchers: Mutex<BTreeMap<MemberName, Watcher>>,
 }
 
@@ -66,6 +67,7 @@ impl Peers {
             rollback_detector,
             wake,
             table: Table::default(),
+            started: clock::now(),
             watchers: Mutex::default(),
         }
     }
@@ -184,6 +186,7 @@ pub struct LatestReports {
     received: BTreeMap<MemberName, ReceivedReport>,
     /// The errors returned at the addresses of members that are not reporting.
     answers: BTreeMap<MemberName, String>,
+    watched_since: Mono,
 }
 
 impl LatestReports {
@@ -192,6 +195,7 @@ impl LatestReports {
             own,
             received: peers.reports(),
             answers: peers.peer_errors(),
+            watched_since: peers.started,
         }
     }
 
@@ -200,9 +204,20 @@ impl LatestReports {
         self.own = None;
     }
 
-    /// The error returned at the address of a member that is not reporting.
-    pub fn peer_error(&self, name: &MemberName) -> Option<&String> {
-        self.answers.get(name)
+    /// Since when a member has not reported, and the error returned at its address.
+    pub fn absence(&self, name: &MemberName) -> String {
+        let time = |at: Mono| {
+            let at = jiff::Timestamp::now() - clock::now().since(at);
+            at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+        };
+        let since = match self.received.get(name) {
+            Some(last) => format!("since {}", time(last.at)),
+            None => format!("since {} or earlier", time(self.watched_since)),
+        };
+        match self.answers.get(name) {
+            Some(error) => format!("{since}; {error}"),
+            None => since,
+        }
     }
 
     /// The report of a member, if it is no older than `age`.
