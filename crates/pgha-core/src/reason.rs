@@ -152,6 +152,29 @@ reasons! {
 }
 
 impl Reason {
+    /// Looks up a code. A newer member may report one that this binary does not know.
+    pub fn from_code(code: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|it| it.code() == code)
+    }
+
+    /// What happened: the first part of [`Self::sentence`].
+    pub fn summary(self) -> &'static str {
+        let sentence = self.sentence();
+        sentence.split_once(": ").map_or(sentence, |parts| parts.0)
+    }
+
+    /// What to do, with commands ready to paste if the member is known. Empty for a normal step.
+    pub fn hint(self, member: Option<&str>) -> String {
+        let (_, hint) = self.sentence().split_once(": ").unwrap_or_default();
+        hint.replace("NAME", member.unwrap_or("NAME"))
+    }
+
+    /// Whether `doctor`, `check` and the web UI report this as a problem. A step that completes
+    /// automatically is only a warning, however long it keeps the member from serving.
+    pub const fn is_problem(self) -> bool {
+        !matches!(self.severity(), Severity::Normal)
+    }
+
     /// The severity used by logs, `doctor` and all other alerts.
     pub const fn severity(self) -> Severity {
         match self {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pgha_config::Warning;
 use pgha_core::report::Finding;
-use pgha_core::{MemberName, Reason, Severity};
+use pgha_core::{MemberName, Reason};
 use pgha_node::access::Access;
 use pgha_node::context::Joined;
 use pgha_node::latency::slow_disks;
@@ -52,7 +52,7 @@ fn check_reports(joined: &Joined, findings: &mut Findings) {
     reports::check(joined, findings);
     if let Some(hint) = slow_disks(joined) {
         let found = findings.0.iter_mut();
-        let misleading = found.filter(|found| found.way_out == Reason::NoQuorum.sentence());
+        let misleading = found.filter(|found| found.way_out == Reason::NoQuorum.hint(None));
         misleading.for_each(|found| found.way_out.clone_from(&hint));
     }
 }
@@ -86,7 +86,9 @@ fn run_checks(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1
     match monitor.node.joined() {
         None => {
             let (reason, text) = monitor.node.waiting.borrow().clone();
-            findings.add(level(reason), "formation", &text, reason.sentence());
+            let text = format!("{} ({text})", reason.summary());
+            let hint = reason.hint(Some(monitor.node.config.name.as_str()));
+            findings.add(level(reason), "formation", &text, &hint);
         }
         Some(joined) => {
             check_reports(joined, &mut findings);
@@ -131,12 +133,10 @@ fn run_checks(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1
     }
 }
 
-/// The finding level of a reason. A step that completes automatically is only a warning, however
-/// long it keeps the member from serving.
 const fn level(reason: Reason) -> CheckStatus {
-    match reason.severity() {
-        Severity::Normal => CheckStatus::Warning,
-        Severity::Notice | Severity::Problem => CheckStatus::Problem,
+    match reason.is_problem() {
+        true => CheckStatus::Problem,
+        false => CheckStatus::Warning,
     }
 }
 

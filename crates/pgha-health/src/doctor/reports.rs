@@ -22,13 +22,8 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     let latest = joined.latest_reports();
     let state = &view.state;
     let reason = Reason::NoQuorum;
-    let no_quorum = || {
-        (
-            level(reason),
-            "no quorum is reachable".to_owned(),
-            reason.sentence(),
-        )
-    };
+    let hint = reason.hint(None);
+    let no_quorum = || (level(reason), reason.summary().to_owned(), hint.as_str());
     let no_quorum = (!role.quorum_fresh).then(no_quorum);
     findings.check("quorum", Some("a quorum is reachable"), no_quorum);
     let voters = role.voters.len();
@@ -39,7 +34,10 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     });
     let silent = joined.silent_voters(&role);
     let few = few.or_else(|| {
-        let text = format!("{} of {voters} voters unreachable", silent.len());
+        let text = format!(
+            "fault tolerance is reduced: {} of {voters} voters unreachable",
+            silent.len()
+        );
         let advice = "check that pgha is running on each voter and is reachable over the network: \
                       writes require a majority of voters";
         (!silent.is_empty()).then_some((CheckStatus::Warning, text, advice))
@@ -85,7 +83,7 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
         if state.is_ruled_out(known) {
             let (check, reason) = (format!("member {name}"), Reason::RuledOut);
             let text = "lost its vote in a quorum recovery and has not rejoined";
-            findings.add(level(reason), &check, text, reason.sentence());
+            findings.add(level(reason), &check, text, &reason.hint(None));
         } else {
             check_member(&latest, name, findings);
         }
@@ -317,7 +315,12 @@ fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findin
         None => {
             let (check, reason) = (format!("member {name}"), Reason::Unreachable);
             let text = format!("unreachable {}", latest.absence(name));
-            findings.add(level(reason), &check, &text, reason.sentence());
+            findings.add(
+                level(reason),
+                &check,
+                &text,
+                &reason.hint(Some(name.as_str())),
+            );
         }
     }
 }
@@ -337,18 +340,20 @@ fn check_report(report: &MemberReport, findings: &mut Findings) {
             );
         }
     } else {
-        let detail = report.detail.as_ref().map(|detail| format!(": {detail}"));
-        let text = format!(
-            "{} {}{}",
-            report.role,
-            report.state,
-            detail.unwrap_or_default()
-        );
-        let (level, hint) = match report.reason {
-            Some(reason) => (level(reason), reason.sentence()),
-            None => (CheckStatus::Problem, "check the member's log"),
+        let (level, what, hint) = match report.reason {
+            Some(reason) => (
+                level(reason),
+                reason.summary().to_owned(),
+                reason.hint(Some(report.name.as_str())),
+            ),
+            None => (
+                CheckStatus::Problem,
+                report.state.to_string(),
+                "check the member's log".to_owned(),
+            ),
         };
-        findings.add(level, &check, &text, hint);
+        let detail = report.detail.as_ref().map(|detail| format!(" ({detail})"));
+        findings.add(level, &check, &(what + &detail.unwrap_or_default()), &hint);
     }
     for (name, finding) in &report.findings {
         let check = format!("{name} on {}", report.name);

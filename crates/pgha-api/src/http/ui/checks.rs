@@ -44,6 +44,8 @@ pub(super) struct CheckSummary {
     pub(super) age_s: u64,
     /// How many checks passed.
     pub(super) fine: usize,
+    /// How many checks ran.
+    total: usize,
     /// The findings of the checks that did not pass.
     pub(super) findings: Vec<Finding>,
 }
@@ -59,6 +61,7 @@ impl CheckSummary {
         let wrong = findings.iter().filter(|found| found.level != "ok");
         Self {
             age_s: age.as_secs(),
+            total: findings.len(),
             fine: findings.len() - wrong.clone().count(),
             findings: wrong
                 .filter(|found| !is_shown_live(found))
@@ -103,6 +106,7 @@ mod tests {
         let expected = CheckSummary {
             age_s: 7,
             fine: 2,
+            total: 7,
             findings: vec![
                 found("warning", "voters"),
                 found("problem", "backup wal on n1"),

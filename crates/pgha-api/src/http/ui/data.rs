@@ -78,7 +78,7 @@ impl Data {
         let of_members = status.members.iter().map(|member| &member.reason);
         let codes = of_members.chain([&status.reason]).flatten();
         Self {
-            reasons: codes.map(|code| (code.clone(), meaning(code).0)).collect(),
+            reasons: codes.map(|code| (code.clone(), meaning(code))).collect(),
             findings: collect_findings(&status, checks.as_ref()),
             checks,
             lag,

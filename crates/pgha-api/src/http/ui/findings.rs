@@ -1,6 +1,6 @@
 //! The findings that the web UI shows, with hints.
 
-use pgha_core::{Reason, Severity};
+use pgha_core::Reason;
 use pgha_proto::json::status::{Member, SLOW_DISKS, Status};
 use serde::Serialize;
 
@@ -20,37 +20,19 @@ pub(super) struct UiFinding {
     detail: String,
 }
 
-/// The severity, worst first.
+/// The severities of `doctor`, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Level {
-    #[serde(rename = "trouble")]
     Problem,
-    Notice,
-    Step,
+    Warning,
 }
 
-impl From<Severity> for Level {
-    fn from(severity: Severity) -> Self {
-        match severity {
-            Severity::Normal => Self::Step,
-            Severity::Notice => Self::Notice,
-            Severity::Problem => Self::Problem,
-        }
-    }
-}
-
-fn reason_by_code(code: &str) -> Option<Reason> {
-    let mut all = Reason::ALL.iter().copied();
-    all.find(|reason| reason.code() == code)
-}
-
-/// The meaning of a reason code, and its hint. A newer member may report a code that this binary
-/// does not know.
-pub(super) fn meaning(code: &str) -> (String, String) {
-    let sentence = reason_by_code(code).map_or(code, |reason| reason.sentence());
-    let (what, hint) = sentence.split_once(": ").unwrap_or((sentence, ""));
-    (what.to_owned(), hint.to_owned())
+/// The meaning of a reason code, or the code if this binary does not know it.
+pub(super) fn meaning(code: &str) -> String {
+    Reason::from_code(code)
+        .map_or(code, |it| it.summary())
+        .to_owned()
 }
 
 /// All findings, worst first. A finding shared by several members appears once.
@@ -62,26 +44,30 @@ pub(super) fn collect_findings(status: &Status, checks: Option<&CheckSummary>) -
         ..from_reason(code, status.detail.as_ref(), &status.answered_by)
     }));
     if status.paused {
-        let what = "the cluster is paused: no primary changes by itself";
-        all.push(notice(&[], what, "`pgha-ctl resume` ends the pause"));
+        let what = "the cluster is paused: automatic failover is disabled";
+        all.push(warning(&[], what, "run `pgha-ctl resume` to enable it"));
     }
-    let no_quorum = of_cluster == Some(Reason::NoQuorum.code());
     for member in &status.members {
-        // The cluster's finding already names the unreachable members.
-        let is_known = member.reason.as_deref() == of_cluster
-            || no_quorum && member.reason.as_deref() == Some(Reason::Unreachable.code());
+        let is_known = member.reason.as_deref() == of_cluster;
         if !(is_known && (member.detail.is_none() || member.detail == status.detail)) {
             all.extend(member_finding(member));
         }
         all.extend(pending_restart(member));
+        let warnings = member.facts.warnings.values();
+        all.extend(warnings.map(|it| warning(&[&member.name], &it.text, &it.hint)));
         all.extend(member.troubles.iter().map(|finding| UiFinding {
             level: Level::Problem,
-            ..notice(&[&member.name], &finding.text, &finding.way_out)
+            ..warning(&[&member.name], &finding.text, &finding.way_out)
         }));
     }
-    all.extend(status.notices.iter().map(|text| notice(&[], text, "")));
+    all.extend(status.notices.iter().map(|text| warning(&[], text, "")));
     let found = checks.into_iter().flat_map(|checks| &checks.findings);
-    let problems = found.filter(|found| found.level == "problem");
+    // Members of earlier releases report backup problems only to `doctor`, newer ones in both ways.
+    let is_live = |text: &str| {
+        let mut live = status.members.iter().flat_map(|member| &member.troubles);
+        live.any(|finding| finding.text == text)
+    };
+    let problems = found.filter(|found| found.level == "problem" && !is_live(&found.text));
     all.extend(problems.map(|found| UiFinding {
         level: Level::Problem,
         members: Vec::new(),
@@ -94,19 +80,23 @@ pub(super) fn collect_findings(status: &Status, checks: Option<&CheckSummary>) -
 }
 
 fn from_reason(code: &str, detail: Option<&String>, name: &str) -> UiFinding {
-    let (what, mut hint) = meaning(code);
-    if detail.is_some_and(|detail| detail.starts_with(SLOW_DISKS)) {
-        hint.clear();
-    }
+    let (what, reason) = (meaning(code), Reason::from_code(code));
+    let has_own_hint = detail.is_some_and(|detail| detail.starts_with(SLOW_DISKS));
+    let hint = reason
+        .filter(|_| !has_own_hint)
+        .map(|it| it.hint(Some(name)));
     UiFinding {
-        level: reason_by_code(code).map_or(Level::Notice, |reason| reason.severity().into()),
+        level: match reason.is_none_or(Reason::is_problem) {
+            true => Level::Problem,
+            false => Level::Warning,
+        },
         members: vec![name.to_owned()],
         detail: detail
             .filter(|detail| **detail != what)
             .cloned()
             .unwrap_or_default(),
         what,
-        hint: hint.replace("NAME", name),
+        hint: hint.unwrap_or_default(),
     }
 }
 
@@ -114,10 +104,10 @@ fn from_reason(code: &str, detail: Option<&String>, name: &str) -> UiFinding {
 fn member_finding(member: &Member) -> Option<UiFinding> {
     let Some(code) = &member.reason else {
         let detail = member.detail.as_ref()?;
-        return Some(notice(&[&member.name], detail, ""));
+        return Some(warning(&[&member.name], detail, ""));
     };
     let finding = from_reason(code, member.detail.as_ref(), &member.name);
-    (finding.level != Level::Step).then_some(finding)
+    (finding.level == Level::Problem).then_some(finding)
 }
 
 fn pending_restart(member: &Member) -> Option<UiFinding> {
@@ -129,17 +119,17 @@ fn pending_restart(member: &Member) -> Option<UiFinding> {
             None => name.clone(),
         });
     let detail = values.collect::<Vec<_>>().join(", ");
-    let hint = "when it suits, `pgha-ctl restart --pending`";
-    let what = "settings wait for a restart of PostgreSQL";
+    let hint = "run `pgha-ctl restart --pending` at a convenient time";
+    let what = "changed parameters require a restart of PostgreSQL";
     (!detail.is_empty()).then(|| UiFinding {
         detail,
-        ..notice(&[&member.name], what, hint)
+        ..warning(&[&member.name], what, hint)
     })
 }
 
-fn notice(members: &[&str], what: &str, hint: &str) -> UiFinding {
+fn warning(members: &[&str], what: &str, hint: &str) -> UiFinding {
     UiFinding {
-        level: Level::Notice,
+        level: Level::Warning,
         members: members.iter().map(|name| (*name).to_owned()).collect(),
         what: what.to_owned(),
         hint: hint.to_owned(),
@@ -192,28 +182,29 @@ mod tests {
 
     #[test]
     fn identical_findings_are_merged() {
-        let away = |name| member(name, Some(Reason::Unreachable));
         let fenced = member("n1", Some(Reason::NoQuorum));
-        let lost = found(vec![fenced, away("n2"), away("n3")], Some(Reason::NoQuorum));
+        let lost = found(vec![fenced], Some(Reason::NoQuorum));
         assert_eq!(lost.len(), 1, "{lost:?}");
         assert!(lost[0].hint.contains("`pgha-ctl quorum recover`"));
 
-        let two = found(vec![member("n1", None), away("n2"), away("n3")], None);
+        let failed = |name| member(name, Some(Reason::StartFailed));
+        let two = found(vec![member("n1", None), failed("n2"), failed("n3")], None);
         assert_eq!(two.len(), 1, "{two:?}");
         assert_eq!(two[0].members, ["n2", "n3"]);
-        assert_eq!(two[0].what, "the member does not answer");
+        assert_eq!(two[0].what, "PostgreSQL failed to start");
     }
 
     #[test]
-    fn the_worst_is_first_and_commands_have_the_name() {
+    fn a_member_that_is_down_is_a_problem_and_commands_have_its_name() {
         let members = vec![
             member("n1", Some(Reason::Cloning)),
             member("n2", Some(Reason::StoppedByOperator)),
-            member("n3", Some(Reason::StartFailed)),
+            member("n3", Some(Reason::Unreachable)),
         ];
         let all = found(members, None);
         let names: Vec<_> = all.iter().map(|finding| &finding.members[0]).collect();
-        assert_eq!(names, ["n3", "n2"], "a copy ends by itself");
-        assert!(all[1].hint.contains("`pgha-ctl start n2`"), "{all:?}");
+        assert_eq!(names, ["n2", "n3"], "a clone finishes automatically");
+        assert!(all.iter().all(|finding| finding.level == Level::Problem));
+        assert!(all[0].hint.contains("`pgha-ctl start n2`"), "{all:?}");
     }
 }

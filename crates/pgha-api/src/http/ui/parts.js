@@ -12,7 +12,7 @@ export function headline({ status }) {
   return status.cluster_id ? "No member takes writes" : "The cluster is not formed yet";
 }
 
-const LEVELS = { trouble: "Trouble", notice: "Notice", step: "Under way" };
+const LEVELS = { problem: "Problem", warning: "Warning" };
 
 export const troubles = (data) => data.troubles.map(({ level, members, what, way_out, detail }) =>
   element("li", { class: level }, [
@@ -119,8 +119,8 @@ export function backups({ backups: all }) {
 }
 
 export function checked({ checks }) {
-  if (!checks) return "The checks of `pgha-ctl doctor` run.";
-  return `${count(checks.fine, "check")} of \`pgha-ctl doctor\` found nothing, ${span(checks.age_s * 1000)} ago.`;
+  if (!checks) return "Running the checks of `pgha-ctl doctor` …";
+  return `${checks.fine} of ${checks.total} checks of \`pgha-ctl doctor\` passed ${span(checks.age_s * 1000)} ago.`;
 }
 
 export const rehearsed = ({ rehearsal }) =>
@@ -129,5 +129,5 @@ export const rehearsed = ({ rehearsal }) =>
 export const checks = (data) => (data.checks?.findings ?? [])
   .filter((finding) => finding.level !== "problem")
   .map(({ text, way_out }) => element("li", {}, [
-    element("p", {}, text), way_out && element("p", { class: "detail" }, sentence(way_out)),
+    element("p", {}, `Warning: ${text}`), way_out && element("p", { class: "detail" }, sentence(way_out)),
   ]));
