@@ -5,7 +5,7 @@ import { bytes } from "./words.js";
 
 const STEPS = 360;
 const HEIGHT = 100;
-/** A few bytes of lag are no news, and are drawn as none. */
+/** The smallest scale, so that a few bytes of lag are drawn as none. */
 const TOP_MIN = 1 << 20;
 
 /** The line rests on each value for a step, so that a single value is seen too. */
@@ -25,10 +25,10 @@ function path(lags, top) {
 
 const line = (y) => shape("line", { x1: 0, x2: STEPS, y1: y, y2: y, class: "grid" });
 
-/** What the figure holds. A member keeps its colour for as long as the members are the same. */
+/** Renders the chart. A member keeps its colour for as long as the members are the same. */
 export function lagFigure(past, names, primary) {
   const all = [...new Set([...names, ...Object.keys(past)])].filter((name) => past[name]);
-  if (all.length === 0) return [element("p", { class: "aside" }, "No replica has been seen yet.")];
+  if (all.length === 0) return [element("p", { class: "aside" }, "No data yet.")];
   const highest = (name) => Math.max(...past[name]);
   let top = TOP_MIN;
   while (top < Math.max(...all.map(highest))) top *= 2;
@@ -36,7 +36,7 @@ export function lagFigure(past, names, primary) {
   const text = (name) => {
     const last = past[name].at(-1);
     const now = name === primary ? "primary" : last === null ? "unknown" : bytes(last);
-    return `${now} now, ${bytes(highest(name))} at most`;
+    return `${now} now, peak ${bytes(highest(name))}`;
   };
   const lines = all.map((name) =>
     shape("path", { d: path(past[name], top), class: colour(name) }));

@@ -1,12 +1,13 @@
-// Asks this member every two seconds, and shows what it tells.
+// Polls this member every two seconds, and renders its data.
 
 import { byId, element, sentence, show } from "./dom.js";
 import { lagFigure } from "./lag.js";
 import * as parts from "./parts.js";
+import { moment } from "./words.js";
 
 const EVERY_MS = 2000;
 const ANSWER_MAX_MS = 5000;
-/** Whole, as a browser asks for no relative address where the page's own has a password in it. */
+/** Absolute, because browsers refuse a relative URL if the page's URL contains a password. */
 const DATA = `${location.origin}${location.pathname}/data`;
 
 let last = null;
@@ -29,7 +30,7 @@ function render(data) {
   show(byId("changes"), parts.changes(data));
   show(byId("changed"), parts.settings(data, true));
   show(byId("defaults"), parts.settings(data, false));
-  byId("defaults-count").textContent = `${byId("defaults").childElementCount} more have their defaults`;
+  byId("defaults-count").textContent = `${byId("defaults").childElementCount} more settings have their default values`;
   show(byId("pools"), parts.pools(data));
   byId("pools-table").hidden = byId("pools").childElementCount === 0;
   byId("no-pools").hidden = !byId("pools-table").hidden;
@@ -38,44 +39,44 @@ function render(data) {
   show(byId("checked"), sentence(parts.checked(data)));
   byId("rehearsed").textContent = parts.rehearsed(data);
   show(byId("checks"), parts.checks(data));
-  byId("source").textContent = `As ${status.answered_by} sees it, asked every 2 s.`;
+  byId("source").textContent = `Reported by ${status.answered_by}, refreshed every 2 s.`;
   byId("main").hidden = false;
 }
 
-/** Says that what stands below is old, and where to ask instead. */
-function complain(why) {
+/** Warns that the data is stale, and links to the other members. */
+function showStale(why) {
   silentSince ??= new Date();
   const name = last?.status.answered_by ?? "This member";
   const others = (last?.status.members ?? []).filter((member) => member.name !== name && member.http);
-  const since = silentSince.toLocaleTimeString("en-GB");
-  const old = last ? " What stands below is from then." : "";
-  const text = `${name} ${why} since ${since}, and the page goes on trying.${old}`;
+  const since = moment(silentSince);
+  const old = last ? " The data below is out of date." : "";
+  const text = `${name} ${why} (since ${since}). Retrying.${old}`;
   const links = others.flatMap((member) => [element("span", {}, " "), parts.pageOf(member)]);
-  show(byId("silence"), [element("span", {}, text), others.length > 0 && element("span", {}, " Ask"), ...links]);
+  show(byId("silence"), [element("span", {}, text), others.length > 0 && element("span", {}, " Try"), ...links]);
   byId("silence").hidden = false;
   byId("primary").className = "old";
   document.title = `${name} ${why}`;
 }
 
-async function ask() {
+async function poll() {
   let answer;
   try {
     answer = await fetch(DATA, { signal: AbortSignal.timeout(ANSWER_MAX_MS) });
     if (answer.ok) last = await answer.json();
   } catch {
-    return complain("does not answer");
+    return showStale("is unreachable");
   }
-  if (!answer.ok) return complain(answer.status === 401 ? "asks for its token" : `answers ${answer.status}`);
+  if (!answer.ok) return showStale(answer.status === 401 ? "requires a token" : `returns HTTP ${answer.status}`);
   silentSince = null;
   byId("silence").hidden = true;
   render(last);
 }
 
-/** A page that is not seen does not ask: the port serves health checks too, and few clients at a time. */
+/** A hidden tab does not poll: the port also serves health checks, and only a few clients at a time. */
 async function live() {
   clearTimeout(timer);
   if (document.hidden) return;
-  await ask();
+  await poll();
   clearTimeout(timer);
   timer = setTimeout(live, EVERY_MS);
 }

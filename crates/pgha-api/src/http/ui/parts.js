@@ -6,10 +6,9 @@ import { bytes, count, moment, span } from "./words.js";
 const cell = (content, name = null) => element("td", { class: name }, content);
 const dash = (value) => (value === null || value === undefined ? "–" : String(value));
 
-/** Who takes writes now. */
 export function headline({ status }) {
   if (status.primary) return `${status.primary} is primary`;
-  return status.cluster_id ? "No member takes writes" : "The cluster is not formed yet";
+  return status.cluster_id ? "No primary" : "The cluster is not formed yet";
 }
 
 const LEVELS = { problem: "Problem", warning: "Warning" };
@@ -26,9 +25,9 @@ export const troubles = (data) => data.troubles.map(({ level, members, what, way
   ]));
 
 function commits({ mode, standbys, count: number, keeps_commits, receiver }) {
-  if (mode === "async" || mode === "") return "wait for no replica";
-  if (!keeps_commits) return "may be lost in a failover";
-  return `wait for ${number} of ${standbys.join(", ")}${receiver ? ` and for ${receiver}` : ""}`;
+  if (mode === "async" || mode === "") return "asynchronous";
+  if (!keeps_commits) return "degraded to asynchronous";
+  return `synchronous, ${number} of ${standbys.join(", ")}${receiver ? ` and ${receiver}` : ""}`;
 }
 
 const pairs = (all) => all.filter(Boolean).map(([name, value, kind]) =>
@@ -36,20 +35,15 @@ const pairs = (all) => all.filter(Boolean).map(([name, value, kind]) =>
 
 export function facts({ status }) {
   return pairs([
-    ["Quorum", status.quorum ? "answers" : `none for ${span(status.stale_ms)}`, status.quorum ? null : "bad"],
-    ["Commits", commits(status.sync)],
+    ["Quorum", status.quorum ? "yes" : `lost for ${span(status.stale_ms)}`, status.quorum ? null : "bad"],
+    status.primary && ["Replication", commits(status.sync)],
+    ["Timeline", dash(status.timeline)],
     ["Epoch", dash(status.epoch)],
     status.switchover_at && ["Switchover", `${status.switchover_to ? `to ${status.switchover_to} ` : ""}${moment(status.switchover_at * 1000)}`],
   ]);
 }
 
-function raftRole({ raft }, name) {
-  if (raft.leader === name) return "leader";
-  if (raft.voters.includes(name)) return "voter";
-  return raft.learners.includes(name) ? "learner" : "–";
-}
-
-/** The page of another member, which is taken for configured like this one. */
+/** A link to another member's web UI, assuming that it uses the same protocol. */
 export const pageOf = (member) => element("a", { href: `${location.protocol}//${member.http}/ui` }, member.name);
 
 export function members({ status, reasons }) {
@@ -65,7 +59,7 @@ export function members({ status, reasons }) {
       cell([element("span", { class: good ? null : "bad" }, state), why && element("small", {}, why)]),
       cell(member.role === "primary" || member.lag_bytes === null ? "–" : bytes(member.lag_bytes), "number"),
       cell(dash(member.timeline), "number extra"),
-      cell(raftRole(status, member.name), "extra"),
+      cell(status.raft.voters.includes(member.name) ? "yes" : "no", "extra"),
       cell(dash(member.version), "extra"),
     ]);
   });
@@ -82,7 +76,7 @@ const change = (entry) => element("li", {}, [
 
 export const changes = (data) => (data.changes.length > 0
   ? data.changes.map(change)
-  : [element("li", {}, "There was no primary yet.")]);
+  : [element("li", {}, "The cluster has not had a primary yet.")]);
 
 /** A long key, which narrow screens break at its dots. */
 const key = (name) => name.split(/(?<=[._])/).flatMap((part) => [element("span", {}, part), element("wbr")]);
@@ -108,13 +102,13 @@ export function backups({ backups: all }) {
   const { kept, archived_at, proof, runs } = all;
   const at = (seconds) => moment(seconds * 1000);
   return pairs([
-    kept && ["Kept", kept.count > 0 ? `${count(kept.count, "backup")}, ${bytes(kept.stored_bytes)}` : "none yet"],
-    kept?.count > 0 && ["Newest", `${at(kept.ended)}, of ${bytes(kept.bytes)}`],
+    kept && ["Retained", kept.count > 0 ? `${count(kept.count, "backup")}, ${bytes(kept.stored_bytes)}` : "none yet"],
+    kept?.count > 0 && ["Latest", `${at(kept.ended)}, ${bytes(kept.bytes)}`],
     kept?.count > 0 && ["Restorable from", at(kept.oldest)],
-    archived_at && ["Last WAL file", at(archived_at)],
-    proof && ["Last trial restore", proof.failed ? `${at(proof.at)}: ${proof.failed}` : `${at(proof.at)}, took ${span(proof.seconds * 1000)}`,
+    archived_at && ["Last archived WAL", at(archived_at)],
+    proof && ["Last test restore", proof.failed ? `${at(proof.at)}: ${proof.failed}` : `${at(proof.at)}, took ${span(proof.seconds * 1000)}`,
       proof.failed ? "bad" : null],
-    ...runs.map((text) => ["Under way", text]),
+    ...runs.map((text) => ["In progress", text]),
   ]);
 }
 
@@ -124,7 +118,7 @@ export function checked({ checks }) {
 }
 
 export const rehearsed = ({ rehearsal }) =>
-  rehearsal ? `${moment(rehearsal[0] * 1000)}: ${rehearsal[1]}` : "The failover has not been rehearsed.";
+  rehearsal ? `${moment(rehearsal[0] * 1000)}: ${rehearsal[1]}` : "No failover drill has run yet.";
 
 export const checks = (data) => (data.checks?.findings ?? [])
   .filter((finding) => finding.level !== "problem")

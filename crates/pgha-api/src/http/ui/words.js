@@ -19,9 +19,9 @@ export function span(ms) {
   return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
 }
 
-const MOMENT = { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit", hour12: false };
+const MOMENT = { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit", hour12: false, timeZoneName: "short" };
 
-/** A time where the reader is. */
+/** A time in the browser's time zone. */
 export const moment = (at) => new Date(at).toLocaleString("en-GB", MOMENT);
 
 export const count = (number, one, many = `${one}s`) => `${number} ${number === 1 ? one : many}`;
