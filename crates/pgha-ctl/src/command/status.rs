@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use pgha_core::Reason;
-use pgha_core::report::human_micros;
+use pgha_core::report::{Finding, human_micros};
 use pgha_core::text::human_seconds;
 use pgha_proto::json::status::{Member, SLOW_DISKS, Status};
 use pgha_proto::v1::Trouble;
@@ -34,54 +34,59 @@ pub(crate) fn text(status: &Status) -> String {
     if !status.members.is_empty() {
         text.push_str(&members(status));
     }
-    let (mut why, findings) = (sentences(status), grouped_findings(status));
-    why.extend(status.members.iter().filter_map(hiccups));
-    if !why.is_empty() || !findings.is_empty() {
+    let mut notes = findings(status);
+    let hiccups = status.members.iter().filter_map(hiccups);
+    let guarantee = describe_sync(status).filter(|_| is_sync_healthy(status));
+    notes.extend(
+        guarantee
+            .into_iter()
+            .chain(hiccups)
+            .map(|text| note(text, "")),
+    );
+    if !notes.is_empty() {
         text.push('\n');
     }
-    for sentence in why {
+    for note in notes {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{sentence}");
-    }
-    for (members, finding) in findings {
-        let _ = writeln!(text, "{members}: {}", on_one_line(&finding.text));
-        if !finding.way_out.is_empty() {
-            let _ = writeln!(text, "    -> {}", on_one_line(&finding.way_out));
+        let _ = writeln!(text, "{}", on_one_line(&note.text));
+        if !note.hint.is_empty() {
+            let _ = writeln!(text, "    -> {}", on_one_line(&note.hint));
         }
     }
     text
 }
 
+fn note(text: String, hint: &str) -> Finding {
+    let hint = hint.to_owned();
+    Finding { text, hint }
+}
+
 fn header(status: &Status) -> String {
     let quorum = if status.quorum { "yes" } else { "NO" };
-    let mode = Some(&status.sync.mode).filter(|mode| !mode.is_empty());
-    let mut sync = output::cell(mode);
-    if !status.sync.standbys.is_empty() {
-        let _ = write!(sync, " ({})", status.sync.standbys.join(", "));
-    }
-    let open = if status.open { ", open" } else { "" };
+    let mode = output::cell(Some(&status.sync.mode).filter(|mode| !mode.is_empty()));
+    let open = if status.open { ", unauthenticated" } else { "" };
     let until = status.pause_until.as_ref();
     let until = until.map_or_else(String::new, |until| format!(" until {until}"));
     let paused = match status.paused {
-        true => format!("  PAUSED{until}"),
+        true => format!(", PAUSED{until}"),
         false => String::new(),
     };
     let planned = status.switchover_planned.as_ref();
     let planned = planned.map_or_else(String::new, |at| {
         let to = status.switchover_to.as_deref();
         let to = to.unwrap_or("the best replica");
-        format!("\na switchover to {to} is planned for {at}")
+        format!("\nA switchover to {to} is scheduled for {at}")
     });
     format!(
-        "cluster {}  primary {}  epoch {}  timeline {}  quorum {quorum}  sync {sync}{paused}\n\
-         as of {} ms ago, answered by {}, feature level {}{open}{planned}{}",
+        "Cluster {}: primary {}, quorum {quorum}, replication {mode}{open}{paused}\n\
+         Timeline {}, epoch {}, Raft leader {}, feature level {}, reported by {}{planned}{}",
         status.cluster,
-        output::cell(status.primary.as_ref()),
-        output::cell(status.epoch),
+        status.primary.as_deref().unwrap_or("NONE"),
         output::cell(status.timeline),
-        status.stale_ms,
-        status.answered_by,
+        output::cell(status.epoch),
+        output::cell(status.raft.leader.as_ref()),
         status.feature_level.unwrap_or(1),
+        status.answered_by,
         latency_line(status).unwrap_or_default(),
     )
 }
@@ -100,7 +105,7 @@ fn latency_line(status: &Status) -> Option<String> {
         Some(format!("{what} up to {} ({whose})", human_micros(us)))
     });
     let line = worst.collect::<Vec<_>>().join(", ");
-    (!line.is_empty()).then(|| format!("\n{line}"))
+    (!line.is_empty()).then(|| format!("\nLatency: {line}"))
 }
 
 fn members(status: &Status) -> String {
@@ -111,26 +116,17 @@ fn members(status: &Status) -> String {
             member.state_label().to_owned(),
             output::cell(member.lag_bytes.map(human_bytes)),
             output::cell(member.timeline),
-            raft_role(status, &member.name).to_owned(),
+            if status.raft.voters.contains(&member.name) {
+                "yes"
+            } else {
+                "no"
+            }
+            .to_owned(),
             addresses(member),
         ]
     };
-    let headings = ["MEMBER", "ROLE", "STATE", "LAG", "TL", "RAFT", "ADDRESSES"];
+    let headings = ["MEMBER", "ROLE", "STATE", "LAG", "TL", "VOTER", "ADDRESSES"];
     output::format_table(&headings, status.members.iter().map(row))
-}
-
-fn raft_role(status: &Status, name: &str) -> &'static str {
-    let listed = |names: &[String]| names.iter().any(|listed| listed == name);
-    let raft = &status.raft;
-    if raft.leader.as_deref() == Some(name) {
-        "leader"
-    } else if listed(&raft.voters) {
-        "voter"
-    } else if listed(&raft.learners) {
-        "learner"
-    } else {
-        "-"
-    }
 }
 
 /// The host once, then the ports that are on it.
@@ -161,17 +157,15 @@ fn addresses(member: &Member) -> String {
 
 /// Returns one sentence for each current problem.
 pub(super) fn problems(status: &Status) -> Vec<String> {
-    let good =
-        describe_sync(status).filter(|_| status.sync.keeps_commits && status.sync.unconfirmed == 0);
-    let mut sentences = sentences(status);
-    sentences.retain(|sentence| Some(sentence) != good.as_ref());
-    let findings = grouped_findings(status).into_iter();
-    let findings = findings.map(|(members, finding)| match finding.way_out.as_str() {
-        "" => format!("{members}: {}", finding.text),
-        hint => format!("{members}: {} -> {hint}", finding.text),
-    });
-    sentences.extend(findings);
-    sentences
+    let sentence = |Finding { text, hint }| match hint.as_str() {
+        "" => text,
+        hint => format!("{text} -> {hint}"),
+    };
+    findings(status).into_iter().map(sentence).collect()
+}
+
+const fn is_sync_healthy(status: &Status) -> bool {
+    status.sync.keeps_commits && status.sync.unconfirmed == 0
 }
 
 /// Returns the members' findings. Identical ones appear once, with all their members.
@@ -191,14 +185,14 @@ fn grouped_findings(status: &Status) -> Vec<(String, &Trouble)> {
 }
 
 /// Returns explanations and hints: for the cluster, then for each member.
-fn sentences(status: &Status) -> Vec<String> {
-    let mut sentences = Vec::new();
+fn findings(status: &Status) -> Vec<Finding> {
+    let mut found = Vec::new();
     let of_cluster = match (&status.reason, status.quorum) {
         (None, false) => Some(Reason::NoQuorum.code()),
         (reason, _) => reason.as_deref(),
     };
     let detail = status.detail.as_deref();
-    sentences.extend(sentence(&status.cluster, of_cluster, detail));
+    found.extend(explain_reason(&status.cluster, None, of_cluster, detail));
     // Skip a member whose reason repeats the cluster's.
     let is_known = |member: &Member| {
         of_cluster.is_some()
@@ -206,28 +200,34 @@ fn sentences(status: &Status) -> Vec<String> {
             && (member.detail.is_none() || member.detail == status.detail)
     };
     let members = status.members.iter().filter(|member| !is_known(member));
-    sentences.extend(members.filter_map(|member| {
-        sentence(
-            &member.name,
-            member.reason.as_deref(),
-            member.detail.as_deref(),
-        )
+    found.extend(members.filter_map(|member| {
+        let (reason, detail) = (member.reason.as_deref(), member.detail.as_deref());
+        explain_reason(&member.name, Some(&member.name), reason, detail)
     }));
-    sentences.extend(describe_sync(status));
+    let degraded = describe_sync(status).filter(|_| !is_sync_healthy(status));
     let notices = status.notices.iter();
-    sentences.extend(notices.map(|notice| format!("{}: {notice}", status.cluster)));
-    sentences.extend(status.members.iter().filter_map(describe_pending_restart));
-    sentences.extend(status.members.iter().flat_map(warnings));
-    sentences.extend(versions(status).map(|versions| {
-        format!("an upgrade is under way: {versions}; see `pgha-ctl upgrade --check`")
+    let notices = notices.map(|notice| format!("{}: {notice}", status.cluster));
+    found.extend(
+        degraded
+            .into_iter()
+            .chain(notices)
+            .map(|text| note(text, "")),
+    );
+    found.extend(status.members.iter().filter_map(describe_pending_restart));
+    found.extend(status.members.iter().flat_map(warnings));
+    found.extend(versions(status).map(|versions| {
+        let text = format!("a pgha upgrade is in progress: {versions}");
+        note(text, "run `pgha-ctl upgrade --check` for the next step")
     }));
     if status.stale_ms > STALE_MS_MAX {
-        let (by, age) = (&status.answered_by, status.stale_ms);
-        sentences.push(format!(
-            "{by}: last heard from a quorum {age} ms ago; things may have changed since"
-        ));
+        let (by, age) = (&status.answered_by, human_seconds(status.stale_ms));
+        let text =
+            format!("{by}: last heard from a quorum {age} ago, so this status may be out of date");
+        found.push(note(text, ""));
     }
-    sentences
+    let grouped = grouped_findings(status).into_iter();
+    found.extend(grouped.map(|(members, it)| note(format!("{members}: {}", it.text), &it.way_out)));
+    found
 }
 
 /// Which versions run, while there are several: `n1 runs 0.1.0, n2 runs 0.2.0`.
@@ -254,42 +254,45 @@ pub(super) fn version(member: &Member) -> &str {
 /// With synchronous replication, describes what commits wait for and what a failover could lose.
 fn describe_sync(status: &Status) -> Option<String> {
     let (cluster, sync) = (&status.cluster, &status.sync);
-    if matches!(sync.mode.as_str(), "" | "async") {
+    if matches!(sync.mode.as_str(), "" | "async") || status.primary.is_none() || !status.quorum {
         return None;
     }
     let unconfirmed = match sync.unconfirmed {
         0 => String::new(),
-        count => format!("; {count} gave up waiting, and may be lost"),
+        count => format!("; commits that stopped waiting and may be lost: {count}"),
     };
     let receiver = sync.receiver.as_ref();
     let receiver = receiver.map_or_else(String::new, |receiver| format!(" and for {receiver}"));
     if !sync.keeps_commits && !sync.standbys.is_empty() {
         let names = sync.standbys.join(", ");
         return Some(format!(
-            "{cluster}: commits begin to wait for {names}{receiver}: until these have all that is there, a failover may lose some{unconfirmed}"
+            "{cluster}: synchronous replication is starting: commits wait for {names}{receiver}, but \
+             a failover may lose data until they have caught up{unconfirmed}"
         ));
     }
     if !sync.keeps_commits {
         let behind = sync.behind_bytes.map_or_else(
-            || "no replica could take over".to_owned(),
+            || "no replica can be promoted".to_owned(),
             |bytes| format!("the best replica is {} behind", human_bytes(bytes)),
         );
         let but = sync.receiver.as_ref();
-        let but = but.map_or_else(String::new, |receiver| format!(", only for {receiver}"));
+        let but = but.map_or_else(String::new, |receiver| {
+            format!(" (commits wait only for {receiver})")
+        });
         return Some(format!(
-            "{cluster}: commits wait for no replica now{but}, and a failover may lose some: {behind}{unconfirmed}"
+            "{cluster}: no synchronous standby{but}, so a failover may lose data: {behind}{unconfirmed}"
         ));
     }
     let (count, names) = (sync.count, sync.standbys.join(", "));
     let since = sync.since.as_ref();
-    let since = since.map_or_else(String::new, |since| format!(" since {since}"));
+    let since = since.map_or_else(String::new, |since| format!(" (since {since})"));
     Some(format!(
-        "{cluster}: each commit waits for {count} of {names}{receiver}{since}, and a failover loses none{unconfirmed}"
+        "{cluster}: synchronous replication is active{since}: each commit waits for {count} of {names}{receiver}{unconfirmed}"
     ))
 }
 
 /// Describes the changes that take effect when the member's PostgreSQL restarts.
-fn describe_pending_restart(member: &Member) -> Option<String> {
+fn describe_pending_restart(member: &Member) -> Option<Finding> {
     let values = member.restart_values.iter();
     let values = values.map(|(name, value)| {
         let (running, configured) = (&value.running, &value.configured);
@@ -297,8 +300,8 @@ fn describe_pending_restart(member: &Member) -> Option<String> {
     });
     let values: Vec<String> = values.collect();
     let (name, values) = (&member.name, values.join(", "));
-    (!values.is_empty())
-        .then(|| format!("{name}: waits for `pgha-ctl restart --pending`: {values}"))
+    let text = format!("{name}: pending restart: {values}");
+    (!values.is_empty()).then(|| note(text, "run `pgha-ctl restart --pending`"))
 }
 
 fn hiccups(member: &Member) -> Option<String> {
@@ -313,25 +316,29 @@ fn hiccups(member: &Member) -> Option<String> {
     (!each.is_empty()).then(|| format!("{name}: lost contact with a quorum for {each}{more}"))
 }
 
-fn warnings(member: &Member) -> impl Iterator<Item = String> {
+fn warnings(member: &Member) -> impl Iterator<Item = Finding> {
     let warnings = member.facts.warnings.values();
-    warnings.map(|it| format!("{}: {}; {}", member.name, it.text, it.hint))
+    warnings.map(|it| note(format!("{}: {}", member.name, it.text), &it.hint))
 }
 
-fn sentence(who: &str, reason: Option<&str>, detail: Option<&str>) -> Option<String> {
-    // A newer member may report a reason that this client does not know.
-    let meaning = |code: &str| match Reason::ALL.iter().find(|reason| reason.code() == code) {
-        Some(reason) => format!("{code}: {}", reason.sentence()),
-        None => code.to_owned(),
+/// Explains a reason code of the cluster or of `member`.
+fn explain_reason(
+    subject: &str,
+    member: Option<&str>,
+    code: Option<&str>,
+    detail: Option<&str>,
+) -> Option<Finding> {
+    let Some(code) = code else {
+        return Some(note(format!("{subject}: {}", detail?), ""));
     };
-    let meaning = |code: &str| match detail.is_some_and(|it| it.starts_with(SLOW_DISKS)) {
-        true => code.to_owned(),
-        false => meaning(code),
-    };
-    match (reason.map(meaning), detail) {
-        (Some(meaning), Some(detail)) => Some(format!("{who}: {meaning} ({detail})")),
-        (Some(meaning), None) => Some(format!("{who}: {meaning}")),
-        (None, Some(detail)) => Some(format!("{who}: {detail}")),
-        (None, None) => None,
-    }
+    // With slow disks, the usual hint about lost members would mislead.
+    let has_own_hint = detail.is_some_and(|it| it.starts_with(SLOW_DISKS));
+    let detail = detail.map_or_else(String::new, |detail| format!(" ({detail})"));
+    Some(match Reason::from_code(code).filter(|_| !has_own_hint) {
+        Some(reason) => Finding {
+            text: format!("{subject}: {code}: {}{detail}", reason.summary()),
+            hint: reason.hint(member),
+        },
+        None => note(format!("{subject}: {code}{detail}"), ""),
+    })
 }
