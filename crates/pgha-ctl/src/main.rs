@@ -12,7 +12,7 @@ mod session;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use pgha_proto::v1::order_request::Change;
 use pgha_proto::v1::{Names, Nothing};
 
@@ -33,7 +33,7 @@ use session::Session;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::from_arguments() {
         Ok(cli) => cli,
         Err(error) => return report_usage_error(&error),
     };

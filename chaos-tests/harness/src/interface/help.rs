@@ -103,7 +103,12 @@ fn section<'a>(help: &'a str, title: &'a str) -> impl Iterator<Item = (usize, &'
 }
 
 fn commands(help: &str) -> Vec<&str> {
-    let entries = section(help, "Commands:").filter(|(depth, _)| *depth == 2);
+    let is_title = |line: &&str| *line == "Commands:" || line.ends_with(" commands:");
+    let entries = help
+        .lines()
+        .filter(is_title)
+        .flat_map(|title| section(help, title));
+    let entries = entries.filter(|(depth, _)| *depth == 2);
     let names = entries.filter_map(|(_, text)| text.split(' ').next());
     names.filter(|name| *name != "help").collect()
 }

@@ -2,6 +2,7 @@
 
 mod aliases;
 mod credentials;
+mod groups;
 mod inspect;
 pub(crate) mod operate;
 mod settings;
@@ -10,7 +11,7 @@ pub(crate) mod upgrade;
 
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::endpoint::Endpoint;
@@ -67,6 +68,13 @@ pub(crate) struct Cli {
     pub(crate) proof: CredentialArgs,
     #[command(subcommand)]
     pub(crate) command: AnyCommand,
+}
+
+impl Cli {
+    /// Parses the arguments of this process.
+    pub(crate) fn from_arguments() -> Result<Self, clap::Error> {
+        Self::from_arg_matches(&groups::command().try_get_matches()?)
+    }
 }
 
 /// The subcommand to run.
