@@ -350,7 +350,7 @@ fn reload_credentials(config: &Config, backups: &Backups) {
             backup_state.credentials = credentials;
         }
         Err(error) => {
-            tracing::warn!(%error, "could not write the new backup repository credentials")
+            tracing::warn!(%error, "could not write the new backup repository credentials");
         }
     }
 }

@@ -88,7 +88,7 @@ async fn follow(routing: &Routing, mut ended: oneshot::Receiver<()>) {
                 failure: None,
             }),
             Err(error) => {
-                tracing::error!("could not set up virtual IP {}: {error}", address.addr())
+                tracing::error!("could not set up virtual IP {}: {error}", address.addr());
             }
         }
     }

@@ -47,7 +47,7 @@ impl WatchedFiles {
                 match read() {
                     Ok(()) => tracing::info!("reloaded {:?} after a change", self.files),
                     Err(why) => {
-                        tracing::warn!("{why}; continuing to use the previously loaded version")
+                        tracing::warn!("{why}; continuing to use the previously loaded version");
                     }
                 }
             }

@@ -152,7 +152,7 @@ impl TakeoverMonitor {
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(%error, "could not restore the include of pgha's settings in postgresql.conf")
+                tracing::warn!(%error, "could not restore the include of pgha's settings in postgresql.conf");
             }
         }
         self.report_manual_changes(data.has_unread_rules, data.altered);

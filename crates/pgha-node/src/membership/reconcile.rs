@@ -87,7 +87,7 @@ async fn remove_expired_member(raft: &RaftNode, change: Change) {
             tracing::warn!("removed a member that was unreachable for longer than member_ttl");
         }
         Ok(Err(refusal)) => {
-            tracing::warn!(%refusal, "could not remove a member that exceeded member_ttl")
+            tracing::warn!(%refusal, "could not remove a member that exceeded member_ttl");
         }
         Err(error) => tracing::warn!(%error, "could not remove a member that exceeded member_ttl"),
     }

@@ -54,7 +54,7 @@ impl SourceWatch {
                         match advance_slot(&asked, seen, end).await {
                             Ok(()) => released = end,
                             Err(error) => {
-                                tracing::debug!(%error, "could not advance the replication slot on the source")
+                                tracing::debug!(%error, "could not advance the replication slot on the source");
                             }
                         }
                     }

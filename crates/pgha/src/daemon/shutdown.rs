@@ -129,7 +129,7 @@ pub(super) async fn reload_on_sighup(mut requests: Signal, context: Arc<Context>
                 let _ = agent.send(Event::Reload);
             }
             None => {
-                tracing::info!("received SIGHUP: no PostgreSQL server to reload on this member")
+                tracing::info!("received SIGHUP: no PostgreSQL server to reload on this member");
             }
         }
     }

@@ -57,7 +57,7 @@ impl Prober {
             Ok(Ok(health)) => return ProbeResult::Health(health),
             Ok(Err(error)) => tracing::debug!("health check of {address} failed: {error:#}"),
             Err(_) => {
-                tracing::debug!("health check of {address} timed out after {PROBE_TIMEOUT:?}")
+                tracing::debug!("health check of {address} timed out after {PROBE_TIMEOUT:?}");
             }
         }
         match timeout(PROBE_TIMEOUT, TcpStream::connect(address.read_write)).await {

@@ -136,7 +136,7 @@ impl Rotation {
         let secrets = self.file.read();
         let used = secrets.and_then(|secrets| self.service.context.node.use_secrets(&secrets));
         used.unwrap_or_else(|why| {
-            tracing::warn!("could not reload the cluster secret, keeping the previous one: {why}")
+            tracing::warn!("could not reload the cluster secret, keeping the previous one: {why}");
         });
     }
 

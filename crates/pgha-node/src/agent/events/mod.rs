@@ -20,7 +20,7 @@ impl Agent {
                 self.handle_guard_event(event);
             }
             Event::Guard(_, event) => {
-                tracing::debug!(?event, "ignoring an event from a previous guard")
+                tracing::debug!(?event, "ignoring an event from a previous guard");
             }
             Event::Emptied(outcome) => self.handle_guard_killed(outcome),
             Event::Probe(report) => {

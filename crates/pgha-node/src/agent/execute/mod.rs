@@ -111,7 +111,7 @@ impl Agent {
             match raft.transfer_leadership(target, TRANSFER_TIMEOUT).await {
                 Ok(()) => tracing::info!(to = %name, "transferred Raft leadership"),
                 Err(error) => {
-                    tracing::info!(to = %name, %error, "could not transfer Raft leadership")
+                    tracing::info!(to = %name, %error, "could not transfer Raft leadership");
                 }
             }
         });
