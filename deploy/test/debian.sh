@@ -39,8 +39,8 @@ typed() {
         >"$scratch/$1.log" 2>&1 </dev/null || fail "$1: $2: $(tail -20 "$scratch/$1.log")"
 }
 
-# The page, for the addresses of this test.
-text() { sed "s/10\.0\.0\./$subnet./g" docs/install-debian.md; }
+# The page with the addresses of this test, and without the indentation of list items.
+text() { sed "s/10\.0\.0\./$subnet./g; s/^   //" docs/install-debian.md; }
 # The command of a block that begins so.
 page() { text | grep "^$1" | sed -n '1{s/ *#.*//;p}'; }
 # The command in a sentence or a table that begins so.
@@ -154,13 +154,13 @@ say "setting the members up"
 # A busy machine keeps a member waiting for longer than the lease lasts by default.
 on db1 "$(page 'pgha setup') --yes --initial lease_ms=6000" | tee "$scratch/shown"
 for host in db2 db3; do
-    on db1 "$(quoted 'cat /var/lib/pgha/secret')" | on "$host" "$(grep "^pgha setup .*--name $host " "$scratch/shown")" >/dev/null
+    on db1 "$(page 'cat /var/lib/pgha/secret')" | on "$host" "$(grep "^pgha setup .*--name $host " "$scratch/shown")" >/dev/null
 done
 on db1 'pgha-ctl wait && pgha-ctl status'
 first=$(primary)
 password=$(on "$first" 'cat /var/lib/pgha/superuser.password')
 sql db2 'create table t(i int); insert into t values (1)'
-typed db1 "$(quoted 'pgha-ctl settings set sync.mode')"
+typed db1 "$(page 'pgha-ctl settings set sync.mode')"
 
 say "encrypting"
 openssl req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=db -addext subjectAltName=DNS:db1,DNS:db2,DNS:db3 \
@@ -168,10 +168,11 @@ openssl req -x509 -newkey rsa:2048 -nodes -days 90 -subj /CN=db -addext subjectA
 certificate() {
     on "$1" 'cat >/etc/ssl/db.crt' <"$scratch/db.crt"
     on "$1" 'cat >/etc/ssl/private/db.key' <"$scratch/db.key"
-    typed "$1" "$(block Encrypt | grep '# on each host')"
+    typed "$1" "$(block 'Enable TLS')"
 }
 everywhere certificate
-typed db1 "$(block Encrypt | grep -v '# on each host')"
+typed db1 "$(block 'Enable TLS' 2)"
+typed db1 "$(block 'Enable TLS' 4)"
 connects() { on db1 "PGPASSWORD=$password psql 'host=$1 user=postgres sslrootcert=/etc/ssl/db.crt sslmode=$2' -c SELECT" >/dev/null 2>&1; }
 soon connects db2 verify-full
 soon fails connects db2 disable
@@ -179,17 +180,17 @@ typed db1 "$(quoted 'pgha-ctl reload')"
 
 say "backups and notifications"
 backups() {
-    typed "$1" "$(block 'Back up')"
+    typed "$1" "$(block 'Set up backups')"
     on "$1" 'install -o postgres -m 600 /dev/stdin /etc/pgha/notify.yml' <<<'- script: /bin/true'
 }
 everywhere backups
 for host in $(in_turn); do typed "$host" "$(block 'Change the configuration')"; done
-typed db1 "$(block 'Back up' 2)"
+typed db1 "$(block 'Set up backups' 2)"
 soon on db1 'pgha-ctl backup list | grep " full "'
 
 say "trying it"
 first=$(primary)
-typed db1 "$(block 'Try it')"
+typed db1 "$(block 'Test the cluster')"
 cat "$scratch/db1.log"
 [ "$(primary)" != "$first" ] || fail "$first is still the primary"
 
@@ -240,18 +241,18 @@ on db1 'pgha-ctl wait' >/dev/null
 say "one more member"
 start_host db4
 install db4 2
-typed db1 "$(quoted 'pgha-ctl member add')"
+typed db1 "$(page 'pgha-ctl member add')"
 on db1 'cat /var/lib/pgha/secret' | on db4 'umask 077; cat >/root/secret'
-on db4 "$(quoted 'pgha setup --join' | sed 's|FILE|/root/secret|') --yes" >/dev/null
+on db4 "$(page 'pgha setup --join') --yes" >/dev/null
 on db1 'pgha-ctl wait && pgha-ctl status'
 [ "$(sql db4 'select count(*) from t')" = 2 ]
 
 say "removing db3 for ever"
-typed db1 "$(block Remove | grep '# on another member')"
-typed db3 "$(block Remove | grep '# on db3')"
+typed db1 "$(block Uninstall)"
+typed db3 "$(block Uninstall 2)"
 typed db3 "$(quoted 'apt purge')"
 on db3 'test -s /var/lib/pgha/postgres/PG_VERSION && test ! -e /etc/pgha/pgha.yml' || fail "a purge leaves the data, and no configuration"
-typed db3 "$(quoted 'echo auto') && $(quoted 'systemctl start postgresql')"
+typed db3 "$(block Uninstall 3)"
 on db3 'su postgres -c "psql -c SELECT"' >/dev/null 2>&1 || fail "Debian's own cluster does not answer"
 on db1 'pgha-ctl wait && pgha-ctl status'
 say "passed"
