@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pgha
-description: A PostgreSQL cluster that stays writable
+description: A high-availability PostgreSQL cluster with automatic failover
 type: application
 version: 0.4.0
 appVersion: 0.4.0

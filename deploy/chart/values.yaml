@@ -1,113 +1,114 @@
-# Every value, with its default: docs/install-kubernetes.md has examples.
+# Default values of the chart. See docs/install-kubernetes.md for examples.
 
 postgres:
   image: pgha/postgres
   tag: latest
   pullPolicy: IfNotPresent
   replicas: 3
-  # The name of the cluster among its members. It stays as it was at the first installation.
+  # Name of the pgha cluster. It cannot be changed after the first installation.
   clusterName: main
-  # Made with the first data, and left alone afterwards.
+  # Superuser and database to create. Used only when the cluster is initialized.
   db:
     user: postgres
-    # Drawn, if empty.
+    # Generated if empty.
     password: ""
-    # As the user, if empty.
+    # Defaults to the user name.
     name: ""
-  # Parameters of PostgreSQL, as in postgresql.conf: {shared_buffers: 1GB, max_connections: 200}
+  # PostgreSQL parameters, as in postgresql.conf: {shared_buffers: 1GB, max_connections: 200}
   parameters: {}
-  # Scripts that fill a new database, by file name: {10-tables.sql: "CREATE TABLE ..."}
+  # Initialization scripts for a new database, by file name: {10-tables.sql: "CREATE TABLE ..."}
   scripts: {}
-  # One for each member. The size may grow, where the storage class allows that.
+  # Persistent volume of each member. The size can be increased if the storage class allows expansion.
   volume:
     size: 10Gi
-    # That of the Kubernetes cluster, if empty.
+    # If empty, the default storage class is used.
     storageClass: ""
   resources:
     requests:
       cpu: 250m
       memory: 512Mi
-  # Variables of the image: [{name: PGHA_LOG_LEVEL, value: debug}]
+  # Additional environment variables: [{name: PGHA_LOG_LEVEL, value: debug}]
   env: []
 
-# Settings of the whole cluster, as for `pgha-ctl settings set`. One that is taken out of here keeps its value.
+# Cluster-wide settings, as for `pgha-ctl settings set`. Removing a key here does not reset the setting.
 settings:
-  # A member that has not answered for so long is taken out, as after scaling down. It comes back when it runs again.
+  # Remove a member that is unreachable for this long, as after scaling down. It rejoins if it starts again.
   member_ttl: 2min
 
-# Roles, databases and more, which a pod applies at each change: docs/apply.md
+# Declarative roles, databases and other objects, which a pod applies after every change. See docs/apply.md.
 apply:
   # {roles: {app: {password: {file: /run/passwords/shop-app/password}}}, databases: {shop: {owner: app}}}
   file: {}
-  # A ConfigMap with the key `cluster.yml`, in its place.
+  # Name of a ConfigMap with the key `cluster.yml`, to use instead of `file`.
   existingConfigMap: ""
-  # Secrets with passwords. Each is a folder in /run/passwords.
+  # Names of Secrets that contain passwords. Each is mounted as a directory under /run/passwords.
   secrets: []
 
-# A Secret of your own with the keys `password` and `secret`, in the place of the one that the chart makes.
+# Name of a Secret with the keys `password` and `secret`, to use instead of the generated one.
 existingSecret: ""
 
-# The certificate that applications see. PostgreSQL has one that nobody can check, if both are empty.
+# Server certificate for applications. Without `existingSecret` or `issuerRef`, clients can use TLS but cannot verify
+# the server.
 tls:
   # A Secret with the keys `tls.crt` and `tls.key`.
   existingSecret: ""
-  # The issuer of cert-manager that makes it: {name: letsencrypt, kind: ClusterIssuer}
+  # The cert-manager issuer to request the certificate from: {name: letsencrypt, kind: ClusterIssuer}
   issuerRef: {}
-  # Names in it, beside those of the services.
+  # DNS names to include in addition to the Service names.
   dnsNames: []
-  # Whether it has the names of the services. Let's Encrypt and other public issuers refuse them: they are left out where the
-  # issuer is called after one, unless this is true.
+  # Whether to include the Service names, which public issuers such as Let's Encrypt reject. If null, they are included
+  # unless the issuer's name suggests a public issuer.
   serviceNames: null
-  # Whether health checks and metrics are served by TLS too.
+  # Whether to serve health checks and metrics over TLS as well.
   http: false
 
-# Leads to the primary.
+# The Service that routes to the primary.
 service:
   type: ClusterIP
   port: 5432
   annotations: {}
-  # Whatever else Kubernetes knows for a service: {loadBalancerSourceRanges: [10.0.0.0/8]}
+  # Additional fields of the Service spec: {loadBalancerSourceRanges: [10.0.0.0/8]}
   spec: {}
 
-# Spreads reads over the replicas.
+# The Service that balances reads across the replicas.
 readService:
   type: ClusterIP
   port: 5432
   annotations: {}
   spec: {}
 
-# PgBouncer in front of every member, for applications with many short sessions: both services get a port for it.
+# Connection pooling with PgBouncer on every member. Adds a port to both Services.
 pooler:
   enabled: false
   port: 6432
-  # transaction or session: how long a client keeps its session of PostgreSQL.
+  # Pool mode: transaction or session.
   mode: transaction
-  # Sessions of PostgreSQL for each user and database, on each member.
+  # Server connections per user and database, on each member.
   size: 20
 
-# Backups by Barman, on a volume of its own. pgha's own backups need no pod: `postgres.env` with PGHA_BACKUP_REPOSITORY.
+# Barman backups, on a separate volume. For pgha's built-in backups, set PGHA_BACKUP_REPOSITORY in `postgres.env`.
 barman:
-  # As for cron: "0 1 * * *". Empty: there is none.
+  # Cron schedule, such as "0 1 * * *". If empty, Barman is not deployed.
   backupSchedule: ""
   retentionDays: 30
   image: pgha/barman
   tag: latest
   volume:
     size: 20Gi
-    # That of the Kubernetes cluster, if empty.
+    # If empty, the default storage class is used.
     storageClass: ""
   resources: {}
-  # More variables: [{name: WAIT_UPSTREAM_TIMEOUT, value: "300"}]
+  # Additional environment variables: [{name: WAIT_UPSTREAM_TIMEOUT, value: "300"}]
   env: []
 
 pod:
   labels: {}
   annotations: {}
-  # ScheduleAnyway or DoNotSchedule, where there is no node without a member left.
+  # What to do if members cannot be spread evenly across the nodes: ScheduleAnyway or DoNotSchedule.
   spread: ScheduleAnyway
-  # Whatever Kubernetes knows for the spec of a pod: nodeSelector, tolerations, affinity, priorityClassName, imagePullSecrets ...
+  # Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets.
   spec:
-    # A handover takes a second, and a member without another one to hand over to waits for 30.
+    # A primary switches over before it stops, and waits up to 30 seconds if no replica is available.
     terminationGracePeriodSeconds: 60
     securityContext:
       runAsNonRoot: true
@@ -117,6 +118,6 @@ pod:
       fsGroupChangePolicy: OnRootMismatch
       seccompProfile:
         type: RuntimeDefault
-  # Beside those of the chart.
+  # Additional volumes and mounts.
   volumes: []
   volumeMounts: []

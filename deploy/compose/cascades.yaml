@@ -3,10 +3,10 @@
 #   db1 ─┬─ db2 ─── db3
 #        └─ db4 ─── db5
 #
-#   localhost:5432    always leads to the primary, through db1; 5442 does so through db2
-#   localhost:5433    spreads reads over the replicas
+#   localhost:5432    always routes to the primary, through db1; 5442 does so through db2
+#   localhost:5433    balances reads across the replicas
 #
-# A server streams from the one that REPLICATION_PRIMARY_HOST names, and from the primary while that one is away.
+# Each server streams from its REPLICATION_PRIMARY_HOST, or from the primary while that host is unavailable.
 # All settings: docs/install-container.md and deploy/compose/README.md
 
 x-server: &server
@@ -22,12 +22,12 @@ x-server: &server
     test: pg_isready --quiet --host 127.0.0.1
 
 x-environment: &environment
-  # By it the servers prove themselves to each other.
+  # The cluster secret, which authenticates the members to each other, is derived from this password.
   REPLICATION_PASSWORD: ${REPLICATION_PASSWORD:-${POSTGRES_PASSWORD:-postgres}}
   # PGHA_LOG_LEVEL: info
 
 services:
-  # The first start makes the data here.
+  # This member initializes the database on the first start.
   db1:
     <<: *server
     environment:
@@ -60,7 +60,7 @@ services:
       <<: *environment
       CLUSTER_NODE_NETWORK_NAME: db3
       REPLICATION_PRIMARY_HOST: db2
-      # Of replicas with equal data the one with the highest priority becomes primary.
+      # Among equally up-to-date replicas, the one with the highest priority is promoted.
       NODE_PRIORITY: 50
     volumes: [db3:/var/lib/postgresql/data]
 

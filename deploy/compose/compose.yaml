@@ -1,9 +1,9 @@
 # A PostgreSQL cluster: `docker compose up --detach --wait` starts three servers, of which one is the primary.
 #
-#   localhost:5432    always leads to the primary
-#   localhost:5433    spreads reads over the replicas
+#   localhost:5432    always routes to the primary
+#   localhost:5433    balances reads across the replicas
 #
-# `docker compose up --detach --no-recreate --scale postgres=5` adds two replicas, and `--scale postgres=3` takes them out again.
+# `docker compose up --detach --no-recreate --scale postgres=5` adds two replicas, and `--scale postgres=3` removes them.
 # All settings: docs/install-container.md
 
 x-member: &member
@@ -20,7 +20,7 @@ x-member: &member
     default:
       aliases: [members]
   volumes:
-    # Every member has a directory of its own in it. The first one draws the secret of the cluster there.
+    # Each member uses its own directory in this volume. The first member generates the cluster secret there.
     - data:/var/lib/postgresql/data
     # - ./scripts:/docker-entrypoint-initdb.d:ro
 
@@ -28,7 +28,7 @@ x-environment: &environment
   POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-postgres}
   PGHA_DISCOVER: members:7400
   PGHA_SHARED_VOLUME: "true"
-  # A member that has not answered for two minutes is taken out, and comes back when it runs again.
+  # Remove a member that is unreachable for 2 minutes. It rejoins if it starts again.
   PGHA_INITIAL: ${PGHA_INITIAL:-member_ttl=2min}
   # POSTGRES_PASSWORD_FILE: /run/secrets/password
   # POSTGRES_USER: app
@@ -45,11 +45,11 @@ services:
     scale: 3
     environment:
       <<: *environment
-      # A pooler for other containers of this network, at postgres:6432.
+      # Enables PgBouncer at postgres:6432 for other containers on this network.
       # PGHA_POOLER_LISTEN: 0.0.0.0:6432
     # command: -c shared_buffers=1GB -c work_mem=16MB
 
-  # The ports of this host. It has no data, and votes with the others.
+  # A witness that publishes the cluster's ports on the host. It stores no data.
   entry:
     <<: *member
     environment:

@@ -1,4 +1,4 @@
-# Puts pgha's images into a Compose file made for PostDock, in the place of PostDock's own and of those that it builds:
+# Replaces PostDock's images and build sections in a Compose file with pgha's images:
 #   sed -i -E -f postdock.sed docker-compose.yml
 /^ *build: *$/{
 N

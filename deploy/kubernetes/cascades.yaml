@@ -83,7 +83,7 @@ spec:
         - name: postgres
           image: pgha/postgres:latest
           imagePullPolicy: IfNotPresent
-          # Each member from db-3 on streams from the one two numbers before it, and from the primary while that one is down.
+          # From db-3 on, db-N streams from db-(N-2), or from the primary while that member is down.
           command:
             - bash
             - -c
@@ -109,7 +109,7 @@ spec:
             httpGet: {path: /readiness, port: http, scheme: HTTP}
             periodSeconds: 3
             timeoutSeconds: 3
-          # At the first start db-0 waits for its partners before it answers.
+          # On the first start, db-0 does not respond until it has reached its partner nodes.
           startupProbe:
             httpGet: {path: /liveness, port: http, scheme: HTTP}
             periodSeconds: 5

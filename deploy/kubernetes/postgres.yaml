@@ -1,9 +1,9 @@
 # A PostgreSQL cluster of three members: docs/install-kubernetes.md
 #
-#   db:5432         always leads to the primary
-#   db-read:5432    spreads reads over the replicas
+#   db:5432         always routes to the primary
+#   db-read:5432    balances reads across the replicas
 #
-# The Secret `db` has to be there first, with the keys `password` and `secret`. For another name replace `db` everywhere.
+# Create the Secret `db` first, with the keys `password` and `secret`. To rename the cluster, replace `db` everywhere.
 
 apiVersion: v1
 kind: Service
@@ -12,7 +12,7 @@ metadata:
   labels: &labels {app.kubernetes.io/name: pgha, app.kubernetes.io/instance: db}
 spec:
   # type: LoadBalancer
-  # The port of every member leads to the primary, wherever that is.
+  # Selects all members, because each one routes this port to the current primary.
   selector: *labels
   ports:
     - {name: postgres, port: 5432, targetPort: postgres}
@@ -27,7 +27,7 @@ spec:
   ports:
     - {name: postgres, port: 5432, targetPort: read}
 ---
-# The name by which members find each other, also before they serve.
+# Headless Service through which the members discover each other, even before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -60,7 +60,7 @@ spec:
   serviceName: db-members
   # The first members form the cluster together.
   podManagementPolicy: Parallel
-  # A member that has just started supports no primary for a moment.
+  # A member cannot help renew the primary's lease immediately after it starts.
   minReadySeconds: 5
   selector:
     matchLabels: *labels
@@ -68,7 +68,7 @@ spec:
     metadata:
       labels: *labels
     spec:
-      # A handover takes a second, and a member without another one to hand over to waits for 30.
+      # A primary switches over before it stops, and waits up to 30 seconds if no replica is available.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       # A service with the name "pgha" would set variables that begin with PGHA_.
@@ -82,7 +82,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
-        # DoNotSchedule keeps a member from the node of another one.
+        # Use DoNotSchedule to require an even spread across the nodes.
         - topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           maxSkew: 1
@@ -99,7 +99,7 @@ spec:
           env:
             - {name: PGHA_DISCOVER, value: "db-members:7400"}
             - {name: PGHA_SECRET_FILE, value: /run/pgha/secret}
-            # A member that has not answered for two minutes is taken out, and comes back when it runs again.
+            # Remove a member that is unreachable for 2 minutes. It rejoins if it starts again.
             - {name: PGHA_INITIAL, value: member_ttl=2min}
             - {name: POSTGRES_PASSWORD_FILE, value: /run/pgha/password}
             - {name: POSTGRES_USER, value: postgres}
@@ -111,7 +111,7 @@ spec:
             - {name: replication, containerPort: 5433}
             - {name: members, containerPort: 7400}
             - {name: http, containerPort: 8008}
-          # The primary, or a replica that streams.
+          # Succeeds on the primary and on streaming replicas.
           readinessProbe:
             httpGet: {path: /readiness, port: http, scheme: HTTP}
             periodSeconds: 3
@@ -123,8 +123,9 @@ spec:
             failureThreshold: 6
           lifecycle:
             preStop:
-              # New connections go to other members first. Kubernetes updates the last member first: the primary moves to the
-              # next one, which has its update, and so moves once. Where there is none the member hands over by itself.
+              # Wait until new connections go to other pods. Pods are updated in descending order, so switching over to
+              # the next higher pod, which is already updated, avoids further switchovers. If there is no such pod, the
+              # member switches over when it stops.
               exec:
                 command:
                   - bash
@@ -153,7 +154,7 @@ spec:
           secret: {secretName: db, defaultMode: 0440}
         - name: scratch
           emptyDir: {}
-        # Queries with parallel workers need more than the 64 MB of a container.
+        # Parallel queries need more shared memory than the container default of 64 MB.
         - name: memory
           emptyDir: {medium: Memory}
   volumeClaimTemplates:

@@ -2,13 +2,13 @@
 
 variable "image" {
   type        = string
-  description = "pgha/postgres in a registry that the nodes reach, with a tag"
+  description = "pgha/postgres image, with a tag, in a registry that the nodes can pull from"
 }
 
 variable "members" {
   type        = number
   default     = 3
-  description = "an odd number"
+  description = "number of members; should be odd"
 }
 
 variable "nodes" {
@@ -37,7 +37,7 @@ job "postgres" {
       value    = "true"
     }
 
-    # A member comes back to its data, or waits for the node that has it.
+    # Keep each member on the node that has its data, even while that node is down.
     volume "data" {
       type            = "host"
       source          = "postgres"
@@ -46,7 +46,7 @@ job "postgres" {
       attachment_mode = "file-system"
     }
 
-    # The ports of the node itself.
+    # Host networking: these ports must be free on the node.
     network {
       mode = "host"
       port "write" { static = 5432 }
@@ -56,7 +56,7 @@ job "postgres" {
       port "postgres" { static = 5433 }
     }
 
-    # One member after the other. The next one waits until this one streams.
+    # Update one member at a time, and wait until it is streaming.
     update {
       max_parallel      = 1
       health_check      = "checks"
@@ -65,7 +65,7 @@ job "postgres" {
       progress_deadline = "2h"
     }
 
-    # A member goes on while its node does not reach Nomad: the members agree among themselves who may write.
+    # Keep a member running while its node is disconnected from Nomad. The members elect the primary themselves.
     disconnect {
       lost_after = "168h"
       replace    = false
@@ -78,7 +78,7 @@ job "postgres" {
       mode     = "delay"
     }
 
-    # Every member that is ready leads to the primary.
+    # Every member that is ready routes to the primary.
     service {
       provider = local.provider
       name     = "postgres"
@@ -105,7 +105,7 @@ job "postgres" {
       }
     }
 
-    # The members find each other by it. It has no check, as they do so before they are ready.
+    # Used for discovery. It has no check, because members must discover each other before they are ready.
     service {
       provider = local.provider
       name     = "postgres-members"
@@ -138,7 +138,7 @@ job "postgres" {
         POSTGRES_PASSWORD_FILE = "${NOMAD_SECRETS_DIR}/password"
       }
 
-      # A file keeps every character. In a variable Nomad takes `#` for a comment, and quotes away.
+      # Pass the password as a file. In a variable, Nomad would treat `#` as a comment and strip quotes.
       template {
         destination = "secrets/password"
         change_mode = "noop"

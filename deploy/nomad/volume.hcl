@@ -1,4 +1,4 @@
-# The directory for the data of one member: `nomad volume create volume.hcl` makes it on a node that has none yet.
+# Host volume for one member. `nomad volume create volume.hcl` creates it on a node that does not have one yet.
 name      = "postgres"
 type      = "host"
 plugin_id = "mkdir"

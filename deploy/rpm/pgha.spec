@@ -1,4 +1,4 @@
-# Packs programs that are built already: deploy/rpm/build.sh gives `tree`, `pgha_version` and `pgha_release`.
+# Packages prebuilt binaries. deploy/rpm/build.sh defines `tree`, `pgha_version` and `pgha_release`.
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
@@ -7,17 +7,17 @@
 Name: pgha
 Version: %{pgha_version}
 Release: %{pgha_release}
-Summary: Sidecar that keeps a PostgreSQL cluster writable
+Summary: High-availability manager for PostgreSQL
 License: Apache-2.0
 Requires(pre): /usr/sbin/useradd
-# Red Hat has pg_waldump in the second one.
+# Red Hat ships pg_waldump in postgresql-contrib.
 Recommends: postgresql-server, postgresql-contrib, ca-certificates
 Suggests: pgbackrest, pgbouncer
 
 %description
-A sidecar on every node owns its PostgreSQL. The sidecars agree by Raft on one
-primary, the others replicate from it, and when it fails one of them takes
-over. `pgha setup` makes a host a member.
+pgha runs as a sidecar that manages PostgreSQL on each host. The sidecars
+elect a primary using Raft, route clients to it, and promote a replica if it
+fails. Run `pgha setup` to make a host a member of a cluster.
 
 %install
 mkdir -p %{buildroot}
@@ -34,7 +34,7 @@ cp -a %{tree}/. %{buildroot}
 %doc /usr/share/doc/pgha
 
 %pre
-# The account of the service, as PostgreSQL's own RPMs make it. They use it if it is there.
+# Create the service account the same way as the PostgreSQL RPMs, which reuse an existing account.
 getent group postgres >/dev/null || groupadd -r -f -g 26 postgres
 if ! getent passwd postgres >/dev/null; then
     set -- -r -M -g postgres -d /var/lib/pgsql -s /bin/bash -c "PostgreSQL Server" postgres
@@ -44,19 +44,19 @@ fi
 %post
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # Sessions get five seconds to end their transactions.
+    # Sessions get 5 seconds to finish their transactions.
     systemctl try-restart pgha-proxy.service
     if systemctl --quiet is-active pgha.service; then
-        # The sidecar makes room for the new program: PostgreSQL of a replica goes on, a primary hands over first.
+        # Restart only the sidecar. PostgreSQL keeps running on a replica; a primary switches over first.
         systemctl kill --kill-who=main --signal=USR2 pgha.service
     elif systemctl --quiet is-enabled pgha.service 2>/dev/null; then
-        # `pgha setup` was here before the package was removed.
+        # The package is being reinstalled on a host that is already set up.
         systemctl start pgha.service
     fi
 fi || :
 
 %preun
-# An upgrade stops nothing. Data and configuration stay: installed again, the member returns with them.
+# Stop the services on removal, but not on upgrade. Data and configuration are kept for a reinstallation.
 if [ "$1" -eq 0 ] && [ -d /run/systemd/system ]; then
     systemctl stop pgha.service pgha-proxy.service
 fi || :

@@ -4,15 +4,15 @@
 #   docker run --rm pgha/postgres pgha secret new | docker secret create pgha_secret -
 #   docker stack deploy --compose-file stack.yaml db
 #
-#   NODE:5432    always leads to the primary, on every node
-#   NODE:7432    spreads reads over the replicas
+#   NODE:5432    always routes to the primary, on every node
+#   NODE:7432    balances reads across the replicas
 #
 # All settings: docs/install-container.md
 version: "3.8"
 
 services:
   postgres:
-    # Every node needs the image: push it to a registry of yours, or load it on each.
+    # Every node needs the image: push it to your registry, or load it on each node.
     image: ${IMAGE:-pgha/postgres}
     hostname: "{{.Node.Hostname}}"
     stop_grace_period: 40s
@@ -23,9 +23,9 @@ services:
       POSTGRES_PASSWORD_FILE: /run/secrets/postgres_password
       PGHA_SECRET_FILE: /run/secrets/pgha_secret
       PGHA_DISCOVER: tasks.postgres:7400
-      # So many servers form the cluster at the first start: all nodes, of more than seven the first seven.
+      # Number of members that form the cluster on the first start: the number of nodes, but at most 7.
       PGHA_EXPECT: ${EXPECT:-3}
-      # A node that has left the swarm is taken out after a day, and comes back when it runs again.
+      # Remove a member that is unreachable for a day. It rejoins if it starts again.
       PGHA_INITIAL: ${PGHA_INITIAL:-member_ttl=1d}
       # POSTGRES_USER: app
       # POSTGRES_DB: shop
@@ -34,10 +34,10 @@ services:
     secrets:
       - {source: postgres_password, target: postgres_password, uid: "999", gid: "999", mode: 0400}
       - {source: pgha_secret, target: pgha_secret, uid: "999", gid: "999", mode: 0400}
-    # Swarm tells the servers of each other only once they are healthy, which they become together.
+    # Swarm lists only healthy tasks in DNS, but the members must discover each other to become healthy.
     healthcheck: {disable: true}
     volumes:
-      # One of each node.
+      # A local volume on each node.
       - data:/var/lib/postgresql/data
     ports:
       - {target: 5432, published: 5432, mode: host}

@@ -24,7 +24,7 @@ instance_groups:
     jobs:
       - name: postgres
         release: pgha
-        # Others of the deployment may have a server of their own.
+        # Do not link to other PostgreSQL servers in this deployment.
         consumes: {db: nil}
         properties:
           postgres:

@@ -1,4 +1,4 @@
-# One fixed address, ((vip)), by HAProxy and keepalived beside each PostgreSQL
+# A virtual IP, ((vip)), provided by HAProxy and keepalived on each PostgreSQL instance
 - type: replace
   path: /instance_groups/name=postgres/jobs/-
   value:

@@ -19,7 +19,7 @@ spec:
     - {{ $service }}.{{ $.Release.Namespace }}.svc.cluster.local
     {{- end }}
     {{- else if not .Values.tls.dnsNames }}
-    {{- fail (printf "tls.dnsNames is missing: the issuer %s knows no names of services, so give the public names of the database" .Values.tls.issuerRef.name) }}
+    {{- fail (printf "tls.dnsNames is missing: the issuer %s cannot issue certificates for Service names, so specify the public DNS names of the database" .Values.tls.issuerRef.name) }}
     {{- end }}
     {{- with .Values.tls.dnsNames }}
     {{- toYaml . | nindent 4 }}

@@ -4,9 +4,9 @@
 {{- $replicas := int .Values.postgres.replicas }}
 {{- if lt $replicas $before }}
 {{- if lt $replicas 3 }}
-{{- fail (printf "postgres.replicas: %d members cannot become %d: a cluster does not shrink below three" $before $replicas) }}
+{{- fail (printf "postgres.replicas: cannot scale from %d to %d members: the minimum is 3" $before $replicas) }}
 {{- else if le (mul 2 $replicas) $before }}
-{{- fail (printf "postgres.replicas: %d members cannot become %d at once, as most of them have to stay: go to %d first" $before $replicas (add1 (div $before 2))) }}
+{{- fail (printf "postgres.replicas: cannot scale from %d to %d members in one step, because a majority must remain: scale to %d first" $before $replicas (add1 (div $before 2))) }}
 {{- end }}
 {{- end }}
 {{- /* Kubernetes refuses other claims than those of the first installation. */}}
@@ -16,7 +16,7 @@
 {{- with $claims }}
 {{- $size = (first .).spec.resources.requests.storage }}
 {{- if and $class (ne $class (first .).spec.storageClassName) }}
-{{- fail "postgres.volume.storageClass: the class of volumes that are there cannot be changed" }}
+{{- fail "postgres.volume.storageClass: the storage class of existing volumes cannot be changed" }}
 {{- end }}
 {{- $class = (first .).spec.storageClassName }}
 {{- end }}
@@ -31,7 +31,7 @@ spec:
   serviceName: {{ $name }}-members
   # The first members form the cluster together.
   podManagementPolicy: Parallel
-  # A member that has just started supports no primary for a moment.
+  # A member cannot help renew the primary's lease immediately after it starts.
   minReadySeconds: 5
   selector:
     matchLabels:
@@ -131,7 +131,7 @@ spec:
             - name: pool-read
               containerPort: 6433
             {{- end }}
-          # The primary, or a replica that streams.
+          # Succeeds on the primary and on streaming replicas.
           readinessProbe:
             httpGet:
               path: /readiness
@@ -149,8 +149,9 @@ spec:
             failureThreshold: 6
           lifecycle:
             preStop:
-              # New connections go to other members first. Kubernetes updates the last member first: the primary moves to the
-              # next one, which has its update, and so moves once. Where there is none the member hands over by itself.
+              # Wait until new connections go to other pods. Pods are updated in descending order, so switching over to
+              # the next higher pod, which is already updated, avoids further switchovers. If there is no such pod, the
+              # member switches over when it stops.
               exec:
                 command:
                   - bash
@@ -200,7 +201,7 @@ spec:
             defaultMode: 0440
         - name: scratch
           emptyDir: {}
-        # Queries with parallel workers need more than the 64 MB of a container.
+        # Parallel queries need more shared memory than the container default of 64 MB.
         - name: memory
           emptyDir:
             medium: Memory

@@ -4,7 +4,7 @@
 {{- $old := $found.data | default dict }}
 {{- $given := .Values.postgres.db.password }}
 {{- if and $given $old.password (ne (b64enc $given) $old.password) }}
-{{- fail (printf "postgres.db.password is not the password that Secret %s has from the first installation. Change it in the database (ALTER ROLE ... PASSWORD), and give a Secret of your own as existingSecret" $name) }}
+{{- fail (printf "postgres.db.password differs from the password stored in Secret %s at the first installation. Change it in the database (ALTER ROLE ... PASSWORD), and set existingSecret to your own Secret" $name) }}
 {{- end }}
 {{- $drawn := randBytes 32 | b64dec }}
 apiVersion: v1

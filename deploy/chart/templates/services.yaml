@@ -25,7 +25,7 @@ spec:
       protocol: TCP
     {{- if $.Values.pooler.enabled }}
     {{- if eq (int $.Values.pooler.port) (int $service.values.port) }}
-    {{- fail (printf "pooler.port: %d is the port of the service itself; give the pooler another one" (int $.Values.pooler.port)) }}
+    {{- fail (printf "pooler.port: %d is the port of the service itself; choose a different port for the pooler" (int $.Values.pooler.port)) }}
     {{- end }}
     - name: pool
       port: {{ $.Values.pooler.port }}
@@ -37,7 +37,7 @@ spec:
   {{- end }}
 ---
 {{- end }}
-# The name by which members find each other, also before they serve.
+# Headless Service through which the members discover each other, even before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
