@@ -1,5 +1,7 @@
-# Alerts for Prometheus. docs/monitoring.md says what to do for each. The scrape job is `pgha`, with all members of one cluster; for several
-# clusters give each target a label `cluster`.
+# Prometheus alert rules for pgha. docs/monitoring.md explains how to respond to each alert.
+# The rules expect a scrape job named `pgha` that includes all members. To monitor several clusters, give each target
+# a `cluster` label.
+# Severities follow `pgha-ctl doctor`: a problem is `critical`, and a warning is `warning`.
 groups:
   - name: pgha
     rules:
@@ -8,66 +10,66 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: No member takes writes
+          summary: No member is accepting writes
       - alert: PghaNoQuorum
         expr: max by (cluster) (pgha_quorum) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: Most members are away, and none can become primary
+          summary: The cluster has no quorum and cannot accept writes
       - alert: PghaMemberDown
         expr: up{job="pgha"} == 0
         for: 1m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} does not answer'
+          summary: Member {{ $labels.instance }} is unreachable
       - alert: PghaMemberUnwell
         expr: pgha_is_healthy == 0
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: PostgreSQL of {{ $labels.instance }} serves nothing
+          summary: PostgreSQL on {{ $labels.instance }} is not serving clients
       - alert: PghaReplicaBehind
         expr: pgha_replay_lag_bytes > 256 * 1024 * 1024
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} is {{ $value | humanize1024 }}B behind'
+          summary: Replication lag on {{ $labels.instance }} is {{ $value | humanize1024 }}B
       - alert: PghaPrimaryChanged
         expr: max by (cluster) (changes(pgha_epoch[10m])) > 0
         labels: {severity: info}
         annotations:
-          summary: Another epoch began
+          summary: A failover, switchover or primary restart occurred
       - alert: PghaClientsRefused
         expr: increase(pgha_proxy_refused_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: Clients of {{ $labels.instance }} waited in vain
+          summary: '{{ $labels.instance }} refused client connections'
       - alert: PghaCommitsUnconfirmed
         expr: increase(pgha_proxy_unconfirmed_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: Commits at {{ $labels.instance }} did not wait for their replicas
+          summary: Commits on {{ $labels.instance }} were not confirmed by a synchronous standby
       - alert: PghaPoolFull
         expr: pgha_pool_waiting > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: Clients of the {{ $labels.port }} pooler at {{ $labels.instance }} wait for a session
+          summary: The {{ $labels.port }} connection pool on {{ $labels.instance }} is exhausted
       - alert: PghaCertificateEnds
-        # Of a certificate that lives for days only, a fifth of its life has to be left.
+        # Fires 14 days before expiry, or with 20% of the lifetime left for a short-lived certificate.
         expr: >-
           pgha_certificate_end_timestamp_seconds - time() <
           clamp_max((pgha_certificate_end_timestamp_seconds - pgha_certificate_start_timestamp_seconds) / 5, 14 * 86400)
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}
+          summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
       - alert: PghaReplicaNotStreaming
         expr: max by (cluster, member) (pgha_member_streaming) == 0
         for: 15m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.member }} does not stream from the primary'
+          summary: Replica {{ $labels.member }} is not streaming
       - alert: PghaWritesLost
         expr: >-
           max by (cluster, cause) (pgha_last_change_lost_bytes) > 0
@@ -75,13 +77,13 @@ groups:
           unless max by (cluster, cause) (pgha_last_change_lost_bytes) == max by (cluster, cause) (pgha_last_change_lost_bytes offset 1h)
         labels: {severity: warning}
         annotations:
-          summary: The last change of primary lost {{ $value | humanize1024 }}B of WAL
+          summary: The last failover lost {{ $value | humanize1024 }}B of WAL
       - alert: PghaStatisticsMissing
         expr: pg_up == 0 and on (cluster, instance) pgha_is_healthy == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: PostgreSQL of {{ $labels.instance }} does not tell its statistics
+          summary: Could not read PostgreSQL statistics on {{ $labels.instance }}
       - alert: PghaConnectionsNearLimit
         expr: >-
           sum without (datname, state, wait_event_type) (pg_stat_activity_count)
@@ -89,13 +91,13 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: PostgreSQL of {{ $labels.instance }} has {{ $value }} connections, and soon takes no more
+          summary: PostgreSQL on {{ $labels.instance }} has {{ $value }} connections and is near max_connections
       - alert: PghaLongTransaction
         expr: pg_long_running_transactions_oldest_timestamp_seconds > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A transaction at {{ $labels.instance }} is open for {{ $value | humanizeDuration }}
+          summary: A transaction on {{ $labels.instance }} has been open for {{ $value | humanizeDuration }}
       - alert: PghaWraparoundNear
         expr: >-
           max by (cluster, datname) (pg_database_wraparound_age_datfrozenxid_seconds) > 1e9
@@ -103,68 +105,68 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The database {{ $labels.datname }} has used {{ $value | humanize }} of 2.1G transactions without being frozen
+          summary: Database {{ $labels.datname }} is at risk of wraparound (age {{ $value | humanize }} of 2.1G)
       - alert: PghaVacuumHeld
         expr: pgha_vacuum_held_transactions > 2e8
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: Something at {{ $labels.instance }} holds vacuum back by {{ $value | humanize }} transactions
+          summary: Vacuum on {{ $labels.instance }} is held back by {{ $value | humanize }} transactions
       - alert: PghaLockQueue
         expr: min_over_time(pgha_lock_queue_sessions[1m]) > 0 or increase(pgha_lock_queues_cancelled_total[5m]) > 0
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: Sessions at {{ $labels.instance }} have queued behind a statement that waits for a table
+          summary: Sessions on {{ $labels.instance }} were blocked behind a statement waiting for a table lock
       - alert: PghaSortsDifferently
         expr: pgha_sorts_differently == 1 or pgha_stale_indexes > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} sorts text in another order than the indexes have'
+          summary: Collation mismatch on {{ $labels.instance }}
       - alert: PghaDamagedPages
         expr: increase(pgha_damage_found_total[1h]) > 0 or pgha_damaged_pages > 0
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} has damaged pages, or had some within the last hour'
+          summary: Corrupt pages were found on {{ $labels.instance }}
       - alert: PghaSlotKeepsWal
         expr: pg_replication_slots_pg_wal_lsn_diff > 8 * 1024 * 1024 * 1024
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The slot {{ $labels.slot_name }} at {{ $labels.instance }} keeps {{ $value | humanize1024 }}B of WAL
+          summary: Replication slot {{ $labels.slot_name }} on {{ $labels.instance }} retains {{ $value | humanize1024 }}B of WAL
       - alert: PghaDiskLow
         expr: pgha_disk_spare_bytes > 0 and pgha_disk_spare_bytes < pgha_disk_total_bytes / 20
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: The disk with {{ $labels.holds }} at {{ $labels.instance }} has {{ $value | humanize1024 }}B left
+          summary: The {{ $labels.holds }} disk on {{ $labels.instance }} has {{ $value | humanize1024 }}B free
       - alert: PghaDiskFull
         expr: pgha_disk_spare_bytes == 0 or pgha_disk_full_in_seconds < 6 * 3600
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The disk with {{ $labels.holds }} at {{ $labels.instance }} is full, or will be within six hours
+          summary: The {{ $labels.holds }} disk on {{ $labels.instance }} is full or will be full within 6 hours
       - alert: PghaArchiverFails
         expr: increase(pg_stat_archiver_failed_count[5m]) > 0
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: PostgreSQL of {{ $labels.instance }} cannot archive its WAL
+          summary: WAL archiving is failing on {{ $labels.instance }}
       - alert: PghaBackupProblem
         expr: max by (cluster) (pgha_backup_problems) > 0
         for: 15m
-        labels: {severity: warning}
+        labels: {severity: critical}
         annotations:
-          summary: Something is wrong with the backups
+          summary: Backups need attention
       - alert: PghaBackupOld
         expr: time() - max by (cluster) (pgha_backup_last_end_timestamp_seconds) > 8 * 86400
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: The last backup is {{ $value | humanizeDuration }} old
+          summary: The latest backup is {{ $value | humanizeDuration }} old
       - alert: PghaBackupUnproven
         expr: time() - max by (cluster) (pgha_backup_proof_timestamp_seconds) > 15 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: No backup was restored for {{ $value | humanizeDuration }} to prove that it can be
+          summary: The last successful test restore was {{ $value | humanizeDuration }} ago

@@ -2,7 +2,7 @@
 rule_files: [pgha.rules.yml]
 evaluation_interval: 15s
 tests:
-  - name: the primary is lost, and a replica takes over
+  - name: failover to a replica
     interval: 15s
     input_series:
       - {series: 'pgha_gate_open{job="pgha",instance="n1"}', values: '1x8 0x40'}
@@ -15,15 +15,15 @@ tests:
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: No member takes writes}
+            exp_annotations: {summary: No member is accepting writes}
       - {alertname: PghaNoPrimary, eval_time: 8m, exp_alerts: []}
       - alertname: PghaPrimaryChanged
         eval_time: 8m
         exp_alerts:
           - exp_labels: {severity: info}
-            exp_annotations: {summary: Another epoch began}
+            exp_annotations: {summary: 'A failover, switchover or primary restart occurred'}
       - {alertname: PghaNoQuorum, eval_time: 8m, exp_alerts: []}
-  - name: of two clusters one has no primary
+  - name: one of two clusters has no primary
     interval: 15s
     input_series:
       - {series: 'pgha_gate_open{cluster="a",instance="a1"}', values: '1x20'}
@@ -34,12 +34,12 @@ tests:
         eval_time: 3m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: b}
-            exp_annotations: {summary: No member takes writes}
+            exp_annotations: {summary: No member is accepting writes}
       - alertname: PghaNoQuorum
         eval_time: 3m
         exp_alerts:
           - exp_labels: {severity: critical, cluster: b}
-            exp_annotations: {summary: 'Most members are away, and none can become primary'}
+            exp_annotations: {summary: The cluster has no quorum and cannot accept writes}
   - name: members
     interval: 1m
     input_series:
@@ -51,46 +51,46 @@ tests:
       - {series: 'pgha_pool_waiting{instance="n2",port="read-write"}', values: '4x30'}
       - {series: 'pgha_certificate_start_timestamp_seconds{instance="n2"}', values: '-864000x30'}
       - {series: 'pgha_certificate_end_timestamp_seconds{instance="n2"}', values: '86400x30'}
-      # It lives for a day, and is renewed in time.
+      # A one-day certificate with most of its lifetime left must not fire.
       - {series: 'pgha_certificate_start_timestamp_seconds{instance="n3"}', values: '0x30'}
       - {series: 'pgha_certificate_end_timestamp_seconds{instance="n3"}', values: '86400x30'}
     alert_rule_test:
       - alertname: PghaMemberDown
         eval_time: 12m
         exp_alerts:
-          - exp_labels: {severity: warning, job: pgha, instance: n1}
-            exp_annotations: {summary: n1 does not answer}
+          - exp_labels: {severity: critical, job: pgha, instance: n1}
+            exp_annotations: {summary: Member n1 is unreachable}
       - alertname: PghaMemberUnwell
         eval_time: 12m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n2}
-            exp_annotations: {summary: PostgreSQL of n2 serves nothing}
+          - exp_labels: {severity: critical, instance: n2}
+            exp_annotations: {summary: PostgreSQL on n2 is not serving clients}
       - alertname: PghaReplicaBehind
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2}
-            exp_annotations: {summary: n2 is 512MiB behind}
+            exp_annotations: {summary: Replication lag on n2 is 512MiB}
       - alertname: PghaClientsRefused
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2}
-            exp_annotations: {summary: Clients of n2 waited in vain}
+            exp_annotations: {summary: n2 refused client connections}
       - alertname: PghaCommitsUnconfirmed
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2}
-            exp_annotations: {summary: Commits at n2 did not wait for their replicas}
+            exp_annotations: {summary: Commits on n2 were not confirmed by a synchronous standby}
       - alertname: PghaPoolFull
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2, port: read-write}
-            exp_annotations: {summary: Clients of the read-write pooler at n2 wait for a session}
+            exp_annotations: {summary: The read-write connection pool on n2 is exhausted}
       - alertname: PghaCertificateEnds
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2}
-            exp_annotations: {summary: The certificate of n2 ends in 23h 48m 0s}
-  - name: replication, and what a failover lost
+            exp_annotations: {summary: The certificate of n2 expires in 23h 48m 0s}
+  - name: replication and data loss
     interval: 1m
     input_series:
       - {series: 'pgha_member_streaming{instance="n1",member="n2"}', values: '1x10 0x80'}
@@ -105,14 +105,14 @@ tests:
       - alertname: PghaReplicaNotStreaming
         eval_time: 40m
         exp_alerts:
-          - exp_labels: {severity: warning, member: n2}
-            exp_annotations: {summary: n2 does not stream from the primary}
+          - exp_labels: {severity: critical, member: n2}
+            exp_annotations: {summary: Replica n2 is not streaming}
       - {alertname: PghaWritesLost, eval_time: 10m, exp_alerts: []}
       - alertname: PghaWritesLost
         eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: warning, cause: lease_expired}
-            exp_annotations: {summary: The last change of primary lost 4kiB of WAL}
+            exp_annotations: {summary: The last failover lost 4kiB of WAL}
       - {alertname: PghaWritesLost, eval_time: 100m, exp_alerts: []}
   - name: PostgreSQL
     interval: 1m
@@ -145,65 +145,65 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
-            exp_annotations: {summary: PostgreSQL of n1 does not tell its statistics}
+            exp_annotations: {summary: Could not read PostgreSQL statistics on n1}
       - alertname: PghaConnectionsNearLimit
         eval_time: 9m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
-            exp_annotations: {summary: 'PostgreSQL of n1 has 90 connections, and soon takes no more'}
+            exp_annotations: {summary: PostgreSQL on n1 has 90 connections and is near max_connections}
       - {alertname: PghaConnectionsNearLimit, eval_time: 20m, exp_alerts: []}
       - alertname: PghaLongTransaction
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
-            exp_annotations: {summary: A transaction at n1 is open for 2h 0m 0s}
+            exp_annotations: {summary: A transaction on n1 has been open for 2h 0m 0s}
       - alertname: PghaWraparoundNear
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: critical, datname: a}
-            exp_annotations: {summary: The database a has used 1.2G of 2.1G transactions without being frozen}
+            exp_annotations: {summary: Database a is at risk of wraparound (age 1.2G of 2.1G)}
       - alertname: PghaVacuumHeld
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n1}
-            exp_annotations: {summary: Something at n1 holds vacuum back by 300M transactions}
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations: {summary: Vacuum on n1 is held back by 300M transactions}
       - {alertname: PghaLockQueue, eval_time: 9m, exp_alerts: []}
       - alertname: PghaLockQueue
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n1}
-            exp_annotations: {summary: Sessions at n1 have queued behind a statement that waits for a table}
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations: {summary: Sessions on n1 were blocked behind a statement waiting for a table lock}
       - alertname: PghaSortsDifferently
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: critical, instance: n2}
-            exp_annotations: {summary: n2 sorts text in another order than the indexes have}
+            exp_annotations: {summary: Collation mismatch on n2}
       - {alertname: PghaDamagedPages, eval_time: 9m, exp_alerts: []}
       - alertname: PghaDamagedPages
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: critical, instance: n2}
-            exp_annotations: {summary: 'n2 has damaged pages, or had some within the last hour'}
+            exp_annotations: {summary: Corrupt pages were found on n2}
       - alertname: PghaDiskLow
         eval_time: 9m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n1, holds: data}
-            exp_annotations: {summary: The disk with data at n1 has 1GiB left}
+          - exp_labels: {severity: critical, instance: n1, holds: data}
+            exp_annotations: {summary: The data disk on n1 has 1GiB free}
       - {alertname: PghaDiskFull, eval_time: 9m, exp_alerts: []}
       - alertname: PghaDiskFull
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: critical, instance: n1, holds: data}
-            exp_annotations: {summary: 'The disk with data at n1 is full, or will be within six hours'}
+            exp_annotations: {summary: The data disk on n1 is full or will be full within 6 hours}
           - exp_labels: {severity: critical, instance: n2, holds: WAL}
-            exp_annotations: {summary: 'The disk with WAL at n2 is full, or will be within six hours'}
+            exp_annotations: {summary: The WAL disk on n2 is full or will be full within 6 hours}
       - alertname: PghaSlotKeepsWal
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1, slot_name: backup}
-            exp_annotations: {summary: The slot backup at n1 keeps 10GiB of WAL}
+            exp_annotations: {summary: Replication slot backup on n1 retains 10GiB of WAL}
       - alertname: PghaArchiverFails
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n1}
-            exp_annotations: {summary: PostgreSQL of n1 cannot archive its WAL}
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations: {summary: WAL archiving is failing on n1}
