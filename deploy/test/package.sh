@@ -15,7 +15,7 @@ play='
     sql() { psql -qAt -c "$1"; }
     sql "CREATE TABLE kept AS SELECT 42 AS answer"
     echo "== first query after $(($(date +%s) - BEGAN)) s"
-    primary() { pgha-ctl status | sed -n "1s/.* primary \([^ ]*\) .*/\1/p"; }
+    primary() { pgha-ctl status | sed -n "1s/.* primary \([^ ,]*\).*/\1/p"; }
     pgha-ctl switchover --yes
     pgha-ctl wait --timeout 120
     former=$(primary)

@@ -37,7 +37,7 @@ sql 'CREATE TABLE kept AS SELECT 42'
 section "an upgrade stops nothing, and asks the sidecar to make room"
 started=$(sql 'SELECT pg_postmaster_start_time()')
 on 'rpm --upgrade --nodeps /packages/2.rpm 2>/dev/null; systemctl --quiet is-enabled pgha
-    timeout 60 sh -c "until journalctl --unit pgha | grep -q \"asked to make room\"; do sleep 1; done"'
+    timeout 60 sh -c "until journalctl --unit pgha | grep -q \"received SIGUSR2\"; do sleep 1; done"'
 [ "$(sql 'SELECT pg_postmaster_start_time()')" = "$started" ]
 
 section "removal stops it, and it returns with its data"

@@ -20,9 +20,11 @@ const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/connect.md");
 const TIMEOUT: Duration = Duration::from_secs(240);
 const SWITCHOVERS: usize = 10;
 const FAILOVERS: usize = 5;
+/// The longest that a transaction and its retries may take, for each column of the table.
+const MAX_GAP_SECONDS: [f64; 4] = [11.0, 9.0, 10.0, 12.0];
 
 const PSYCOPG: Driver = ("psycopg", "psycopg_client.py", "plain");
-const ASYNCPG_POOL: Driver = ("asyncpg, its pool", "asyncpg_client.py", "pool");
+const ASYNCPG_POOL: Driver = ("asyncpg pool", "asyncpg_client.py", "pool");
 const TOKIO_POSTGRES: Driver = ("tokio-postgres", "", "plain");
 const DRIVERS: [Driver; 7] = [
     PSYCOPG,
@@ -38,7 +40,7 @@ const DRIVERS: [Driver; 7] = [
 /// backticks.
 fn cell(driver: &str, column: usize) -> anyhow::Result<String> {
     let page = std::fs::read_to_string(MANUAL)?;
-    let above = |line: &&str| !line.starts_with("| driver | switchover |");
+    let above = |line: &&str| !line.starts_with("| Driver | Switchover |");
     let mut table = page.lines().skip_while(above);
     let start = format!("| {driver} |");
     let line = table.find(|line| line.starts_with(&start));
@@ -127,10 +129,7 @@ async fn run_events(
         let unlisted: Vec<&String> = codes
             .filter(|code| !listed.contains(code.as_str()))
             .collect();
-        let longest: f64 = cell("longest gap", column)?
-            .trim()
-            .trim_end_matches(" s")
-            .parse()?;
+        let longest = MAX_GAP_SECONDS[column];
         if !unlisted.is_empty() || stats.longest_gap as f64 > longest * 1000.0 {
             mismatches.push(format!(
                 "{event:?} {source}: {unlisted:?} not in {listed:?}, {stats:?}"

@@ -82,7 +82,7 @@ fn one_server_is_adopted_extended_and_reverted() -> anyhow::Result<()> {
         return Ok(());
     }
     let mut script = [HOSTS, &on("db1", SERVER), &on("db1", TABLE)].concat();
-    let [inspect, stop, run, add, join] = blocks("One server")[..] else {
+    let [inspect, stop, run, add, join] = blocks("Adopt a single server")[..] else {
         panic!("the guide has other steps");
     };
     for block in [inspect, stop, run, add] {
@@ -93,7 +93,7 @@ fn one_server_is_adopted_extended_and_reverted() -> anyhow::Result<()> {
     script += &wait_until_adopted("db2");
     script += &wait_until_adopted("db3");
     script += &on("db1", "pgha-ctl wait");
-    let [stop, end, back, _of_made_data, roles, ..] = blocks("Back to a plain server")[..] else {
+    let [stop, end, back, _of_made_data, roles, ..] = blocks("Revert to a plain server")[..] else {
         panic!("the guide has other steps");
     };
     script += &on("db1", stop);
@@ -127,7 +127,7 @@ fn a_primary_and_standby_are_adopted() -> anyhow::Result<()> {
     script += &on("db2", standby);
     script += &on("db1", TABLE);
     script += "until_rows db2 1000 '-p 5432'\n";
-    let [stop, run] = blocks("A primary with standbys")[..] else {
+    let [stop, run] = blocks("Adopt a primary with standbys")[..] else {
         panic!("the guide has other steps");
     };
     script += &on("db1", stop);

@@ -194,7 +194,7 @@ async fn a_primary_without_a_replica_is_not_replaced() -> anyhow::Result<()> {
     let member = cluster.member(&name)?;
     let pid = member.sidecar_pid()?;
     process::signal(pid, Signal::SIGUSR2);
-    until_logged(member, "the sidecar is not replaced and stays as it is").await?;
+    until_logged(member, "could not restart the sidecar").await?;
     assert_eq!(member.log_text().matches(STARTED).count(), 1);
     let after = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!((after.primary, after.epoch), (before.primary, before.epoch));

@@ -124,7 +124,7 @@ async fn reads_find_what_was_written() -> anyhow::Result<()> {
     let all_have_it = ["sync.mode=sync", "sync.count=2", "read.mode=sync"];
     cluster.set_synchronous(&all_have_it, 2).await?;
 
-    let manual = include_str!("../../../docs/replication.md");
+    let manual = include_str!("../../../docs/read-replicas.md");
     let mut blocks = manual.split("```sql\n");
     let function = blocks.find(|text| text.starts_with("CREATE FUNCTION"));
     let function = function.and_then(|text| text.split("```").next());

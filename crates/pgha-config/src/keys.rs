@@ -227,7 +227,7 @@ keys! {
     "backup.clone_min", Given::Flag("backup-clone-min"), Text, "SIZE", "10GiB",
         "Minimum data size at which a replica is cloned from the repository instead of from the primary";
     "virtual_ip", Given::Flag("virtual-ip"), Text, "IP/PREFIX", "none",
-        "Virtual IP that follows the primary, for applications that support only one address. Must be the same on every data member; see docs/connect.md";
+        "Virtual IP that follows the primary, for applications that support only one address. Must be the same on every data member; see docs/load-balancers.md";
     "virtual_ip_read_only", Given::Flag("virtual-ip-read-only"), Text, "IP/PREFIX", "none",
         "Virtual IP assigned to a replica's host";
     "virtual_ip_interface", Given::Flag("virtual-ip-interface"), Text, "NAME", "the interface with an address in the same subnet",
@@ -287,7 +287,7 @@ keys! {
     "scripts.callback_max_ms", Given::Flag("scripts-callback-max-ms"), Text, "MS", "`scripts.max_ms`",
         "Timeout for `on_start`, `on_stop` and `on_role_change` while no other script is waiting (100 to 86400000)";
     "notify_file", Given::Flag("notify-file"), Text, "FILE", "none",
-        "File listing the targets to notify of failovers, switchovers, data loss and problems; see docs/monitoring.md for an example";
+        "File listing the targets to notify of failovers, switchovers, data loss and problems; see docs/notifications.md for an example";
     "disk.reserve", Given::Flag("disk-reserve"), Text, "SIZE", "auto",
         "Space on each disk that tables cannot use, so that a full disk only stops growth: `auto` (1/32 of the disk, between 128MiB and 1GiB), a size of at least 128MiB, or 0 to disable";
     "watchdog.device", Given::Flag("watchdog-device"), Text, "FILE", "none",

@@ -79,7 +79,7 @@ pub enum Warning {
     /// The member serves without the virtual addresses.
     #[error(
         "virtual_ip: this member cannot hold the virtual IP because pgha lacks CAP_NET_ADMIN and \
-         CAP_NET_RAW; see docs/connect.md for how to grant them"
+         CAP_NET_RAW; see docs/load-balancers.md for how to grant them"
     )]
     MissingCapabilities,
     #[error(

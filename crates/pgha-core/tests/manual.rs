@@ -27,7 +27,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
     ("Read routing", &["read."]),
     ("Proxy ports", &["proxy."]),
     (
-        "Membership, WAL retention and cloning",
+        "Membership, replication slots and cloning",
         &[
             "member_ttl",
             "slot_ttl",
@@ -61,7 +61,7 @@ fn the_manual_has_the_table_of_settings() {
     );
 }
 
-const HEAD: &str = "| key | default | accepted | meaning |\n|---|---|---|---|";
+const HEAD: &str = "| Key | Default | Accepted values | Description |\n|---|---|---|---|";
 
 fn section(name: &str) -> usize {
     let is_in = |(_, begins): &(&str, &[&str])| begins.iter().any(|begin| name.starts_with(begin));

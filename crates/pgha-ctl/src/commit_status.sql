@@ -1,5 +1,5 @@
 -- Tells a client that has lost its connection whether its transaction counts. Run this in each database that needs it, as its owner.
--- It may be run again. See "Did my commit count?" in pgha's docs/connect.md.
+-- It may be run again. See pgha's docs/commit-status.md.
 --
 -- A transaction leaves a row, which commits or vanishes with it. A transaction's number would not do: after a crash or a failover
 -- PostgreSQL gives the numbers of lost transactions to others.

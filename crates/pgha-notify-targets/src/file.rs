@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_file_of_the_manual_is_read() {
-        let text = include_str!("../../../docs/monitoring.md");
+        let text = include_str!("../../../docs/notifications.md");
         let begin = text.find("```yaml\n").expect("an example") + 8;
         let length = text[begin..].find("```").expect("its end");
         let targets = parse(&text[begin..begin + length], "db1").expect("read");

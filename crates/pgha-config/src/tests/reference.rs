@@ -72,7 +72,7 @@ fn table() -> String {
     let mut text = String::new();
     for key in KEYS {
         if let Some((_, heading)) = SECTIONS.iter().find(|(first, _)| *first == key.name) {
-            let head = "| key | flag | default | meaning |\n|---|---|---|---|";
+            let head = "| Key | Flag | Default | Description |\n|---|---|---|---|";
             text += &format!("\n## {heading}\n\n{head}\n");
         }
         // The variable of a flag is named after it.

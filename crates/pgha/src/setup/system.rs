@@ -137,7 +137,7 @@ pub(super) fn describe_remove_ipc(account: &User) -> String {
 }
 
 pub(super) fn disable_remove_ipc() -> anyhow::Result<()> {
-    let text = "# Written by `pgha setup`: the account that runs PostgreSQL has no number of the system.\n[Login]\nRemoveIPC=no\n";
+    let text = "# Written by `pgha setup`: the account that runs PostgreSQL is not a system user.\n[Login]\nRemoveIPC=no\n";
     write(Path::new(LOGIND), text, (0, 0), 0o644)?;
     shell("systemctl restart systemd-logind")
 }
@@ -178,7 +178,7 @@ mod tests {
     /// Administrators who add the key manually copy these lines from the manual.
     #[test]
     fn the_manual_has_the_same_lines() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/connect.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/load-balancers.md");
         let manual = fs::read_to_string(path).expect("the manual");
         let (_, lines) = CAPABILITIES_TEXT
             .split_once("[Service]")

@@ -64,7 +64,7 @@ fn each_version_has_each_name_once() {
 }
 
 fn table() -> String {
-    let mut text = "| prefix | labels | suffixes | description |\n|---|---|---|---|\n".to_owned();
+    let mut text = "| Prefix | Labels | Suffixes | Description |\n|---|---|---|---|\n".to_owned();
     for family in families() {
         let labels = quoted(family.labels.iter().copied());
         let names = quoted(family.metrics.iter().map(|metric| metric.name));
