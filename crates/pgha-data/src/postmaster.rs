@@ -53,6 +53,15 @@ pub fn running_postmaster(data_dir: &Path) -> Option<u32> {
         .filter(|pid| is_postmaster(*pid, data_dir))
 }
 
+/// Whether PostgreSQL has not written `postmaster.pid` yet, or reports there that it is starting.
+pub fn is_starting(data_dir: &Path) -> bool {
+    // Line 8 is the status (`pidfile.h`).
+    let text = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
+    text.lines()
+        .nth(7)
+        .is_none_or(|status| status.trim() == "starting")
+}
+
 /// The processes of a postmaster, each with its title.
 pub fn processes(postmaster: u32) -> Vec<(i32, String)> {
     // proc(5): the children of the postmaster's only thread.

@@ -138,6 +138,16 @@ pub async fn initdb(
             let stored = store_initial_rules(&staging, method);
             stored.map_err(|error| JobError::PostInit(Box::new(error.into())))?;
         }
+    } else {
+        let args = create_role_args(&staging);
+        let step = Invocation::new(
+            installation,
+            "/bin/sh",
+            args,
+            options.stall_timeout,
+            &control,
+        );
+        run(step, &mut marker, |_| ()).await?;
     }
     sync_file_systems(&staging)?;
     mark_hba_unused(&staging)?;
@@ -146,6 +156,17 @@ pub async fn initdb(
     clear_rewound(&layout.run_dir)?;
     marker.finish()?;
     Ok(identifier()?.system_identifier)
+}
+
+/// A shell command that creates pgha's role, as the post-init script does. Without the role, the
+/// first logins would log FATAL lines; if this fails, the sidecar creates it later.
+fn create_role_args(staging: &Path) -> Vec<String> {
+    let script = format!(
+        "echo 'CREATE ROLE {SIDECAR_ROLE} LOGIN SUPERUSER' | postgres --single -F -D \"$1\" template1 || true"
+    );
+    ["-c", &script, "pgha-role", &staging.display().to_string()]
+        .map(str::to_owned)
+        .into()
 }
 
 fn initdb_args(options: &InitdbOptions, staging: &Path, pwfile: &Path) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! Watches the running PostgreSQL through a session of its own.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use pgha_core::decide::{CATCH_UP_TIMEOUT, Probe};
 use pgha_core::{Lsn, Mono, TimelineId};
 use pgha_data::control::ControlData;
 use pgha_data::files::blocking_io;
-use pgha_data::{WalTail, timeline, wait_for_recovery_exit, wait_for_removal};
+use pgha_data::{WalTail, postmaster, timeline, wait_for_recovery_exit, wait_for_removal};
 use pgha_guard::clock;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
@@ -33,6 +34,9 @@ const DETACHED_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay between attempts to connect to a PostgreSQL that is starting.
 const MIN_CONNECT_DELAY: Duration = Duration::from_millis(10);
 const MAX_CONNECT_DELAY: Duration = Duration::from_millis(100);
+/// PostgreSQL logs a FATAL line for each connection attempt while it starts, so none is made for
+/// this long. Later attempts tell a long recovery from a hang.
+const QUIET_START_MAX: Duration = Duration::from_secs(3);
 /// A login or probe is abandoned and retried after this time.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -155,6 +159,17 @@ fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
+async fn wait_for_start(data_dir: &Path) {
+    // Read on another thread, so that a hung disk cannot block the caller's timeout.
+    let is_starting = || {
+        let data_dir = data_dir.to_owned();
+        tokio::task::spawn_blocking(move || postmaster::is_starting(&data_dir))
+    };
+    while is_starting().await.unwrap_or(false) {
+        tokio::time::sleep(MIN_CONNECT_DELAY).await;
+    }
+}
+
 struct ProbeLoop {
     server: Arc<LocalPostgres>,
     shared: Arc<Shared>,
@@ -176,6 +191,11 @@ struct ProbeLoop {
 impl ProbeLoop {
     async fn run(mut self) {
         let (began, mut recovery) = (clock::now(), Recovery::new());
+        let _ = tokio::time::timeout(
+            QUIET_START_MAX,
+            wait_for_start(&self.server.layout.data_dir),
+        )
+        .await;
         loop {
             let (sent_at, options) = (clock::now(), self.server.session_options());
             // Each attempt costs a process and a line in PostgreSQL's log, so back off during a
