@@ -105,14 +105,9 @@ impl Conf {
     fn text(&self) -> String {
         let mut lines = Lines(String::from("# Written by pgha at each start.\n[global]\n"));
         // Defaults, which user options may override.
-        let (kind, number) = match self.retention {
-            Retention::Count(count) => ("count", count),
-            Retention::Days(days) => ("time", days),
-        };
+
         let mut global = Options::from(
             [
-                ("repo1-retention-full-type", kind.to_owned()),
-                ("repo1-retention-full", number.to_string()),
                 // pgBackRest retries several times, and an unreachable repository must be noticed
                 // quickly.
                 ("io-timeout", "15".to_owned()),
@@ -123,6 +118,17 @@ impl Conf {
         global.extend(self.options.clone());
         global.extend(for_stanza(&self.credentials, &self.stanza));
         self.repository.add_options(&mut global);
+        // A user's number counts backups, as in pgBackRest. It must not get the unit of `backup.keep`.
+        if !global.contains_key("repo1-retention-full") {
+            let (kind, number) = match self.retention {
+                Retention::Count(count) => ("count", count),
+                Retention::Days(days) => ("time", days),
+            };
+            global.insert("repo1-retention-full".to_owned(), number.to_string());
+            global
+                .entry("repo1-retention-full-type".to_owned())
+                .or_insert_with(|| kind.to_owned());
+        }
         // pgBackRest warns at every call if this deprecated option stands beside `compress-type`.
         let compression = match global.remove("compress").as_deref() {
             Some("n") => "none",
@@ -265,6 +271,11 @@ mod tests {
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
+
+        conf.options = options(&[("repo1-retention-full", "4")]);
+        let text = conf.text();
+        assert!(text.contains("repo1-retention-full=4\n"), "{text}");
+        assert!(!text.contains("retention-full-type"), "{text}");
     }
 
     #[test]
