@@ -9,6 +9,7 @@ use semver::Version;
 
 use super::member;
 use super::status::{self, is_reachable, version};
+use super::wait::pending_voter;
 use crate::error::{CtlError, Result};
 use crate::output;
 use crate::session::Session;
@@ -91,13 +92,16 @@ fn obstacles(status: &Status) -> Vec<String> {
         obstacles.push("there is no primary".to_owned());
     }
     for member in &status.members {
-        let (name, state) = (&member.name, &member.state);
-        let is_healthy = matches!(state.as_str(), "running" | "streaming");
+        let (name, state) = (&member.name, member.state_label());
+        let is_healthy = matches!(state, "running" | "streaming");
+        let is_voter = status.raft.voters.contains(name);
         if !is_healthy {
             obstacles.push(format!("{name} is {state}"));
-        } else if !status.raft.voters.contains(name) {
+        } else if !is_voter
+            && (!status.raft.learners.contains(name) || pending_voter(status).is_some())
+        {
             obstacles.push(format!("{name} is not a voter yet"));
-        } else if member.supports_primary == Some(false) {
+        } else if is_voter && member.supports_primary == Some(false) {
             // With another voter down, the primary would lose its lease.
             obstacles.push(format!(
                 "{name} has just started and is not renewing the primary's lease yet"
@@ -236,6 +240,19 @@ mod tests {
         let obstacles = plan_rollout(&status, "0.2.0").obstacles;
         let is_reported = obstacles[0].starts_with("n3 has just started");
         assert!(is_reported, "{obstacles:?}");
+    }
+
+    #[test]
+    fn a_permanent_non_voter_does_not_block_the_rollout() {
+        let mut status = status([Some("0.3.0"); 3]);
+        status.feature_level = Some(8);
+        for (name, expected) in [("n4", 0), ("n5", 2)] {
+            status
+                .members
+                .push(member(name, "replica", Some("0.3.0")).into());
+            status.raft.learners.push(name.to_owned());
+            assert_eq!(obstacles(&status).len(), expected, "with {name}");
+        }
     }
 
     #[test]

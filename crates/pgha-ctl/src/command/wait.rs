@@ -208,7 +208,7 @@ fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>
 
 /// Returns a learner that is due to become a voter. Others remain learners, to keep the number of
 /// voters odd.
-fn pending_voter(status: &Status) -> Option<&String> {
+pub(super) fn pending_voter(status: &Status) -> Option<&String> {
     let (voters, learners) = (&status.raft.voters, &status.raft.learners);
     let all_vote = status.feature_level < Some(Level::SECOND.0);
     let gets_votes = all_vote || should_promote_learners(voters.len(), learners.len());
