@@ -238,6 +238,12 @@ fn check_backups(latest: &LatestReports, view: &StateView, findings: &mut Findin
         .filter_map(|name| latest.report(name));
     let reports = reports.filter_map(|report| Some((report, report.backup.as_ref()?)));
     let primary = latest.primary(view);
+    // No warning, because another tool may take the backups.
+    if primary.is_some() && reports.clone().next().is_none() {
+        let text =
+            "none, so pgha takes no backups; set `backup.repository` unless another tool does";
+        findings.add(CheckStatus::Ok, "repository", text, "");
+    }
     let mut state = None;
     for (
         MemberReport {
