@@ -113,7 +113,7 @@ test-full:
 demo:
 	@scripts/install.sh demo
 	$(CARGO) build -p pgha -p pgha-ctl --locked
-	@$(BUILT)/pgha demo
+	@$(BUILT)/pgha demo --backups
 
 demo-failover:
 	@scripts/install.sh demo

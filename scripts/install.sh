@@ -88,6 +88,7 @@ missing() {
     have psql || echo "postgresql-client psql"
     have ss || echo "iproute2 ip and ss"
     have setpriv || echo "util-linux setpriv and nsenter"
+    have pgbackrest || echo "pgbackrest makes backups (nothing is scheduled)"
     [ "$purpose" = demo ] && return
     have openssl || echo "openssl certificates of the tests"
     have nft || echo "nftables cuts links between network namespaces"
@@ -96,7 +97,6 @@ missing() {
     have mkfs.xfs || echo "xfsprogs makes a disk that preallocates space"
     have_faketime || echo "libfaketime sets the wall clock of one process"
     have pgbouncer || echo "pgbouncer the pooler that members run (not started as a service)"
-    have pgbackrest || echo "pgbackrest makes backups (nothing is scheduled)"
     [ "$purpose" = test-main ] && return
     have haproxy || echo "haproxy what many put before Patroni (not started as a service)"
     have systemd-analyze || echo "systemd systemd-analyze checks the unit file"

@@ -104,7 +104,8 @@ impl Directory {
         let proc = PathBuf::from(format!("/proc/{pid}"));
         let name = fs::read_to_string(proc.join("comm")).unwrap_or_default();
         let name = name.trim_end();
-        let is_server = matches!(name, "pgha" | "postgres" | "initdb") || name.starts_with("pg_");
+        let is_server = matches!(name, "pgha" | "postgres" | "initdb" | "pgbackrest")
+            || name.starts_with("pg_");
         if !is_server || pid == std::process::id().cast_signed() {
             return false;
         }

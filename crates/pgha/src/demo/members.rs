@@ -5,7 +5,7 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::Write;
 use std::net::TcpListener;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,11 @@ use super::print_text;
 
 const PASSWORD: &str = "password";
 const SECRET: &str = "secret";
+const BACKUPS: &str = "backups";
+/// A shell script that points the clients in another terminal at the demo.
+pub(super) const ENVIRONMENT: &str = "env";
 const NUMBERS: [u16; 3] = [1, 2, 3];
-pub(super) const GRPC: u16 = 7400;
+const GRPC: u16 = 7400;
 const HTTP: u16 = 8100;
 pub(super) const READ_WRITE: u16 = 6500;
 pub(super) const READ_ONLY: u16 = 6600;
@@ -39,6 +42,7 @@ pub(super) struct Members {
     pub(super) password: String,
     /// Added to every default port if one of them is in use.
     offset: u16,
+    has_backups: bool,
     running: Vec<Sidecar>,
 }
 
@@ -50,7 +54,7 @@ struct Sidecar {
 }
 
 impl Members {
-    pub(super) fn prepare(directory: Directory) -> anyhow::Result<Self> {
+    pub(super) fn prepare(directory: Directory, has_backups: bool) -> anyhow::Result<Self> {
         let mut binary = std::env::current_exe()?;
         let account = account()?;
         if account.is_some() {
@@ -68,19 +72,23 @@ impl Members {
             account,
             password,
             offset: free_offset()?,
+            has_backups,
             running: Vec::new(),
         };
         members.write_private(PASSWORD, &members.password)?;
         members.write_private(SECRET, &pgha_tls::ClusterSecret::generate().text())?;
+        if has_backups {
+            let repository = members.directory.path().join(BACKUPS);
+            fs::create_dir(&repository)?;
+            members.set_owner(&repository)?;
+        }
         Ok(members)
     }
 
     /// Writes a file that only the members may read.
     fn write_private(&self, name: &str, text: &str) -> anyhow::Result<()> {
         let path = self.directory.path().join(name);
-        let mut file = OpenOptions::new();
-        let file = file.write(true).create_new(true).mode(0o600);
-        file.open(&path)?.write_all(text.as_bytes())?;
+        create_private(&path, text)?;
         self.set_owner(&path)
     }
 
@@ -141,6 +149,11 @@ impl Members {
         command.arg("run");
         for (flag, value) in flags {
             command.args([flag, &value]);
+        }
+        if self.has_backups {
+            command.args(["--backup-repository", &self.file(BACKUPS)]);
+            // A test restore would occupy the replica that the user is about to restore on.
+            command.args(["--backup-proof", "none"]);
         }
         // The members must not inherit the caller's settings.
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -228,9 +241,24 @@ impl Members {
         command.envs(self.environment());
     }
 
-    fn environment(&self) -> [(&'static str, String); 6] {
+    /// Writes [`ENVIRONMENT`]. It belongs to the caller and not to the members, because root may
+    /// run it.
+    pub(super) fn write_environment(&self, ctl: &Path) -> anyhow::Result<()> {
+        let quote = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+        let binaries = quote(&ctl.parent().unwrap_or(ctl).to_string_lossy());
+        let exports = self
+            .environment()
+            .map(|(name, value)| format!("export {name}={}\n", quote(&value)));
+        // These would take precedence, and lead the user's experiments to another server.
+        let unset = "unset PGSERVICE PGHOSTADDR PGSSLMODE PGHA_IDENTITY PGHA_SECRET_FILE";
+        let text = format!("{unset}\n{}PATH={binaries}:$PATH\n", exports.concat());
+        create_private(&self.directory.path().join(ENVIRONMENT), &text)
+    }
+
+    fn environment(&self) -> [(&'static str, String); 7] {
         let ports = NUMBERS.map(|number| (READ_WRITE + self.offset + number).to_string());
         [
+            ("PGHA_DEMO_DIR", self.directory.path().display().to_string()),
             ("PGHA_ENDPOINTS", self.addresses(GRPC)),
             ("PGHOST", NUMBERS.map(|_| "127.0.0.1").join(",")),
             ("PGPORT", ports.join(",")),
@@ -252,6 +280,16 @@ fn account() -> anyhow::Result<Option<User>> {
     )?;
     print_text("PostgreSQL cannot run as root: running the members as user postgres\n");
     Ok(Some(user))
+}
+
+fn create_private(path: &Path, text: &str) -> anyhow::Result<()> {
+    let mut options = OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    Ok(file.write_all(text.as_bytes())?)
 }
 
 fn log_file(path: &PathBuf) -> anyhow::Result<File> {

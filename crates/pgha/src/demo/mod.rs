@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use directory::Directory;
-use members::{GRPC, Members, READ_ONLY, READ_WRITE};
+use members::{ENVIRONMENT, Members, READ_ONLY, READ_WRITE};
 
 /// How long the cluster may take to become healthy, on a busy machine.
 const FORMATION_TIMEOUT_SECONDS: &str = "90";
@@ -25,6 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Arguments of `pgha demo`.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
+    /// Keep backups in the demo's directory, to try point-in-time recovery. Requires pgBackRest.
+    #[arg(long)]
+    backups: bool,
     /// Run this command against the cluster and exit with its exit code, instead of waiting for
     /// Ctrl-C. Environment variables point `psql` and `pgha-ctl` to the cluster.
     #[arg(last = true, value_name = "COMMAND")]
@@ -51,7 +54,7 @@ async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let directory = Directory::claim()?;
     let shown = directory.path().display();
     print_text(&format!("starting three members in {shown}\n"));
-    let mut members = Members::prepare(directory)?;
+    let mut members = Members::prepare(directory, args.backups)?;
     let shown = run_cluster(args, &ctl, &mut members, &mut interrupts).await;
     print_text("stopping the members\n");
     members.stop().await?;
@@ -65,7 +68,7 @@ async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
 
 async fn run_cluster(
     args: &DemoArgs,
-    ctl: &PathBuf,
+    ctl: &Path,
     members: &mut Members,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<ExitCode> {
@@ -85,14 +88,14 @@ async fn run_cluster(
         }
     }
     let Some((program, rest)) = args.command.split_first() else {
-        print_text(&suggestions(ctl, members));
+        members.write_environment(ctl)?;
+        print_text(&suggestions(members));
         interrupts.wait(members).await?;
         return Ok(ExitCode::SUCCESS);
     };
     let mut command = Command::new(program);
     members.set_client_env(command.args(rest).kill_on_drop(true));
     let child = command
-        .env("PGHA_DEMO_DIR", members.directory.path())
         .spawn()
         .with_context(|| format!("could not run {}", program.display()))?;
     let status = wait_for_child(child, members, interrupts).await?;
@@ -165,29 +168,32 @@ fn print_text(text: &str) {
 }
 
 /// Explains how to connect and what to try. Paths are absolute, for use in another terminal.
-fn suggestions(ctl: &Path, members: &Members) -> String {
+fn suggestions(members: &Members) -> String {
     let directory = &members.directory;
-    let (password, ctl, home) = (&members.password, ctl.display(), directory.path().display());
+    let (password, home) = (&members.password, directory.path().display());
     let as_root = if nix::unistd::geteuid().is_root() {
         ", as root"
     } else {
         ""
     };
     format!(
-        "\nConnect to the primary through any member's read-write port, or to a replica through \
-         any read-only port:\n  psql 'postgresql://postgres:{password}@{}/postgres'\n  psql \
-         'postgresql://postgres:{password}@{}/postgres'\n\n\
-         Try, in another terminal{as_root}:\n  export PGHA_ENDPOINTS={}\n  alias \
-         pgha-ctl={ctl}\n  pgha-ctl status --watch                                # watch what \
-         happens\n  kill -9 $(head -n 1 {home}/n1/postgres/postmaster.pid)  # kill PostgreSQL on \
-         n1\n  pgha-ctl explain                                       # why the primary \
-         changed\n  pgha-ctl switchover --yes                              # planned \
-         switchover\n  kill -9 $(cat {home}/n1/run/pgha.pid)                   # kill a sidecar\n\
-         Logs: {}\n\n\
-         Ctrl-C stops the demo and removes {home}.\n",
+        "
+Connect to the primary, or to a replica, through any member:
+  psql 'postgresql://postgres:{password}@{}/postgres'
+  psql 'postgresql://postgres:{password}@{}/postgres'
+
+Try, in another terminal{as_root}:
+  . {home}/{ENVIRONMENT}
+  pgha-ctl status
+  kill -9 $(cat $PGHA_DEMO_DIR/n1/run/pgha.pid)    # crash the primary
+  pgha-ctl explain
+  pgha-ctl switchover --yes
+
+Logs: {}
+Ctrl-C stops the demo and removes {home}.
+",
         members.addresses(READ_WRITE),
         members.addresses(READ_ONLY),
-        members.addresses(GRPC),
         directory.logs(),
     )
 }
