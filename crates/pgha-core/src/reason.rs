@@ -66,7 +66,7 @@ reasons! {
     /// A quorum recovery excluded this member.
     RuledOut => "ruled_out", "a quorum recovery excluded this member, so it has no vote: start pgha on it; it rejoins automatically with a new Raft ID";
     /// No member is known to hold the lease.
-    NoPrimary => "no_primary", "the cluster has no primary: wait for the election to finish";
+    NoPrimary => "no_primary", "the cluster has no primary: pgha elects one automatically unless the cluster is paused";
     /// Commits wait for unavailable standbys.
     AwaitsStandbys => "awaits_standbys", "commits are blocked because too few synchronous standbys are connected: start them, or lower sync.count";
     /// The members that may have the last commits are unreachable.
@@ -100,7 +100,7 @@ reasons! {
     /// Promotion in progress.
     Promoting => "promoting", "PostgreSQL is being promoted";
     /// The WAL receiver is being stopped.
-    Revoking => "revoking", "replication is stopped while a primary is elected";
+    Revoking => "revoking", "replication is stopped while pgha reads the WAL position";
     /// Waiting for a checkpoint.
     WaitingForCheckpoint => "waiting_for_checkpoint", "waiting for the new primary's first checkpoint, which pg_rewind needs";
     /// Waiting for the primary.

@@ -135,7 +135,7 @@ impl<'a> Summary<'a> {
         match self.old {
             _ if has_source => "any WAL that the source cluster had not sent".to_owned(),
             _ if self.last.primary.is_none() => "not known yet".to_owned(),
-            _ if is_synchronous => "none (synchronous replication)".to_owned(),
+            _ if is_synchronous => "none for synchronous commits".to_owned(),
             None => "none".to_owned(),
             Some(_) if named.all(is_safe) => "none".to_owned(),
             Some(_) if self.has_returned => "none detected".to_owned(),
@@ -275,7 +275,7 @@ mod tests {
             "2 unconfirmed commits (16 B of WAL)"
         );
         journal[1].lost = None;
-        assert_eq!(last(&journal).data_loss(), "none (synchronous replication)");
+        assert_eq!(last(&journal).data_loss(), "none for synchronous commits");
     }
 
     #[test]
