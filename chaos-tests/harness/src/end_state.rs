@@ -150,6 +150,8 @@ async fn assert_same_rows(primary: &Session, replicas: &[(String, Session)]) -> 
 
 /// Checks that the status table has the reason, its meaning and the details on one line.
 pub fn assert_status_line(table: &str, start: &str, words: &[&str]) -> anyhow::Result<()> {
+    // A hint belongs to the line above it.
+    let table = table.replace("\n    -> ", " -> ");
     let line = table.lines().find(|line| line.contains(start));
     assert_one_line(line.unwrap_or_default(), &[&[start], words].concat())
 }

@@ -233,18 +233,18 @@ async fn check_secret_rotation(
     })
     .await?;
     let without = [&rotate[..], &["--without", &name]].concat();
-    assert_prints(&ctl, &without, &["new secret"]).await?;
+    assert_prints(&ctl, &without, &["the cluster secret was rotated"]).await?;
     let viewer = path_string(&directory.join("viewer"));
     wait::until("the end of the old identities", TIMEOUT, || async {
         let refused = ctl.run(&["--identity", &viewer, "status"]).await?;
-        refused.assert_refused(3, &["another secret"])
+        refused.assert_refused(3, &["a different cluster secret"])
     })
     .await?;
 
     let member = cluster.member_mut(&name)?;
     member.set_flag(SECRET_FLAG, &path_string(&left_behind));
     member.start()?;
-    until_logged(member, "another secret").await?;
+    until_logged(member, "a different cluster secret").await?;
     cluster.read_write(&primary)?.run("SELECT 1").await?;
     // The member reloads its secret file automatically.
     cluster
@@ -378,7 +378,7 @@ async fn certificates_take_the_place_of_the_secret() -> anyhow::Result<()> {
     }
     cluster.wait_healthy(TIMEOUT).await?;
     assert_anonymous_status(&cluster, Some(Code::Unauthenticated)).await?;
-    assert_prints(&cluster.ctl(), &["status"], &["tls.cert_file ended"]).await?;
+    assert_prints(&cluster.ctl(), &["status"], &["tls.cert_file expired"]).await?;
 
     let mut ann = CertificateParams::default();
     let uri = Ia5String::try_from("pgha:viewer/ann")?;

@@ -117,7 +117,7 @@ async fn corrupt_data_stops_formation() -> anyhow::Result<()> {
 
     let refused = run_as(&cluster, cluster.member("n2")?).await?;
     let shown = format!("postgres.data_dir = {}", directory.display());
-    refused.assert_fatal_error(1, &[&shown, "is damaged", "Restore it, or move it away"])?;
+    refused.assert_fatal_error(1, &[&shown, "is corrupt", "restore it or move it aside"])?;
     let at = cluster.member("n1")?.addresses.raft;
     cluster
         .wait_for_formation_reason(at, "peer_missing", &["n2"])
@@ -272,7 +272,7 @@ async fn data_with_another_manager_is_refused() -> anyhow::Result<()> {
     let mut manager = command.spawn()?;
     let refused = run_as(&cluster, cluster.member("n1")?).await?;
     let shown = format!("postgres.data_dir = {}", directory.display());
-    refused.assert_fatal_error(1, &[&shown, "another manager: patroni runs", "`kill "])?;
+    refused.assert_fatal_error(1, &[&shown, "another tool: patroni is running", "`kill "])?;
     // It exits when its stdin is closed.
     drop(manager.stdin.take());
     manager.wait()?;

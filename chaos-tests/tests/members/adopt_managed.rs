@@ -112,11 +112,11 @@ async fn check_adoption(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> 
         let refused = run_as(&cluster, cluster.member(name)?).await?;
         let plan = adopt_plan(&cluster, name)?;
         let command = plan["first"][0]["command"].as_str().context("no command")?;
-        refused.assert_fatal_error(1, &["has another manager", pair.manager, command])?;
+        refused.assert_fatal_error(1, &["is managed by another tool", pair.manager, command])?;
         run_prerequisites(&cluster, name, pair.manager).await?;
     }
     for name in ["n1", "n2"] {
-        run_prerequisites(&cluster, name, "PostgreSQL runs").await?;
+        run_prerequisites(&cluster, name, "PostgreSQL is running").await?;
         let canary = cluster.member(name)?.postgres_directory().join("canary");
         cluster.account.write_file(&canary, b"", 0o600)?;
     }
@@ -134,7 +134,7 @@ async fn check_adoption(mut cluster: Cluster, pair: Pair) -> anyhow::Result<()> 
         let member = cluster.member(name)?;
         let canary = member.postgres_directory().join("canary");
         assert!(canary.exists(), "{name} was copied");
-        let starts = member.log_text().matches("PostgreSQL was started").count();
+        let starts = member.log_text().matches("PostgreSQL started").count();
         assert_eq!(starts, 1, "{name} started more than once");
         let server = with_old_password(cluster.direct(name)?)
             .connect(TIMEOUT)

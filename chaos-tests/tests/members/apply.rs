@@ -90,7 +90,7 @@ async fn a_cluster_is_reconciled_with_its_file() -> anyhow::Result<()> {
     ensure!(
         differs.code == 1
             && differs.stdout.contains("through the role readers")
-            && !differs.stdout.contains("as the file says"),
+            && !differs.stdout.contains("matches the file"),
         "{differs:?}"
     );
     let less = "roles: {analyst: {member_of: []}, readers: {absent: true}}\ndatabases: {shop: {grants: {analyst: none}}}\n\
@@ -105,12 +105,15 @@ async fn a_cluster_is_reconciled_with_its_file() -> anyhow::Result<()> {
     for (text, word) in [
         (
             "databases: {shop: {extensions: [none_such]}}",
-            "none_such is not installed",
+            "none_such is not available",
         ),
-        ("databases: {shop: {owner: none_such}}", "no role none_such"),
+        (
+            "databases: {shop: {owner: none_such}}",
+            "role none_such does not exist",
+        ),
         (
             "databases: {shop: {encoding: latin1}}",
-            "cannot become latin1",
+            "to latin1; edit the file",
         ),
         ("settings: {postgres.parameters.work_mem: much}", "much"),
     ] {
@@ -166,7 +169,13 @@ async fn an_open_cluster_refuses_to_apply_roles() -> anyhow::Result<()> {
         .ctl()
         .run(&["apply", &path_string(&file), "--yes"])
         .await?;
-    answer.assert_refused(1, &["Close an open cluster"])?;
+    answer.assert_refused(
+        1,
+        &[
+            "roles and databases requires authentication",
+            "docs/security.md",
+        ],
+    )?;
     let made = "SELECT count(*) FROM pg_roles WHERE rolname = 'intruder'";
     assert_eq!(cluster.direct("n1")?.value::<i64>(made).await?, 0);
     cluster.finish();

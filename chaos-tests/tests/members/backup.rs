@@ -49,7 +49,7 @@ pub(crate) async fn cluster_with_backup(host_prefix: &str) -> anyhow::Result<Clu
     .await?;
     // The repository lists the backup before its job has finished.
     let primary = cluster.member(&cluster.primary().await?)?;
-    until_logged(primary, "has made the full backup").await?;
+    until_logged(primary, "completed full backup").await?;
     Ok(cluster)
 }
 
@@ -83,7 +83,7 @@ async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
     let made = ctl.run_ok(&["backup", "now", "--yes"]).await?;
     let primary = cluster.primary().await?;
     ensure!(
-        !made.stdout.contains(&format!("{primary} has made")),
+        !made.stdout.contains(&format!("{primary} completed")),
         "a replica is fit: {made:?}"
     );
     ctl.run_ok(&["backup", "prove"]).await?;
@@ -105,7 +105,7 @@ async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
     let last = third(&cluster, &primary, &next)?;
     ctl.run_ok(&["reinit", &last, "--yes"]).await?;
     let log = cluster.member(&last)?.log_text();
-    ensure!(log.contains("the data came from the repository"), "{log}");
+    ensure!(log.contains("cloned from the backup repository"), "{log}");
     let check = || async { ctl.run_ok(&["backup", "check"]).await };
     wait::until("the archive", TIMEOUT, check).await?;
     // This row never reaches the repository.
@@ -135,7 +135,7 @@ async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
     let again = restore(&new, &[&target])?;
     let output = String::from_utf8_lossy(&again.stderr).into_owned();
     ensure!(
-        !again.status.success() && output.contains("has data already"),
+        !again.status.success() && output.contains("a restore never overwrites data"),
         "{output}"
     );
     new.members[0].start()?;
@@ -213,7 +213,7 @@ async fn check_pitr(cluster: &Cluster) -> anyhow::Result<String> {
     let accept = ["restore", "accept", "--yes"];
     ctl.run(&accept)
         .await?
-        .assert_refused(1, &["no restored data"])?;
+        .assert_refused(1, &["no restore is pending"])?;
     let count = "SELECT count(*) FROM kept";
     let rows: i64 = port.value(count).await?;
     assert_eq!(rows, 0, "the data stays as it is");
@@ -244,7 +244,7 @@ async fn pitr_works_and_a_lost_repository_is_survived() -> anyhow::Result<()> {
     let port = cluster.read_write(&primary)?;
     port.run("CREATE TABLE more AS SELECT 1; SELECT pg_switch_wal()")
         .await?;
-    let hint = "mount it, or let `pgha-ctl backup now` begin anew";
+    let hint = "mount it, or run `pgha-ctl backup now` to reinitialize it";
     until_prints(&ctl, &["backup", "list"], &[hint]).await?;
     let before = std::time::Instant::now();
     ctl.run_ok(&["switchover", "--yes"]).await?;
@@ -274,7 +274,7 @@ async fn a_member_hosts_the_shared_repository() -> anyhow::Result<()> {
             })
             .await?;
         }
-        assert_prints(&ctl, &["backup", "now", "--yes"], &["n3 has made"]).await?;
+        assert_prints(&ctl, &["backup", "now", "--yes"], &["n3 completed"]).await?;
         ctl.run_ok(&["backup", "check"]).await?;
     }
     ctl.run_ok(&["backup", "prove"]).await?;
@@ -308,7 +308,10 @@ async fn a_second_backup_waits_and_replicas_archive_after_a_switchover() -> anyh
     for name in cluster.names() {
         until_value(&cluster.direct(&name)?, is_archived, &true).await?;
         let log = cluster.member(&name)?.postgres_log_text();
-        ensure!(!log.contains(".history stays here"), "{log}");
+        ensure!(
+            !log.contains(".history until the primary has archived it"),
+            "{log}"
+        );
     }
     cluster.finish();
     Ok(())
@@ -366,7 +369,7 @@ async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyho
     ctl.run_ok(&["start", &replica]).await?;
     until_logged(
         cluster.member(&replica)?,
-        "came from the repository, in the place of a copy",
+        "replayed the missing WAL from the backup repository",
     )
     .await?;
     wait::until("a new copy of the slot", TIMEOUT, has_copy).await?;

@@ -24,7 +24,7 @@ async fn a_port_is_taken() -> anyhow::Result<()> {
     ] {
         let taken = TcpListener::bind(address)?;
         let address = address.to_string();
-        let words = [key, &address, "taken", "stop that one"];
+        let words = [key, &address, "in use", "stop that process"];
         fixture.assert_refused(1, &[], &words).await?;
         drop(taken);
     }
@@ -46,7 +46,7 @@ async fn an_unusable_data_directory_is_refused() -> anyhow::Result<()> {
     let file = postgres.join("PG_VERSION");
     let version = std::fs::read_to_string(&file)?;
     std::fs::write(&file, "12\n")?;
-    let installed = format!("found is {}", version.trim());
+    let installed = format!("found version {}", version.trim());
     let found = ["postgres.data_dir", &path, "PostgreSQL 12"];
     let words = [&found[..], &[&installed, "postgres.bin_dir"]].concat();
     fixture.assert_refused(1, &[], &words).await?;
@@ -57,7 +57,12 @@ async fn an_unusable_data_directory_is_refused() -> anyhow::Result<()> {
     std::fs::rename(&postgres, &aside)?;
     account.create_dir(&postgres, 0o700)?;
     account.write_file(&postgres.join("accounts.xls"), b"mine", 0o600)?;
-    let words = ["postgres.data_dir", &path, "accounts.xls", "set another"];
+    let words = [
+        "postgres.data_dir",
+        &path,
+        "accounts.xls",
+        "choose a different directory",
+    ];
     fixture.assert_refused(1, &[], &words).await?;
     std::fs::remove_dir_all(&postgres)?;
     std::fs::rename(&aside, &postgres)?;
@@ -70,7 +75,7 @@ async fn an_unusable_data_directory_is_refused() -> anyhow::Result<()> {
     for (key, directory) in [("postgres.data_dir", &postgres), ("data_dir", &own)] {
         chown(directory, Some(0), Some(0))?;
         let path = format!("{key} = {} ", directory.display());
-        let words = [&path, "user id 0", "run pgha as its owner"];
+        let words = [&path, "owned by UID 0", "run pgha as the owner"];
         fixture.assert_refused(1, &[], &words).await?;
         account.chown(directory)?;
     }
@@ -99,7 +104,12 @@ async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
         // Copied, because symlinks would resolve to the complete directory.
         std::fs::copy(plain::binaries()?.join(program), binaries.join(program))?;
     }
-    let words = ["postgres.bin_dir", &shown, "lacks pg_rewind:", hint];
+    let words = [
+        "postgres.bin_dir",
+        &shown,
+        "does not contain pg_rewind:",
+        hint,
+    ];
     fixture.assert_refused(1, &bin_dir, &words).await?;
 
     let words = ["postgres.bin_dir", "/nowhere", hint];
@@ -141,7 +151,7 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
 
         let refusal = fixture.run(&victim, &elsewhere).await?;
         let in_use = "in use by another sidecar";
-        refusal.assert_fatal_error(1, &["data_dir", &data_dir, in_use, "stop that one"])?;
+        refusal.assert_fatal_error(1, &["data_dir", &data_dir, in_use, "stop that sidecar"])?;
 
         let others = [
             elsewhere.clone(),
@@ -150,7 +160,7 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
         .concat();
         let refusal = fixture.run(&victim, &others).await?;
         let key = "postgres.data_dir";
-        refusal.assert_fatal_error(1, &[key, &postgres, in_use, "stop that one"])?;
+        refusal.assert_fatal_error(1, &[key, &postgres, in_use, "stop that sidecar"])?;
 
         assert_eq!(processes()?, before);
         assert!(!Path::new(&own).join("raft").exists());

@@ -68,8 +68,8 @@ async fn a_member_with_a_collation_mismatch_is_promoted_only_manually() -> anyho
     let switched = ctl.run(&["switchover", "--to", "n3", "--yes"]).await?;
     ensure!(switched.code == 1, "{switched:?}");
     let words = [
-        "n3: this host sorts text in another order than the indexes have (libc en_US.utf8 UTF8)",
-        "in postgres `REINDEX INDEX public.keys_pkey`",
+        "n3: collation mismatch: this host's sort order differs from that of the indexes (libc en_US.utf8 UTF8)",
+        "`REINDEX INDEX public.keys_pkey` in database postgres",
     ];
     until_prints(&ctl, &["status"], &words).await?;
     ensure!(metric_of(&cluster, "n3", "pgha_sorts_differently").await? == 1);
@@ -96,7 +96,7 @@ async fn a_member_with_a_collation_mismatch_is_promoted_only_manually() -> anyho
     until_prints(
         &ctl,
         &["status"],
-        &["primary -", "n3: it sorts text in another order"],
+        &["primary NONE", "n3: it has a collation mismatch"],
     )
     .await?;
     assert_prints(
@@ -108,7 +108,10 @@ async fn a_member_with_a_collation_mismatch_is_promoted_only_manually() -> anyho
     until_prints(
         &ctl,
         &["status"],
-        &["primary n3", "indexes were built in another order"],
+        &[
+            "primary n3",
+            "indexes were built with a different sort order",
+        ],
     )
     .await?;
     ensure!(metric_of(&cluster, "n3", "pgha_stale_indexes").await? == 1);
@@ -117,7 +120,7 @@ async fn a_member_with_a_collation_mismatch_is_promoted_only_manually() -> anyho
     until_value(&port, COUNT, &3000_i64).await?;
     wait::until("the end of the trouble", TIMEOUT, || async {
         let status = ctl.run_ok(&["status"]).await?.stdout;
-        ensure!(!status.contains("another order"), "{status}");
+        ensure!(!status.contains("collation mismatch"), "{status}");
         Ok(())
     })
     .await?;
@@ -149,9 +152,9 @@ async fn adopted_data_with_a_collation_mismatch_blocks_clients_until_reindexed()
     cluster.member_mut("n1")?.environment = debian;
     cluster.restart_stopped()?;
     let words = [
-        "primary -",
-        "clients are kept out",
-        "in postgres `REINDEX INDEX public.keys_pkey`",
+        "primary NONE",
+        "client connections are blocked",
+        "`REINDEX INDEX public.keys_pkey` in database postgres",
     ];
     until_prints(&cluster.ctl(), &["status"], &words).await?;
     let port = with_old_password(cluster.read_write("n1")?);
@@ -173,7 +176,7 @@ async fn adopted_data_with_a_collation_mismatch_blocks_clients_until_reindexed()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_collation_check_warns_and_leaves_a_primary() -> anyhow::Result<()> {
-    const UNKNOWN: &str = "unknown whether this host's collations match";
+    const UNKNOWN: &str = "could not check whether this host's collations match";
     let cluster = Cluster::start(1).await?;
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n1")?);
     // The comparison needs this function.

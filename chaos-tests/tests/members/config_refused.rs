@@ -152,7 +152,7 @@ async fn an_hba_rule_that_trusts_the_members_network_is_refused() -> anyhow::Res
         let path = fixture.config(&format!("postgres:\n  hba: [\"{line}\"]\n"))?;
         let hidden = "proxy.client_addresses=false";
         let flags = ["--config", &path, "--peers", peers, "--initial", hidden];
-        let words = ["postgres.hba", line, "members' addresses", "scram-sha-256"];
+        let words = ["postgres.hba", line, "member addresses", "scram-sha-256"];
         fixture.assert_refused(&flags, &words).await.context(line)?;
     }
     Ok(())

@@ -38,7 +38,7 @@ async fn a_foreign_cluster_at_a_peers_address_when_forming() -> anyhow::Result<(
     let same = cluster.members[0].flags[1].clone();
     for (name, words) in [
         ("other", vec!["belongs to cluster", "\"other\""]),
-        (same.as_str(), vec!["no member of cluster", "n1"]),
+        (same.as_str(), vec!["not a member of cluster", "n1"]),
     ] {
         let options = ClusterOptions {
             cluster: name.to_owned(),
@@ -147,7 +147,7 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
         // Its peer list has its own address, but the other members know the real one.
         second.start()?;
         let listed = original.raft.to_string();
-        let words = [name.as_str(), "alive", listed.as_str(), "unique"];
+        let words = [name.as_str(), "already running", listed.as_str(), "unique"];
         cluster
             .wait_for_formation_reason(at.raft, "name_taken", &words)
             .await?;
@@ -158,12 +158,15 @@ async fn two_sidecars_with_one_name() -> anyhow::Result<()> {
         second.flags[peers_at] = peers;
         let refused = run_as(&cluster, &second).await?;
         let own = at.raft.to_string();
-        refused.assert_refused(2, &["advertise", &own, &listed, "make both equal"])?;
+        refused.assert_refused(
+            2,
+            &["advertise", &own, &listed, "use the same address in both"],
+        )?;
 
         // Its peer list has the first sidecar's address, and it advertises none.
         second.flags = without_flag(&second.flags, "--advertise");
         second.start()?;
-        let words = [name.as_str(), listed.as_str(), "another sidecar"];
+        let words = [name.as_str(), listed.as_str(), "a different sidecar"];
         cluster
             .wait_for_formation_reason(at.raft, "name_taken", &words)
             .await?;

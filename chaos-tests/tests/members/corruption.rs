@@ -24,7 +24,7 @@ fn corrupt_page(cluster: &Cluster, name: &str, file: &str) -> anyhow::Result<()>
 }
 
 async fn until_repaired(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
-    let repaired = format!("{name} has no damaged page any more");
+    let repaired = format!("{name} no longer has corrupt pages");
     until_prints(&cluster.ctl(), &["events"], &[&repaired]).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     until_value(&cluster.direct(name)?, SUM, &EXPECTED_SUM).await
@@ -52,7 +52,7 @@ async fn corrupt_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<(
     ensure!(cluster.direct(&replica)?.value::<i64>(SUM).await.is_err());
     until_repaired(&cluster, &replica).await?;
     let cause = format!(
-        "{replica} has damaged pages: 1 in table public.kept of database postgres (page 3 of {file})"
+        "{replica} has corrupt pages: 1 in table public.kept in database postgres (page 3 of {file})"
     );
     assert_prints(&ctl, &["events"], &[&cause]).await?;
     ensure!(cluster.history().await?.len() == 1);
@@ -68,7 +68,7 @@ async fn corrupt_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<(
     assert_prints(
         &ctl,
         &["events"],
-        &[&format!("pgha, as {first} has damaged pages")],
+        &[&format!("pgha, because {first} has corrupt pages")],
     )
     .await?;
     ensure!(cluster.history().await?.len() == 2);
@@ -83,15 +83,15 @@ async fn corrupt_data_is_replaced_from_a_clean_member_only() -> anyhow::Result<(
         &ctl,
         &["status"],
         &[
-            "n1, n2, n3: damaged pages",
-            "pgha replaces nothing",
-            "F is sound",
+            "n1, n2, n3: corrupt pages",
+            "pgha will not re-clone",
+            "F is intact",
         ],
     )
     .await?;
     ensure!(metric_of(&cluster, &first, "pgha_damaged_pages").await? == 1);
     port.run("DROP TABLE kept").await?;
-    let clean = || assert_prints(&ctl, &["verify"], &["found no damaged page"]);
+    let clean = || assert_prints(&ctl, &["verify"], &["found no corrupt pages"]);
     wait::until("the end of the damage", TIMEOUT, clean).await?;
     ensure!(cluster.history().await?.len() == 2);
     cluster.finish();
@@ -135,7 +135,7 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
     cluster.restart_stopped()?;
     wait::until("four refused starts", TIMEOUT, || async {
         let log = cluster.member(&replica)?.log_text();
-        ensure!(log.matches("PostgreSQL cannot be started").count() > 3);
+        ensure!(log.matches("could not start PostgreSQL").count() > 3);
         Ok(())
     })
     .await?;
@@ -153,7 +153,7 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
     until_prints(
         &ctl,
         &["status"],
-        &["not all files and pages are checked", &quiet],
+        &["could not check all files and pages", &quiet],
     )
     .await?;
 
@@ -163,7 +163,7 @@ async fn missing_files_are_corruption_and_torn_pages_are_not() -> anyhow::Result
         found.code == 1
             && found
                 .stderr
-                .contains(&format!("missing files: {quiet} of table")),
+                .contains(&format!("missing files: {quiet} (table")),
         "{found:?}"
     );
     until_repaired(&cluster, &replica).await?;

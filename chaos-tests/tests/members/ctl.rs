@@ -74,7 +74,7 @@ async fn psql_on_a_member_uses_the_generated_password() -> anyhow::Result<()> {
         psql(&[])
             .await?
             .stderr
-            .contains("copy it from the first primary")
+            .contains("copy it from the cluster's original primary")
     );
     let (port, file) = (
         cluster.read_write("n1")?,
@@ -301,6 +301,23 @@ async fn check_metrics(member: &Member, is_primary: bool) -> anyhow::Result<()> 
     Ok(())
 }
 
+/// How `explain` prints a step that JSON gives by its short name.
+fn step_label(name: &str) -> &str {
+    match name {
+        "seen" => "failure or shutdown detected",
+        "fenced" => "old primary fenced",
+        "released" => "old primary released its lease",
+        "sealed" => "new major version confirmed every commit",
+        "revoked" => "quorum revoked the old primary",
+        "reported" => "members reported their WAL positions",
+        "committed" => "new primary elected",
+        "leased" => "lease acquired",
+        "promoted" => "PostgreSQL promoted",
+        "routed" => "accepting writes",
+        other => other,
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_and_explanation_outlive_the_old_primary() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
@@ -341,7 +358,9 @@ async fn history_and_explanation_outlive_the_old_primary() -> anyhow::Result<()>
         let timed = |line: &&str| line.split_whitespace().nth(1) == Some("ms");
         let reported: Vec<&str> = text.lines().filter(timed).map(str::trim).collect();
         let steps = last.steps().into_iter();
-        let steps: Vec<String> = steps.map(|(step, ms)| format!("{ms} ms {step}")).collect();
+        let steps: Vec<String> = steps
+            .map(|(step, ms)| format!("{ms} ms  {}", step_label(&step)))
+            .collect();
         assert_eq!(
             BTreeSet::from_iter(&reported).len(),
             reported.len(),

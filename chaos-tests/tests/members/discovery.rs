@@ -80,7 +80,7 @@ async fn members_find_each_other_by_a_name_and_again_after_all_have_moved() -> a
     let mut later = cluster.members.pop().context("the fourth")?;
     cluster.restart_stopped()?;
     let third = cluster.members[2].addresses.raft;
-    let some = ["db:7400 leads to 2 of the 3 members that are expected: n1, n2"];
+    let some = ["found only 2 of 3 expected members through db:7400: n1, n2"];
     cluster
         .wait_for_formation_reason(third, "peer_missing", &some)
         .await?;
@@ -143,14 +143,14 @@ async fn a_name_with_too_few_members_or_two_clusters_is_reported() -> anyhow::Re
     for index in [0, 1] {
         cluster.members[index].start()?;
     }
-    let few = ["db:7400 leads to 2 of the 3 members that are expected: n1, n2"];
+    let few = ["found only 2 of 3 expected members through db:7400: n1, n2"];
     for index in [0, 1] {
         cluster
             .wait_for_formation_reason(at[index], "peer_missing", &few)
             .await?;
     }
     set_dns(&cluster, &[])?;
-    let unknown = ["db:7400 cannot be resolved"];
+    let unknown = ["could not resolve db:7400"];
     cluster
         .wait_for_formation_reason(at[0], "peer_missing", &unknown)
         .await?;

@@ -244,14 +244,14 @@ async fn inactive_slots_and_logs_do_not_fill_a_disk() -> anyhow::Result<()> {
     until_prints(
         &cluster.ctl(),
         &["status"],
-        &[&format!("_{away} keeps"), "copies the data anew"],
+        &[&format!("_{away} is retaining"), "must be re-cloned"],
     )
     .await?;
     write_wal(&port, 4).await?;
     until_prints(
         &cluster.ctl(),
         &["status"],
-        &["forgotten keeps", "begin anew"],
+        &["forgotten is retaining", "from scratch"],
     )
     .await?;
     write_wal(&port, 30).await?;
@@ -296,16 +296,26 @@ async fn an_unavailable_archive_does_not_fill_a_disk() -> anyhow::Result<()> {
     cluster.account.create_dir(&repository, 0o700)?;
     crate::backup::enable_backups(&mut cluster.members[0], &path_string(&repository));
     let port = start_with_tables(&mut cluster).await?;
-    until_prints(&cluster.ctl(), &["doctor"], &["WAL and backups arrive"]).await?;
+    until_prints(
+        &cluster.ctl(),
+        &["doctor"],
+        &["WAL archiving and backups are working"],
+    )
+    .await?;
     fs::set_permissions(
         &repository,
         std::os::unix::fs::PermissionsExt::from_mode(0o000),
     )?;
     write_wal(&port, 7).await?;
-    until_prints(&cluster.ctl(), &["status"], &["the archive keeps"]).await?;
+    until_prints(&cluster.ctl(), &["status"], &["WAL archiving is retaining"]).await?;
     write_wal(&port, 30).await?;
     wait::until("writes", RECOVERY_TIMEOUT, || port.run(GROW)).await?;
-    until_prints(&cluster.ctl(), &["status"], &["was given up"]).await?;
+    until_prints(
+        &cluster.ctl(),
+        &["status"],
+        &["was discarded because it exceeded"],
+    )
+    .await?;
     assert_no_failover_or_panic(&cluster)
         .await
         .context("without an archive")?;
@@ -332,7 +342,7 @@ async fn writes_return_when_an_archive_command_is_repaired() -> anyhow::Result<(
     let port = start_with_tables(&mut cluster).await?;
     let writer = port.clone();
     let writer = tokio::spawn(async move { write_wal(&writer, 30).await });
-    let words = ["waits for archive_command", "so is its reserve"];
+    let words = ["waiting for archive_command", "its reserve is exhausted"];
     until_prints(&cluster.ctl(), &["status"], &words).await?;
     ensure!(port.value::<i32>("SELECT n FROM kept").await? == 42);
     wait::until_true("the wait in the server log", TIMEOUT, || {

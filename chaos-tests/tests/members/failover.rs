@@ -167,7 +167,7 @@ async fn a_frozen_postmaster_is_replaced() -> anyhow::Result<()> {
     load.wait_for_rows(30, TIMEOUT).await?;
     stop_and_check_load(&cluster, load, false).await?;
     let log = cluster.member(&primary)?.log_text();
-    assert!(log.contains("no new client is let in"), "{log}");
+    assert!(log.contains("new clients cannot log in"), "{log}");
     cluster.finish();
     Ok(())
 }

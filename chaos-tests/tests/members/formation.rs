@@ -80,10 +80,10 @@ async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     // The first primary admits clones before its gate opens; otherwise every new cluster's log
     // would start with a warning.
     let logs: String = cluster.members.iter().map(Member::log_text).collect();
-    let copies = logs.matches("copied the data").count();
+    let copies = logs.matches("cloned the data").count();
     let mut copying = logs
         .lines()
-        .filter(|line| line.contains("copying the data"));
+        .filter(|line| line.contains("cloning the data from n"));
     let has_failed = copying.any(|line| line.contains("failed"));
     assert_eq!((copies, has_failed), (2, false), "{logs}");
     assert_writes_replicate(&cluster).await?;
