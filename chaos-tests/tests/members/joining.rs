@@ -114,7 +114,7 @@ async fn a_stopped_member_is_not_restarted(cluster: &Cluster) -> anyhow::Result<
     }
     ctl.run_ok(&["reload"]).await?;
     let rolling = ctl.run_ok(&["restart", "--rolling", "--dry-run"]).await?;
-    assert!(rolling.stderr.contains("skipped"), "{rolling:?}");
+    assert!(rolling.stderr.contains("skipping"), "{rolling:?}");
     ctl.run_ok(&["start", &replica]).await?;
     cluster.wait_healthy(TIMEOUT).await.map(drop)
 }
@@ -161,7 +161,7 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
     }
     ctl.run_ok(&["start", "--all"]).await?;
     cluster.wait_healthy(TIMEOUT).await?;
-    let off = "automatic changes of primary are off";
+    let off = "automatic failover and switchover are paused";
     assert_prints(&ctl, &["events"], &[off]).await?;
     cluster.finish();
     Ok(())

@@ -248,7 +248,7 @@ async fn cutover_and_rollback_lose_nothing() -> anyhow::Result<()> {
     for name in others(&cluster, &cluster.primary().await?) {
         until_logged(
             cluster.member(&name)?,
-            "a consumer of the logical slot feed can go on here",
+            "logical slot feed is ready for failover to this member",
         )
         .await?;
     }
@@ -273,7 +273,7 @@ async fn cutover_and_rollback_lose_nothing() -> anyhow::Result<()> {
         .await?;
         port.run("CREATE ROLE clerk LOGIN PASSWORD 'x' IN ROLE pg_monitor; ALTER ROLE clerk SET search_path = a, b").await?;
         let switchover = ctl.run(&["switchover", "--yes"]).await?;
-        switchover.assert_fatal_error(1, &["could follow no other primary"])?;
+        switchover.assert_fatal_error(1, &["can replicate only from"])?;
         request_stage(&ctl, &["back"], "none").await
     };
     let (back, written, read) = tokio::join!(
@@ -345,10 +345,15 @@ async fn a_failover_aborts_the_upgrade_and_cleans_up() -> anyhow::Result<()> {
     request_stage(&ctl, &["--to", "15", "--on", &subscriber], "preparing").await?;
     // There is no cutover while the cluster is paused.
     ctl.run_ok(&["pause"]).await?;
-    until_prints(&ctl, &["upgrade", "postgres"], &["pg_upgrade converts"]).await?;
+    until_prints(&ctl, &["upgrade", "postgres"], &["upgrading the clone"]).await?;
     cluster.member_mut(&subscriber)?.kill(Component::Sidecar)?;
     cluster.member_mut(&subscriber)?.start()?;
-    until_prints(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
+    until_prints(
+        &ctl,
+        &["upgrade", "postgres"],
+        &["PostgreSQL 15 is caught up"],
+    )
+    .await?;
 
     cluster.member_mut(&primary)?.kill(Component::Node)?;
     ctl.run_ok(&["resume"]).await?;
@@ -412,8 +417,8 @@ async fn unreplicable_data_is_upgraded_in_place() -> anyhow::Result<()> {
     );
     let report = [
         "plans: 0 of the",
-        "indexes: 0 of 1 are damaged",
-        "This needs --in-place",
+        "indexes: 0 of 1 are corrupt",
+        "This upgrade requires --in-place",
     ];
     assert_prints(
         &ctl,
@@ -500,7 +505,12 @@ async fn a_prepared_transaction_prevents_the_cutover() -> anyhow::Result<()> {
     port.run("CREATE TABLE books (n int PRIMARY KEY)").await?;
     request_stage(&ctl, &["--to", "15"], "preparing").await?;
     ctl.run_ok(&["pause"]).await?;
-    until_prints(&ctl, &["upgrade", "postgres"], &["PostgreSQL 15 follows"]).await?;
+    until_prints(
+        &ctl,
+        &["upgrade", "postgres"],
+        &["PostgreSQL 15 is caught up"],
+    )
+    .await?;
     port.run("BEGIN; INSERT INTO books VALUES (1); PREPARE TRANSACTION 'late'")
         .await?;
     ctl.run_ok(&["resume"]).await?;

@@ -55,7 +55,7 @@ async fn fail_over(
     let request = ["failover", "--to", to, "--yes", "--output", "json"];
     let request = [&request, accepted].concat();
     let ctl = cluster.ctl_of(to)?;
-    let expected = format!("{to} is primary of epoch ");
+    let expected = format!("{to} is primary (epoch ");
     let answer = assert_prints(&ctl, &request, &[&expected]).await?;
     let direct = cluster.direct(to)?;
     let in_recovery: bool = direct.value("SELECT pg_is_in_recovery()").await?;
@@ -70,7 +70,7 @@ async fn fail_over(
     anyhow::ensure!(last.cause == "operator_failover", "{last:?}");
     anyhow::ensure!(last.primary == to, "{last:?}");
     anyhow::ensure!(last.previous_primary.as_deref() == Some(from), "{last:?}");
-    let why = format!("an operator ordered a failover to {to}");
+    let why = format!("an operator requested a failover to {to}");
     let text = assert_prints(&ctl, &["explain"], &[&why]).await?;
     let accepts = text.contains("accepting data loss");
     anyhow::ensure!(accepts != accepted.is_empty(), "{text}");
@@ -211,7 +211,7 @@ async fn assert_no_promotion(
     anyhow::ensure!(answer.code == 4, "{answer:?}");
     for word in [
         "bytes behind",
-        "max_lag_on_failover is 1048576",
+        "max_lag_on_failover (1048576)",
         "--allow-data-loss",
     ] {
         anyhow::ensure!(answer.stderr.contains(word), "no `{word}` in {answer:?}");
@@ -233,8 +233,8 @@ async fn impossible_operations_are_refused() -> anyhow::Result<()> {
     let [primary, slow, gone] = primary_first(&cluster).await?;
     for request in ["switchover", "failover"] {
         for (target, words) in [
-            (primary.as_str(), ["is the primary already", &slow, &gone]),
-            ("n9", ["is no member of cluster chaos", &slow, &gone]),
+            (primary.as_str(), ["is already the primary", &slow, &gone]),
+            ("n9", ["is not a member of cluster chaos", &slow, &gone]),
         ] {
             for name in cluster.names() {
                 let ctl = cluster.ctl_of(&name)?;
@@ -255,7 +255,7 @@ async fn impossible_operations_are_refused() -> anyhow::Result<()> {
     until_member(&cluster, &slow, "lags", lags).await?;
     let switch = ["switchover", "--to", &slow, "--yes"];
     let answer = cluster.ctl().run(&switch).await?;
-    let limit = "max_lag_on_failover is 1048576";
+    let limit = "max_lag_on_failover (1048576)";
     answer.assert_refused(1, &[&slow, "bytes behind", limit, "wait"])?;
     replica.run("SELECT pg_wal_replay_resume()").await?;
     assert_eq!(until_converged(&cluster).await?, primary);
@@ -269,7 +269,15 @@ async fn impossible_operations_are_refused() -> anyhow::Result<()> {
     for request in ["switchover", "failover"] {
         let ctl = cluster.ctl_of(&primary)?;
         let answer = ctl.run(&[request, "--to", &gone, "--yes"]).await?;
-        answer.assert_refused(1, &[&gone, "does not answer at", &address, "start it"])?;
+        answer.assert_refused(
+            1,
+            &[
+                &gone,
+                "is unreachable at",
+                &address,
+                "check that pgha is running",
+            ],
+        )?;
     }
 
     // Without a quorum every operation is refused, with the names of the missing members.
@@ -283,7 +291,7 @@ async fn impossible_operations_are_refused() -> anyhow::Result<()> {
         &["settings", "set", "proxy.hold_ms=9000", "--yes"],
     ] {
         let answer = cluster.ctl_of(&primary)?.run(request).await?;
-        let missing = ["3 voting members", &slow, &gone];
+        let missing = ["3 voters", &slow, &gone];
         answer.assert_refused(1, &["no quorum", "start enough"])?;
         answer.assert_refused(1, &missing)?;
     }

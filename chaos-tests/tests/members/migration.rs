@@ -61,7 +61,10 @@ async fn check_migration(
 ) -> anyhow::Result<()> {
     source.run(WRITE).await?;
     let begun = pgha(cluster, command, &[]).await?;
-    ensure!(begun.stdout.contains("follows the source"), "{begun:?}");
+    ensure!(
+        begun.stdout.contains("is replicating from the source"),
+        "{begun:?}"
+    );
     ensure!(
         begun.stderr.contains("clerk are stored as md5"),
         "{begun:?}"
@@ -77,7 +80,10 @@ async fn check_migration(
         "{refused:#}"
     );
     let finished = pgha(cluster, command, &["--finish"]).await?;
-    ensure!(finished.stdout.contains("has moved"), "{finished:?}");
+    ensure!(
+        finished.stdout.contains("has been migrated"),
+        "{finished:?}"
+    );
     ensure!(source.run(WRITE).await.is_err(), "the source takes writes");
     ensure!(source.value::<String>(SUMMARY).await?.ends_with("clerk 0"));
     Ok(())
@@ -150,7 +156,7 @@ async fn a_migration_finishes_only_if_the_databases_match() -> anyhow::Result<()
         Ok(())
     };
     expect("--dry-run", 1, "transaction IDs are stored by public.t.tx").await?;
-    expect("--allow-lower-xids", 0, "follows the source").await?;
+    expect("--allow-lower-xids", 0, "is replicating from the source").await?;
 
     source.run("REVOKE staff FROM leaver; CREATE ROLE heir IN ROLE staff; ALTER EVENT TRIGGER log_ddl DISABLE").await?;
     expect("--finish", 1, "event trigger log_ddl differs").await?;
@@ -160,7 +166,7 @@ async fn a_migration_finishes_only_if_the_databases_match() -> anyhow::Result<()
     expect(
         "--finish",
         1,
-        "table public.t differs: it has 1 rows, and 2",
+        "table public.t differs: it has 1 rows, but 2",
     )
     .await?;
     source.run("INSERT INTO t VALUES (2)").await?;

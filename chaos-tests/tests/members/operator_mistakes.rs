@@ -65,7 +65,12 @@ async fn a_lost_key_causes_no_reclone() -> anyhow::Result<()> {
     assert_eq!(data.metadata()?.ino(), before, "the data was copied anew");
 
     let work_mem = ["postgres.parameters.work_mem=5MB"];
-    assert_settings_refused(&cluster, &work_mem, &["would not start", "server.key"]).await?;
+    assert_settings_refused(
+        &cluster,
+        &work_mem,
+        &["prevent PostgreSQL from starting", "server.key"],
+    )
+    .await?;
 
     fs::rename(key.with_extension("lost"), &key)?;
     cluster.ctl().run_ok(&["reload", &replica]).await?;
@@ -77,7 +82,7 @@ async fn a_lost_key_causes_no_reclone() -> anyhow::Result<()> {
     ended.args(["x509", "-days", "0", "-in"]).arg(&certificate);
     ended.arg("-signkey").arg(&key);
     fs::write(&certificate, ended.output()?.stdout)?;
-    let words = [&path_string(&certificate), "ended on", "pgha-ctl reload"];
+    let words = [&path_string(&certificate), "expired on", "pgha-ctl reload"];
     until_prints(&cluster.ctl(), &["status"], &words).await?;
     let doctor = cluster.ctl().run(&["doctor"]).await?.stdout;
     assert!(doctor.contains("warning  ssl_cert_file on n"), "{doctor}");
@@ -152,7 +157,8 @@ async fn failover_works_despite_broken_files_and_dropped_roles() -> anyhow::Resu
 /// How often a member has cloned its data.
 fn clone_count(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
     let log = cluster.member(name)?.log_text();
-    Ok(log.matches("copying the data from").count())
+    // Only the job names its source (n1, n2, ...). The logged reason says "another member".
+    Ok(log.matches("cloning the data from n").count())
 }
 
 /// A tablespace has the same path on all members. These share a host, so their tablespaces are
@@ -184,7 +190,7 @@ async fn tablespaces_survive_missing_directories_clone_and_rewind() -> anyhow::R
         ctl.run_ok(&["start", &one, &other]).await?;
         if parent == &shut {
             for name in [&one, &other] {
-                until_detail(&cluster, name, &[&path_string(&place), "make it"]).await?;
+                until_detail(&cluster, name, &[&path_string(&place), "create it"]).await?;
             }
             fs::create_dir(&place)?;
             cluster.account.chown(&place)?;

@@ -64,7 +64,8 @@ async fn local_parameters_load_libraries_archive_and_take_precedence() -> anyhow
     until_value(&cluster.direct(&primary)?, "SHOW work_mem", "6MB").await?;
     assert_setting(&cluster, own, "work_mem", "7MB").await?;
     let shown = cluster.ctl().run_ok(&["settings", "show"]).await?.stdout;
-    let line = shown.lines().find(|line| line.starts_with(own.as_str()));
+    let prefix = format!("set locally on {own}:");
+    let line = shown.lines().find(|line| line.starts_with(&prefix));
     let line = line.expect("a line about the member");
     assert!(line.contains("work_mem=7MB"), "{line}");
     assert!(line.contains("archive_command=<redacted>"), "{line}");
@@ -84,11 +85,14 @@ async fn a_bad_parameter_is_reported_and_the_cluster_continues() -> anyhow::Resu
             "work_mem=much",
             ["postgres.parameters", "\"work_mem\": \"much\""],
         ),
-        ("fsync=off", ["fsync=off", "pgha owns this parameter"]),
+        (
+            "fsync=off",
+            ["fsync=off", "this parameter is managed by pgha"],
+        ),
         (
             "max_connections=50",
             [
-                "every member needs the same value",
+                "must be the same on all members",
                 "settings set postgres.parameters.max_connections=50",
             ],
         ),
@@ -116,7 +120,10 @@ async fn a_bad_parameter_is_reported_and_the_cluster_continues() -> anyhow::Resu
     member.set_flag(FLAG, "shared_buffers=7000GB");
     member.start()?;
     fixture.cluster.wait_healthy(TIMEOUT).await?;
-    let words = ["shared_buffers = 7000GB", "runs without"];
+    let words = [
+        "ignoring shared_buffers = 7000GB",
+        "cannot start on this member:",
+    ];
     until_detail(&fixture.cluster, &name, &words).await?;
     assert_setting(&fixture.cluster, &name, "shared_buffers", "128MB").await?;
     fixture.assert_cluster_unaffected().await?;
@@ -134,19 +141,19 @@ async fn a_member_and_a_role_have_parameters_of_their_own() -> anyhow::Result<()
     let [first, own, next] = primary_first(&cluster).await?;
     let of_own = |name: &str, value: &str| format!("postgres.member.{own}.{name}={value}");
 
-    let only_there = format!("would not start on {own}:");
+    let only_there = format!("prevent PostgreSQL from starting on {own}:");
     for (given, words) in [
         (
             of_own("max_connections", "50"),
-            &["every member needs the same value"][..],
+            &["must be the same on all members"][..],
         ),
         (
             "postgres.role.replica.shared_buffers=64MB".to_owned(),
-            &["shared_buffers takes effect at a restart"],
+            &["shared_buffers requires a PostgreSQL restart"],
         ),
         (
             "postgres.member.n9.work_mem=1MB".to_owned(),
-            &["members are n1, n2, n3"],
+            &["MEMBER is one of n1, n2, n3"],
         ),
         (of_own("work_mem", "much"), &["work_mem", "much"]),
         (of_own("shared_buffers", "7000GB"), &[only_there.as_str()]),
@@ -177,9 +184,10 @@ async fn a_member_and_a_role_have_parameters_of_their_own() -> anyhow::Result<()
     set(&cluster, &[of_own("shared_buffers", "64MB")]).await?;
     wait::until("one member to wait for a restart", TIMEOUT, || async {
         let status = ctl.run_ok(&["status"]).await?.stdout;
-        let lines = status.lines();
-        let waiting = lines.filter(|line| line.contains("restart --pending"));
-        let waiting: Vec<&str> = waiting.collect();
+        // A hint is on the line below its finding.
+        let lines = status.lines().zip(status.lines().skip(1));
+        let waiting = lines.filter(|(_, hint)| hint.contains("restart --pending"));
+        let waiting: Vec<&str> = waiting.map(|(finding, _)| finding).collect();
         let only_own = waiting.len() == 1 && waiting[0].starts_with(&format!("{own}:"));
         anyhow::ensure!(only_own, "{status}");
         Ok(())
@@ -229,7 +237,8 @@ async fn a_broken_setting_is_reverted_once_no_member_uses_it() -> anyhow::Result
     let [_, replica] = primary_first(&cluster).await?;
     let restart = ["restart", &replica, "--yes"];
     ctl.run_ok(&restart).await?;
-    until_detail(&cluster, &replica, &["ssl = on, and runs without"]).await?;
+    let ignored = "ssl = on, with which PostgreSQL cannot start on this member:";
+    until_detail(&cluster, &replica, &[ignored]).await?;
     let shown: Value = ctl.json(&["settings", "show"]).await?;
     assert_eq!(shown["values"][KEY], "on", "the others run with it");
 

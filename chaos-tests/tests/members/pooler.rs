@@ -189,7 +189,7 @@ async fn it_runs_under_a_long_path_and_is_stopped_by_the_next_sidecar() -> anyho
     let without_pooler = member.flags.clone();
     member.set_flag("--pooler-listen", &address.to_string());
     member.start()?;
-    until_logged(member, "the pooler of the read-write port is up").await?;
+    until_logged(member, "the pooler for the read-write port is running").await?;
     let pooler = Target {
         address,
         ..cluster.read_write("n1")?

@@ -101,7 +101,7 @@ async fn wait_until_routed_to(log: &Path, primary: &str) -> anyhow::Result<()> {
     wait::until("the line in the log", TIMEOUT, || async {
         let text = std::fs::read_to_string(log)?;
         let mut lines = text.lines().rev();
-        let last = lines.find(|line| line.contains("connections go to"));
+        let last = lines.find(|line| line.contains("routing connections to"));
         ensure!(last.is_some_and(|line| line.contains(&route)), "{text}");
         Ok(())
     })

@@ -160,9 +160,9 @@ async fn the_rehearsal_and_doctor_name_what_ends_the_rollback_path() -> anyhow::
         "the subscriber keeps up",
         "no difference",
         "2 rows of 3 tables",
-        "END the rollback path",
+        "make rollback IMPOSSIBLE",
         "public.notes",
-        "no partition of public.parted",
+        "partitions of public.parted cannot be",
     ];
     expect(
         &ctl,
