@@ -143,7 +143,7 @@ async fn a_member_without_data_cannot_recover() -> anyhow::Result<()> {
     let request = ["quorum", "recover", "--confirm", "any", "--yes"];
     wait::until("n3 to answer", TIMEOUT, || async {
         let answer = cluster.ctl_of("n3")?.run(&request).await?;
-        answer.assert_refused(1, &["no cluster yet"])
+        answer.assert_refused(1, &["has not joined a cluster yet"])
     })
     .await?;
     cluster.restart_stopped()?;

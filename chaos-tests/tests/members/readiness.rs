@@ -118,8 +118,13 @@ async fn a_drill_names_what_would_fail_and_scripts_follow_the_role() -> anyhow::
 
         install(2)?;
         until_connected(&port, 1).await?;
-        assert_prints(&ctl, &["rehearse", "--yes", "--no-wait"], &["has begun"]).await?;
-        let passed = ["passed: the primary went to n2, n3"];
+        assert_prints(
+            &ctl,
+            &["rehearse", "--yes", "--no-wait"],
+            &["drill started"],
+        )
+        .await?;
+        let passed = ["passed: switched over to n2, n3"];
         wait::until("the rehearsal without its caller", TIMEOUT, || {
             assert_prints(&ctl, &["rehearse", "--last"], &passed)
         })
@@ -256,7 +261,7 @@ async fn a_replica_that_missed_a_failover_catches_up_from_the_repository() -> an
     ctl.run_ok(&["start", "n3"]).await?;
     until_logged(
         cluster.member("n3")?,
-        "came from the repository, in the place of a copy",
+        "replayed the missing WAL from the backup repository",
     )
     .await?;
     port.run("INSERT INTO notes VALUES (1)").await?;

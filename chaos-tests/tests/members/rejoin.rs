@@ -179,7 +179,7 @@ async fn assert_rejoins_with_new_store(
     wait_for_new_raft_id(cluster, name, before).await?;
     let member = cluster.member(name)?;
     let log = member.log_text();
-    assert!(log.contains("an old copy was put back"), "{log}");
+    assert!(log.contains("an old copy was restored"), "{log}");
     let aside = member.raft_directory().with_file_name("raft.quarantined-1");
     assert!(aside.exists(), "{}", aside.display());
     until_converged(cluster).await.map(drop)

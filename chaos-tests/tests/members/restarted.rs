@@ -194,7 +194,11 @@ async fn a_primary_without_a_replica_is_not_replaced() -> anyhow::Result<()> {
     let member = cluster.member(&name)?;
     let pid = member.sidecar_pid()?;
     process::signal(pid, Signal::SIGUSR2);
-    until_logged(member, "could not restart the sidecar").await?;
+    until_logged(
+        member,
+        "could not restart the sidecar, so the current process keeps running",
+    )
+    .await?;
     assert_eq!(member.log_text().matches(STARTED).count(), 1);
     let after = cluster.wait_healthy(TIMEOUT).await?;
     assert_eq!((after.primary, after.epoch), (before.primary, before.epoch));
@@ -323,7 +327,7 @@ async fn a_former_primary_that_is_stopped_as_a_replica_reports_no_loss() -> anyh
     // Its control file is about the new timeline from then on.
     let replica = cluster.direct(&former)?;
     replica.run("CHECKPOINT").await?;
-    let starts = |log: String| log.matches("PostgreSQL was started").count();
+    let starts = |log: String| log.matches("PostgreSQL started pid=").count();
     let before = starts(cluster.member(&former)?.log_text());
     trial::pg_ctl(&cluster, &former, &["stop", "-m", "fast"])?;
     wait::until_true("PostgreSQL starts again", TIMEOUT, || {

@@ -145,7 +145,7 @@ fn setup_refuses_in_one_line_what_cannot_work() -> anyhow::Result<()> {
     let cases: [(&[&str], &[&str]); 6] = [
         (
             &["--name", "db1", "--peers", peers],
-            &["already runs", "--secret-file"],
+            &["is already running", "--secret-file"],
         ),
         (&["--name", "db1"], &["--peers NAME=ADDRESS", "--join"]),
         (&["--name", "db3", "--peers", peers], &["db3", "peers"]),

@@ -38,7 +38,7 @@ async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow
         anyhow::Ok(began.elapsed())
     };
 
-    let cause = "wants AccessExclusiveLock on table public.shop of database postgres, which is held by process";
+    let cause = "is waiting for AccessExclusiveLock on table public.shop in database postgres, blocked by process";
     let operator = async {
         until_prints(
             &ctl,
@@ -59,7 +59,7 @@ async fn a_schema_change_with_a_queue_is_named_and_cancelled_by_rule() -> anyhow
         altered.is_err() && (1..6).contains(&waited.as_secs()),
         "{waited:?}"
     );
-    until_prints(&ctl, &["events"], &["with 50 sessions behind it", cause]).await?;
+    until_prints(&ctl, &["events"], &["was blocking 50 sessions", cause]).await?;
     ensure!(cluster.member("n1")?.postgres_log_text().contains(cause));
 
     // Without a queue behind it the statement may wait, and the lock holder is unaffected.
@@ -94,15 +94,15 @@ async fn vacuum_blockers_are_named_and_terminated_by_rule() -> anyhow::Result<()
         .await?;
 
     let words = [
-        "vacuum is held back by the prepared transaction 'it's old' of postgres",
+        "vacuum is held back by prepared transaction 'it's old' of user postgres",
         "11000 transactions old",
-        "`ROLLBACK PREPARED 'it''s old'` in postgres",
+        "`ROLLBACK PREPARED 'it''s old'` in database postgres",
     ];
     until_prints(&ctl, &["status"], &words).await?;
     assert_prints(
         &ctl,
         &["events"],
-        &["vacuum.hold_max of 10000 ended on n1: process"],
+        &["vacuum.hold_max (10000) exceeded on n1: terminated process"],
     )
     .await?;
     ensure!(idle.run("SELECT 1").await.is_err());

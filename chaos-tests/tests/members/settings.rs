@@ -87,7 +87,13 @@ async fn a_file_is_validated_applied_and_recorded() -> anyhow::Result<()> {
         |value: &str| format!("postgres.parameters.shared_buffers: {value}\r\n  {hold}");
     write(text.replace(hold, &parameter("7000GB")))?;
     let tried = ctl.run(&["settings", "apply", &path, "--dry-run"]).await?;
-    tried.assert_refused(1, &["nothing is changed", "would not start on n1, n2, n3"])?;
+    tried.assert_refused(
+        1,
+        &[
+            "settings not changed",
+            "prevent PostgreSQL from starting on n1, n2, n3",
+        ],
+    )?;
 
     write(text.replace(hold, &parameter("64MB")))?;
     let tried: Value = ctl.json(&["settings", "apply", &path, "--dry-run"]).await?;
@@ -127,15 +133,15 @@ async fn rules_for_logins_reach_every_member() -> anyhow::Result<()> {
     for (line, words) in [
         (
             "postgres.hba.a=host all all 203.0.113.1/32 trust",
-            &["method `trust`", "postgres.hba of each member"][..],
+            &["method `trust`", "postgres.hba in each member"][..],
         ),
         (
             "postgres.hba.a=host all all all scram-sha-256 colour=red",
-            &["nothing is changed", "n1, n2, n3", "colour"],
+            &["settings not changed", "n1, n2, n3", "colour"],
         ),
         (
             "postgres.ident.a=staff /( ann",
-            &["nothing is changed", "invalid regular expression"],
+            &["settings not changed", "invalid regular expression"],
         ),
     ] {
         assert_settings_refused(&cluster, &[line], words).await?;

@@ -85,7 +85,12 @@ async fn another_cluster_keeps_its_sizes_until_the_suggestion_is_accepted() -> a
     assert_eq!(cluster.direct("n1")?.value::<i64>(BUFFERS).await?, 128);
 
     assert_prints(&ctl, &["settings", "suggest", "--yes"], &[&suggested]).await?;
-    until_prints(&ctl, &["settings", "show"], &["next time: shared_buffers"]).await?;
+    until_prints(
+        &ctl,
+        &["settings", "show"],
+        &["pending a PostgreSQL restart: shared_buffers"],
+    )
+    .await?;
     ctl.run_ok(&["restart", "--pending", "--yes"]).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     for name in cluster.names() {

@@ -68,7 +68,7 @@ async fn members_without_their_wal_reclone_one_at_a_time() -> anyhow::Result<()>
     cluster.wait_healthy(TIMEOUT).await?;
     for name in [&first, &second] {
         let log = cluster.member(name)?.log_text();
-        let kept = "the data directory that was here is kept";
+        let kept = "moved the previous data directory aside";
         assert!(log.contains(kept), "{name}: {log}");
     }
 
@@ -159,7 +159,7 @@ async fn declared_slots_follow_the_primary_and_foreign_ones_stay() -> anyhow::Re
     port.run("INSERT INTO told VALUES (2)").await?;
     assert_eq!(port.value::<i64>(read).await?, 1);
     if !copied {
-        let message = format!("the logical slot changes was made on {second}");
+        let message = format!("logical slot changes was created on {second}");
         until_prints(&ctl, &["events"], &[&message]).await?;
     }
 

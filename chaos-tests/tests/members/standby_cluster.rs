@@ -89,7 +89,7 @@ async fn two_clusters_swap_roles() -> anyhow::Result<()> {
         .connect(Duration::from_secs(1))
         .await;
     let refused = format!("{:?}", refused.err().expect("it takes no writes"));
-    ensure!(refused.contains("follows"), "{refused}");
+    ensure!(refused.contains("is a standby of"), "{refused}");
 
     kill_primary(&mut site_a, &primary).await?;
     insert_rows(&site_a, 10).await?;
@@ -104,10 +104,10 @@ async fn two_clusters_swap_roles() -> anyhow::Result<()> {
     ensure!(timelines.0 == timelines.1, "{timelines:?}");
 
     let refused = site_b.ctl().run(&["switchover", "--yes"]).await?;
-    refused.assert_refused(1, &["follows"])?;
+    refused.assert_refused(1, &["is a standby of"])?;
     let promote = ["promote-cluster", "--yes"];
     let refused = site_b.ctl().run(&promote).await?;
-    refused.assert_refused(1, &["takes writes", "--source-is-down"])?;
+    refused.assert_refused(1, &["is accepting writes", "--source-is-down"])?;
     insert_rows(&site_a, 1000).await?;
     demote_to_standby(&site_a, &site_b).await?;
     wait::until("the end of the primary", TIMEOUT, || async {
@@ -169,7 +169,7 @@ async fn a_lost_site_returns_as_the_standby_cluster() -> anyhow::Result<()> {
     site_b.restart_stopped()?;
     until_rows(&site_b, "notes", 100).await?;
     let refused = site_b.ctl().run(&["promote-cluster", "--yes"]).await?;
-    refused.assert_refused(1, &["is not known", "--source-is-down"])?;
+    refused.assert_refused(1, &["could not determine whether", "--source-is-down"])?;
     let command = ["promote-cluster", "--yes", "--source-is-down"];
     site_b.ctl().run_ok(&command).await?;
     insert_rows(&site_b, 7).await?;
@@ -181,7 +181,7 @@ async fn a_lost_site_returns_as_the_standby_cluster() -> anyhow::Result<()> {
     demote_to_standby(&site_a, &site_b).await?;
     until_rows(&site_a, "notes", 107).await?;
     let mut members = site_a.members.iter();
-    let copied = members.find(|member| member.log_text().contains("copied the data from 127"));
+    let copied = members.find(|member| member.log_text().contains("cloned the data from 127"));
     let wrong = "all data was copied, and not only what had changed";
     ensure!(copied.is_none(), "{wrong}");
     site_a.finish();

@@ -73,7 +73,7 @@ fn create_subscription_sql(port: &Target, with: &str) -> String {
 /// Counts how often a member has logged a usable copy of the slot.
 fn copies(cluster: &Cluster, name: &str) -> anyhow::Result<usize> {
     let log = cluster.member(name)?.log_text();
-    let good = "a consumer of the logical slot mirror can go on here";
+    let good = "logical slot mirror is ready for failover to this member";
     Ok(log.matches(good).count())
 }
 
@@ -180,7 +180,7 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
         }
     }
     let events = ctl.run_ok(&["events"]).await?.stdout;
-    let made = events.matches("the logical slot mirror was made").count();
+    let made = events.matches("logical slot mirror was created").count();
     assert_eq!(made, 1, "{events}");
     subscriber.kill();
     cluster.restart_stopped()?;

@@ -161,14 +161,14 @@ async fn a_refused_switchover_changes_nothing() -> anyhow::Result<()> {
 
     cluster.member_mut(&other)?.kill(Component::Node)?;
     until_state(&cluster, &other, "unreachable").await?;
-    assert_switchover_refused(&cluster, Some(&other), &["does not answer at"]).await?;
+    assert_switchover_refused(&cluster, Some(&other), &["is unreachable at"]).await?;
     assert_eq!(snapshot(&cluster, &primary).await?, before);
     cluster.restart_stopped()?;
     cluster.wait_healthy(TIMEOUT).await?;
 
     cluster.member(&other)?.freeze(Component::Node)?;
     until_state(&cluster, &other, "unreachable").await?;
-    assert_switchover_refused(&cluster, Some(&other), &["does not answer at"]).await?;
+    assert_switchover_refused(&cluster, Some(&other), &["is unreachable at"]).await?;
     let receivers = cluster.member(&one)?.backends("walreceiver");
     assert!(!receivers.is_empty(), "{one} has no WAL receiver");
     process::signal_all(&receivers, Signal::SIGSTOP);
@@ -180,7 +180,7 @@ async fn a_refused_switchover_changes_nothing() -> anyhow::Result<()> {
     })
     .await?;
     assert_switchover_refused(&cluster, Some(&one), &["bytes behind"]).await?;
-    let words = ["no replica is fit", one.as_str(), other.as_str()];
+    let words = ["no replica can be promoted", one.as_str(), other.as_str()];
     assert_switchover_refused(&cluster, None, &words).await?;
     process::signal_all(&receivers, Signal::SIGCONT);
     cluster.member(&other)?.thaw(Component::Node)?;
@@ -258,12 +258,20 @@ async fn scripts_run_before_a_stop_and_before_a_promotion() -> anyhow::Result<()
 
     // The primary and the Raft leader have changed. If a leader is replaced between sending a
     // message and recording it, the next leader sends it again with the same id.
-    let begin = "script got a message from n";
+    let begin = "script: test message sent from n";
     assert_prints(&cluster.ctl(), &["notify", "test"], &[begin]).await?;
-    let newest = format!("\"text\":\"{now} is primary");
+    let mut newest = vec![
+        format!("{now} resumed as primary"),
+        format!("{now} restarted as primary"),
+    ];
+    for old in others(&cluster, &now) {
+        newest.push(format!("switchover from {old} to {now}"));
+        newest.push(format!("failover from {old} to {now}"));
+    }
     let notifications = wait::until("the newest primary in the news", TIMEOUT, || async {
         let notifications = fs::read_to_string(&notifications)?;
-        anyhow::ensure!(notifications.contains(&newest), "{notifications}");
+        let is_sent = |text: &String| notifications.contains(&format!("\"text\":\"{text}"));
+        anyhow::ensure!(newest.iter().any(is_sent), "{notifications}");
         Ok(notifications)
     })
     .await?;

@@ -27,7 +27,12 @@ const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(6);
 async fn a_lost_primary_costs_no_acknowledged_row() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let too_many = ["sync.mode=strict", "sync.count=3"];
-    assert_settings_refused(&cluster, &too_many, &["sync.count = 3", "there would be 2"]).await?;
+    assert_settings_refused(
+        &cluster,
+        &too_many,
+        &["sync.count = 3", "more standbys than the 2"],
+    )
+    .await?;
     cluster.set_synchronous(&["sync.mode=sync"], 2).await?;
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     for _ in 0..2 {
@@ -75,7 +80,7 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
     each(Member::thaw)?;
     let doubt = doubt.context("it waits for ever")?;
     let doubt = format!("{:#}", doubt.expect_err("no replica has it"));
-    let cancelled = "the wait for the replicas was cancelled";
+    let cancelled = "the wait for synchronous replication was cancelled";
     ensure!(doubt.contains(cancelled), "{doubt}");
     wait::until("the journal to tell it", TIMEOUT, || async {
         let sync = cluster.status().await?.sync;
@@ -286,7 +291,7 @@ async fn an_acknowledged_row_is_on_another_host() -> anyhow::Result<()> {
     wait_for_receiver_sync(&cluster, false).await?;
     port.run("INSERT INTO kept VALUES ('without it')").await?;
     let doctor = cluster.ctl().run(&["doctor"]).await?;
-    let away = "the slot receive is away";
+    let away = "on slot receive is disconnected";
     ensure!(doctor.stdout.contains(away), "{doctor:?}");
     cluster.finish();
     Ok(())
@@ -301,15 +306,15 @@ async fn local_commits_are_reported_as_unprotected() -> anyhow::Result<()> {
     let (ctl, primary) = (cluster.ctl(), cluster.direct(&cluster.primary().await?)?);
     let listed = "SELECT count(*) FROM pg_stat_replication WHERE sync_state <> 'async'";
     until_value(&primary, listed, &1_i64).await?;
-    assert_prints(&ctl, &["status"], &["commits wait for no replica"]).await?;
+    assert_prints(&ctl, &["status"], &["no synchronous standby, so"]).await?;
     let doctor = ctl.run(&["doctor"]).await?.stdout;
     ensure!(
-        doctor.contains("take synchronous_commit = local out"),
+        doctor.contains("remove synchronous_commit = local"),
         "{doctor}"
     );
     ctl.run_ok(&["settings", "set", "--yes", "--unset", KEY])
         .await?;
-    until_prints(&ctl, &["status"], &["a failover loses none"]).await?;
+    until_prints(&ctl, &["status"], &["synchronous replication is active"]).await?;
     cluster.finish();
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::helpers::{
 
 const FILL: &str = "CREATE UNLOGGED TABLE staging AS SELECT generate_series(1, 1000)";
 const COUNT: &str = "SELECT count(*) FROM staging";
-const EMPTIES: &str = "empties the unlogged tables postgres.public.staging";
+const EMPTIES: &str = "empties these unlogged tables: postgres.public.staging";
 
 async fn until_doctor(cluster: &Cluster, level: &str, words: &[&str]) -> anyhow::Result<()> {
     wait::until("a finding", TIMEOUT, || async {
@@ -103,7 +103,7 @@ async fn a_member_that_differs_is_a_problem_and_the_last_choice() -> anyhow::Res
     until_doctor(
         &cluster,
         "warning",
-        &["scheduled rehearsal does not run", EMPTIES],
+        &["scheduled failover drill is blocked", EMPTIES],
     )
     .await?;
     let rehearsed = ctl.run(&["rehearse", "--yes"]).await?;
@@ -156,7 +156,7 @@ async fn replaced_binaries_are_a_pending_restart() -> anyhow::Result<()> {
     until_doctor(
         &cluster,
         "warning",
-        &["n2", "waits for a restart: postgres"],
+        &["n2", "restart pending for: postgres"],
     )
     .await?;
     let upgrade = ["upgrade", "postgres", "--minor", "--yes"];

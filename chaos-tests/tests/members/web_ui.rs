@@ -128,7 +128,7 @@ async fn the_web_ui_follows_the_cluster_without_a_reload() -> anyhow::Result<()>
     browser.wait(is_text).await?;
 
     cluster.member_mut("n1")?.kill(Component::Node)?;
-    let silence = shows("silence", "n1 does not answer");
+    let silence = shows("silence", "n1 is unreachable");
     browser.wait(&silence).await?;
     cluster.finish();
     Ok(())

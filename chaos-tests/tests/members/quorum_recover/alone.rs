@@ -58,7 +58,7 @@ async fn check_sole_survivor(was: Survivor, lost_power: bool) -> anyhow::Result<
     let ctl = cluster.ctl_of(survivor)?;
     ctl.run(&command)
         .await?
-        .assert_refused(1, &["a quorum answers"])?;
+        .assert_refused(1, &["the cluster has quorum"])?;
 
     for name in lost {
         cluster.member_mut(name)?.kill(Component::Node)?;
@@ -117,7 +117,7 @@ async fn check_sole_survivor(was: Survivor, lost_power: bool) -> anyhow::Result<
     .await?;
     ctl.run(&command)
         .await?
-        .assert_refused(1, &["a quorum answers"])?;
+        .assert_refused(1, &["the cluster has quorum"])?;
 
     for name in lost {
         cluster.member_mut(name)?.start()?;

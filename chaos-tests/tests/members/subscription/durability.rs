@@ -47,10 +47,10 @@ async fn a_commit_counts_once_the_synchronous_replica_has_it() -> anyhow::Result
     let released = include_str!("commit_status-0.3.0.sql");
     port.run(&format!("SET ROLE app; {released}")).await?;
     let old: String = port.value("SELECT pgha_commits.token()").await?;
-    until_doctor(&cluster, "outdated pgha_commits", true).await?;
+    until_doctor(&cluster, "pgha_commits.status() is outdated", true).await?;
     let current = cluster.ctl().run_ok(&["commit-status-sql"]).await?.stdout;
     port.run(&format!("SET ROLE app; {current}")).await?;
-    until_doctor(&cluster, "outdated pgha_commits", false).await?;
+    until_doctor(&cluster, "pgha_commits.status() is outdated", false).await?;
     let status = |token: &str| format!("SELECT pgha_commits.status('{token}')");
     until_value(&port, &status(&old), "committed").await?;
 
@@ -116,8 +116,8 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
     cluster.direct(&replica)?.run(forgotten).await?;
     for warning in [
         "subscriptions: mirror in database postgres",
-        "through logical slots: by_hand",
-        "only on this member: by_hand",
+        "a failover loses; affected logical slots: by_hand",
+        "only on this member and will not survive a switchover or failover: by_hand",
         "without a consumer: forgotten",
     ] {
         until_doctor(&cluster, warning, true).await?;
@@ -161,7 +161,10 @@ async fn logical_replication_is_protected_or_reported() -> anyhow::Result<()> {
         until_prints(
             &cluster.ctl(),
             &["events"],
-            &["may be ahead", "slots: changes"],
+            &[
+                "consumers may have rows that the cluster lost",
+                "slots: changes",
+            ],
         )
         .await?;
     }
