@@ -107,7 +107,7 @@ expect "tables" "$(on pgmaster gosu postgres psql -qAt -c 'SELECT relname FROM p
 section "the first node alone waits for its partners"
 compose down --volumes --timeout 3 >/dev/null 2>&1
 compose up --detach pgmaster 2>/dev/null
-says() { [[ "$(compose logs pgmaster)" == *"too few answer: pgslave1:7400, gone:7400"* ]]; }
+says() { [[ "$(compose logs pgmaster)" == *"unreachable to rule out an existing cluster: pgslave1:7400, gone:7400"* ]]; }
 soon says
 ! on pgmaster test -e /var/lib/postgresql/data/member-1/postgres || fail "it has made data"
 compose down --volumes --timeout 3 >/dev/null 2>&1

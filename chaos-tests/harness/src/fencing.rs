@@ -330,7 +330,7 @@ impl FailoverIndicators {
 fn has_logged_release(log: &std::path::Path, before: u64) -> bool {
     let text = std::fs::read(log).unwrap_or_default();
     let news = usize::try_from(before).map_or(&[][..], |from| text.get(from..).unwrap_or_default());
-    String::from_utf8_lossy(news).contains("an epoch was released")
+    String::from_utf8_lossy(news).contains("lease released")
 }
 
 fn is_sending_release(guard: i32) -> bool {

@@ -115,7 +115,8 @@ fn check_flag(runner: &BinaryRunner, rest: &str) -> anyhow::Result<Option<String
         // It has no help, and refuses to start without all of its flags.
         let (name, _) = split_line(&flag);
         let answer = runner.run(&["pgha", "guard", name, "5000"], &[])?;
-        let unknown = answer.stderr.contains("no option") || answer.stderr.contains("unrecognized");
+        let unknown = answer.stderr.contains("unknown guard option")
+            || answer.stderr.contains("unrecognized");
         return Ok(unknown.then_some(answer.stderr));
     }
     if !flag.contains(' ') {

@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 /// What Rust prints when a thread panics or overflows its stack.
 const PANIC_MESSAGES: [&str; 2] = ["panicked at", "has overflowed its stack"];
 /// What a sidecar logs, along with the signal, when its guard dies.
-const GUARD_GONE: &str = "the guard is gone";
+const GUARD_GONE: &str = "the guard exited: ";
 /// Signals that indicate a crash. Injected faults use other signals.
 const CRASH_SIGNALS: [Signal; 4] = [
     Signal::SIGABRT,
@@ -108,8 +108,8 @@ mod tests {
     fn a_panic_and_a_guard_that_crashed_are_found_in_the_log() {
         let log = "INFO pgha: started\n\
              thread 'lease' panicked at crates/pgha/src/lease.rs:7:5:\n\
-             ERROR the guard is gone: its tree is killed status=\"signal: 11 (SIGSEGV)\"\n\
-             ERROR the guard is gone: its tree is killed status=\"signal: 9 (SIGKILL)\"\n";
+             ERROR the guard exited: killing any remaining PostgreSQL processes status=\"signal: 11 (SIGSEGV)\"\n\
+             ERROR the guard exited: killing any remaining PostgreSQL processes status=\"signal: 9 (SIGKILL)\"\n";
         let found: Vec<String> = crashes_in_log(log).collect();
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].contains("panicked") && found[1].contains("SIGSEGV"));

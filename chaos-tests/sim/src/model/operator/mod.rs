@@ -222,7 +222,9 @@ impl World {
         // The operator follows the message's advice; diverged data may be all that is left.
         let advised = |text: &str, name: &str| {
             text.contains(&format!("--to {name} "))
-                || text.contains(&format!("{name}: it left the cluster's line"))
+                || text.contains(&format!(
+                    "{name}: it diverged from the cluster's timeline history"
+                ))
         };
         let target = stuck.and_then(|(reason, text)| {
             if reason == Reason::StartFailed
