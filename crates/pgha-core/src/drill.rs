@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(running.clone().fail_if_orphaned(Some(Nonce(1))), running);
         for sidecar in [None, Some(Nonce(2))] {
             let ended = running.clone().fail_if_orphaned(sidecar);
-            assert!(ended.summary().contains("failed: it has ended with"));
+            assert!(ended.summary().contains("failed: the sidecar on"));
         }
     }
 }

@@ -201,11 +201,11 @@ mod tests {
         for (key, value, expected) in [
             ("priority", "-1", "0 to 1000"),
             ("priority", "1001", "0 to 1000"),
-            ("apply_delay", "soon", "for example 1h"),
-            ("apply_delay", "31d", "for example 1h"),
-            ("no_load_balance", "maybe", "neither true nor false"),
-            ("site", "a\nb", "a word of your own"),
-            ("prio", "1", "there are priority"),
+            ("apply_delay", "soon", "such as 1h"),
+            ("apply_delay", "31d", "such as 1h"),
+            ("no_load_balance", "maybe", "expected true or false"),
+            ("site", "a\nb", "a one-word name of your choice"),
+            ("prio", "1", "expected one of priority"),
         ] {
             let refusal = member().set_tag(key, value).unwrap_err();
             assert!(refusal.contains(expected), "{key}={value}: {refusal}");

@@ -80,7 +80,10 @@ fn too_many_rules_are_refused() {
     assert!(AliasMap::new(AliasRange::default(), &networks).is_ok());
     let all: Vec<_> = networks.into_iter().chain(names).collect();
     let refused = AliasMap::new(AliasRange::default(), &all).expect_err("too many");
-    assert!(refused.to_string().contains("5000 names"), "{refused}");
+    assert!(
+        refused.to_string().contains("host names (5000)"),
+        "{refused}"
+    );
 }
 
 /// Uses few bits, so that many networks are nested.

@@ -310,7 +310,7 @@ fn data_that_is_in_doubt_forms_no_cluster() {
             with_data("c", 8, (1, 60), true),
         ],
         Reason::SystemIdentifiersDiffer,
-        &["a has", "identifier 7", "c that of 8", "move the other"],
+        &["a has", "identifier 7", "c has 8", "move the other"],
     );
     // The primary of the standby's timeline is missing, and an older one would be taken for it.
     refused(
@@ -320,7 +320,7 @@ fn data_that_is_in_doubt_forms_no_cluster() {
             empty("c"),
         ],
         Reason::NoCandidate,
-        &["b has the data of a standby", "promoted"],
+        &["b has a standby's data directory", "manually promote"],
     );
     // Release 0.1.0 makes data where it finds none.
     let old = Hello {
@@ -330,7 +330,7 @@ fn data_that_is_in_doubt_forms_no_cluster() {
     refused(
         [with_data("a", 7, (1, 50), true), empty("b"), old],
         Reason::VersionTooOld,
-        &["a has data", "program of c", "install this version"],
+        &["a has existing data", "pgha on c", "install this version"],
     );
 }
 
@@ -350,5 +350,8 @@ fn an_unsupported_setting_blocks_formation() {
         panic!("it formed")
     };
     assert_eq!(reason, Reason::VersionTooOld);
-    assert!(text.contains("slot_ttl") && text.contains("of c"), "{text}");
+    assert!(
+        text.contains("slot_ttl") && text.contains("pgha on c"),
+        "{text}"
+    );
 }

@@ -94,9 +94,9 @@ mod tests {
     fn rejects_invalid_names_and_lines() {
         let long = "x".repeat(LINE_BYTES_MAX + 1);
         for (key, line, word) in [
-            ("postgres.hba.", "host", "name of a line"),
-            ("postgres.hba.a b", "host", "name of a line"),
-            ("postgres.hba.a.b", "host", "name of a line"),
+            ("postgres.hba.", "host", "line's name"),
+            ("postgres.hba.a b", "host", "line's name"),
+            ("postgres.hba.a.b", "host", "line's name"),
             ("postgres.hba.a", " ", "1 to 2000 bytes"),
             ("postgres.hba.a", &long, "1 to 2000 bytes"),
             ("postgres.ident.a", "a b c\nx y z", "line breaks"),

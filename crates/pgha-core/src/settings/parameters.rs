@@ -152,7 +152,7 @@ mod tests {
             let refused = parameter_name(name).expect_err(name);
             assert_eq!(
                 refused.to_string(),
-                "pgha owns this parameter; leave it out"
+                "this parameter is managed by pgha; do not set it"
             );
         }
     }

@@ -131,10 +131,10 @@ mod tests {
                 "postgres.role.primary.NAME",
             ),
             ("postgres.role.primary", "postgres.role.primary.NAME"),
-            ("postgres.role.primary.fsync", "pgha owns"),
+            ("postgres.role.primary.fsync", "managed by pgha"),
             ("postgres.member.n2", "postgres.member.MEMBER.NAME"),
-            ("postgres.member.n2.fsync", "pgha owns"),
-            ("postgres.member.n2.work mem", "accepted as a name"),
+            ("postgres.member.n2.fsync", "managed by pgha"),
+            ("postgres.member.n2.work mem", "expected a parameter name"),
         ] {
             let refused = Settings::default().set(key, "1").expect_err(key);
             assert!(refused.accepted.contains(word), "{refused}");

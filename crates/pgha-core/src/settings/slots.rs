@@ -144,7 +144,7 @@ mod tests {
         for (name, value, expected) in [
             ("slots.Orders", "physical", "lower-case"),
             ("slots.", "physical", "lower-case"),
-            ("slots.pgha_t4_n2", "physical", "belong to members"),
+            ("slots.pgha_t4_n2", "physical", "reserved for members"),
             ("slots.orders", "logical", "logical:DATABASE:PLUGIN"),
             (
                 "slots.orders",

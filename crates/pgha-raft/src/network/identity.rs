@@ -192,10 +192,10 @@ mod tests {
             text(identity)
         };
         assert!(other(|id| id.cluster_id = "d".into()).contains("cluster d"));
-        assert!(other(|id| id.generation = 2).contains("the sender in 2"));
+        assert!(other(|id| id.generation = 2).contains("the sender is at generation 2"));
         assert!(other(|id| id.to_raft_id = 3).contains("for Raft id 3"));
-        assert!(other(|id| id.to_store_id = "s9".into()).contains("store s9"));
-        assert!(other(|id| id.from_store_id = "s8".into()).contains("from s8"));
+        assert!(other(|id| id.to_store_id = "s9".into()).contains("for store s9"));
+        assert!(other(|id| id.from_store_id = "s8".into()).contains("from store s8"));
         assert!(other(|id| id.from_raft_id = 0).contains("from_raft_id"));
         assert!(me().check(None, admitted).is_err());
         // Not admitted yet.

@@ -30,9 +30,9 @@ fn identity_errors_name_the_mismatch() {
     let elsewhere = [
         refused(|id| id.cluster_id = "other".into(), "cluster other"),
         refused(|id| id.to_raft_id = 2, "Raft id 2"),
-        refused(|id| id.to_store_id = "old".into(), "store old"),
-        refused(|id| id.from_store_id = "old".into(), "from old"),
-        refused(|id| id.generation = 7, "sender in 7"),
+        refused(|id| id.to_store_id = "old".into(), "for store old"),
+        refused(|id| id.from_store_id = "old".into(), "from store old"),
+        refused(|id| id.generation = 7, "sender is at generation 7"),
     ];
     assert_eq!(elsewhere, [Code::FailedPrecondition; 5]);
     let malformed = refused(|id| id.from_raft_id = 0, "from_raft_id");
@@ -92,10 +92,10 @@ fn refusal(cluster: &Cluster, from: u64, to: u64) -> String {
 fn member_withholds_vote_until_store_is_confirmed() {
     let (cluster, [_, unconfirmed, third]) = with_unconfirmed_follower();
     let reason = refusal(&cluster, third, unconfirmed);
-    assert!(reason.contains("confirmed its store"), "{reason}");
+    assert!(reason.contains("confirmed its Raft store"), "{reason}");
     cluster.node(unconfirmed).confirm_store();
     let reason = refusal(&cluster, third, unconfirmed);
-    assert!(!reason.contains("confirmed its store"), "{reason}");
+    assert!(!reason.contains("confirmed its Raft store"), "{reason}");
 }
 
 #[test]

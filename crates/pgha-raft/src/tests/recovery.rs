@@ -217,7 +217,10 @@ fn old_members_learn_new_generation_in_both_directions() {
     // The survivor sends to the old members.
     for id in [2, 3] {
         let status = cluster.pre_vote(1, id, 1000, |_| {}).unwrap_err();
-        assert!(status.message().contains("the sender in 2"), "{status}");
+        assert!(
+            status.message().contains("the sender is at generation 2"),
+            "{status}"
+        );
         assert!(knows_new_generation(id));
     }
     // The survivor is unaffected.
@@ -243,7 +246,7 @@ fn separately_recovered_members_reject_each_other() {
     for (from, to) in [(1, 2), (2, 1)] {
         let status = cluster.pre_vote(from, to, 1000, |_| {}).unwrap_err();
         assert!(
-            status.message().contains("there are two clusters"),
+            status.message().contains("there are now two clusters"),
             "{status}"
         );
     }

@@ -36,7 +36,7 @@ fn only_the_member_with_the_data_becomes_the_first_primary() {
     let decision = scene.decide();
     assert_eq!(decision.actions, [], "nobody else makes any");
     let (_, why) = decision.why.cluster.expect("a reason");
-    assert!(why.contains("n2 has the data"), "{why}");
+    assert!(why.contains("n2 has the cluster's initial data"), "{why}");
 
     scene.receive(report_of(2));
     let primary = scene.proposed_primary().expect("named");

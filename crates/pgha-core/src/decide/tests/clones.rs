@@ -119,7 +119,10 @@ fn a_waiting_member_reports_who_is_cloning() {
     let waits = scene.decide();
     assert_eq!(begun_jobs(&waits), []);
     assert_eq!(waits.why.reason, Some(Reason::WaitingToClone));
-    assert_eq!(waits.why.detail.as_deref(), Some("n3 copies now"));
+    assert_eq!(
+        waits.why.detail.as_deref(),
+        Some("waiting for n3 to finish cloning")
+    );
     assert!(waits.why.wants_clone);
     scene.receive(MemberReport {
         clone_turn: Some(name(1)),

@@ -204,7 +204,12 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
         kept_then, None,
         "its consumer would miss changes without an error"
     );
-    assert!(finding.expect("a trouble").text.contains("misses changes"));
+    assert!(
+        finding
+            .expect("a trouble")
+            .text
+            .contains("removed changes that its consumer has not read")
+    );
 
     declare(&mut scene, "slots.changes", "logical:stock:pgoutput");
     let (kept_then, finding) = has(&mut scene, &in_shop);
@@ -261,5 +266,5 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
     };
     let (kept_then, finding) = has(&mut scene, &read);
     assert_eq!(kept_then, None);
-    assert!(finding.expect("a trouble").hint.contains("end the client"));
+    assert!(finding.expect("a trouble").hint.contains("stop the client"));
 }

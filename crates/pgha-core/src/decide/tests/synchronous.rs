@@ -253,7 +253,10 @@ fn commits_wait_for_another_site() {
     let mut scene = synchronous(SyncMode::Sync);
     scene.state.settings.sync_site = SyncSite::Other;
     let text = scene.state.standby_shortage().expect("all are in one site");
-    assert!(text.contains("0 in another site"), "{text}");
+    assert!(
+        text.contains("the 0 that would be available in another site"),
+        "{text}"
+    );
 }
 
 #[test]

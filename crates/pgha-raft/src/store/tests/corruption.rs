@@ -223,7 +223,7 @@ async fn stale_database_copy_is_quarantined() {
     assert!(matches!(error, StoreError::Quarantined { .. }), "{error}");
     let text = error.to_string();
     assert!(
-        text.contains("made durable") && text.contains("The way out"),
+        text.contains("was flushed to disk") && text.contains("Restart this member"),
         "{text}"
     );
 
