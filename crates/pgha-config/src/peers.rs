@@ -129,7 +129,7 @@ mod tests {
             ("n-1=a:1,n_1=b:1", "replication slot"),
             (
                 "a=a:1,b=a:2,c=a:3,d=a:4,e=a:5,f=a:6,g=a:7,h=a:8",
-                "at most 7",
+                "the maximum is 7",
             ),
         ] {
             let error = parse(text).expect_err(text);

@@ -102,9 +102,9 @@ mod tests {
     #[test]
     fn an_ambiguous_password_file_is_rejected() {
         for (bytes, expected) in [
-            (&b"n\xfc"[..], "save it as UTF-8"),
-            (b"\xff\xfen", "save it as UTF-8"),
-            (b"a\0b\0", "save it as UTF-8"),
+            (&b"n\xfc"[..], "save the file as UTF-8"),
+            (b"\xff\xfen", "save the file as UTF-8"),
+            (b"a\0b\0", "save the file as UTF-8"),
             (b"new\nold\n", "more than one line"),
             (b" \n", "empty"),
             (b"a\x1a", "control characters"),

@@ -121,10 +121,10 @@ mod tests {
             outcome.map_err(|error| format!("{error:#}"))
         };
         let why = refusal("pgha").await.expect_err("missing");
-        assert!(why.contains("cannot be run"), "{why}");
+        assert!(why.contains("could not run"), "{why}");
         std::fs::write(dir.path().join("pgha"), "").expect("written");
         let why = refusal("pgha").await.expect_err("not executable");
-        assert!(why.contains("cannot be run"), "{why}");
+        assert!(why.contains("could not run"), "{why}");
         let script = |name: &str, text: &str| {
             // Write it from a child: a file cannot be executed while a fork of this process has it
             // open for writing.
@@ -144,7 +144,7 @@ mod tests {
         );
         script("damaged", "kill -SEGV $$");
         let why = refusal("damaged").await.expect_err("crashed");
-        assert!(why.contains("install it again"), "{why}");
+        assert!(why.contains("reinstall it"), "{why}");
         script("content", "exit 0");
         assert_eq!(refusal("content").await, Ok(()));
 

@@ -62,7 +62,7 @@ fn an_error_is_one_line_with_exit_code_2() {
         ("--listen nowhere", "listen = \"nowhere\""),
         (&of_file, "`clustr`"),
         ("--join a", "HOST:PORT"),
-        (initial, "configuration of each member"),
+        (initial, "each member's configuration"),
         ("--pg-drect true", "'--pg-direct'"),
         ("--frobnicate", "--frobnicate"),
         ("--listen", "--listen <IP:PORT>"),

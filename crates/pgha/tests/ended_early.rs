@@ -138,7 +138,7 @@ fn a_sidecar_shuts_down_cleanly_during_takeover() {
     let mut stderr = BufReader::new(stderr)
         .lines()
         .map(|line| line.expect("text"));
-    let was_logged = stderr.any(|line| line.contains("asked to end"));
+    let was_logged = stderr.any(|line| line.contains("received shutdown request"));
     // Simulate the guard's exit.
     drop((connection, listener));
     let rest: Vec<String> = stderr.collect();

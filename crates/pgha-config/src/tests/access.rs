@@ -30,14 +30,14 @@ secret: ";
     );
     assert_eq!(config.initial.lease_ms, 2000);
     assert_eq!(config.initial.values()["sync.mode"], "sync");
-    assert!(!warnings(&config).contains("not taken over"));
+    assert!(!warnings(&config).contains("ignoring `"));
 }
 
 #[test]
 fn a_new_member_refuses_what_it_cannot_honour() {
     let (dir, flags) = member(true);
     let table = "
-        cluster: orders                                => section is `postgres`
+        cluster: orders                                => section is named `postgres`
         pg_hba: [host all all all reject]              => indentation
         bootstrap: {dcs: {pg_hba: [local a a reject]}} => bootstrap.dcs.pg_hba
         restapi: {authentication: {password: b}}       => secret_file

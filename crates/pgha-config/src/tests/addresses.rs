@@ -33,7 +33,7 @@ fn peers_must_have_this_member_at_its_address() {
     let table = "
         --name n9                 => n9=HOST:PORT
         --advertise 10.0.0.9:7400 => n1=10.0.0.1:7400
-        --join a:1                => peers is given too";
+        --join a:1                => cannot be combined with peers;";
     let with_peers = |more: &str| flags(&format!("{PEERS} {more}"));
     assert_refuses(table, with_peers);
     assert!(with_peers("--advertise 10.0.0.1:7400").is_ok());
@@ -68,13 +68,13 @@ fn rejects_unusable_virtual_ips() {
         --virtual-ip 10.0.0.9                  => prefix length
         --virtual-ip 10.0.0.9/33               => prefix length
         --virtual-ip db.example.com/24         => prefix length
-        --virtual-ip 10.0.0.0/24               => the network itself
+        --virtual-ip 10.0.0.0/24               => the network address
         --virtual-ip 10.0.0.255/24             => broadcast
         --virtual-ip 127.0.0.9/8               => other hosts
-        --virtual-ip 10.0.0.3/24               => a member has this address
+        --virtual-ip 10.0.0.3/24               => address belongs to a member
         --virtual-ip fd00::9/64                => set proxy.read_write to [::]:5432
         --virtual-ip 10.0.0.9/24 --witness     => a witness
-        --virtual-ip 10.0.0.9/24 --virtual-ip-read-only 10.0.0.9/16 => virtual_ip is the same
+        --virtual-ip 10.0.0.9/24 --virtual-ip-read-only 10.0.0.9/16 => same address as virtual_ip
         --virtual-ip 10.0.0.9/24 --proxy-rw 10.0.0.1:5432 => set proxy.read_write to 0.0.0.0:5432
         --virtual-ip-interface 'eth0 up'       => `ip link`";
     assert_refuses(table, |given| flags(&format!("{PEERS} {given}")));

@@ -109,18 +109,18 @@ fn rejects_malformed_files() {
         clustr: x                                       => `clustr` | did you mean `cluster`?
         postgres: {lissten: x}                          => `postgres.lissten` | did you mean `postgres.listen`?
         proxy-rw: x                                     => `proxy-rw` | did you mean `proxy.read_write`?
-        proxy: 1                                        => `proxy` | accepted are
+        proxy: 1                                        => `proxy` | valid keys
         cluster: {a: 1}                                 => cluster | found a mapping
         cluster: [a]                                    => cluster | found a list
         cluster: a\\ncluster: b                         => `cluster` appears twice | line 2
         proxy.read_write: a\\nproxy: {read_write: b}    => proxy.read_write | twice
         - a                                             => mapping | cluster: main
         cluster: 'a                                     => line 1 | cluster: main
-        cluster: a\\nname:\u{a0}n1\\nwitness: false       => line 2 | type it again
-        initial: {lease_ms: [1]}                        => initial | one value
-        initial: [lease_ms=1500, lease_ms=1600]         => lease_ms | given twice
-        peers: [[n1=a:1]]                               => peers | not plain text
-        postgres: {parameters: {work_mem: 1MB}}\\npostgres.parameters.work_mem: 2MB => postgres.parameters | given twice";
+        cluster: a\\nname:\u{a0}n1\\nwitness: false       => line 2 | retype it
+        initial: {lease_ms: [1]}                        => initial | a single value
+        initial: [lease_ms=1500, lease_ms=1600]         => lease_ms | specified more than once
+        peers: [[n1=a:1]]                               => peers | not a string
+        postgres: {parameters: {work_mem: 1MB}}\\npostgres.parameters.work_mem: 2MB => postgres.parameters | specified more than once";
     assert_refuses(table, |file| load("--advertise a:1", &[], file));
     assert!(load("--advertise a:1", &[], "").is_ok());
     assert_refuses(

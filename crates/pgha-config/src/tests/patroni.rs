@@ -75,7 +75,7 @@ fn patroni_file_is_translated() {
     assert_eq!(config.postgres.server_hba, rules);
     let reported = warnings(&config);
     let mut reported = reported.lines();
-    let named = reported.find(|warning| warning.contains("mean nothing here"));
+    let named = reported.find(|warning| warning.contains("do not apply to pgha"));
     let named = named.expect("named once");
     let keys = "bootstrap.dcs.ttl | etcd3 | namespace | postgresql.authentication";
     assert_contains(named, keys);
@@ -179,7 +179,7 @@ postgresql:
     assert_eq!(own.get("archive_command"), Some("cp %p /wal/%f"));
     assert_eq!(own.get("archive_mode"), Some("on"));
     let reported = warnings(&config);
-    assert!(!reported.contains("not taken over"), "{reported}");
+    assert!(!reported.contains("ignoring `"), "{reported}");
 }
 
 /// Wherever the rules are, they alone decide.
@@ -309,7 +309,7 @@ postgresql:
     assert_contains(
         &reported,
         "`pgha-ctl member set n1 priority=0 no_load_balance=true` | /bin/vip | on_reload | backup.repository | postgres.socket_dir |
-         log.dir | `postgresql.frobnicate` of the configuration file is not taken over: pgha does not know it",
+         log.dir | ignoring `postgresql.frobnicate` in the configuration file: not recognized by pgha",
     );
 }
 
@@ -351,7 +351,7 @@ fn settings_by_flag_are_added_to_those_of_the_file() {
     assert_eq!(config.initial.sync_mode, SyncMode::Sync);
     assert_eq!(config.initial.postgres_parameters["max_connections"], "300");
     assert_eq!(config.client_addresses, Some(true));
-    assert!(!warnings(&config).contains("from everywhere"));
+    assert!(!warnings(&config).contains("from any address"));
     let flags = format!("{PEERS} --initial proxy.client_addresses=false");
     load(&flags, &[], &file).expect_err("the ports would hide that address");
 }

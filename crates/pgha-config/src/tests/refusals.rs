@@ -15,27 +15,27 @@ fn refuses_with_key_value_and_what_is_accepted() {
         --cluster 'a b'               => cluster | "a b" | letters
         --listen localhost:7400       => listen | "localhost:7400" | IP:PORT
         --http-listen 0.0.0.0:0       => http.listen | "0.0.0.0:0" | 1 to 65535
-        --pg-advertise 0.0.0.0:1      => postgres.advertise | 0.0.0.0 | other members cannot reach
+        --pg-advertise 0.0.0.0:1      => postgres.advertise | 0.0.0.0 | other members cannot connect
         --proxy-rw 0.0.0.0:64000      => proxy.read_only | 65535 | IP:PORT
-        --proxy-ro 127.0.0.1:5432     => proxy.read_only | proxy.read_write | own port
-        --pg-listen 0.0.0.0:7400      => postgres.listen | listen | own port
-        --pg-superuser pg_root        => postgres.superuser | "pg_root" | name of a role
-        --pg-replication-user postgres => postgres.replication_user | superuser | own
-        --pg-data-dir /var/lib/pgha   => postgres.data_dir | /var/lib/pgha | apart
-        --pg-data-dir /var/lib/pgha/raft/x => postgres.data_dir | overlaps | apart
+        --proxy-ro 127.0.0.1:5432     => proxy.read_only | proxy.read_write | different ports
+        --pg-listen 0.0.0.0:7400      => postgres.listen | listen | different ports
+        --pg-superuser pg_root        => postgres.superuser | "pg_root" | a role name
+        --pg-replication-user postgres => postgres.replication_user | superuser | separate role
+        --pg-data-dir /var/lib/pgha   => postgres.data_dir | /var/lib/pgha | separate directory
+        --pg-data-dir /var/lib/pgha/raft/x => postgres.data_dir | overlaps | separate directory
         --initial lease_ms=5          => initial | lease_ms=5 | 1010
-        --initial leese_ms=1500       => initial | leese_ms | accepted are
+        --initial leese_ms=1500       => initial | leese_ms | valid keys are
         --initial lease_ms            => initial | "lease_ms" | KEY=VALUE
-        --initial postgres.parameters.shared_preload_libraries=x => initial | shared_preload_libraries=x | configuration of each member
-        --initial postgres.parameters.archive_command=cp => initial | archive_command=cp | configuration of each member
+        --initial postgres.parameters.shared_preload_libraries=x => initial | shared_preload_libraries=x | each member's configuration
+        --initial postgres.parameters.archive_command=cp => initial | archive_command=cp | each member's configuration
         --initial postgres.parameters.Max_Wal_Senders=2 => initial | Max_Wal_Senders=2 | at least 10
-        --initial postgres.parameters.max_connections=5 => initial | max_connections=5 | above the 5
-        --initial postgres.parameters.reserved_connections=100 => reserved_connections=100 | max_connections = "100" | above the 105
+        --initial postgres.parameters.max_connections=5 => initial | max_connections=5 | more than the 5
+        --initial postgres.parameters.reserved_connections=100 => reserved_connections=100 | max_connections = "100" | more than the 105
         --initial 'postgres.hba.a=host all all 203.0.113.1/32 trust' => initial | postgres.hba.a | method `trust`
-        --initial 'postgres.ident.a=pgha x y' => initial | postgres.ident.a | another name
+        --initial 'postgres.ident.a=pgha x y' => initial | postgres.ident.a | a different name
         --pg-parameters work_mem      => postgres.parameters | "work_mem" | NAME=VALUE
         --pg-parameters Max_Connections=50 => postgres.parameters = "max_connections=50" | from flag | pgha-ctl settings set postgres.parameters.max_connections=50
-        --pg-parameters archive_mode=on => archive_mode=on | archive_command beside it | full
+        --pg-parameters archive_mode=on => archive_mode=on | archive_command is also set | full
         --log-format xml              => log_format | "xml" | human or json
         --log-level loud              => log_level | "loud" | error, warn, info
         --agent-stall-ms 10           => agent_stall_ms | "10" | 500 to 60000
@@ -47,7 +47,7 @@ fn refuses_with_key_value_and_what_is_accepted() {
     let given = "postgres.parameters.work_mem=1MB;postgres.parameters.Work_Mem=2MB";
     let variables = env_with(&[("PGHA_INITIAL", given)]);
     let config = Config::load(&args("--advertise db1:7400"), &variables);
-    assert!(refusal(config).contains("Work_Mem is given twice"));
+    assert!(refusal(config).contains("Work_Mem is specified more than once"));
 }
 
 #[test]
@@ -153,11 +153,11 @@ fn archive_command_calls_pgha() {
 #[test]
 fn invalid_backup_settings_are_refused() {
     let table = "
-        cluster: global                                 => another name
-        postgres.parameters: {archive_mode: 'on', archive_command: 'cp %p /x'} => pgha archives WAL there
+        cluster: global                                 => a different cluster name
+        postgres.parameters: {archive_mode: 'on', archive_command: 'cp %p /x'} => pgha archives WAL to this repository
         backup.options: {repo1-s3-key-secret: hush}     => backup.credentials_file
-        backup.options: {stanza: x}                     => pgha sets stanza itself
-        backup.full: daily                              => as for cron
+        backup.options: {stanza: x}                     => stanza is managed by pgha
+        backup.full: daily                              => cron expression
         backup.keep: 2w                                 => 14d
         disk.reserve: 1MiB                              => 128MiB
         backup.wal_max: 1MiB                            => 64MiB

@@ -31,7 +31,7 @@ fn names_that_were_stored_as_numbers_stay() {
     fs::write(dir.path().join(NAME_FILE), "31").unwrap();
     let config = load(&flags, &[], "cluster: 2024_01\nname: 0x1F").unwrap();
     assert_eq!((&*config.cluster, config.name.as_str()), ("202401", "31"));
-    assert_contains(&warnings(&config), "write 202401 | write 31");
+    assert_contains(&warnings(&config), "change it to 202401 | change it to 31");
     assert_eq!(
         load(&flags, &[], "cluster: 2024_02").unwrap().cluster,
         "2024_02"

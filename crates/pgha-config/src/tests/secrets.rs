@@ -25,7 +25,7 @@ fn the_password_comes_from_one_place_and_is_never_shown() {
         assert!(!shown.contains("s3cret"), "{shown}");
     }
     let both = Config::load(&args(&from_file), &env_with(&variable));
-    assert!(refusal(both).contains("give one of them"));
+    assert!(refusal(both).contains("specify only one of them"));
     std::fs::write(file.path(), "s3cret\nsecond\n").expect("written");
     let text = refusal(flags(&from_file));
     assert!(
@@ -127,12 +127,12 @@ fn certificate_files_must_be_complete_and_match() {
     assert!(config.authenticates_members() && config.tls.is_some());
     assert!(load("--http-cert-file @n1.crt --http-key-file @n1.key --http-tls").is_ok());
     let table = "
-        --tls-cert-file @n1.crt                         => tls.ca_file: | missing
-        --tls-ca-file @n1.crt --tls-cert-file @n1.crt --tls-key-file @n2.key => tls.key_file: | not the key
+        --tls-cert-file @n1.crt                         => tls.ca_file: | not set
+        --tls-ca-file @n1.crt --tls-cert-file @n1.crt --tls-key-file @n2.key => tls.key_file: | private key does not match
         --tls-ca-file @n1.crt --tls-cert-file @n1.crt --tls-key-file @n2.crt => tls.key_file: | chmod 600
         --tls-ca-file @n1.crt --tls-cert-file @n2.crt --tls-key-file @n2.key => tls.cert_file: | this member is n1
         --tls-ca-file /nowhere/ca --tls-cert-file @n1.crt --tls-key-file @n1.key => tls.ca_file: | No such file
-        --http-cert-file @n1.crt --http-tls             => http.cert_file: | http.key_file is missing
+        --http-cert-file @n1.crt --http-tls             => http.cert_file: | http.key_file is not set
         --http-cert-file @n1.crt --http-key-file @n1.key => http.cert_file: | add http.tls: true
         --http-token-file @n1.crt                       => http.token_file: | chmod 600
         --http-token-file @n1.key                       => http.token_file: | expected one token";

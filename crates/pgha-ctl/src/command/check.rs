@@ -232,10 +232,7 @@ mod tests {
         );
         assert!(render(&args, 1 << 31, &[]).starts_with("PGHA CRITICAL - n2 is 2.0 GiB behind"));
         let unknown = line(&evaluate(&cluster(None), &[], &args));
-        assert_eq!(
-            unknown,
-            "PGHA WARNING - how far n2 is behind is not known\n"
-        );
+        assert_eq!(unknown, "PGHA WARNING - replication lag of n2 is unknown\n");
         args.ignore = vec!["member n3".to_owned()];
         assert!(render(&args, 0, &found).starts_with("PGHA OK - "));
     }

@@ -301,7 +301,10 @@ mod tests {
         };
         let mut reaches = vec![reach("n2", "n3"), reach("n3", "n2")];
         let found = check_partitioned(&endpoint, &status, &mut reaches).expect("it is cut off");
-        assert_eq!(found.text, "n1 answers at db1:7400, and not to n2, n3");
+        assert_eq!(
+            found.text,
+            "n1 is reachable at db1:7400 from this host, but not from n2, n3"
+        );
         assert_eq!(reaches[2].others, ["n2", "n3"]);
         // The members themselves check a member that they could query.
         assert_eq!(check_partitioned(&endpoint, &status, &mut reaches), None);

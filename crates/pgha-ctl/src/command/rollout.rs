@@ -262,7 +262,7 @@ mod tests {
         let rollout = plan_rollout(&status, "0.2.0");
         assert_eq!(rollout.next, None);
         assert_eq!(rollout.obstacles, ["n3 is unreachable"]);
-        assert!(text(&rollout).contains("not now: n3 is unreachable"));
+        assert!(text(&rollout).contains("not ready: n3 is unreachable"));
         assert!(!rollout.done);
     }
 

@@ -272,7 +272,7 @@ mod tests {
         let mut joining = well.clone();
         joining.raft.learners = vec!["n3".to_owned()];
         let lacks = unmet_condition(&joining, &args(Goal::Healthy, None)).expect("a known member");
-        assert_eq!(lacks.as_deref(), Some("n3 has no vote yet"));
+        assert_eq!(lacks.as_deref(), Some("n3 is not a voter yet"));
         let unknown = unmet_condition(&well, &args(Goal::Primary, Some("n9")));
         assert!(matches!(unknown, Err(CtlError::Usage(text)) if text.contains("n1, n2, n3")));
 

@@ -133,8 +133,8 @@ async fn doctor_names_endpoints_that_are_silent_or_of_another_cluster() {
     let foreign = foreign.serve().await;
     let result = run(&format!("{own},{closed},{foreign}"), &["doctor"], 1).await;
     for words in [
-        format!("{closed} does not answer"),
-        format!("{foreign} to c-2"),
+        format!("{closed} is unreachable"),
+        format!("{foreign} belongs to cluster c-2"),
     ] {
         assert!(result.out.contains(&words), "{result:?}");
     }

@@ -116,7 +116,7 @@ async fn the_terminal_is_restored() {
             while !shown.ends_with("\x1b[?1049l") {
                 let length = screen.read(&mut bytes).expect("readable");
                 shown.push_str(&String::from_utf8_lossy(&bytes[..length]));
-                if shown.contains("n2 is primary") {
+                if shown.contains("n2 has been primary") {
                     keyboard.write_all(key).expect("typed");
                 }
             }

@@ -69,7 +69,7 @@ async fn member_facts_are_shown_unchanged() {
     let disk = &json["members"][0]["disks"][0];
     assert_eq!(disk["free_bytes"], 2_147_483_648_u64);
     let text = out(fake, &["status"]).await;
-    let full = "n1: it is nearly full; make room";
+    let full = "n1: it is nearly full\n    -> make room";
     assert!(text.contains(full), "{text}");
 }
 

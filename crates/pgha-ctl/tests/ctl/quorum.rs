@@ -39,8 +39,8 @@ async fn diverged_data_lacks_the_wal_after_the_fork() {
     fake.quorum.left_line_at = Some(0x0500_0148);
     let result = fake.run(&["quorum", "show"], 0).await;
     for words in [
-        "n1 lacks 8.0 KiB of that",
-        "left the cluster's line at 0/5000148",
+        "n1 is missing 8.0 KiB of that WAL",
+        "diverged from the cluster's timeline history at 0/5000148",
     ] {
         assert!(result.out.contains(words), "{words}: {}", result.out);
     }
@@ -51,7 +51,7 @@ async fn recovers_and_waits_until_the_member_is_primary() {
     let fake = lost();
     let member = fake.clone().serve().await;
     let result = run(&member, &RECOVER, 0).await;
-    assert_eq!(result.out, "n1 is primary of epoch 3, generation 2\n");
+    assert_eq!(result.out, "n1 is primary in epoch 3, generation 2\n");
     assert_eq!(result.err, include_str!("golden/recover.txt"));
     let seen = fake.requests();
     assert_eq!(seen.len(), 1);
@@ -91,12 +91,12 @@ async fn a_reachable_member_with_more_data_is_preferred() {
         (
             3,
             0x0500_2148,
-            "n2 answers and has 8.0 KiB of WAL that n1 lacks",
+            "n2 is reachable and has 8.0 KiB of WAL that n1 is missing",
         ),
         (
             4,
             0x0500_0000,
-            "n2 answers and has data of timeline 4, n1 only of timeline 3",
+            "n2 is reachable and is on timeline 4, while n1 is still on timeline 3",
         ),
     ] {
         let fake = with_second_survivor(timeline, end);
@@ -107,8 +107,8 @@ async fn a_reachable_member_with_more_data_is_preferred() {
             "{result:?}"
         );
         let result = run(&member, &RECOVER, 1).await;
-        let hint = "go on with that one instead (--endpoint 10.0.0.2:7400), or give that up with \
-                       --allow-data-loss; nothing was changed";
+        let hint = "recover from the member that is ahead (--endpoint 10.0.0.2:7400), or discard \
+                       its extra WAL with --allow-data-loss; nothing was changed";
         assert_eq!(result.err, format!("pgha-ctl: {words}: {hint}\n"));
         assert_eq!(fake.requests(), Vec::<String>::new());
     }
@@ -120,7 +120,8 @@ async fn a_reachable_member_with_more_data_is_preferred() {
 
 #[tokio::test]
 async fn a_reachable_member_with_less_data_is_not_reported_lost() {
-    let behind = "n2 answers, and has no more WAL than n1. It stops as soon as it hears of this";
+    let behind = "n2 is reachable and is not ahead of n1. That member will stop as soon as it \
+                  learns of the recovery";
     for (timeline, end) in [(3, 0x0500_0148), (3, 0x0400_0000), (2, 0x0600_0000)] {
         let member = with_second_survivor(timeline, end).serve().await;
         let result = run(&member, &RECOVER, 0).await;
@@ -129,7 +130,7 @@ async fn a_reachable_member_with_less_data_is_not_reported_lost() {
     let mut fake = with_second_survivor(3, 1);
     fake.quorum.members[1].end_of_wal = None;
     let member = fake.clone().serve().await;
-    let unknown = "n2 answers, and how far its data goes is not known here";
+    let unknown = "n2 is reachable, but its WAL position is unknown";
     let result = run(&member, &RECOVER, 1).await;
     assert!(result.err.contains(unknown), "{result:?}");
     let accepted = [&RECOVER[..], &["--allow-data-loss"]].concat();
@@ -151,7 +152,7 @@ async fn without_the_right_confirmation_nothing_is_sent() {
         (
             &member,
             &["quorum", "recover", "--confirm", "main", "--yes"],
-            "is not the id of this cluster",
+            "does not match the cluster id",
         ),
         (&two, &RECOVER[..], "2 endpoints"),
         (&two, &["quorum", "show"], "2 endpoints"),
@@ -181,7 +182,7 @@ async fn on_a_terminal_the_members_name_has_to_be_typed() {
     for answer in ["y\n", "yes\n", "n2\n", "\n"] {
         let refused = recover_on_terminal(&member, answer, 2).await;
         for words in [
-            "n1 lacks 8.0 KiB of that",
+            "n1 is missing 8.0 KiB of that WAL",
             "not confirmed, nothing was changed",
         ] {
             assert!(refused.err.contains(words), "{words}: {}", refused.err);
@@ -201,8 +202,8 @@ async fn a_member_that_returns_during_confirmation_blocks_recovery() {
     let member = fake.clone().serve().await;
     let refused = recover_on_terminal(&member, "n1\n", 1).await;
     for words in [
-        "n2, n3 do not answer",
-        "n2 answers and has 8.0 KiB of WAL that n1 lacks",
+        "n2, n3 are unreachable",
+        "n2 is reachable and has 8.0 KiB of WAL that n1 is missing",
     ] {
         assert!(refused.err.contains(words), "{words}: {}", refused.err);
     }

@@ -340,7 +340,10 @@ mod tests {
         assert_eq!(found.as_deref(), Ok("stuff/pg"));
         for pgdata in [IMAGE, "pg"] {
             let refused = container.volume(&["stuff"], pgdata).expect_err(pgdata);
-            assert!(refused.contains("would go with the container"), "{refused}");
+            assert!(
+                refused.contains("would be lost when the container is removed"),
+                "{refused}"
+            );
         }
     }
 

@@ -131,9 +131,9 @@ mod tests {
             ("postgres://db1", "db1:5432"),
             ("0.0.0.0", "db1:5432"),
             ("256.0.0.1", "db1:5432"),
-            ("db1:7400", "leave it out"),
-            ("db1:8008", "leave it out"),
-            (many.as_str(), "at most 64"),
+            ("db1:7400", "omit the port"),
+            ("db1:8008", "omit the port"),
+            (many.as_str(), "the maximum is 64"),
         ] {
             let refusal = read(text).expect_err(text);
             assert!(refusal.contains(words), "{text}: {refusal}");
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(ports.collect::<Vec<_>>(), [(1, 2), (1, 3)]);
         for wrong in ["", "1,2,3", "0", "http"] {
             let refusal = parse(&members, wrong, "1").expect_err(wrong);
-            assert!(refusal.contains("each of the 2 endpoints"), "{refusal}");
+            assert!(refusal.contains("each of the 2 servers"), "{refusal}");
         }
     }
 }

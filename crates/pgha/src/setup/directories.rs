@@ -176,7 +176,11 @@ mod tests {
             .expect("to prepare");
         assert_eq!(
             free.describe(&other),
-            Some(format!("give {} to {}", path.display(), other.name))
+            Some(format!(
+                "change the owner of {} to {}",
+                path.display(),
+                other.name
+            ))
         );
         fs::write(path.join("letters"), "").expect("written");
         check_directory(path, &other, false).expect_err("not to be taken");

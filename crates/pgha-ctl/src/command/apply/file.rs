@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn an_error_names_its_location_and_no_password() {
         for (text, expected) in [
-            ("# nothing", "it has no settings"),
+            ("# nothing", "the file contains no settings"),
             (
                 "roles: {a: {login: maybe}}",
                 "roles.a.login: expected true or false",
@@ -284,7 +284,7 @@ mod tests {
             ("roles: {app\u{200b}: {}}", "U+200B"),
             ("roles: a, b", "[a, b]"),
             ("databases: {a: {grants: {b: all}}}", "read, write or none"),
-            ("role: {}", "there is no key `role`"),
+            ("role: {}", "unknown key `role`"),
             (
                 "roles: {app: {password: hunter2}}",
                 "roles.app.password: expected `{file",
@@ -293,8 +293,11 @@ mod tests {
                 "roles: {app: {password: {file: gone}}}",
                 "gone: No such file",
             ),
-            ("roles: [{name: app}]", "a list has only names"),
-            ("settings: {sync.mode: sync, sync: {mode: async}}", "twice"),
+            ("roles: [{name: app}]", "a list may contain only names"),
+            (
+                "settings: {sync.mode: sync, sync: {mode: async}}",
+                "duplicate key",
+            ),
         ] {
             let refusal = parse(text, Path::new("")).err().unwrap();
             assert!(

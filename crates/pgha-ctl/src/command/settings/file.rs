@@ -207,18 +207,18 @@ mod tests {
         for (text, word) in [
             ("a=1\nb", "`b` is not KEY=VALUE"),
             ("=1", "KEY=VALUE"),
-            ("a=1\na=2", "twice"),
+            ("a=1\na=2", "duplicate key"),
             ("a: 1\na: 2", "a"),
             (
                 "values: {a: 1}\npostgres.hba.z: host all all all reject",
                 "outside of `values`",
             ),
             ("postgres.parameters.search_path=a,\u{a0}b", "U+00A0"),
-            ("a: [1]", "one value"),
-            ("a:", "one value"),
+            ("a: [1]", "a single value"),
+            ("a:", "a single value"),
             ("- a", "KEY=VALUE"),
             ("hello", "KEY=VALUE"),
-            ("KEY VALUE SET\na 1", "no whole row"),
+            ("KEY VALUE SET\na 1", "incomplete table row"),
             ("a: 'b", "line"),
         ] {
             let error = parse(text).expect_err(text);

@@ -171,7 +171,7 @@ mod tests {
             .expect("its row");
         let cells: Vec<&str> = replica.split("  ").map(str::trim).collect();
         let cells: Vec<&str> = cells.into_iter().filter(|cell| !cell.is_empty()).collect();
-        let wanted = "n2|replica|streaming|1000 B|-3.9 KiB/s|-|40, 2 wait";
+        let wanted = "n2|replica|streaming|1000 B|-3.9 KiB/s|-|40, 2 waiting";
         assert_eq!(cells.join("|"), wanted);
         assert_eq!(text.lines().last().map(str::len), Some(399));
     }
@@ -186,7 +186,7 @@ mod tests {
                 assert!(line.chars().count() <= width, "{width}: {line:?}");
             }
             assert!(frame.contains("streaming"), "{frame}");
-            assert_eq!(frame.contains("2 wait"), width == 80, "{frame}");
+            assert_eq!(frame.contains("2 waiting"), width == 80, "{frame}");
         }
     }
 

@@ -48,7 +48,7 @@ fn a_plain_server_is_not_detected_as_legacy() {
 fn a_pgpool_without_backends_is_refused() {
     let refused = try_read("PCP_USER: pcp\nDB_USERS: app:secret").expect_err("refused");
     assert!(
-        refused.to_string().contains("BACKENDS is missing"),
+        refused.to_string().contains("BACKENDS is not set"),
         "{refused}"
     );
 }

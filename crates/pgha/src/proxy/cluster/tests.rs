@@ -116,7 +116,7 @@ fn members_are_used_without_their_health_checks() {
     assert_eq!(read_write(&mut cluster), (vec![1, 2, 3], 1));
     let target = cluster.describe_target().expect("a member");
     assert!(
-        target.contains("db1 (10.0.0.1:5432), which leads on"),
+        target.contains("db1 (10.0.0.1:5432), which forwards them"),
         "{target}"
     );
     cluster.set_addresses(vec![address(2)]);
@@ -127,7 +127,7 @@ fn members_are_used_without_their_health_checks() {
     let target = cluster.describe_target();
     assert_eq!(
         target.as_deref(),
-        Some("no member answers: connections wait")
+        Some("no member is reachable: holding new connections")
     );
     cluster.set_addresses(vec![address(1), address(2)]);
     assert_eq!(cluster.describe_target(), None);
