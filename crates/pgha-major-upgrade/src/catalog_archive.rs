@@ -324,6 +324,6 @@ mod tests {
         assert!(refusal("b", STOP, &lose).contains("base/5/20"));
         let bytes = fs::read(&archive).unwrap();
         let cut = |_: &Path| fs::write(&archive, &bytes[..bytes.len() - 3 * 512]).unwrap();
-        assert!(refusal("c", STOP, &cut).contains("its end is missing"));
+        assert!(refusal("c", STOP, &cut).contains("the catalog archive is truncated"));
     }
 }

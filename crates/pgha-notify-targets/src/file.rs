@@ -278,25 +278,28 @@ mod tests {
         for (text, words) in [
             (
                 "- {slack: 'https://a', teams: 'https://b'}",
-                "target 1: expected one of mail, slack",
+                "target 1: expected exactly one of mail, slack",
             ),
             (
                 "- slack: https://a\n- slack: https://b",
-                "target 2: another one is called \"slack\"",
+                "target 2: duplicate target name \"slack\"",
             ),
             (
                 "- {slack: 'https://a', server: x}",
-                "`server` means nothing for slack",
+                "`server` does not apply to slack",
             ),
             (
                 "- {slack: 'https://a', events: [primary, sun]}",
-                "events \"sun\": expected one of primary",
+                "\"sun\" in `events`: expected one of primary",
             ),
             ("- {slack: 'https://a', pause: 5 days}", "pause \"5 days\""),
-            ("- {slack: hooks.slack.com/x}", "begins with https://"),
+            ("- {slack: hooks.slack.com/x}", "start with https://"),
             ("- {mail: dba@example.com}", "needs a `server`"),
             ("- {mail: 'dba', server: x}", "mail address \"dba\""),
-            ("- {mail: a@b.c, server: x, user: y}", "belong together"),
+            (
+                "- {mail: a@b.c, server: x, user: y}",
+                "must be specified together",
+            ),
             ("- {script: run.sh}", "absolute path"),
             ("- {slak: 'https://a'}", "slak"),
             ("slack: https://a", "expected"),

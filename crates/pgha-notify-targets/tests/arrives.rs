@@ -130,7 +130,7 @@ fn mail_and_requests_arrive_with_every_character() {
     assert!(body.contains("&lt;n3&gt;"), "{body}");
 
     let refused = |index: usize| send(&targets[index], &messages[..1]).expect_err("refused");
-    let text = "the server answered 503 Service Unavailable: this is the answer";
+    let text = "the server returned 503 Service Unavailable: this is the answer";
     assert_eq!(refused(3), SendError::Failed(text.to_owned()));
     assert!(matches!(refused(4), SendError::Refused(_)));
     let moved = refused(7).to_string();

@@ -204,7 +204,7 @@ mod tests {
             "config-path=/x",
         ] {
             let why = parse(line).expect_err("owned");
-            assert!(why.contains("pgha sets"), "{why}");
+            assert!(why.contains("managed by pgha"), "{why}");
         }
         for line in ["process-max", "=4", "Process-Max=4", "a=b\nc=d"] {
             assert!(parse(line).expect_err("no option").contains("NAME=VALUE"));

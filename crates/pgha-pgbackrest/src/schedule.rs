@@ -148,7 +148,7 @@ mod tests {
         }
         for text in ["", "0 1 * *", "0 0 1 * * 0", "61 * * * *", "daily"] {
             let why = text.parse::<CronSchedule>().expect_err(text);
-            assert!(why.contains("as for cron"), "{why}");
+            assert!(why.contains("cron expression"), "{why}");
         }
         assert_eq!(
             "none".parse::<CronSchedule>().expect("none").next_after(0),

@@ -205,18 +205,18 @@ mod tests {
         let encrypted =
             "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
         let of_key = [
-            (other.key, "not the key of the certificate"),
+            (other.key, "key does not match the certificate"),
             (
                 file("public.key", certificate.as_bytes()),
-                "no private key in PEM",
+                "no PEM private key",
             ),
             (file("der.key", &[0x30, 0x81, 0x87]), "-inform der"),
-            (file("cut.key", &key.as_bytes()[..100]), "cut off"),
-            (file("encrypted.key", encrypted.as_bytes()), "password"),
+            (file("cut.key", &key.as_bytes()[..100]), "truncated"),
+            (file("encrypted.key", encrypted.as_bytes()), "passphrase"),
             (directory.path().join("absent.key"), "No such file"),
         ];
         let of_certificate = [
-            (good.key.clone(), "no certificate in PEM"),
+            (good.key.clone(), "no PEM certificate"),
             (file("der.crt", authority.root.der()), "-inform der"),
             (file("large.crt", &[b'x'; 100_000]), "64KiB"),
         ];
@@ -260,7 +260,7 @@ mod tests {
         let error = CertificateFiles { key, ..files }
             .read()
             .expect_err("refused");
-        assert!(error.to_string().contains("not the key"), "{error}");
+        assert!(error.to_string().contains("key does not match"), "{error}");
     }
 
     #[test]

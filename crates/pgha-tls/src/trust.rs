@@ -205,7 +205,7 @@ mod tests {
         }
         assert!(names.check("n1.db").is_err());
         let refusal = names.check("n2").expect_err("another member");
-        assert!(refusal.message().contains("calls itself n2"), "{refusal}");
+        assert!(refusal.message().contains("claims to be n2"), "{refusal}");
         assert!(names.matches_any(["n0", "n1"].into_iter()));
         assert!(!names.matches_any(["n0", "n2"].into_iter()));
         assert!(ProvenNames::default().check("n2").is_ok());

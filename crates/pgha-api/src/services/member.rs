@@ -298,6 +298,9 @@ mod tests {
         let second = Duration::from_secs(1);
         assert!(stalled_error(second, second * 3).is_none());
         let refusal = stalled_error(second * 4, second * 3).expect("it is too old");
-        assert_eq!(refusal.message(), "its agent has stood still for 4 s");
+        assert_eq!(
+            refusal.message(),
+            "the member's agent has been stalled for 4 s"
+        );
     }
 }

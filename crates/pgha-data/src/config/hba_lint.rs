@@ -305,14 +305,17 @@ mod tests {
             assert_eq!(check(line), Ok(()), "{line}");
         }
         for (line, word) in [
-            ("host all all 10.0.0.0/8 trust", "members' addresses"),
+            ("host all all 10.0.0.0/8 trust", "member addresses"),
             ("host all all 203.0.113.5/32 trust", "method `trust`"),
             ("host all all 203.0.113.5 255.255.255.255 ident", "`ident`"),
             ("host all all all ldap ldapserver=198.51.100.1", "`ldap`"),
-            ("host all @admins all scram-sha-256", "@ names a file"),
-            ("host all bob,@\"a b\" all scram-sha-256", "@ names a file"),
+            ("host all @admins all scram-sha-256", "@file references"),
+            (
+                "host all bob,@\"a b\" all scram-sha-256",
+                "@file references",
+            ),
             ("host all all all", "method is missing"),
-            ("host all all all scram-sha-256 \\", "next line"),
+            ("host all all all scram-sha-256 \\", "line continuation"),
         ] {
             let error = check(line).unwrap_err();
             assert!(error.contains(word), "{line}: {error}");

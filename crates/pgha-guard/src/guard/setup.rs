@@ -180,8 +180,8 @@ mod tests {
     fn errors_name_the_bad_option() {
         for (line, why) in [
             (String::new(), "--control-fd is missing"),
-            ("--control-fd".to_owned(), "--control-fd needs a value"),
-            ("--what 1".to_owned(), "--what is no option"),
+            ("--control-fd".to_owned(), "--control-fd requires a value"),
+            ("--what 1".to_owned(), "unknown guard option --what"),
             (GOOD.replace("fd 3", "fd three"), "three"),
         ] {
             let error = parse(&line).expect_err(why);

@@ -36,7 +36,11 @@ fn survives_successive_sidecars_and_accepts_their_commands() {
     assert_eq!(next.adopt(5), Ok(postmaster));
     assert_eq!(world.query("SELECT pg_is_in_recovery()"), "t");
     next.signal_postmaster(4, PostmasterSignal::Fast);
-    assert!(next.await_refusal().to_string().contains("epoch 4 is over"));
+    assert!(
+        next.await_refusal()
+            .to_string()
+            .contains("epoch 4 was superseded")
+    );
     next.signal_postmaster(5, PostmasterSignal::Fast);
     next.await_empty();
     assert_eq!(world.cluster_state(), "shut down in recovery");
@@ -96,7 +100,7 @@ fn refused_sidecar_can_still_retire_the_guard() {
     assert!(why.contains("another sidecar"), "{why}");
     first.kill();
     let why = next.adopt(3).expect_err("it lost its store");
-    assert!(why.contains("epoch 3 is over"), "{why}");
+    assert!(why.contains("epoch 3 was superseded"), "{why}");
     assert!(proc::is_alive(postmaster));
     next.request(&Request::TakeOver);
     next.await_emptied();

@@ -323,7 +323,7 @@ mod tests {
             ]
             .into(),
         );
-        let hint = "in a `REINDEX INDEX public.i0; REINDEX INDEX public.i1`, in my shop `REINDEX DATABASE \"my shop\"`";
+        let hint = "run `REINDEX INDEX public.i0; REINDEX INDEX public.i1` in database a, run `REINDEX DATABASE \"my shop\"` in database my shop";
         assert_eq!(reindex_hint(&indexes), hint);
     }
 }

@@ -119,10 +119,16 @@ mod tests {
             ("n2", &["n1", "n3"]),
             ("n3", &["n1", "n2"]),
         ]);
-        assert_eq!(one_way, problem("n1 does not reach n3, which lives"));
+        assert_eq!(
+            one_way,
+            problem("n1 cannot reach n3, although n3 is running")
+        );
         // The member that is asked cannot ask n3 itself.
         let by_another = found(&[("n1", &["n2"]), ("n2", &["n1", "n3"])]);
-        assert_eq!(by_another, problem("n1 does not reach n3, which lives"));
+        assert_eq!(
+            by_another,
+            problem("n1 cannot reach n3, although n3 is running")
+        );
     }
 
     #[test]

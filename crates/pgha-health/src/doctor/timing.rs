@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(hint("n2", 20, 1500), "");
         assert_eq!(
             hint("n2", 160, 1500),
-            "`pgha-ctl settings set lease_ms=2500`"
+            "run `pgha-ctl settings set lease_ms=2500`"
         );
         assert_eq!(hint("n2", 160, 2500), "");
         assert_eq!(hint("learner", 160, 1500), "");

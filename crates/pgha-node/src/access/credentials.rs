@@ -184,9 +184,9 @@ mod tests {
         let year = ends - DAY * 365..ends;
         assert_eq!(expiry_warning(&year, ends - DAY * 15), None);
         let soon = expiry_warning(&year, ends - DAY * 13).expect("soon");
-        assert!(soon.contains("ends on 2027-01-01"), "{soon}");
+        assert!(soon.contains("expires on 2027-01-01"), "{soon}");
         let over = expiry_warning(&year, ends + DAY).expect("over");
-        assert!(over.contains("ended on 2027-01-01"), "{over}");
+        assert!(over.contains("expired on 2027-01-01"), "{over}");
         let day = ends - DAY..ends;
         assert_eq!(expiry_warning(&day, ends - DAY / 3), None);
         assert!(expiry_warning(&day, ends - DAY / 6).is_some());

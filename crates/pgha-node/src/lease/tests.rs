@@ -236,7 +236,10 @@ async fn renewal_from_a_non_member_is_refused() {
     let mut request = member.request();
     let text = member.handle_renewal(&request).await.unwrap_err();
     assert_eq!(text.code(), Code::FailedPrecondition);
-    assert!(text.message().contains("raft id 2 is no member"), "{text}");
+    assert!(
+        text.message().contains("Raft id 2 is not a member"),
+        "{text}"
+    );
 
     // A holder with a newer membership may be part of it. That resolves itself and is not an error.
     let newer = v1::LogId {

@@ -334,7 +334,7 @@ mod tests {
         let Err(ChangeError::Refused(refused)) = check_seen_epoch(&state, Some(2)) else {
             panic!("carried out");
         };
-        let text = "n2 has become primary of epoch 3";
+        let text = "n2 became primary in the meantime (epoch 3)";
         assert!(refused.text.contains(text), "{refused:?}");
         for seen in [Some(3), None] {
             assert!(check_seen_epoch(&state, seen).is_ok(), "{seen:?}");
@@ -352,16 +352,16 @@ mod tests {
         };
         let this = |name: &str| ExpectedPrimary::Exactly(name.into());
         let any_but = |name: &str| ExpectedPrimary::AnyBut(name.into());
-        let alone = "no other member could take over; n2 is primary";
+        let alone = "no other member could become primary; n2 is primary";
         for (wanted, kind, words) in [
             (any_but("n2"), Kind::Failed, alone),
-            (any_but("n1"), Kind::Done, "n2 is primary of epoch 4"),
+            (any_but("n1"), Kind::Done, "n2 is primary (epoch 4"),
             (
                 this("n3"),
                 Kind::Failed,
-                "n3 could not take over; n2 is primary",
+                "n3 could not become primary; n2 is primary",
             ),
-            (this("n2"), Kind::Done, "n2 is primary of epoch 4"),
+            (this("n2"), Kind::Done, "n2 is primary (epoch 4"),
         ] {
             let (sender, mut receiver) = mpsc::channel(1);
             send_change_outcome(&[], &entry, &wanted, &sender).await;

@@ -384,7 +384,7 @@ mod tests {
             ineffective.text.contains("archive_command"),
             "{ineffective:?}"
         );
-        let hint = "`pgha-ctl settings set --unset postgres.parameters.archive_command`";
+        let hint = "run `pgha-ctl settings set --unset postgres.parameters.archive_command`";
         assert_eq!(ineffective.hint, hint);
     }
 }

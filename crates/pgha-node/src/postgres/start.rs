@@ -331,7 +331,7 @@ mod tests {
         let start = tokio::time::timeout(TEST_TIMEOUT, start).await;
         let refused = start.expect("it waits for ever");
         let why = refused.expect_err("it is not free").to_string();
-        assert!(why.contains("has not ended"), "{why}");
+        assert!(why.contains("has not finished"), "{why}");
     }
 
     #[tokio::test]
@@ -356,7 +356,7 @@ mod tests {
         for role in [STANDBY, primary()] {
             let refused = worker.start(role, (None, None), |_| Ok(())).await;
             let why = refused.expect_err("the marker stands").to_string();
-            assert!(why.contains("has not finished"), "{why}");
+            assert!(why.contains("did not finish"), "{why}");
             let found = fs::read_dir(&layout.data_dir).expect("a directory");
             assert_eq!(found.count(), 0, "no signal file, no {INCLUDE_FILE}");
         }

@@ -219,7 +219,7 @@ async fn connect_and_dns_errors_are_reported_after_the_hold_timeout() {
     });
     let mut client = Client::begin_login(rig.read_write).await;
     client
-        .expect_error(&["cannot resolve no-such-host.invalid"])
+        .expect_error(&["could not resolve no-such-host.invalid"])
         .await;
     rig.stop().await;
 }

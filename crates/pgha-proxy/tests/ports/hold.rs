@@ -216,7 +216,12 @@ async fn no_more_are_held_than_allowed() {
     let _first = Client::begin_login(rig.read_write).await;
     rig.wait_for_held(1).await;
     let mut second = Client::begin_login(rig.read_write).await;
-    assert!(second.error().await.contains("others wait already"));
+    assert!(
+        second
+            .error()
+            .await
+            .contains("other connections are already waiting")
+    );
     rig.stop().await;
 }
 

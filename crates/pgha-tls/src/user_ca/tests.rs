@@ -156,9 +156,9 @@ fn a_certificate_that_members_would_refuse_is_refused_at_once() {
     let files = pki.issue("n1", &common);
     OwnCertificate::read(files.clone(), "n1").expect("a common name is one, too");
     truncate_chain(&files.member.certificate);
-    refused(files.clone(), "has to follow in this file");
+    refused(files.clone(), "append that CA's certificate to this file");
     fs::write(&files.authority, TestPki::new().authority.root.pem()).expect("written");
-    refused(files, "has not signed it");
+    refused(files, "is not signed by the CA");
 }
 
 /// Keeps only the first certificate in a file.

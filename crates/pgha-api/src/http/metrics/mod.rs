@@ -134,7 +134,7 @@ mod tests {
              pgha_epoch 3\n\
              # TYPE pgha_proxy_cut_total counter\n\
              pgha_proxy_cut_total 1099511627776\n\
-             # HELP pgha_lease_renewal_seconds Round trips of lease renewals.\n\
+             # HELP pgha_lease_renewal_seconds Round-trip time of lease renewals.\n\
              # TYPE pgha_lease_renewal_seconds histogram\n\
              pgha_lease_renewal_seconds_bucket{le=\"0.001\"} 0\n\
              pgha_lease_renewal_seconds_bucket{le=\"0.002\"} 1\n";

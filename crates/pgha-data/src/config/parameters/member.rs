@@ -174,8 +174,8 @@ mod tests {
     #[test]
     fn rejects_owned_and_cluster_wide_parameters() {
         for (name, value, word) in [
-            ("fsync", "off", "pgha owns"),
-            ("restore_command", "cp", "pgha owns"),
+            ("fsync", "off", "managed by pgha"),
+            ("restore_command", "cp", "managed by pgha"),
             ("archive_mode", "on", "archive_command"),
             (
                 "Max_Connections",

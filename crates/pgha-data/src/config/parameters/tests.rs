@@ -81,7 +81,10 @@ fn code_needs_trust() {
 fn max_connections_must_exceed_reserved() {
     let all = |pairs| UserParameters::parse(&to_map(pairs), ParameterTrust::DataOnly);
     let error = all(&[("max_connections", "5")]).unwrap_err().to_string();
-    assert!(error.contains("above the 5 that are reserved"), "{error}");
+    assert!(
+        error.contains("more than the 5 reserved connections"),
+        "{error}"
+    );
     assert!(all(&[("max_connections", "6")]).is_ok());
     assert!(all(&[("superuser_reserved_connections", "100")]).is_err());
     let more = [
@@ -114,7 +117,7 @@ fn error_is_one_line_with_name_value_and_hint() {
         (
             "archive_command",
             "cp",
-            ["archive_command = \"cp\"", "configuration of each member"],
+            ["archive_command = \"cp\"", "each member's configuration"],
         ),
         ("Port", "1", ["port = \"1\"", "set postgres.listen"]),
         (

@@ -291,7 +291,7 @@ async fn only_a_response_clears_the_hung_state() {
         "sorry, too many clients already".to_owned(),
     ));
     assert_eq!(rig.hung_flags(), [false; 2]);
-    let shown = "PostgreSQL answers: sorry, too many clients already";
+    let shown = "PostgreSQL reports: sorry, too many clients already";
     assert_eq!(rig.agent.refusal_detail().as_deref(), Some(shown));
     rig.send_probe_report(ProbeReport::Answer(Box::default(), None));
     assert_eq!(rig.agent.refusal_detail(), None);

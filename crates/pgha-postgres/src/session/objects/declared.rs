@@ -152,15 +152,15 @@ mod tests {
             ),
             (
                 r#"{"roles": {"app": {"member_of": ["pgha_sidecar"]}}}"#,
-                "pgha's own role",
+                "reserved for pgha",
             ),
             (
                 r#"{"roles": {"copier": {"absent": true}}}"#,
-                "pgha's own role",
+                "reserved for pgha",
             ),
             (
                 r#"{"databases": {"postgres": {"absent": true}}}"#,
-                "pgha needs",
+                "pgha requires",
             ),
             (&long, "1 to 63 bytes"),
         ] {

@@ -133,7 +133,12 @@ mod tests {
     async fn a_member_without_postgresql_knows_what_is_refused() {
         let current = ClusterState::default();
         for (name, value, named, word) in [
-            ("shared_preload_libraries", "x", "= \"x\"", "of each member"),
+            (
+                "shared_preload_libraries",
+                "x",
+                "= \"x\"",
+                "each member's configuration",
+            ),
             (
                 "max_wal_senders",
                 "2",
@@ -144,9 +149,9 @@ mod tests {
                 "max_connections",
                 "3",
                 "max_connections = \"3\"",
-                "above the 5",
+                "more than the 5",
             ),
-            ("reserved_connections", "95", "\"100\"", "above the 100"),
+            ("reserved_connections", "95", "\"100\"", "more than the 100"),
         ] {
             let key = format!("{PARAMETER_PREFIX}{name}");
             let refused = resolved(&current, &[(&key, value), ("lease_ms", "2000")], &[]).await;

@@ -145,7 +145,7 @@ fn a_cluster_that_was_recovered_elsewhere_is_not_recovered_again() {
         ..reply(2)
     };
     scene.add_reply(2, recovered.clone());
-    scene.assert_refused("n2 answers in generation 3, this member is of generation 2");
+    scene.assert_refused("n2 is at generation 3 and this member is at generation 2");
     // That address now belongs to another cluster, whose generations are unrelated.
     let foreign = v1::HelloReply {
         cluster_id: "c-2".into(),
@@ -175,7 +175,7 @@ fn recovery_is_refused_if_reachable_voters_form_a_quorum() {
         let enough = too_few + 1;
         scene.add_reply(enough, reply(enough));
         scene.assert_refused(&format!(
-            "{enough} of {voters} voting members answer (n1, n2"
+            "{enough} of {voters} voters are reachable (n1, n2"
         ));
     }
 }
@@ -205,14 +205,14 @@ fn a_member_without_a_vote_does_not_count_towards_a_quorum() {
 fn recovery_requires_usable_data_of_this_cluster() {
     let mut scene = Scene::of(3);
     scene.report.as_mut().unwrap().received = None;
-    scene.assert_refused("how far the data of n1 goes is not known (fenced no_quorum)");
+    scene.assert_refused("the WAL position of n1 is unknown (fenced no_quorum)");
     scene.fitness = Some(Fitness::Unfit {
         why: "promoted by hand".to_owned(),
     });
-    scene.assert_refused("the data of n1 cannot be a primary's: promoted by hand");
+    scene.assert_refused("the data on n1 cannot be used for a primary: promoted by hand");
     for other in [None, Some(SystemIdentifier(8))] {
         scene.report.as_mut().unwrap().system_identifier = other;
-        scene.assert_refused("n1 has no data of this cluster (fenced no_quorum)");
+        scene.assert_refused("n1 has no data from this cluster (fenced no_quorum)");
     }
     scene.report = None;
     scene.assert_refused("n1 is starting");
