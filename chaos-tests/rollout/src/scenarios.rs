@@ -155,7 +155,10 @@ impl Rollout {
         // Release 0.1.0 refuses the change when Raft leadership moves, and its user would retry.
         loop {
             let answer = ctl.run(&change).await?;
-            if version == New || !answer.stderr.contains("does not lead") {
+            let has_moved = ["does not lead", "not the Raft leader"]
+                .iter()
+                .any(|text| answer.stderr.contains(text));
+            if version == New || !has_moved {
                 anyhow::ensure!(answer.code == 0, "{change:?}: {answer:?}");
                 break;
             }

@@ -52,7 +52,7 @@ DECLARE
 BEGIN
     IF parts[1] IS DISTINCT FROM left(md5((SELECT min(name) FROM pgha_commits.issuer) || current_database()), 8) THEN
         RAISE invalid_parameter_value USING
-            MESSAGE = format('%L is no token of database %I', left(token, 80), current_database()),
+            MESSAGE = format('%L is not a token of database %I', left(token, 80), current_database()),
             HINT = 'Ask in the database in which pgha_commits.token() has returned it.';
     END IF;
     -- A replica may lack the row, or have one that the next primary lacks.

@@ -303,11 +303,11 @@ impl Retention {
                 "restore access to the backup repository",
             ),
             WalRetainer::IdleSlot => (
-                "the slot's consumer must resynchronise from scratch",
+                "the slot's consumer must resynchronize from scratch",
                 "start the consumer, drop the slot",
             ),
             WalRetainer::SlowReader => (
-                "the slot's consumer must resynchronise from scratch",
+                "the slot's consumer must resynchronize from scratch",
                 "reduce writes until the consumer catches up",
             ),
         };

@@ -44,7 +44,7 @@ pub(crate) async fn acquire_work_dir(node: &Arc<Node>) -> anyhow::Result<WorkDir
             Some(work_dir) => break work_dir,
             None => ensure!(
                 !is_late,
-                "another upgrade check or dry run is in progress on this member: wait for it to finish"
+                "another upgrade check or rehearsal is in progress on this member: wait for it to finish"
             ),
         }
         tokio::time::sleep(crate::ACTIVE_POLL_INTERVAL).await;

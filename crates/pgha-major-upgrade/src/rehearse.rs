@@ -31,7 +31,7 @@ use crate::worker::Worker;
 use crate::{policy, rollback_trial, sql};
 
 /// What the subscriber reports to end a rehearsal.
-pub(crate) const OVER: &str = "the dry run has ended";
+pub(crate) const OVER: &str = "the rehearsal has ended";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What to rehearse.
@@ -64,7 +64,7 @@ pub(crate) async fn rehearse(
     };
     let outcome = tokio::select! {
         outcome = Box::pin(rehearsal.run(register)) => outcome,
-        () = cancelled => Err(anyhow!("the dry run was cancelled")),
+        () = cancelled => Err(anyhow!("the rehearsal was cancelled")),
     };
     let outcome = work_dir
         .clear()

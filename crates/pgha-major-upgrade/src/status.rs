@@ -91,7 +91,7 @@ fn stage(upgrade: &Upgrade) -> (&'static str, String) {
         (Stage::Preparing, _) if upgrade.rehearsal => (
             "rehearsing",
             format!(
-                "PostgreSQL {serves} is live; {subscriber} is doing a dry run of the upgrade to PostgreSQL {other}"
+                "PostgreSQL {serves} is live; {subscriber} is rehearsing the upgrade to PostgreSQL {other}"
             ),
         ),
         (Stage::Preparing, is_rollback) => (

@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use pgha_core::Reason;
 use pgha_core::decide::Rationale;
-use pgha_core::report::Role;
+use pgha_core::report::{Role, state_label};
 use pgha_runtime::environment::{self, NOTIFY_SOCKET};
 use sd_notify::NotifyState;
 
@@ -66,9 +66,12 @@ impl ServiceManager {
 pub(crate) fn status_line(why: &Rationale) -> String {
     let what = match why.role {
         Role::None => why.state.to_string(),
-        role => format!("{role}, {}", why.state),
+        role => format!(
+            "{role}, {}",
+            state_label(&role.to_string(), &why.state.to_string())
+        ),
     };
-    let reason = why.reason.map(Reason::sentence);
+    let reason = why.reason.map(Reason::summary);
     let cluster = why.cluster.as_ref().map(|(_, text)| text.as_str());
     let parts = [Some(what.as_str()), reason, why.detail.as_deref(), cluster];
     parts.into_iter().flatten().collect::<Vec<_>>().join(": ")
@@ -122,7 +125,7 @@ mod tests {
         why.role = Role::None;
         why.state = MemberState::Stopped;
         why.reason = Some(Reason::NoPrimary);
-        let reason = Reason::NoPrimary.sentence();
+        let reason = Reason::NoPrimary.summary();
         assert_eq!(status_line(&why), format!("stopped: {reason}"));
     }
 }

@@ -189,14 +189,14 @@ fn divergence(state: &ClusterState, found: &ExternalReplication) -> Vec<Finding>
             })
             .chain(missing.map(|(name, _)| name.clone())),
             "consumers may have rows that the cluster lost in the failover; affected logical slots",
-            "compare the consumers' tables with the cluster's, or resynchronise them",
+            "compare the consumers' tables with the cluster's, or resynchronize them",
         ),
         warning_about(
             subscriptions
                 .filter(|it| !(guarantee_held && waits_for_flush(it)))
                 .map(describe),
             "the failover may have lost rows that the publisher will not send again; affected subscriptions",
-            "compare the subscribed tables with the publisher's, or resynchronise them",
+            "compare the subscribed tables with the publisher's, or resynchronize them",
         ),
     ];
     events.into_iter().flatten().collect()

@@ -104,7 +104,7 @@ fn upgrade(step: &UpgradeStep) -> String {
             to,
             subscriber,
             ..
-        } => format!("starting a dry run of the upgrade to PostgreSQL {to} on {subscriber}"),
+        } => format!("starting a rehearsal of the upgrade to PostgreSQL {to} on {subscriber}"),
         UpgradeStep::Begin {
             from,
             to,
@@ -126,7 +126,7 @@ fn upgrade(step: &UpgradeStep) -> String {
         }
         UpgradeStep::Accept { .. } => "the new version of PostgreSQL is accepted".to_owned(),
         UpgradeStep::Stay { why, .. } => {
-            format!("rollback cancelled (it can be retried): {why}")
+            format!("rollback not performed (it can be retried): {why}")
         }
         UpgradeStep::End { why, .. } => format!("cleaning up after the major upgrade: {why}"),
         UpgradeStep::Done { why, .. } => format!("major upgrade cleanup finished: {why}"),

@@ -91,7 +91,7 @@ impl OwnCertificate {
             Some(Caller::Person { .. }) => Caller::Unauthenticated("the certificate has expired"),
             // A misspelt role must not authenticate the caller as a member.
             _ if Caller::has_pgha_uri(first) => Caller::Unauthenticated(
-                "invalid URI in the certificate: expected a role (viewer, operator or admin) and \
+                "the certificate has an invalid URI: expected a role (viewer, operator or admin) and \
                  a name, such as `pgha:viewer/ann`",
             ),
             _ => match trust::names(first).into_iter().next() {

@@ -244,14 +244,14 @@ impl Members {
     /// Writes [`ENVIRONMENT`]. It belongs to the caller and not to the members, because root may
     /// run it.
     pub(super) fn write_environment(&self, ctl: &Path) -> anyhow::Result<()> {
-        let quote = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
-        let binaries = quote(&ctl.parent().unwrap_or(ctl).to_string_lossy());
-        let exports = self
-            .environment()
-            .map(|(name, value)| format!("export {name}={}\n", quote(&value)));
         // These would take precedence, and lead the user's experiments to another server.
-        let unset = "unset PGSERVICE PGHOSTADDR PGSSLMODE PGHA_IDENTITY PGHA_SECRET_FILE";
-        let text = format!("{unset}\n{}PATH={binaries}:$PATH\n", exports.concat());
+        let mut text =
+            "unset PGSERVICE PGHOSTADDR PGSSLMODE PGHA_IDENTITY PGHA_SECRET_FILE\n".to_owned();
+        for (name, value) in self.environment() {
+            text += &format!("export {name}={}\n", shlex::try_quote(&value)?);
+        }
+        let binaries = ctl.parent().unwrap_or(ctl).to_string_lossy();
+        text += &format!("PATH={}:$PATH\n", shlex::try_quote(&binaries)?);
         create_private(&self.directory.path().join(ENVIRONMENT), &text)
     }
 

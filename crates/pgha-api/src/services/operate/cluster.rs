@@ -159,7 +159,7 @@ fn resolve(joined: &Joined, state: &ClusterState, wanted: Wanted) -> Result<Chan
             Err("internal error: this operation is validated elsewhere".into())
         }
         Wanted::Unschedule(_) => {
-            let why = "cancelled by an operator".to_owned();
+            let why = "requested by an operator".to_owned();
             let planned = state.scheduled.is_some();
             planned
                 .then_some(Change::Unschedule { why })

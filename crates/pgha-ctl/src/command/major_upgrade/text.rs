@@ -250,7 +250,7 @@ pub(super) fn rehearsal(to: u32, checks: &[v1::VersionCheck], report: &v1::Rehea
         ),
         None if !has_passed(report) => writeln!(
             text,
-            "\n\nThe dry run failed: fix the problems above. With --in-place, clients would wait about {waits}."
+            "\n\nThe rehearsal failed: fix the problems above. With --in-place, clients would wait about {waits}."
         ),
         None => writeln!(
             text,
