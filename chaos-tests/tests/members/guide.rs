@@ -184,6 +184,24 @@ fn the_tour_works_when_it_is_pasted_as_a_whole() -> anyhow::Result<()> {
 }
 
 #[test]
+fn the_tutorial_works() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("the_tutorial_works") {
+        return Ok(());
+    }
+    let lines = include_str!("../../../docs/tutorial.md").lines();
+    let mut commands = lines.filter_map(|line| line.strip_prefix("$ "));
+    let demo = commands.next().expect("the command for the first terminal");
+    let commands = commands.collect::<Vec<_>>().join("\n");
+    run_isolated(&format!(
+        "{demo} &
+         until test -s /tmp/pgha-demo-0/env; do kill -0 $! && sleep 0.1 || exit; done
+         set -x
+         {commands}
+         test \"$(psql -Atc 'SELECT count(*) FROM orders')\" = 1001"
+    ))
+}
+
+#[test]
 fn a_demo_shows_a_cluster_and_leaves_nothing() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("a_demo_shows_a_cluster_and_leaves_nothing") {
         return Ok(());
