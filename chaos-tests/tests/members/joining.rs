@@ -214,12 +214,12 @@ async fn logs_name_a_failover_and_a_new_raft_id() -> anyhow::Result<()> {
     let old = cluster.primary().await?;
     let new = kill_primary(&mut cluster, &old).await?;
     for name in others(&cluster, &old) {
-        until_logged(
-            cluster.member(&name)?,
-            &format!("failover from {old} to {new}"),
-        )
-        .await?;
+        let member = cluster.member(&name)?;
+        until_logged(member, &format!("failover from {old} to {new} in ")).await?;
+        until_logged(member, "; data loss: ").await?;
     }
+    let absent = format!("{old}: unreachable: pgha is not responding (since 20");
+    until_prints(&cluster.ctl(), &["status"], &[&absent]).await?;
     let member = cluster.member_mut(&old)?;
     std::fs::remove_dir_all(member.raft_directory())?;
     std::fs::remove_dir_all(member.postgres_directory())?;

@@ -44,6 +44,14 @@ async fn a_lost_primary_costs_no_acknowledged_row() -> anyhow::Result<()> {
         cluster.wait_healthy(TIMEOUT).await?;
         cluster.wait_standbys(2).await?;
     }
+    // The old primary may have had more WAL, but no standby had confirmed it.
+    let history = cluster.ctl().run_ok(&["history"]).await?.stdout;
+    let claims = [
+        "none for synchronous commits",
+        "unconfirmed",
+        "without commits",
+    ];
+    assert!(claims.iter().any(|it| history.contains(it)), "{history}");
     stop_and_check_load(&cluster, load, true).await?;
     cluster.finish();
     Ok(())
