@@ -21,35 +21,36 @@ ON ?= debian:bookworm-slim
 
 .DEFAULT_GOAL := help
 .PHONY: help build check fix test-quick test test-full demo demo-failover bench soak chaos upgrade-test test-versions mutants proof members-long model-long deny test-deploy
-.PHONY: release programs deb rpm static images chart recipes components checksums push test-package check-workflow
+.PHONY: release programs deb rpm static images chart recipes components checksums push test-package check-workflow docs screenshots
 .NOTPARALLEL:
 
 help:
-	@echo "make build              daemon and CLI (target/debug/pgha, target/debug/pgha-ctl)"
-	@echo "make check              formatting, imports, scripts and clippy, changes nothing"
-	@echo "make fix                formats, applies clippy's machine-applicable suggestions"
-	@echo "make deny               known flaws, licences and sources of all dependencies; reads RustSec's database on GitHub"
-	@echo "make release            all files of a release, in target/dist; ARCH=arm64 for that processor. Each part is a target:"
-	@echo "                        deb rpm static images chart recipes components checksums; MAJORS=\"$(MAJORS)\" get images"
-	@echo "make push TO=HOST/TEAM  sends the images in target/dist to a registry"
-	@echo "make test-package       installs the package in target/dist ON=$(ON), and starts a cluster there"
-	@echo "make check-workflow     actionlint on the workflow that publishes releases"
-	@echo "make test-quick         the fast unit tests; needs neither PostgreSQL nor root"
-	@echo "make test               installs what is missing, then unit tests, simulator and the main cluster tests"
-	@echo "make test-full          all other tests that CI runs"
-	@echo "make demo               three members on this machine; Ctrl-C ends them"
-	@echo "make demo-failover      the same, kills the primary under load and prints the gap"
-	@echo "make bench ROUNDS=20    the table of figures; ONLY=a,b selects rows, ONLY=patroni the comparison with Patroni"
-	@echo "make soak MINUTES=60    pgbench under random hiccups that pgha must ride out; SEED=1, SET=sync.mode=sync"
+	@echo "make build              build pgha and pgha-ctl into target/debug"
+	@echo "make check              check formatting, imports, scripts and clippy"
+	@echo "make fix                format, and apply clippy's suggestions"
+	@echo "make deny               check the dependencies' advisories, licenses and sources; needs GitHub"
+	@echo "make docs               build the manual into target/site, and check its links and search"
+	@echo "make screenshots        regenerate docs/images/*.png from a real cluster"
+	@echo "make release            build all release files into target/dist; ARCH=arm64 cross-compiles. Each part is a target:"
+	@echo "                        deb rpm static images chart recipes components checksums; MAJORS=\"$(MAJORS)\" selects images"
+	@echo "make push TO=HOST/TEAM  push the images in target/dist to a registry"
+	@echo "make test-package       install the package from target/dist in a container ON=$(ON), and start a cluster"
+	@echo "make check-workflow     run actionlint on the release workflow"
+	@echo "make test-quick         run the fast unit tests; needs neither PostgreSQL nor root"
+	@echo "make test               install missing packages, then run unit tests, the simulator and the main cluster tests"
+	@echo "make test-full          run all other tests that CI runs"
+	@echo "make demo               start three members on this machine; Ctrl-C stops them"
+	@echo "make demo-failover      start the demo, kill the primary under load, and print the downtime"
+	@echo "make bench ROUNDS=20    run the benchmarks; ONLY=a,b selects rows, ONLY=patroni the comparison with Patroni"
+	@echo "make soak MINUTES=60    run pgbench under random brief outages; SEED=1, SET=sync.mode=sync"
 	@echo "                        for both, BIN=DIRECTORY runs prebuilt binaries"
-	@echo "make chaos SEED=1       every fault on real members, ROUNDS=3 of each; ONLY=a,b selects faults, SET=sync.mode=sync a setting"
-	@echo "make upgrade-test       rolls this version out over FROM=$(FROM), a commit or tag, under load; ONLY=a,b selects plays"
-	@echo "make test-versions      the tests that drive PostgreSQL, with VERSIONS=\"$(VERSIONS)\""
-	@echo "make test-deploy        tries each way to install on real containers, for an hour; ONLY=a,b selects scripts of deploy/test"
-	@echo "make mutants            breaks each rule in a copy, prints which test saw it; ONLY=a,b selects"
-	@echo "make proof              what takes too long for CI: SEEDS=100000 of the simulator, larger worlds of the"
-	@echo "                        model, more faults on real members"
-	@echo "make model-long         of that, the worlds of the model check alone"
+	@echo "make chaos SEED=1       inject every fault into real members, ROUNDS=3 times; ONLY=a,b, SET=sync.mode=sync"
+	@echo "make upgrade-test       upgrade a cluster FROM=$(FROM), a commit or tag, under load; ONLY=a,b selects scenarios"
+	@echo "make test-versions      run the PostgreSQL tests with VERSIONS=\"$(VERSIONS)\""
+	@echo "make test-deploy        test each installation method in containers, for an hour; ONLY=a,b selects scripts in deploy/test"
+	@echo "make mutants            break each safety rule in a copy, and print which test caught it; ONLY=a,b selects"
+	@echo "make proof              run what takes too long for CI: SEEDS=100000 simulations, larger models, more faults"
+	@echo "make model-long         run only the larger models"
 
 build:
 	@scripts/install.sh build
@@ -90,6 +91,14 @@ check:
 	scripts/lint.sh
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+
+docs:
+	@scripts/docs.sh
+
+screenshots:
+	@scripts/install.sh test
+	$(CARGO) build -p pgha -p pgha-ctl --locked
+	PATH=$(abspath $(BUILT)):$$PATH pgha demo --backups -- scripts/screenshots.py
 
 deny:
 	@scripts/deny.sh check --hide-inclusion-graph

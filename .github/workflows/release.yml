@@ -29,6 +29,9 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt && cargo install --locked cargo-deny@0.19.9
       - run: .ci/run
+      - if: github.ref_type == 'tag'
+        uses: actions/upload-pages-artifact@v4
+        with: {path: target/site}
 
   packages:
     runs-on: ubuntu-24.04
@@ -119,3 +122,17 @@ jobs:
         run: |
           awk '/^## / { n++; next } n == 1' CHANGELOG.md >notes.md
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md target/dist/*
+
+  manual:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
+      - id: deploy
+        uses: actions/deploy-pages@v4
