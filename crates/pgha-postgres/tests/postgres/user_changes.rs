@@ -155,8 +155,11 @@ fn role_change_is_detected_and_session_still_opens() {
 #[test]
 fn probe_reveals_lost_privileges() {
     common::run(async {
-        let (node, session) = Node::primary("a").await;
+        let (node, _) = Node::primary("a").await;
         let client = node.client().await;
+        // Without its own role, as in adopted data, the sidecar logs in as the superuser.
+        execute(&client, &format!("DROP ROLE {SIDECAR_ROLE}")).await;
+        let session = node.session().await;
         for change in ["ALTER ROLE {} NOSUPERUSER", "DROP ROLE {}"] {
             ensure_roles(&session).await;
             let mut own = node.session().await;
