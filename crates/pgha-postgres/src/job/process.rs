@@ -104,11 +104,12 @@ pub(crate) async fn run(
         }
         on_line(&line);
     };
-    let mut stalled_at = Instant::now() + run.stall_timeout;
+    let mut limit = run.stall_timeout;
+    let mut stalled_at = Instant::now() + limit;
     let status = loop {
         tokio::select! {
             Some(line) = lines.recv() => {
-                let limit = stall_timeout_after(&line).unwrap_or(run.stall_timeout);
+                limit = stall_timeout_after(&line).unwrap_or(run.stall_timeout);
                 note(line);
                 stalled_at = Instant::now() + limit;
             }
@@ -122,7 +123,7 @@ pub(crate) async fn run(
             () = sleep_until(stalled_at) => {
                 kill_and_reap(&mut child, &group).await;
                 drain(&mut lines, &mut note).await;
-                return Err(JobError::Stalled { kind, limit: run.stall_timeout, tail: tail.text() });
+                return Err(JobError::Stalled { kind, limit, tail: tail.text() });
             }
         }
     };
