@@ -262,7 +262,7 @@ async fn hba_rules_apply_behind_a_balancer_and_a_pooler() -> anyhow::Result<()> 
     })
     .await?;
     let server = cluster.member(&primary)?;
-    let expected = format!("is that of the client host={} port=", welcome.from);
+    let expected = format!("is proxied for client host={} port=", welcome.from);
     // The sidecar notices `log_connections` some seconds after the start.
     wait::until("the client in the log", TIMEOUT, || async {
         welcome.connect(at(trusted)).await?;

@@ -161,7 +161,7 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
     }
     ctl.run_ok(&["start", "--all"]).await?;
     cluster.wait_healthy(TIMEOUT).await?;
-    let off = "automatic failover and switchover are paused";
+    let off = "automatic failover is paused";
     assert_prints(&ctl, &["events"], &[off]).await?;
     cluster.finish();
     Ok(())

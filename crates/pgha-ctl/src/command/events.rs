@@ -37,7 +37,7 @@ fn text(events: &[Event]) -> String {
     let rows = events
         .iter()
         .map(|event| [&event.at, &event.by, &event.text]);
-    output::format_table(&["AT", "BY", "ORDER"], rows)
+    output::format_table(&["AT", "BY", "EVENT"], rows)
 }
 
 /// More than a member retains: 100 operations, and as many settings changes.

@@ -221,7 +221,7 @@ impl Sender {
 fn unauthenticated(why: &str) -> Status {
     Status::unauthenticated(format!(
         "this cluster requires an identity, but {why}: run pgha-ctl on a member's host as root or \
-         as the user that runs pgha, or pass --identity FILE"
+         as the user that runs pgha, without --endpoint; or pass --secret-file FILE or --identity FILE"
     ))
 }
 

@@ -42,12 +42,12 @@ pub fn change(change: &Change) -> String {
         }
         Change::Stop(names) => format!("stopping PostgreSQL on {}", join_names(names)),
         Change::Start(names) => format!("starting PostgreSQL on {}", join_names(names)),
-        Change::Pause { until: None } => "automatic failover and switchover are paused".to_owned(),
+        Change::Pause { until: None } => "automatic failover is paused".to_owned(),
         Change::Pause { until: Some(until) } => {
             let until = format_time(*until);
-            format!("automatic failover and switchover are paused until {until}")
+            format!("automatic failover is paused until {until}")
         }
-        Change::Resume => "automatic failover and switchover are enabled".to_owned(),
+        Change::Resume => "automatic failover is enabled".to_owned(),
         Change::Schedule(plan) => {
             let to = plan
                 .to

@@ -63,7 +63,7 @@ impl Session {
         );
         for (seen, client) in clients {
             let text = format!(
-                "connection from host={} port={} is that of the client host={} port={}",
+                "connection from host={} port={} is proxied for client host={} port={}",
                 seen.ip(),
                 seen.port(),
                 client.ip(),

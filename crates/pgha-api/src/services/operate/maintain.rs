@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::decide::Maintenance;
-use pgha_core::report::{Finding, LocalOperation, MemberState, Role};
+use pgha_core::report::{Finding, LocalOperation, MemberState, Role, state_label};
 use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_health::state::ScrubUpdate;
 use pgha_health::{HealthMonitor, checks, tasks};
@@ -313,7 +313,9 @@ impl LocalMember {
             }
             let detail = now.why.detail.as_deref();
             let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
-            let text = format!("{name} is {}{detail}", now.why.state);
+            let state = now.why.state.to_string();
+            let state = state_label(&now.why.role.to_string(), &state);
+            let text = format!("{name} is {state}{detail}");
             if text != last_progress && stopped {
                 send_progress(&self.sender, text.clone()).await;
                 last_progress = text;

@@ -69,7 +69,7 @@ fn table() -> String {
         let labels = quoted(family.labels.iter().copied());
         let names = quoted(family.metrics.iter().map(|metric| metric.name));
         let (prefix, help) = (family.prefix, family.help.trim_end_matches('.'));
-        let help = help[..1].to_lowercase() + &help[1..];
+        let help = help[..1].to_uppercase() + &help[1..];
         writeln!(text, "| `{prefix}` | {labels} | {names} | {help} |").unwrap();
     }
     text
