@@ -121,6 +121,12 @@ async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
     // The streamed WAL has what was never archived. This restore comes first, because whatever a
     // restored cluster archives becomes the latest.
     let mut last = Cluster::prepare(options.clone())?;
+    let unreadable = wal.join("000000010000000F00000000");
+    last.account.write_file(&unreadable, b"", 0o000)?;
+    let refused = restore(&last, &["latest", "--wal", &path_string(&wal)])?;
+    let is_named = String::from_utf8_lossy(&refused.stderr).contains(&path_string(&unreadable));
+    ensure!(!refused.status.success() && is_named, "{refused:?}");
+    std::fs::remove_file(unreadable)?;
     let restored = restore(&last, &["latest", "--wal", &path_string(&wal)])?;
     ensure!(restored.status.success(), "{restored:?}");
     last.members[0].start()?;

@@ -74,6 +74,9 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
             directory.display()
         );
     }
+    if let Some(directory) = &args.wal {
+        check_readable(directory)?;
+    }
     let mut conf = conf(&config, own);
     if let Some(cluster) = &args.of {
         conf.stanza.clone_from(cluster);
@@ -168,6 +171,25 @@ async fn choose_version(
         }),
         None => Ok(found),
     }
+}
+
+/// Recovery takes a WAL file that it cannot read for the end of the WAL, and would report success
+/// without the commits in it.
+fn check_readable(directory: &Path) -> anyhow::Result<()> {
+    let hint = |path: &Path| {
+        format!(
+            "could not read {} (--wal must be a directory whose files this user can read)",
+            path.display()
+        )
+    };
+    for entry in fs::read_dir(directory).with_context(|| hint(directory))? {
+        let path = entry?.path();
+        // A mount point has `lost+found`, which belongs to root.
+        if !path.is_dir() {
+            fs::File::open(&path).with_context(|| hint(&path))?;
+        }
+    }
+    Ok(())
 }
 
 fn is_empty(directory: &Path) -> io::Result<bool> {
