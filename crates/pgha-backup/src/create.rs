@@ -144,6 +144,12 @@ async fn run_local_backup(
         });
     ran.await.map_err(|failure| failure.text)?;
     let seconds = began.elapsed().as_secs();
+    // Without an earlier backup, pgBackRest takes a full one whatever was requested.
+    let kind = if label.ends_with('F') {
+        Kind::Full
+    } else {
+        kind
+    };
     Ok(format!(
         "{name} completed {kind} backup {label} in {seconds} s"
     ))

@@ -232,6 +232,10 @@ fn explain_missing_primary(
     }
     let own = joined.published.borrow().why.cluster.clone();
     let (reason, text) = own.unwrap_or_else(|| match &view.state.phase {
+        Phase::Primary(record) if record.opened => (
+            Reason::NoPrimary,
+            format!("{} is unreachable or not accepting writes", record.node),
+        ),
         Phase::Primary(record) => (
             Reason::Promoting,
             format!("{} is becoming primary", record.node),
@@ -241,7 +245,7 @@ fn explain_missing_primary(
             (Reason::Initializing, text)
         }
         Phase::Empty | Phase::Revoked(_) => {
-            (Reason::NoPrimary, Reason::NoPrimary.sentence().to_owned())
+            (Reason::NoPrimary, "an election is in progress".to_owned())
         }
     });
     (Some(reason.code().to_owned()), Some(text))
