@@ -49,10 +49,10 @@ fn text(entries: &[HistoryEntry]) -> String {
     output::format_table(&headings, entries.iter().map(row))
 }
 
-/// Formats the total duration. Each step is measured from the fault, so the longest is the total.
+/// Members before 0.4 send only the steps, which are each measured from the fault.
 fn format_duration(entry: &HistoryEntry) -> String {
     let longest = entry.steps.iter().map(|step| step.ms).max();
-    output::cell(longest.map(|ms| format!("{ms} ms")))
+    output::cell(entry.duration_ms.or(longest).map(|ms| format!("{ms} ms")))
 }
 
 /// Members before 0.4 send only the cause's code.

@@ -59,7 +59,7 @@ impl<'a> Summary<'a> {
     }
 
     /// Milliseconds from the fault until the new primary accepted writes.
-    fn duration_ms(&self) -> Option<u64> {
+    pub fn duration_ms(&self) -> Option<u64> {
         let steps = self.last.steps.iter().filter(|_| self.last.opened);
         let own = steps.map(|step| step.ms).max()?;
         // An entry is stamped when the epoch before it is revoked, but its steps count from the fault.
@@ -138,7 +138,8 @@ impl<'a> Summary<'a> {
             _ if is_synchronous => "none for synchronous commits".to_owned(),
             None => "none".to_owned(),
             Some(_) if named.all(is_safe) => "none".to_owned(),
-            Some(_) if self.has_returned => "none detected".to_owned(),
+            // A replaced host returns under the same name, and has nothing to report.
+            Some(old) if self.has_returned => format!("none detected, if {old} kept its data"),
             Some(old) => format!("unknown until {old} returns"),
         }
     }
@@ -249,7 +250,7 @@ mod tests {
         let mut journal = journal(&[(Cause::Switchover, "db2", true)]);
         assert_eq!(last(&journal).data_loss(), "unknown until db1 returns");
         let back = last(&journal).with_streaming(|name| name.as_str() == "db1");
-        assert_eq!(back.data_loss(), "none detected");
+        assert_eq!(back.data_loss(), "none detected, if db1 kept its data");
         journal[1].evidence.push(Evidence {
             member: "db1".into(),
             timeline: TimelineId(1),
