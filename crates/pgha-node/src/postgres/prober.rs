@@ -37,6 +37,8 @@ const MAX_CONNECT_DELAY: Duration = Duration::from_millis(100);
 /// PostgreSQL logs a FATAL line for each connection attempt while it starts, so none is made for
 /// this long. Later attempts tell a long recovery from a hang.
 const QUIET_START_MAX: Duration = Duration::from_secs(3);
+/// Longer for a cluster's first primary, which no other member could replace if it hung.
+const QUIET_FIRST_START_MAX: Duration = Duration::from_secs(30);
 /// A login or probe is abandoned and retried after this time.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -119,7 +121,10 @@ impl Prober {
             wal_reader: JoinSet::new(),
             recovery: JoinSet::new(),
         };
-        tasks.spawn(run.run());
+        tasks.spawn(run.run(match is_first_primary {
+            true => QUIET_FIRST_START_MAX,
+            false => QUIET_START_MAX,
+        }));
         Self {
             _tasks: tasks,
             shared,
@@ -189,13 +194,9 @@ struct ProbeLoop {
 }
 
 impl ProbeLoop {
-    async fn run(mut self) {
+    async fn run(mut self, quiet_for: Duration) {
         let (began, mut recovery) = (clock::now(), Recovery::new());
-        let _ = tokio::time::timeout(
-            QUIET_START_MAX,
-            wait_for_start(&self.server.layout.data_dir),
-        )
-        .await;
+        let _ = tokio::time::timeout(quiet_for, wait_for_start(&self.server.layout.data_dir)).await;
         loop {
             let (sent_at, options) = (clock::now(), self.server.session_options());
             // Each attempt costs a process and a line in PostgreSQL's log, so back off during a
