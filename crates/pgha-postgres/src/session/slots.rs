@@ -43,8 +43,10 @@ impl Session {
     ) -> Result<(), SessionError> {
         for slot in wanted {
             let name = quote_literal(&slot.name)?;
-            let create =
-                format!("SELECT pg_catalog.pg_create_physical_replication_slot({name}, true)");
+            let create = format!(
+                "SELECT pg_catalog.pg_create_physical_replication_slot({name}, true) \
+                 WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = {name})"
+            );
             match self.query(&create, limit).await {
                 Err(error) if !error.is_code(&SqlState::DUPLICATE_OBJECT) => return Err(error),
                 Ok(_) | Err(_) => (),
