@@ -59,7 +59,7 @@ async fn commit_tokens_collations_and_corrupt_pages_of_0_3_are_kept() -> anyhow:
     let hash = &released["pgha_sorting_1"]["libc C.UTF-8 UTF8"]["order"];
     let is_same = format!("SELECT strpos(shobj_description(1664, 'pg_tablespace'), '{hash}') > 0");
     until_value(&port, &is_same, &true).await?;
-    until_prints(&ctl, &["events"], &["scrub requested"]).await?;
+    until_prints(&ctl, &["events"], &["has its pages checked"]).await?;
     cluster.finish();
     Ok(())
 }
