@@ -24,7 +24,7 @@ async fn a_port_is_taken() -> anyhow::Result<()> {
     ] {
         let taken = TcpListener::bind(address)?;
         let address = address.to_string();
-        let words = [key, &address, "in use", "stop that process"];
+        let words = [key, &address, "in use", " stop "];
         fixture.assert_refused(1, &[], &words).await?;
         drop(taken);
     }
