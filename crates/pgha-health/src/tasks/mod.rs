@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_data::files::blocking_io;
+use pgha_data::postmaster::is_starting;
 use pgha_node::postgres::STATEMENT_TIMEOUT;
 use pgha_postgres::Session;
 use pgha_proxy::ClientMap;
@@ -50,7 +52,11 @@ async fn keep_session(
         return;
     };
     loop {
-        if let Ok(session) = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await {
+        // PostgreSQL logs a FATAL line for each attempt while it starts.
+        if !blocking_io(|| is_starting(&server.layout.data_dir))
+            && let Ok(session) =
+                Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await
+        {
             let session = Arc::new(session);
             latest.send_replace(Some(Arc::clone(&session)));
             let rights = async {
