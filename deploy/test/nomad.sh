@@ -21,7 +21,7 @@ expect() { [ "$2" = "$3" ] || fail "$1: expected \"$3\", found \"$2\""; }
 on() { nsenter --net="/run/netns/$net-$1" "${@:2}"; }
 engine() { docker --host "unix://$scratch/$1/docker.sock" "${@:2}"; }
 nomad() { on n1 env NOMAD_ADDR=http://10.0.0.1:4646 NOMAD_CLI_SHOW_HINTS=0 "$cache/nomad/bin/nomad" "$@"; }
-ctl() { engine n1 run --rm --pull never --network host "$image" pgha-ctl --secret-file <(echo "$secret") "$@"; }
+ctl() { nomad alloc exec -job postgres pgha-ctl "$@" </dev/null; }
 # As an application that asks Consul for the name.
 sql() {
     engine n1 run --rm --pull never --network host --env "PGPASSWORD=$password" --env PGCONNECT_TIMEOUT=20 "$image" \
@@ -148,7 +148,7 @@ section "a new cluster"
 run deploy/nomad/postgres.nomad.hcl
 sql postgres 5432 "CREATE TABLE kept AS SELECT 1 AS id"
 expect "postgres-read leads to a replica" "$(sql postgres-read 7432 'SELECT pg_is_in_recovery()')" t
-nomad alloc exec -job postgres pgha-ctl status </dev/null >/dev/null || fail "nomad alloc exec"
+ctl status >/dev/null || fail "nomad alloc exec"
 
 section "an update, one member after the other"
 sed 's/# args .*/args = ["-c", "work_mem=8MB"]/' deploy/nomad/postgres.nomad.hcl >"$scratch/update.hcl"
