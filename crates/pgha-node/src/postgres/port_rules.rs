@@ -12,6 +12,8 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 use pgha_core::alias_address::{AliasMap, AliasRange};
 use pgha_data::config::{HbaError, HbaOptions, LocalNetworks, PortRules, has_turn};
+use pgha_data::files::blocking_io;
+use pgha_data::postmaster::is_starting;
 use pgha_postgres::asks_for_password;
 use pgha_runtime::net::reachable;
 use tokio::time::{Instant, timeout};
@@ -122,13 +124,11 @@ impl LocalPostgres {
         let (began, mut pause) = (Instant::now(), MIN_RETRY_DELAY);
         while let Some(rules) = known.unread() {
             let from = rules.aliases.alias_for(None, None);
-            let asked = asks_for_password(
-                reachable(self.config.postgres.listen),
-                from,
-                RESPONSE_TIMEOUT,
-            )
-            .await;
-            if let Ok(true) = asked {
+            let address = reachable(self.config.postgres.listen);
+            // PostgreSQL logs a FATAL line for each attempt while it starts.
+            if !blocking_io(|| is_starting(&self.layout.data_dir))
+                && let Ok(true) = asks_for_password(address, from, RESPONSE_TIMEOUT).await
+            {
                 let mut now = known.lock();
                 // The file may have changed again since the check.
                 if now.newest.as_ref() == Some(&rules) {
