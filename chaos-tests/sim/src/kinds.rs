@@ -2,6 +2,7 @@
 //! that the coverage check demands a new variant without a list to maintain.
 
 use pgha_core::StartKind;
+use pgha_core::continuity::Retained;
 use pgha_core::decide::{Action, JobKind, Maintenance, StopMode};
 use pgha_core::journal::Cause;
 use pgha_core::lease::RenewalRefusal;
@@ -52,4 +53,5 @@ kinds! {
     }
     Maintenance { Restart Reinit }
     StartKind { Initial Promotion Restart Reinstatement }
+    Retained { Unknown Synchronous Flushed All }
 }

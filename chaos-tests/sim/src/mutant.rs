@@ -103,11 +103,17 @@ pub enum Mutant {
     KilledAtTheLapse,
     /// The holder's silence counts even while the voters could not reach each other.
     SilenceCountedOn,
+    /// A failover without a known loss is published as having kept all flushed WAL.
+    UnknownLossIsNone,
+    /// An asynchronous failover is published as having kept every acknowledged commit.
+    AsyncPublishedAsSync,
+    /// The end of the latest recovery is published for earlier restarts too.
+    RecoveryEndReused,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 48] = [
         Self::GateNeverCloses,
         Self::GuardSleeps,
         Self::GrantorForgets,
@@ -153,6 +159,9 @@ impl Mutant {
         Self::AlonePermanently,
         Self::KilledAtTheLapse,
         Self::SilenceCountedOn,
+        Self::UnknownLossIsNone,
+        Self::AsyncPublishedAsSync,
+        Self::RecoveryEndReused,
     ];
 
     /// The profile of runs that can expose this mutant; `None` if any run can.
@@ -259,6 +268,9 @@ impl Mutant {
             | Self::GuardUnburied => &["P5 "],
             Self::AlonePermanently => &["P1 ", "P5 "],
             Self::KilledAtTheLapse => &["P15 "],
+            Self::UnknownLossIsNone => &["P16 continuity: flushed WAL"],
+            Self::AsyncPublishedAsSync => &["P16 continuity: an acknowledged commit"],
+            Self::RecoveryEndReused => &["P16 continuity: the WAL differs"],
             Self::ReleasedUnanswered => &["P5 ", "acknowledged a write of epoch"],
             Self::LeaseBelieved => &["P6 start"],
             Self::TimelineReused => &["P6 epochs and timelines"],

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::StartKind;
+use pgha_core::continuity::Retained;
 use pgha_core::decide::{Action, JobKind, Maintenance, StopMode};
 use pgha_core::journal::Cause;
 use pgha_core::lease::RenewalRefusal;
@@ -70,7 +71,7 @@ const RARE_OUTCOMES: [(&str, u64); 3] = [
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const REQUIRED_OUTCOMES: [&str; 81] = [
+const REQUIRED_OUTCOMES: [&str; 86] = [
     "PostgreSQL resumed",
     "PostgreSQL suspended",
     "answer held at the gate",
@@ -79,11 +80,16 @@ const REQUIRED_OUTCOMES: [&str; 81] = [
     "acknowledged write",
     "backends outlive their postmaster",
     "call that nobody answers yet",
+    "change with positions",
     "changes consumed",
     "clone",
     "commit waits for a disk",
     "commit waits for a standby",
     "copies of slots compared",
+    "drain of a primary confirmed",
+    "drain of a primary timed out",
+    "drain of a replica confirmed",
+    "drain of a replica timed out",
     "fork given up",
     "guard kills at its deadline",
     "guard taken for dead",
@@ -186,6 +192,7 @@ fn required_outcomes() -> impl Iterator<Item = String> {
         .chain(kinds::<Cause>("revoke"))
         .chain(kinds::<Change>("operation"))
         .chain(kinds::<Maintenance>("maintenance"))
+        .chain(kinds::<Retained>("change retains"))
         .filter(|what| NEVER.iter().all(|(never, _)| never != what));
     let faults = Fault::ALL.map(|fault| format!("fault {fault:?}"));
     let permanent_faults = PermanentFault::ALL.map(|trouble| format!("stays broken {trouble:?}"));

@@ -2,6 +2,7 @@
 
 use std::mem::Discriminant;
 
+use pgha_core::continuity::Change;
 use pgha_core::invariant::Violation;
 use pgha_core::{Epoch, Generation, Level};
 
@@ -66,6 +67,14 @@ pub enum Failure {
         epoch: Epoch,
         /// The newest epoch.
         opened: Epoch,
+    },
+    /// A primary publishes a primary change that is not true of the data (P16).
+    #[error("P16 continuity: {why}, contrary to {change:?}")]
+    FalseChange {
+        /// The published change.
+        change: Change,
+        /// What contradicts it.
+        why: String,
     },
     /// The same events repeat without any time passing.
     #[error("spins at one moment: {event}")]

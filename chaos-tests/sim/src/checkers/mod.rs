@@ -5,6 +5,7 @@
 //! it.
 
 mod commits;
+mod continuity;
 pub mod coverage;
 pub mod failure;
 mod flush_positions;
@@ -53,6 +54,7 @@ struct Checkers {
     /// The number of clones and rewinds that the permanently broken member has started.
     clones: u64,
     shadows: major_upgrade::ShadowEnds,
+    primary_runs: continuity::PrimaryRuns,
 }
 
 impl Observer for Checkers {
@@ -102,6 +104,8 @@ impl Observer for Checkers {
             Observation::Ready(node) => self.check_synchronous(world, node),
             Observation::Acknowledged(session) => self.note_acknowledged(world, session),
             Observation::Opened(node, epoch) => self.check_opening(world, node, epoch),
+            Observation::WalWritten => self.primary_runs.note_wal(world),
+            Observation::Published(node, changes) => self.check_changes(world, node, changes),
             Observation::Proposed(node, primary) => self.check_proposal(world, node, primary),
             Observation::Committed(index, before) => self.check_commit(world, index, before),
             Observation::Renewed {

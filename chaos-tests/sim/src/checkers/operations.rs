@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 
 use pgha_core::command::Primary;
-use pgha_core::decide::{Action, JobKind};
+use pgha_core::decide::{Action, DRAIN_TIMEOUT, JobKind};
 use pgha_core::{ClusterState, Phase};
 
 use crate::checkers::Checkers;
 use crate::checkers::failure::Failure;
 use crate::kinds::Kind;
 use crate::model::World;
+use crate::model::session_proxies::SessionProxies;
 use crate::time::{Nanos, SECOND};
 
 /// How long an election that was running when the cluster was paused may take to finish.
@@ -53,13 +54,17 @@ impl Checkers {
 
     /// A member that an operator stopped runs no PostgreSQL, once it had the time to stop it.
     pub(super) fn check_stopped(&mut self, world: &World) {
+        let drain = match world.profile.session_proxies {
+            SessionProxies::Absent => 0,
+            _ => DRAIN_TIMEOUT.as_secs() * SECOND,
+        };
         for node in 0..world.nodes.len() {
             if !should_stop(world, node) {
                 self.operations.runs_since.remove(&node);
                 continue;
             }
             let since = *self.operations.runs_since.entry(node).or_insert(world.now);
-            if world.now > since + STOP_TIMEOUT {
+            if world.now > since + drain + STOP_TIMEOUT {
                 let member = world.nodes[node].name.to_string();
                 let does = "runs PostgreSQL";
                 self.fail(world, Failure::OperationIgnored { member, does });
@@ -98,6 +103,7 @@ impl Checkers {
             other => other.kind().to_owned(),
         };
         self.count(&format!("action {name}"));
+        self.count_drain(world, node, action);
         self.check_quiet(world, node, action);
         self.check_fencing(world, node, action);
         self.check_integrity(world, node, action);

@@ -55,6 +55,7 @@ impl Simulation {
         if is_tick {
             checkers.check_stopped(&self.world);
         }
+        checkers.primary_runs.note_wal(&self.world);
         checkers.check_leases(&self.world);
         checkers.failure.is_none() && !checkers.is_over(&self.world)
     }

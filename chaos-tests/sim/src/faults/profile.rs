@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::faults::fault::{Fault, PermanentFault};
+use crate::model::session_proxies::SessionProxies;
 use crate::time::{MS, Nanos, SECOND};
 
 /// Makes clocks run up to 40% too fast or too slow.
@@ -61,6 +62,8 @@ pub struct Profile {
     pub integrity_problems: bool,
     /// Operators change the major version of PostgreSQL.
     pub upgrades: bool,
+    /// The proxies that delay planned stops.
+    pub session_proxies: SessionProxies,
 }
 
 impl Profile {
@@ -90,6 +93,7 @@ impl Profile {
             full_disks: false,
             integrity_problems: false,
             upgrades: false,
+            session_proxies: SessionProxies::Absent,
         }
     }
 
@@ -170,6 +174,7 @@ impl Profile {
                     integrity_problems,
                     // The model of a shadow instance has neither user slots nor pages.
                     upgrades: seed % 7 == 3 && !user_workloads && !integrity_problems,
+                    session_proxies: SessionProxies::for_seed(seed),
                     ..drawn
                 }
             }
@@ -254,6 +259,7 @@ impl Profile {
             full_disks: false,
             integrity_problems: false,
             upgrades: false,
+            session_proxies: SessionProxies::Absent,
         }
     }
 }

@@ -97,7 +97,9 @@ impl World {
             peers: mutated_peers.as_ref().unwrap_or(&sidecar.peers),
             fresh: &fresh,
         };
-        let decision = decide(&input);
+        let mut decision = decide(&input);
+        let proxies = self.profile.session_proxies;
+        proxies.record_drain(&mut sidecar.local, &mut decision, now);
         let changed = sidecar.why != decision.why;
         let before = std::mem::replace(&mut sidecar.why, decision.why);
         sidecar.wake += 1;
@@ -125,6 +127,7 @@ impl World {
             let epoch = self.nodes[node].disk.state.epoch;
             self.on_gate_opened(node, epoch);
         }
+        self.publish_changes(node);
         self.execute(node, decision.actions);
         self.report_changes(node);
     }
@@ -145,6 +148,8 @@ impl World {
             return;
         };
         sidecar.local.adopted = n.disk.adopted;
+        let proxies = self.profile.session_proxies;
+        sidecar.local.has_proxy_sessions = now < proxies.attached_until(&sidecar.local);
         // Only scripts slow links down for long enough to be measured.
         let slowest = self.link_delays.values().max().map(|one_way| Facts {
             round_trip_us: [(String::new(), one_way * 2 / 1000)].into(),

@@ -50,6 +50,7 @@ impl ClusterHistory {
 impl World {
     /// Extends the history after `node` has written WAL, if it is the primary.
     pub fn on_wal_written(&mut self, node: usize) {
+        self.observe(Observation::WalWritten);
         let Some((owner, epoch)) = self.history.owner else {
             return;
         };

@@ -26,6 +26,7 @@ pub(crate) mod reader;
 pub mod receiver;
 pub(crate) mod replace;
 pub(crate) mod rollout;
+pub mod session_proxies;
 pub(crate) mod settle;
 mod setup;
 pub mod shadow;

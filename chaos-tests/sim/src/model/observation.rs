@@ -1,6 +1,7 @@
 //! One-way observations from the model and the faults to the checkers.
 
 use pgha_core::command::Primary;
+use pgha_core::continuity::Change;
 use pgha_core::decide::Action;
 use pgha_core::lease::Renewal;
 use pgha_core::report::MemberReport;
@@ -76,6 +77,10 @@ pub enum Observation<'a> {
     Acknowledged(&'a Session),
     /// The gate of this node opens, as the first one of this epoch.
     Opened(usize, Epoch),
+    /// A node has written WAL. Its PostgreSQL may exit within the same event.
+    WalWritten,
+    /// This node publishes these primary changes to proxies.
+    Published(usize, &'a [Change]),
     /// This node, as Raft leader, proposes this primary.
     Proposed(usize, &'a Primary),
     /// An entry was committed: the new length of the log, and the state before the entry.

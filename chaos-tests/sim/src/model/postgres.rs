@@ -42,6 +42,7 @@ impl World {
             ready: false,
             recovering: false,
             writable,
+            recovery_end: None,
             stopping: None,
             hung: false,
             replayed: None,
@@ -97,6 +98,7 @@ impl World {
             && let Some(data) = &mut n.disk.data
         {
             let timeline = data.timeline();
+            postgres.recovery_end = Some(data.recovery_end());
             data.append(128, timeline, RecordKind::Background, origin);
             data.control_timeline = timeline;
             data.redo = data.end();
@@ -201,6 +203,7 @@ impl World {
         let history_ahead = data.newest_history > data.timeline() && !postgres.pinned;
         let end = data.end();
         postgres.writable = true;
+        postgres.recovery_end = Some(data.recovery_end());
         postgres.receiver = None;
         // Promotion terminates the queries that block replay.
         postgres.replayed = None;

@@ -104,6 +104,8 @@ pub struct Sidecar {
     pub reads_end: bool,
     /// Sessions are being drained for a handover.
     pub draining: bool,
+    /// The epoch for which it publishes itself to proxies as the primary.
+    pub published: Option<Epoch>,
 }
 
 /// What a member remembers of the Raft group.

@@ -72,6 +72,7 @@ impl World {
             read_check_until: None,
             why: Rationale::default(),
             draining: false,
+            published: None,
             renews_at: 0,
             session_epoch: pgha_core::Epoch::NONE,
             examining: false,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pgha_core::continuity::RecoveryEnd;
 use pgha_core::decide::StopMode;
 use pgha_core::lease::TreeDeadlines;
 use pgha_core::{Epoch, Lsn, TimelineId};
@@ -27,6 +28,8 @@ pub struct Postgres {
     pub recovering: bool,
     /// It is not in recovery.
     pub writable: bool,
+    /// Where it left recovery, unless it was promoted manually.
+    pub recovery_end: Option<RecoveryEnd>,
     /// The requested stop mode, if any.
     pub stopping: Option<StopMode>,
     /// It answers no query, and exits only when killed.

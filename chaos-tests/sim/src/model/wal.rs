@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pgha_core::continuity::RecoveryEnd;
 use pgha_core::lineage::Position;
 use pgha_core::{Epoch, ForkId, Lsn, SystemIdentifier, TimelineId};
 
@@ -144,6 +145,14 @@ impl DataDirectory {
     /// End of its WAL.
     pub fn end(&self) -> Lsn {
         self.wal.last().map_or(Lsn::ZERO, |record| record.end)
+    }
+
+    /// The result of a recovery that ends here. A record's index serves as its transaction ID.
+    pub fn recovery_end(&self) -> RecoveryEnd {
+        RecoveryEnd {
+            lsn: self.end(),
+            first_xid: self.wal.len() as u64,
+        }
     }
 
     /// The end of the first `records` records.
