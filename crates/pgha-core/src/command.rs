@@ -247,6 +247,9 @@ pub struct Primary {
     /// For a reinstatement: the opening of the revoked epoch, if the Revoke was committed first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub late_opening: Option<Box<Opened>>,
+    /// See [`crate::journal::JournalEntry::has_all_wal`].
+    #[serde(default, skip_serializing_if = "crate::member::is_false")]
+    pub has_all_wal: bool,
 }
 
 impl Primary {
@@ -274,6 +277,7 @@ impl Primary {
             lost: None,
             steps: Vec::new(),
             late_opening: None,
+            has_all_wal: false,
         }
     }
 }
@@ -334,10 +338,15 @@ impl Command {
                 cause: Cause::Expired { why: Some(_), .. },
                 ..
             })
-            | Self::Primary(Primary {
-                late_opening: Some(_),
-                ..
-            }) => Level::FOURTH,
+            | Self::Primary(
+                Primary {
+                    late_opening: Some(_),
+                    ..
+                }
+                | Primary {
+                    has_all_wal: true, ..
+                },
+            ) => Level::FOURTH,
             Self::RaiseLevel { .. }
             | Self::ChangeSettings(_)
             | Self::LostCommits { .. }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::continuity::SessionCounts;
 use crate::{MemberName, Nonce};
 
 /// The report of one failover drill.
@@ -39,6 +40,10 @@ pub struct Switchover {
     pub failed_statements: Option<u64>,
     /// The applications that did not reconnect.
     pub missing: Vec<Application>,
+    /// What became of the sessions of `pgha proxy --keep-sessions`. Absent without such a proxy,
+    /// and below [`crate::Level::FOURTH`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sessions: Option<SessionCounts>,
 }
 
 /// The sessions of one application on one host.

@@ -291,6 +291,10 @@ pub struct JournalEntry {
     /// [`crate::Level::FOURTH`] on.
     #[serde(default, skip_serializing_if = "crate::member::is_false")]
     pub is_synchronous: bool,
+    /// Whether the exact end of the previous primary's WAL was known, and the new primary had
+    /// reached it. Written from [`crate::Level::FOURTH`] on.
+    #[serde(default, skip_serializing_if = "crate::member::is_false")]
+    pub has_all_wal: bool,
     /// The reports that the choice was made from.
     pub evidence: Vec<Evidence>,
     /// The steps of the change, with their times.
@@ -318,6 +322,7 @@ impl JournalEntry {
             lost_commits: None,
             unconfirmed: 0,
             is_synchronous: false,
+            has_all_wal: false,
             evidence: Vec::new(),
             steps: Vec::new(),
             opened: false,

@@ -25,7 +25,8 @@ impl Level {
     /// ([`crate::alias_address`]), the settings for pages, vacuum and locks, and major upgrades.
     pub const THIRD: Self = Self(8);
     /// The level of release 0.4.0: `failover_delay_ms`, the reason for which a primary gave up its
-    /// lease, openings that a Revoke overtook, and the comparison and rehearsal of a major upgrade.
+    /// lease, openings that a Revoke overtook, the comparison and rehearsal of a major upgrade, and
+    /// what `pgha proxy --keep-sessions` needs in the journal and in drill reports.
     pub const FOURTH: Self = Self(9);
     /// The highest level that this binary supports.
     pub const KNOWN: Self = Self::FOURTH;

@@ -4,6 +4,7 @@
 
 pub mod alias_address;
 pub mod command;
+pub mod continuity;
 pub mod decide;
 pub mod drill;
 pub mod duration;

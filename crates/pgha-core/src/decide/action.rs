@@ -125,6 +125,8 @@ pub struct Decision {
     pub wake_at: Mono,
     /// The state and reason to report.
     pub why: Rationale,
+    /// Whether proxies should detach their sessions, because PostgreSQL is about to stop.
+    pub drains_proxies: bool,
 }
 
 impl Decision {
@@ -134,6 +136,7 @@ impl Decision {
             actions: Vec::new(),
             wake_at,
             why: Rationale::default(),
+            drains_proxies: false,
         }
     }
 

@@ -4,15 +4,13 @@
 
 use std::time::Duration;
 
+use super::drain::{DRAIN_TIMEOUT, wait_for_proxies};
 use super::local::{JobKind, StopMode};
 use super::{Action, Decision, Input, Local, begin_job, shadows, stop};
 use crate::major_upgrade::ShadowState;
 use crate::report::{MemberReport, MemberState, PoolReport, Role};
 use crate::state::{Handover, PrimaryRecord};
 use crate::{MemberName, Reason};
-
-/// How long the primary waits for running transactions before it disconnects them.
-const POOL_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Carries out a planned change of primary. Returns false if it is too late to begin.
 pub(super) fn hand_over(
@@ -48,7 +46,8 @@ pub(super) fn hand_over(
             decision.why.detail = Some("no reachable replica can be promoted right now".to_owned());
             return local.gate_open == Some(handover.epoch);
         }
-        if wait_for_poolers(input, handover, decision) {
+        // Both start to drain at once.
+        if wait_for_poolers(input, handover, decision) | wait_for_proxies(input, decision) {
             decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
             return local.gate_open == Some(handover.epoch);
         }
@@ -110,7 +109,7 @@ fn wait_for_poolers(input: &Input<'_>, handover: &Handover, decision: &mut Decis
         decision.act(Action::PausePools(handover.index));
         return true;
     };
-    let until = *since + POOL_PAUSE_TIMEOUT;
+    let until = *since + DRAIN_TIMEOUT;
     decision.wake(input.now, until);
     input.now < until
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::drain::stop_when_drained;
 use super::local::{Maintenance, StopMode};
 use super::{Action, Data, Decision, Input, Tree, stop};
 use crate::report::{MemberState, Role};
@@ -26,7 +27,7 @@ pub(super) fn keep_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
             return false;
         }
         Tree::Standby { .. } => {
-            stop(input, StopMode::Fast, decision);
+            stop_when_drained(input, decision);
             decision.set_state(Role::None, MemberState::Stopping, reason);
         }
         Tree::Primary { epoch, .. } => {
@@ -59,7 +60,7 @@ fn is_receiving_final_wal(input: &Input<'_>) -> bool {
 pub(super) fn restart_if_requested(input: &Input<'_>, decision: &mut Decision) -> bool {
     let requested = input.local.maintenance == Some(Maintenance::Restart);
     if requested {
-        stop(input, StopMode::Fast, decision);
+        stop_when_drained(input, decision);
         decision.set_state(Role::None, MemberState::Stopping, Reason::RestartOrdered);
     }
     requested

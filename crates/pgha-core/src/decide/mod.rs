@@ -8,6 +8,7 @@ mod action;
 mod clean_stop;
 mod clones;
 mod declared_slots;
+mod drain;
 mod elect;
 mod fencing;
 mod follow;
@@ -39,6 +40,7 @@ use std::time::Duration;
 
 pub use action::{Action, Decision, Rationale};
 pub use declared_slots::{SlotError, slot_finding};
+pub use drain::DRAIN_TIMEOUT;
 pub use handover::pools_paused_for;
 pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
@@ -208,7 +210,7 @@ fn stop_for_shutdown(input: &Input<'_>, decision: &mut Decision) -> bool {
             if input.local.job.is_some() {
                 decision.act(Action::CancelJob);
             }
-            stop(input, StopMode::Fast, decision);
+            drain::stop_when_drained(input, decision);
             decision.set_state(Role::None, MemberState::Stopping, Reason::ShuttingDown);
         }
         Tree::Unknown | Tree::Empty => {

@@ -123,6 +123,7 @@ impl ClusterState {
         let is_synchronous = primary.kind == StartKind::Promotion && self.is_synchronous_election();
         if let Some(entry) = self.journal_entry(primary.epoch) {
             entry.is_synchronous = is_synchronous;
+            entry.has_all_wal = primary.has_all_wal;
             entry.primary = Some(primary.node.clone());
             entry.timeline = Some(primary.timeline);
             entry.kind = Some(primary.kind);

@@ -7,7 +7,7 @@ use super::{Input, Reports};
 use crate::command::Primary;
 use crate::journal::{Cause, Evidence, LostRange, TimedStep};
 use crate::state::Revoked;
-use crate::{StartKind, TimelineId};
+use crate::{Level, StartKind, TimelineId};
 
 /// Timeline ids skipped when a standby cluster is promoted. The former source can fail over this
 /// often before an id collides.
@@ -62,7 +62,18 @@ pub(super) fn entry(
         lost: (promoted && lost.bytes() > 0).then_some(lost),
         steps: steps(input),
         late_opening: late_opening.map(Box::new),
+        has_all_wal: input.state.level >= Level::FOURTH
+            && lost.bytes() == 0
+            && is_end_exact(reports, revoked, candidates),
     }
+}
+
+/// Whether the previous primary has stopped and has reported where its WAL ends.
+fn is_end_exact(reports: &Reports<'_>, revoked: &Revoked, candidates: &[Candidate<'_>]) -> bool {
+    let released = (revoked.previous.as_ref()).and_then(|it| reports.released(it.epoch));
+    let mut positions = candidates.iter().map(|candidate| candidate.wal_position);
+    released.is_some_and(|note| note.shutdown_lsn.is_some())
+        || positions.any(|it| it.former_primary && !it.running && it.end_is_exact)
 }
 
 /// The timeline for the promotion. A former source may return unaware of it, and keep counting from

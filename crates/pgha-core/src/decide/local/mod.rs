@@ -167,6 +167,10 @@ pub struct Local {
     /// On a primary: the Raft index of the handover for which it asked the poolers to pause, and
     /// when.
     pub pausing: Option<(u64, Mono)>,
+    /// Whether a `pgha proxy --keep-sessions` may have sessions on this member.
+    pub has_proxy_sessions: bool,
+    /// Since when the proxies are asked to detach those sessions.
+    pub draining_since: Option<Mono>,
     /// The last answer from the standby cluster's source.
     pub source: Option<ObservedSource>,
     /// Why the source does not answer, if it does not.

@@ -131,6 +131,7 @@ pub(super) fn primary(
         evidence: Vec::new(),
         lost: None,
         late_opening: None,
+        has_all_wal: false,
         steps: Vec::new(),
     })
 }

@@ -224,6 +224,22 @@ fn the_primary_waits_for_poolers_until_a_timeout() {
 }
 
 #[test]
+fn the_primary_waits_for_proxies_until_a_timeout() {
+    let (mut scene, index) = handing_over();
+    receive_target_report(&mut scene, false, Some(index));
+    scene.local.has_proxy_sessions = true;
+    let decision = scene.decide();
+    assert!(decision.drains_proxies && !stops(&scene));
+
+    scene.local.record_drain(&decision, NOW - DRAIN_TIMEOUT);
+    assert!(stops(&scene), "a transaction does not end");
+    scene.local.record_drain(&Decision::idle(NOW), NOW);
+    assert!(!stops(&scene), "the next drain has its own timeout");
+    scene.local.has_proxy_sessions = false;
+    assert!(stops(&scene));
+}
+
+#[test]
 fn the_primary_waits_only_for_read_write_poolers() {
     let (mut scene, _) = handing_over();
     receive_target_report(&mut scene, true, None);

@@ -22,6 +22,20 @@ fn following() -> Scene {
     scene
 }
 
+#[test]
+fn a_replica_that_shuts_down_waits_for_proxies() {
+    let mut scene = following();
+    scene.local.shutting_down = true;
+    for has_sessions in [true, false] {
+        scene.local.has_proxy_sessions = has_sessions;
+        let stops = scene
+            .decide()
+            .actions
+            .contains(&Action::Stop(StopMode::Fast));
+        assert_eq!(stops, !has_sessions);
+    }
+}
+
 fn operation(change: Change) -> Command {
     Command::Operation(Operation {
         by: "an operator".to_owned(),

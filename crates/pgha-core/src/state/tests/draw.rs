@@ -359,6 +359,7 @@ pub(super) fn primary(state: &ClusterState, draw: Draw, epoch: Epoch) -> Primary
         evidence: Vec::new(),
         lost: None,
         late_opening: None,
+        has_all_wal: false,
         steps: Vec::new(),
     }
 }

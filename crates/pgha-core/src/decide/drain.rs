@@ -1,0 +1,41 @@
+//! Before a planned stop, `pgha proxy --keep-sessions` gets time to finish the open transactions
+//! and to read the state of its sessions.
+
+use std::time::Duration;
+
+use super::local::StopMode;
+use super::{Decision, Input, Local, stop};
+use crate::Mono;
+
+/// How long a planned stop waits for running transactions before it disconnects them.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Asks the proxies to detach their sessions. Returns true while the stop has to wait for that.
+pub(super) fn wait_for_proxies(input: &Input<'_>, decision: &mut Decision) -> bool {
+    let local = input.local;
+    decision.drains_proxies = true;
+    let until = local.draining_since.unwrap_or(input.now) + DRAIN_TIMEOUT;
+    let waits = local.has_proxy_sessions && local.stopping.is_none() && input.now < until;
+    if waits {
+        decision.wake(input.now, until);
+    }
+    waits
+}
+
+/// Stops a standby once the proxies have moved their sessions.
+pub(super) fn stop_when_drained(input: &Input<'_>, decision: &mut Decision) {
+    if !wait_for_proxies(input, decision) {
+        stop(input, StopMode::Fast, decision);
+    }
+}
+
+impl Local {
+    /// Starts or ends the drain as decided. A drain lasts through the stop that it preceded.
+    pub fn record_drain(&mut self, decision: &Decision, now: Mono) {
+        if decision.drains_proxies {
+            self.draining_since.get_or_insert(now);
+        } else if self.stopping.is_none() {
+            self.draining_since = None;
+        }
+    }
+}
