@@ -55,11 +55,19 @@ pub fn running_postmaster(data_dir: &Path) -> Option<u32> {
 
 /// Whether PostgreSQL has not written `postmaster.pid` yet, or reports there that it is starting.
 pub fn is_starting(data_dir: &Path) -> bool {
+    status(data_dir).is_none_or(|status| status == "starting")
+}
+
+/// Whether PostgreSQL has begun a shutdown or completed it. The postmaster records a shutdown
+/// before it terminates any session.
+pub fn is_shutting_down(data_dir: &Path) -> bool {
+    status(data_dir).is_none_or(|status| status == "stopping")
+}
+
+fn status(data_dir: &Path) -> Option<String> {
     // Line 8 is the status (`pidfile.h`).
-    let text = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
-    text.lines()
-        .nth(7)
-        .is_none_or(|status| status.trim() == "starting")
+    let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
+    Some(text.lines().nth(7)?.trim().to_owned())
 }
 
 /// The processes of a postmaster, each with its title.

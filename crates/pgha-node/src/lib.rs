@@ -27,6 +27,7 @@ pub mod prewarm;
 pub mod release;
 pub mod rpc;
 pub mod rundir;
+pub mod session_proxies;
 #[cfg(test)]
 mod single_member;
 pub mod status;

@@ -16,7 +16,7 @@ use std::time::Duration;
 pub use dsn::Dsn;
 pub use initdb::{InitdbOptions, PostInit, initdb};
 pub use job::{Job, JobError, Progress};
-pub use remote::certificate_problem;
+pub use remote::{LibpqTls, TlsStream, certificate_problem};
 pub use session::{Probe, Session, SessionError, SessionOptions, asks_for_password};
 pub use source::{
     SourceError, SourceOptions, SourceProbe, advance_source_slot, check_source_login,

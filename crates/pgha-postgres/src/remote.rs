@@ -11,6 +11,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
 pub use certificate_check::certificate_problem;
+pub use tls::{LibpqTls, Stream as TlsStream};
 
 use crate::Dsn;
 use crate::session::response::{Rows, split_results};
@@ -87,7 +88,7 @@ async fn connect(mut config: Config, tls: Tls) -> Result<Client, tokio_postgres:
             .ssl_mode(SslMode::Require)
             .channel_binding(ChannelBinding::Require),
     };
-    let libpq = tls::LibpqTls::new(tls == Tls::Required);
+    let libpq = LibpqTls::new(tls == Tls::Required);
     let (client, connection) = config.connect(libpq).await?;
     tokio::spawn(connection);
     Ok(client)
@@ -105,8 +106,8 @@ impl Dsn {
 
 async fn connect_to(dsn: &Dsn) -> Result<Client, SessionError> {
     let libpq = match &dsn.verification {
-        Some((root, checks_name)) => tls::LibpqTls::verifying(root, *checks_name),
-        None => Ok(tls::LibpqTls::new(false)),
+        Some((root, checks_name)) => LibpqTls::verifying(root, *checks_name),
+        None => Ok(LibpqTls::new(false)),
     };
     let libpq = libpq
         .map_err(|error| SessionError::Refused(format!("could not load sslrootcert: {error}")))?;

@@ -52,7 +52,7 @@ const QUERY_CHECKS: [(&[&str], Predicate); 9] = [
     }),
 ];
 
-/// The routes of all health checks. Only these need no token, because load balancers have none.
+/// The routes of all health checks. They need no token, because load balancers have none.
 pub(super) fn routes() -> Router<HttpState> {
     let mut router = Router::new();
     for (paths, predicate) in PLAIN_CHECKS {

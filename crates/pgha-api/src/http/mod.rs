@@ -8,7 +8,9 @@ mod node;
 mod paths;
 mod query;
 mod serve;
+mod sessions;
 mod settings;
+mod slot;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -69,7 +71,7 @@ impl Deref for HttpState {
     }
 }
 
-/// The routes. All but the health checks require a token if one is configured.
+/// The routes. All but the health checks and `/sessions` require a token if one is configured.
 fn router(http: HttpState, tokens: Option<Arc<Tokens>>) -> Router {
     let protected = Router::new()
         .route("/metrics", get(metrics::metrics))
@@ -83,7 +85,10 @@ fn router(http: HttpState, tokens: Option<Arc<Tokens>>) -> Router {
         }
         None => protected,
     };
-    checks::routes().merge(protected).with_state(http)
+    checks::routes()
+        .merge(sessions::routes())
+        .merge(protected)
+        .with_state(http)
 }
 
 /// Also serves every path of `router` under its Patroni aliases. Paths have to be rewritten before

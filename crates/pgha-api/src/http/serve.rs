@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use axum::Router;
 use axum::http::StatusCode;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use pgha_config::HttpConfig;
@@ -20,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::slot::ConnectionSlot;
 use super::{HttpState, Tokens, router, ui, with_patroni_paths};
 use crate::Features;
 
@@ -64,24 +66,23 @@ impl Port {
             };
             let port = self.clone();
             tokio::spawn(async move {
-                if let Err(error) = port.handshake(stream).await {
+                if let Err(error) = port.handshake(stream, ConnectionSlot::new(permit)).await {
                     tracing::debug!("HTTP connection failed: {error:#}");
                 }
-                drop(permit);
             });
         }
     }
 
-    async fn handshake(self, stream: TcpStream) -> anyhow::Result<()> {
+    async fn handshake(self, stream: TcpStream, slot: ConnectionSlot) -> anyhow::Result<()> {
         let Some(https) = &self.https else {
-            return self.serve_connection(stream).await;
+            return self.serve_connection(stream, slot).await;
         };
         match timeout(self.request_timeout, https.accept(stream)).await?? {
-            MaybeTls::Tls(stream) => self.serve_connection(stream).await,
+            MaybeTls::Tls(stream) => self.serve_connection(stream, slot).await,
             MaybeTls::Plain(stream) => {
                 let refuse = async || (StatusCode::BAD_REQUEST, TLS_ONLY);
                 let router = Router::new().fallback(refuse);
-                Self { router, ..self }.serve_connection(stream).await
+                Self { router, ..self }.serve_connection(stream, slot).await
             }
         }
     }
@@ -89,8 +90,13 @@ impl Port {
     async fn serve_connection(
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+        slot: ConnectionSlot,
     ) -> anyhow::Result<()> {
-        let service = TowerToHyperService::new(self.router);
+        let router = TowerToHyperService::new(self.router);
+        let service = service_fn(move |mut request| {
+            request.extensions_mut().insert(slot.clone());
+            router.call(request)
+        });
         let answers = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.request_timeout)

@@ -9,6 +9,7 @@ mod log_decision;
 mod observe;
 mod publish;
 mod routes;
+mod session_status;
 #[cfg(test)]
 mod tests;
 
@@ -327,6 +328,8 @@ impl Agent {
         let arrives = pgha_core::decide::replay_progress(&input);
         self.update_read_deadline(report.as_ref(), arrives);
         self.publish(report, &decision, &state, &peers);
+        self.local.record_drain(&decision, clock::now());
+        self.publish_session_status(&state.state, &decision);
         decision
     }
 

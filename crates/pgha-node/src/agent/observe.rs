@@ -35,6 +35,11 @@ impl Agent {
         let timing = state.state.settings.lease();
         let local = &mut self.local;
         local.shutting_down |= *self.shutdown.borrow();
+        local.has_proxy_sessions = self
+            .context
+            .node
+            .session_proxies
+            .have_sessions(clock::now());
         local.lease = self.lease.view();
         if local.lease.hold == Hold::Over {
             local.resigned = local.resigned.max(local.lease.epoch);

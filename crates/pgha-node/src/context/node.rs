@@ -13,6 +13,7 @@ use super::{Event, Joined};
 use crate::access::Access;
 use crate::findings::LocalFindings;
 use crate::postgres::LocalPostgres;
+use crate::session_proxies::SessionProxies;
 use crate::wake::Wake;
 
 /// This member, whether or not it has joined a cluster.
@@ -30,6 +31,7 @@ pub struct Node {
     pub wake: Wake,
     /// Local problems that need an operator.
     pub findings: LocalFindings,
+    pub session_proxies: SessionProxies,
     joined: OnceLock<Arc<Joined>>,
     agent: OnceLock<mpsc::UnboundedSender<Event>>,
 }
@@ -53,6 +55,7 @@ impl Node {
             server,
             findings: LocalFindings::new(wake.clone()),
             wake,
+            session_proxies: SessionProxies::default(),
             joined: OnceLock::new(),
             agent: OnceLock::new(),
         }

@@ -21,7 +21,7 @@ use pgha_postgres::session::{IdentifyCache, SessionOptions};
 use pgha_runtime::scripts::ScriptHook;
 use tokio::sync::Notify;
 
-use super::STATEMENT_TIMEOUT;
+use super::{CurrentRun, STATEMENT_TIMEOUT};
 
 /// The PostgreSQL of this member.
 #[derive(Debug)]
@@ -37,6 +37,7 @@ pub struct LocalPostgres {
     /// Parameters with which PostgreSQL here does not start, with their values.
     pub(super) unusable: Mutex<BTreeMap<String, String>>,
     pub(super) cache: CachedState,
+    pub run: Mutex<CurrentRun>,
 }
 
 /// Finds the binaries for the data's major version, or else the configured or newest ones. A major
@@ -72,12 +73,26 @@ impl LocalPostgres {
             },
             unusable: Mutex::default(),
             cache: CachedState::default(),
+            run: Mutex::default(),
         }
     }
 
     /// The binaries for the data's major version.
     pub fn installation(&self) -> Installation {
         self.installations.lock()[0].clone()
+    }
+
+    /// The start time of PostgreSQL, unless it is shutting down or has shut down.
+    pub async fn running_since(&self) -> Option<i64> {
+        // Keeps requests from piling up threads on a hung disk.
+        static READER: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let (reader, data_dir) = (READER.lock().await, self.layout.data_dir.clone());
+        let is_stopping = tokio::task::spawn_blocking(move || {
+            let _reader = reader;
+            pgha_data::postmaster::is_shutting_down(&data_dir)
+        });
+        let is_stopping = is_stopping.await.unwrap_or(false);
+        self.run.lock().started_at.filter(|_| !is_stopping)
     }
 
     pub(super) fn supports_syncfs(&self) -> bool {

@@ -4,6 +4,7 @@
 mod access;
 mod clients_first;
 mod collation;
+mod current_run;
 mod data;
 mod declared_slots;
 mod disk_monitor;
@@ -32,6 +33,7 @@ use anyhow::Context as _;
 pub use access::{check_lines, ineffective_lines};
 pub use clients_first::CLIENTS_FIRST_DELAY;
 pub(crate) use clients_first::wait_for_promotion;
+pub use current_run::CurrentRun;
 pub use data::{Inspection, PrimaryRun};
 pub use disk_monitor::DiskMonitor;
 pub use jobs::{CatchUp, JobContext, check_clone_source, local_clone_options, run_job};

@@ -7,23 +7,24 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgha_core::decide::{CATCH_UP_TIMEOUT, Probe};
-use pgha_core::{Lsn, Mono, TimelineId};
+use pgha_core::{Mono, TimelineId};
 use pgha_data::control::ControlData;
 use pgha_data::files::blocking_io;
 use pgha_data::{WalTail, postmaster, timeline, wait_for_recovery_exit, wait_for_removal};
 use pgha_guard::clock;
+use pgha_postgres::session::WalPositions;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::LocalPostgres;
 use super::logins::{LoginHang, LoginProbe};
 use super::probe_results::{
     Detached, PROBE_INTERVAL, PROBE_TIMEOUT, lag, reportable_lag, terminate_impostors, translate,
 };
 use super::recovery::Recovery;
 use super::slot_copies::SLOT_SYNC_MIN_VERSION;
+use super::{CurrentRun, LocalPostgres};
 use crate::lease::HolderShared;
 
 /// Probe interval for a streaming standby. Only its WAL position may change, and an election
@@ -92,6 +93,7 @@ impl Prober {
         is_first_primary: bool,
         reports: impl Fn(ProbeReport) + Send + Sync + 'static,
     ) -> Self {
+        *server.run.lock() = CurrentRun::default();
         let reports: ReportCallback = Arc::new(reports);
         let shared = Arc::new(Shared {
             holder,
@@ -280,8 +282,9 @@ impl ProbeLoop {
                     self.refusal = None;
                     let primary = (!probe.in_recovery).then_some(probe.timeline);
                     terminate_impostors(&mut session, &probe).await;
-                    if let Some(flush) = probe.flush {
-                        self.record_flush_lsn(probe.timeline, flush, sent_at);
+                    self.record_start(&session, &probe).await;
+                    if let Some((flush, insert)) = probe.flush.zip(probe.insert) {
+                        self.record_wal(probe.timeline, WalPositions { flush, insert }, sent_at);
                     }
                     match &probe.receiver {
                         _ if primary.is_some() => {}
@@ -371,8 +374,8 @@ impl ProbeLoop {
                 return;
             }
             let sent_at = clock::now();
-            match session.flush_lsn(PROBE_TIMEOUT).await {
-                Ok(flush) => self.record_flush_lsn(timeline, flush, sent_at),
+            match session.wal_positions(PROBE_TIMEOUT).await {
+                Ok(wal) => self.record_wal(timeline, wal, sent_at),
                 Err(_) => {
                     // If the next probe is not answered either, it reports the silence.
                     self.silent_since.get_or_insert(sent_at);
@@ -389,8 +392,25 @@ impl ProbeLoop {
             .is_ok()
     }
 
-    fn record_flush_lsn(&mut self, timeline: TimelineId, flush: Lsn, sent_at: Mono) {
-        let shared = &self.shared;
+    /// Records how PostgreSQL started. The gate opens only after the first probe.
+    async fn record_start(&self, session: &Session, probe: &pgha_postgres::Probe) {
+        let known = self
+            .server
+            .run
+            .lock()
+            .started_at
+            .replace(probe.started_at_micros);
+        if known.is_none() && !probe.in_recovery {
+            match session.startup_checkpoint(PROBE_TIMEOUT).await {
+                Ok(end) => self.server.run.lock().recovery_end = end,
+                Err(error) => tracing::debug!(%error, "could not read the first transaction ID"),
+            }
+        }
+    }
+
+    fn record_wal(&mut self, timeline: TimelineId, wal: WalPositions, sent_at: Mono) {
+        self.server.run.lock().wal = Some((sent_at, wal));
+        let (shared, flush) = (&self.shared, wal.flush);
         shared.holder.flush_lsn.store(flush.0, Ordering::Release);
         shared
             .flush_read_at

@@ -27,10 +27,10 @@ use x509_cert::spki::AlgorithmIdentifierOwned;
 /// A TLS connector that by default verifies no certificate. If the server must authenticate, it
 /// proves on the same connection that it knows the password (`channel_binding`).
 #[derive(Clone)]
-pub(super) struct LibpqTls {
-    /// Set only if the certificate is verified. Otherwise the context is created when a server
-    /// offers TLS, because OpenSSL's first use takes 2 MiB of memory.
-    verifier: Option<SslContext>,
+pub struct LibpqTls {
+    /// If unset, a context is created when a server offers TLS, because OpenSSL's first use takes
+    /// 2 MiB of memory.
+    context: Option<SslContext>,
     requires_binding: bool,
     checks_name: bool,
 }
@@ -40,15 +40,23 @@ impl LibpqTls {
     /// with a specific error.
     pub(super) const fn new(requires_binding: bool) -> Self {
         Self {
-            verifier: None,
+            context: None,
             requires_binding,
             checks_name: false,
         }
     }
 
+    /// Accepts any certificate, like `sslmode=require`. All connections share one context.
+    pub fn unverified() -> Result<Self, ErrorStack> {
+        Ok(Self {
+            context: Some(context()?.build()),
+            ..Self::new(false)
+        })
+    }
+
     /// Accepts only certificates signed by a CA in `root`, like `sslmode=verify-ca` and
     /// `verify-full`.
-    pub(super) fn verifying(root: &Path, checks_name: bool) -> Result<Self, ErrorStack> {
+    pub fn verifying(root: &Path, checks_name: bool) -> Result<Self, ErrorStack> {
         let mut context = context()?;
         context.set_verify(SslVerifyMode::PEER);
         match root == Path::new("system") {
@@ -56,10 +64,21 @@ impl LibpqTls {
             false => context.set_ca_file(root)?,
         }
         Ok(Self {
-            verifier: Some(context.build()),
+            context: Some(context.build()),
             requires_binding: false,
             checks_name,
         })
+    }
+
+    /// Encrypts a connection to `host`.
+    pub async fn connect<S>(&self, host: &str, stream: S) -> io::Result<Stream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        self.handshake(host)
+            .connect(stream)
+            .await
+            .map_err(io::Error::other)
     }
 
     pub(super) fn handshake(&self, host: &str) -> Handshake {
@@ -73,20 +92,27 @@ impl LibpqTls {
 fn context() -> Result<SslContextBuilder, ErrorStack> {
     let mut context = SslContext::builder(SslMethod::tls_client())?;
     context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
-    context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER);
+    // Without `RELEASE_BUFFERS`, each idle connection would keep 34 KiB.
+    context.set_mode(
+        SslMode::ACCEPT_MOVING_WRITE_BUFFER
+            | SslMode::ENABLE_PARTIAL_WRITE
+            | SslMode::RELEASE_BUFFERS,
+    );
+    // Saves one system call for each record.
+    context.set_read_ahead(true);
     Ok(context)
 }
 
 /// A connection that is about to be encrypted.
-pub(super) struct Handshake {
+pub struct Handshake {
     client: LibpqTls,
     host: String,
 }
 
 impl Handshake {
     fn ssl(&self) -> Result<Ssl, ErrorStack> {
-        let mut ssl = match &self.client.verifier {
-            Some(verifier) => Ssl::new(verifier)?,
+        let mut ssl = match &self.client.context {
+            Some(context) => Ssl::new(context)?,
             None => Ssl::new(&context()?.build())?,
         };
         let host = &self.host;
@@ -154,9 +180,16 @@ where
 }
 
 /// An encrypted connection.
-pub(super) struct Stream<S> {
+pub struct Stream<S> {
     stream: SslStream<S>,
     hash: Option<Vec<u8>>,
+}
+
+impl<S> Stream<S> {
+    /// The data for SCRAM channel binding, if the server's certificate supports it.
+    pub fn certificate_hash(&self) -> Option<&[u8]> {
+        self.hash.as_deref()
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> tls::TlsStream for Stream<S> {

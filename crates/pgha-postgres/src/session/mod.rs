@@ -17,6 +17,7 @@ mod prewarm;
 mod probe;
 mod promote;
 mod receiver;
+mod recovery_end;
 pub mod reload;
 pub mod replication;
 pub mod response;
@@ -48,8 +49,8 @@ pub use response::with_timeout;
 
 pub use login_probe::{LoginOutcome, asks_for_password, log_in, try_login};
 pub(crate) use probe::timeline_of_walfile;
-pub use probe::{Probe, Receiver, Slot, WalSender};
-pub use promote::PromoteError;
+pub use probe::{Probe, Receiver, Slot, WalPositions, WalSender};
+pub use promote::{PromoteError, Promoted};
 pub use receiver::{EndOfWal, StopReceiverError};
 pub use reload::{ReloadError, ReloadReport};
 pub use slots::{LogicalPosition, SlotSpec};

@@ -20,6 +20,8 @@ pub struct Probe {
     pub timeline: TimelineId,
     /// Primary: flushed to disk up to here.
     pub flush: Option<Lsn>,
+    /// Primary: inserted into the WAL buffers up to here.
+    pub insert: Option<Lsn>,
     /// Standby: received and flushed up to here since it started. `None` until it receives WAL.
     pub receive: Option<Lsn>,
     /// Standby: replayed up to here.
@@ -46,6 +48,15 @@ pub struct Probe {
     pub checkpoint_timeline: TimelineId,
     /// Chosen at random by `initdb`.
     pub system_identifier: SystemIdentifier,
+}
+
+/// The WAL positions of a primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalPositions {
+    /// Flushed to disk up to here.
+    pub flush: Lsn,
+    /// Inserted into the WAL buffers up to here.
+    pub insert: Lsn,
 }
 
 /// A WAL receiver (manual, 28.2.5 "`pg_stat_wal_receiver`").
@@ -188,7 +199,19 @@ impl Session {
         rows.first().map(parse_receiver).transpose()
     }
 
-    /// The end of the WAL that is safe on this node's disk: cheap enough for every renewal.
+    /// The WAL positions of a primary: cheap enough for every renewal.
+    pub async fn wal_positions(&self, limit: Duration) -> Result<WalPositions, SessionError> {
+        let rows = self
+            .prepared_rows(("pgha_wal", WAL_POSITIONS), limit)
+            .await?;
+        let row = rows.one()?;
+        Ok(WalPositions {
+            flush: row.required("flush_lsn")?,
+            insert: row.required("insert_lsn")?,
+        })
+    }
+
+    /// The end of the WAL that is safe on this node's disk.
     pub async fn flush_lsn(&self, limit: Duration) -> Result<Lsn, SessionError> {
         let rows = self.prepared_rows(("pgha_flush", FLUSH_LSN), limit).await?;
         let Some(text) = rows.first().and_then(Row::first_text) else {
@@ -221,6 +244,7 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         in_recovery: row.flag("in_recovery"),
         timeline: TimelineId(0),
         flush: row.optional("flush_lsn")?,
+        insert: row.optional("insert_lsn")?,
         receive: row.optional("receive_lsn")?,
         replay: row.optional("replay_lsn")?,
         replay_paused: row.flag("replay_paused"),
@@ -289,6 +313,7 @@ const BASE: &str = "\
 SELECT r AS in_recovery,
  CASE WHEN NOT r THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_flush_lsn()) END AS walfile,
  CASE WHEN NOT r THEN pg_catalog.pg_current_wal_flush_lsn() END AS flush_lsn,
+ CASE WHEN NOT r THEN pg_catalog.pg_current_wal_insert_lsn() END AS insert_lsn,
  CASE WHEN r THEN pg_catalog.pg_last_wal_receive_lsn() END AS receive_lsn,
  CASE WHEN r THEN pg_catalog.pg_last_wal_replay_lsn() END AS replay_lsn,
  CASE WHEN r THEN pg_catalog.pg_is_wal_replay_paused() END AS replay_paused,
@@ -319,6 +344,9 @@ const SLOTS: &str = "\
 SELECT slot_name, slot_type, plugin, datoid, active_pid, restart_lsn, wal_status, temporary,
  pg_catalog.to_jsonb(s) ->> 'failover' AS failover, pg_catalog.to_jsonb(s) ->> 'synced' AS synced
 FROM pg_catalog.pg_get_replication_slots() AS s ORDER BY slot_name";
+
+const WAL_POSITIONS: &str = "\
+SELECT pg_catalog.pg_current_wal_flush_lsn() AS flush_lsn, pg_catalog.pg_current_wal_insert_lsn() AS insert_lsn";
 
 /// The end of WAL that is safe on this node's disk, and nothing else.
 const FLUSH_LSN: &str = "\

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use pgha_core::continuity::RecoveryEnd;
 use pgha_core::{Lsn, TimelineId};
 use tokio::time::Instant;
 
@@ -64,10 +65,19 @@ pub enum PromoteError {
     },
 }
 
+/// The result of a promotion.
+#[derive(Clone, Copy, Debug)]
+pub struct Promoted {
+    /// Where the new timeline begins.
+    pub fork_lsn: Lsn,
+    /// `None` if recovery ended before its last position could be observed.
+    pub recovery_end: Option<RecoveryEnd>,
+}
+
 impl Session {
     /// Promotes to exactly the timeline `assigned` and verifies the result. `own` is this standby's
-    /// current timeline. Terminates sessions that block replay. Returns where the new timeline
-    /// begins. Any progress restarts `limit` and calls `on_progress`.
+    /// current timeline. Terminates sessions that block replay. Any progress restarts `limit` and
+    /// calls `on_progress`.
     pub async fn promote(
         &self,
         data_dir: &Path,
@@ -75,27 +85,33 @@ impl Session {
         assigned: TimelineId,
         limit: Duration,
         on_progress: impl Fn(),
-    ) -> Result<Lsn, PromoteError> {
+    ) -> Result<Promoted, PromoteError> {
         let before = self.recovery_status(limit).await?;
         if let Some(timeline) = before.timeline {
             return Err(PromoteError::NotInRecovery { timeline });
         }
         blocking_io(|| block_timelines(data_dir, own, assigned))?;
+        let mut replayed = self.replayed(limit).await?;
         self.value("SELECT pg_catalog.pg_promote(false)", limit)
             .await?;
         let found = self
-            .await_primary(data_dir, before, limit, on_progress)
+            .await_primary(data_dir, before, &mut replayed, limit, on_progress)
             .await?;
         if found != assigned {
             return Err(PromoteError::OtherTimeline { found, assigned });
         }
-        Ok(blocking_io(|| verify_promoted(data_dir, own, assigned))?)
+        let fork_lsn = blocking_io(|| verify_promoted(data_dir, own, assigned))?;
+        Ok(Promoted {
+            fork_lsn,
+            recovery_end: replayed.filter(|it| it.lsn == fork_lsn),
+        })
     }
 
     async fn await_primary(
         &self,
         data_dir: &Path,
         mut last: RecoveryStatus,
+        replayed: &mut Option<RecoveryEnd>,
         limit: Duration,
         on_progress: impl Fn(),
     ) -> Result<TimelineId, PromoteError> {
@@ -136,16 +152,14 @@ impl Session {
             }
             last = now;
             let next_poll = Instant::now() + REPLAY_POLL_INTERVAL;
-            while Instant::now() < next_poll && self.is_in_recovery(limit).await? {
+            while Instant::now() < next_poll
+                && let Some(latest) = self.replayed(limit).await?
+            {
+                *replayed = Some(latest);
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             stalled += began.elapsed().min(ROUND_MAX);
         }
-    }
-
-    async fn is_in_recovery(&self, limit: Duration) -> Result<bool, SessionError> {
-        let sql = "SELECT pg_catalog.pg_is_in_recovery()";
-        Ok(self.value(sql, limit).await?.as_deref() == Some("t"))
     }
 
     /// Terminates the sessions that block replay, and returns their number. For a lock conflict,

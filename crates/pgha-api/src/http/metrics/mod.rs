@@ -39,7 +39,8 @@ pub fn proxy_metrics_response(stats: &Stats) -> Response {
     encode_response(&proxy_metrics(stats).collect::<Vec<_>>())
 }
 
-fn encode_response(families: &[MetricFamily]) -> Response {
+/// The response to a scrape of these metrics.
+pub fn encode_response(families: &[MetricFamily]) -> Response {
     match TextEncoder::new().encode_to_string(families) {
         Ok(text) => ([(header::CONTENT_TYPE, TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),

@@ -178,7 +178,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         .ensure_slots_evicting_stale(&wanted, PROMOTE_TIMEOUT)
         .await?;
     report_progress();
-    let fork_lsn = session
+    let promoted = session
         .promote(
             &server.layout.data_dir,
             own,
@@ -187,6 +187,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
             report_progress,
         )
         .await?;
+    server.run.lock().recovery_end = promoted.recovery_end;
     let fork_row_lsn = session
         .create_fork_row(record.timeline, &fork.fork_id, PROMOTE_TIMEOUT)
         .await?;
@@ -196,7 +197,7 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     let opened = Opened {
         epoch,
         timeline: record.timeline,
-        fork_lsn: Some(fork_lsn),
+        fork_lsn: Some(promoted.fork_lsn),
         fork_row_lsn: Some(fork_row_lsn),
         steps: Vec::new(),
     };

@@ -182,7 +182,7 @@ impl Node {
     pub(crate) async fn promote(&self, session: &Session, own: u32, assigned: u32) -> Lsn {
         let (own, assigned) = (TimelineId(own), TimelineId(assigned));
         let promoted = session.promote(&self.layout.data_dir, own, assigned, LIMIT, || ());
-        promoted.await.unwrap()
+        promoted.await.unwrap().fork_lsn
     }
 
     pub(crate) fn clone_options(&self, port: u16) -> CloneOptions {

@@ -1,0 +1,16 @@
+//! Facts about the current run of PostgreSQL that proxies need to keep their sessions.
+
+use pgha_core::Mono;
+use pgha_core::continuity::RecoveryEnd;
+use pgha_postgres::session::WalPositions;
+
+/// Reset at each start of PostgreSQL.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CurrentRun {
+    /// The postmaster's start time in microseconds since 1970.
+    pub started_at: Option<i64>,
+    /// On a primary: how it left recovery, if that is known exactly.
+    pub recovery_end: Option<RecoveryEnd>,
+    /// On a primary: its latest WAL positions, and when the query for them was sent.
+    pub wal: Option<(Mono, WalPositions)>,
+}
