@@ -79,6 +79,27 @@ fn print(session: &Session, json: &str) -> Result {
         .ok_or(CtlError::Reported(1))
 }
 
+/// The table of the sessions of `pgha proxy --keep-sessions`. Empty without such a proxy.
+fn proxy_sessions(report: &DrillReport) -> String {
+    let row = |switchover: &Switchover| {
+        let counts = switchover.sessions.as_ref()?;
+        let ended = counts.ended.iter();
+        let ended: Vec<_> = ended
+            .map(|(reason, count)| format!("{reason}: {count}"))
+            .collect();
+        Some([
+            switchover.to.to_string(),
+            counts.kept.to_string(),
+            output::cell((!ended.is_empty()).then(|| ended.join(", "))),
+        ])
+    };
+    let rows: Vec<_> = report.switchovers.iter().filter_map(row).collect();
+    match rows.is_empty() {
+        true => String::new(),
+        false => output::format_table(&["TO", "SESSIONS KEPT", "SESSIONS ENDED"], rows) + "\n",
+    }
+}
+
 fn text(report: &DrillReport) -> String {
     let row = |switchover: &Switchover| {
         let missing = switchover
@@ -103,8 +124,9 @@ fn text(report: &DrillReport) -> String {
         .ok()
         .and_then(|at| jiff::Timestamp::from_second(at).ok());
     format!(
-        "{}{}: {}\n",
+        "{}{}{}: {}\n",
         table.unwrap_or_default(),
+        proxy_sessions(report),
         output::cell(at),
         output::on_one_line(&report.summary())
     )

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::StreamExt as _;
-use pgha_core::MemberName;
+use pgha_core::continuity::SessionCounts;
 use pgha_core::drill::{Application, DrillReport, Switchover};
 use pgha_core::profile::differences;
 use pgha_core::text::single_line;
+use pgha_core::{Level, MemberName};
+use pgha_guard::clock;
 use pgha_node::context::Joined;
 use pgha_node::operations::primary_change::PrimaryChange;
 use pgha_node::rpc::Refused;
@@ -28,6 +30,8 @@ use crate::{HealthMonitor, drift, probe};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for the former primary to stream again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time for the proxies to restore their sessions.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long because a member visits each of its databases.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Limits the report, which is part of every Raft snapshot.
@@ -201,6 +205,7 @@ impl DrillRun<'_> {
             ));
         }
         (self.on_progress)(format!("switching over from {from} to {to}"));
+        let counts = self.monitor.node.session_proxies.totals(clock::now());
         let mut switchover = Switchover {
             to: to.clone(),
             gap_ms: self.hand_over(to).await?,
@@ -208,6 +213,7 @@ impl DrillRun<'_> {
         };
         let checked = async {
             self.wait_until_streaming(from).await?;
+            switchover.sessions = self.proxy_sessions_since(counts).await;
             let missing = self.wait_for_applications(to, applications.clone()).await?;
             applications.retain(|application| !missing.contains(application));
             switchover.missing = missing.into_iter().take(MISSING_MAX).collect();
@@ -265,6 +271,17 @@ impl DrillRun<'_> {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Waits for the proxies to restore their sessions, and returns how their counts have grown.
+    async fn proxy_sessions_since(&self, before: Option<SessionCounts>) -> Option<SessionCounts> {
+        let level = self.joined.raft.state().borrow().state.level;
+        let before = before.filter(|_| level >= Level::FOURTH)?;
+        let (proxies, began) = (&self.monitor.node.session_proxies, clock::now());
+        while !proxies.are_restored(began, clock::now()) && clock::now() < began + RESTORE_TIMEOUT {
+            sleep(POLL_INTERVAL).await;
+        }
+        Some(proxies.totals(clock::now())?.since(&before))
     }
 
     /// Waits for the busy applications to reconnect. Returns all that have not, the busy ones
