@@ -28,7 +28,7 @@ const MEMBER_USER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A listening socket. On Linux the accepted sockets inherit its options, which saves a handful of
 /// system calls for each connection.
-pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
@@ -63,7 +63,7 @@ pub(crate) async fn connect_local(
 }
 
 /// Connects to another member, with keepalives that detect its failure quickly.
-pub(crate) async fn connect_member(
+pub async fn connect_member(
     address: SocketAddr,
     kind: PortKind,
     limit: Duration,

@@ -83,7 +83,7 @@ enum Command {
     /// Run a proxy to the cluster on an application host.
     ///
     /// The application then connects to localhost.
-    Proxy(proxy::ProxyArgs),
+    Proxy(Box<proxy::ProxyArgs>),
     /// Generate the cluster secret that members authenticate with.
     Secret {
         #[command(subcommand)]

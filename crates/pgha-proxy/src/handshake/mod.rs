@@ -6,7 +6,7 @@ mod cancel;
 mod first_bytes;
 mod hold;
 mod plan;
-mod proxy_header;
+pub(crate) mod proxy_header;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -40,7 +40,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Option<SocketAddr>, usize)>, 
 }
 
 /// The header for a client of this process.
-pub(super) fn write(client: SocketAddr, port: SocketAddr) -> Vec<u8> {
+pub fn write(client: SocketAddr, port: SocketAddr) -> Vec<u8> {
     // Both addresses have to be of one family.
     let port = match (client, port) {
         (SocketAddr::V4(_), SocketAddr::V6(_)) => ([0, 0, 0, 0], port.port()).into(),

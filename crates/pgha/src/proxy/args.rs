@@ -6,9 +6,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use pgha_proxy::Listen;
+use pgha_proxy::{Limits, Listen};
+use pgha_session_proxy::Config;
 
 use super::endpoints::{self, Endpoint};
+use super::session_args::SessionArgs;
 use super::variables::{self, HTTP_LISTEN, LISTEN, LOG_LEVEL, LOG_LEVELS};
 
 const READ_ONLY_PORT: &str = "7432";
@@ -43,8 +45,8 @@ pub(crate) struct ProxyArgs {
         default_value = "127.0.0.1:7432"
     )]
     listen_read_only: ListenAddress,
-    /// Also accept read-write connections on a Unix socket in this directory. These connections
-    /// reach the members unencrypted.
+    /// Also accept read-write connections on a Unix socket in this directory. Without
+    /// --keep-sessions, these connections reach the members unencrypted.
     #[arg(long, env = "PGHA_SOCKET_DIR", value_name = "DIRECTORY")]
     pub(super) socket_dir: Option<PathBuf>,
     /// How long to hold a new connection while there is no primary, in milliseconds.
@@ -79,6 +81,8 @@ pub(crate) struct ProxyArgs {
     /// Log level.
     #[arg(long, env = variables::name(LOG_LEVEL), value_name = "LEVEL", default_value = "info", value_parser = LOG_LEVELS)]
     pub(super) log_level: String,
+    #[command(flatten)]
+    sessions: SessionArgs,
 }
 
 /// Where to listen, if at all.
@@ -129,6 +133,24 @@ impl ProxyArgs {
             (&self.listen_read_only, "--listen-read-only"),
         ];
         addresses.map(|(address, flag)| Some((address.0?, flag)))
+    }
+
+    /// The configuration for `--keep-sessions`, or what is wrong with the command line.
+    pub(super) fn session_config(&self, limits: &Limits) -> Result<Option<Config>, String> {
+        if !self.sessions.keep_sessions {
+            return Ok(None);
+        }
+        let mut listeners = self.listeners().into_iter().flatten();
+        if let Some((address, flag)) = listeners.find(|(address, _)| !address.ip().is_loopback()) {
+            return Err(format!(
+                "{flag} {address} is not a loopback address: with --keep-sessions, applications send \
+                 their passwords to the proxy unencrypted; listen on 127.0.0.1, and run the proxy on \
+                 the application's host or in its pod"
+            ));
+        }
+        self.sessions
+            .config(self.hold(), self.send_proxy, limits.clone())
+            .map(Some)
     }
 
     /// The members, or what is wrong with the command line.

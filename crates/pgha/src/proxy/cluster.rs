@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use pgha_core::{Epoch, MemberName};
 use pgha_proxy::{Origins, ReadOnlyAddress, ReadOnlyTarget, Route, Routes};
+use pgha_session_proxy::MemberAddress;
 
 use super::probe::{Health, ProbeResult};
-use super::resolver::MemberAddress;
 
 /// After this many consecutive unanswered polls, a host counts as lost and its sessions are closed.
 const MISSED_POLLS: u32 = 2;

@@ -12,12 +12,15 @@
 //!
 //! Health checks only choose the route. A wrong or late answer costs a hop: the primary's own gate
 //! checks every write.
+//!
+//! With `--keep-sessions`, [`pgha_session_proxy`] serves the ports instead of [`pgha_proxy`].
 
 mod args;
 mod cluster;
 mod endpoints;
 mod probe;
 mod resolver;
+mod session_args;
 mod socket;
 mod variables;
 mod watch;
@@ -31,13 +34,15 @@ use anyhow::Context as _;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use pgha_api::http::metrics::proxy_metrics_response;
-use pgha_proxy::{Gate, Limits, Ports, ReadOnlyAdmission, Route, Routes, Stats, Wiring};
+use pgha_api::http::metrics::{encode_response, proxy_metrics_response};
+use pgha_proxy::{Gate, Limits, Ports, ReadOnlyAdmission, Route, Routes, Wiring};
 use pgha_runtime::logging::{self, LogConfig, LogFormat};
+use pgha_session_proxy::{Config, Proxy};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -58,8 +63,16 @@ pub(crate) use args::ProxyArgs;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
-    let endpoints = match args.endpoints() {
-        Ok(endpoints) => endpoints,
+    pgha_proxy::raise_file_limit();
+    let limits = Limits {
+        shutdown_grace: SHUTDOWN_GRACE,
+        ..Limits::default()
+    };
+    let checked = args
+        .endpoints()
+        .and_then(|it| Ok((it, args.session_config(&limits)?)));
+    let (endpoints, sessions) = match checked {
+        Ok(checked) => checked,
         Err(mistake) => {
             eprintln!("pgha: {mistake}; see `pgha proxy --help`");
             return ExitCode::from(EXIT_USAGE);
@@ -75,7 +88,7 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
         .build();
     let result = runtime
         .context("could not start the runtime")
-        .and_then(|runtime| runtime.block_on(run(args, endpoints)));
+        .and_then(|runtime| runtime.block_on(run(args, endpoints, limits, sessions)));
     logging::shutdown();
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -87,36 +100,56 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
 }
 
 /// Serves until SIGTERM or SIGINT.
-async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
+async fn run(
+    args: &ProxyArgs,
+    endpoints: Vec<Endpoint>,
+    limits: Limits,
+    sessions: Option<Config>,
+) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    pgha_proxy::raise_file_limit();
-    let limits = Limits {
-        shutdown_grace: SHUTDOWN_GRACE,
-        ..Limits::default()
-    };
     // A client of the unix socket has two more descriptors.
     let socket_clients_max = (limits.connections_max / 4).max(1);
     let [read_write, read_only] = args.listeners();
-    let ports = Ports::bind_some(read_write, read_only, limits)?;
     let hold = args.hold();
     let first = Routes {
         hold_timeout: hold,
         ..Routes::hold("no member has been reached yet")
     };
     let (routes, receiver) = tokio::sync::watch::channel(Arc::new(first));
-    if let Some(address) = args.http_listen {
-        start_http(address, ports.stats(), receiver.clone()).await?;
-    }
-    // These ports have no PostgreSQL of their own, and take no connection from another member.
-    let wiring = Wiring {
-        gate: Arc::new(Gate::new()),
-        admission: Arc::new(ReadOnlyAdmission::new()),
-        routes: receiver,
-        cluster: Arc::new(OnceLock::new()),
-    };
+    let (members, addresses) = tokio::sync::watch::channel(Vec::new());
     let cancel = CancellationToken::new();
-    let mut serving = std::pin::pin!(ports.run(wiring, cancel.clone()));
+    let (metrics, mut serving) = match sessions {
+        Some(config) => {
+            let proxy = Proxy::bind(args.listeners(), config, receiver.clone())?;
+            let metrics = proxy.metrics();
+            (
+                get(async move || encode_response(&metrics.collect())),
+                proxy
+                    .run(addresses, cancel.clone())
+                    .map(anyhow::Ok)
+                    .boxed_local(),
+            )
+        }
+        None => {
+            let ports = Ports::bind_some(read_write, read_only, limits)?;
+            let stats = ports.stats();
+            // These ports have no PostgreSQL of their own, and no member forwards to them.
+            let wiring = Wiring {
+                gate: Arc::new(Gate::new()),
+                admission: Arc::new(ReadOnlyAdmission::new()),
+                routes: receiver.clone(),
+                cluster: Arc::new(OnceLock::new()),
+            };
+            (
+                get(async move || proxy_metrics_response(&stats)),
+                ports.run(wiring, cancel.clone()).err_into().boxed_local(),
+            )
+        }
+    };
+    if let Some(address) = args.http_listen {
+        start_http(address, metrics, receiver).await?;
+    }
     let _socket = match (&args.socket_dir, read_write) {
         (Some(directory), Some((port, _))) => {
             Some(socket::open(directory, port, socket_clients_max).await?)
@@ -130,8 +163,8 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
     let resolver = Resolver::new(endpoints, [read_write, read_only]);
     let cluster = Cluster::new(hold, args.send_proxy);
     tokio::select! {
-        result = &mut serving => return Ok(result?),
-        never = watch(resolver, cluster, routes, manager.as_ref()) => match never {},
+        result = &mut serving => return result,
+        never = watch(resolver, cluster, routes, members, manager.as_ref()) => match never {},
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
@@ -142,7 +175,7 @@ async fn run(args: &ProxyArgs, endpoints: Vec<Endpoint>) -> anyhow::Result<()> {
         manager.notify(&NotifyState::Stopping);
     }
     cancel.cancel();
-    Ok(serving.await?)
+    serving.await
 }
 
 /// Limit on concurrent HTTP clients. Further ones wait to be accepted.
@@ -156,17 +189,14 @@ type RoutesReceiver = tokio::sync::watch::Receiver<Arc<Routes>>;
 /// Starts serving `/metrics` and `/health`.
 async fn start_http(
     address: SocketAddr,
-    stats: Arc<Stats>,
+    metrics: MethodRouter,
     routes: RoutesReceiver,
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener = listener
         .with_context(|| format!("could not listen on {address} (change --http-listen)"))?;
     let router = Router::new()
-        .route(
-            "/metrics",
-            get(async move || proxy_metrics_response(&stats)),
-        )
+        .route("/metrics", metrics)
         .route("/health", get(health).with_state(routes));
     tokio::spawn(serve_http(listener, router));
     Ok(())

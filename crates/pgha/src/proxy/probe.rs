@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_http_client::{Connection, StatusCode};
+use pgha_session_proxy::MemberAddress;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-
-use super::resolver::MemberAddress;
 
 /// Timeout for all health checks of a member together, and for connecting to its application port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,12 +1,12 @@
 //! Resolves the members' names periodically: one name may stand for several members, and addresses
 //! change.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use pgha_proxy::Listen;
+use pgha_session_proxy::MemberAddress;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -15,25 +15,6 @@ use super::endpoints::Endpoint;
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A name service may answer with any number of addresses.
 const ADDRESSES_MAX: usize = 64;
-
-/// A member at one of its addresses.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct MemberAddress {
-    /// The host as given on the command line.
-    pub(super) host: String,
-    pub(super) read_write: SocketAddr,
-    pub(super) read_only: SocketAddr,
-    pub(super) health: SocketAddr,
-}
-
-impl fmt::Display for MemberAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host == self.read_write.ip().to_string() {
-            return write!(f, "{}", self.read_write);
-        }
-        write!(f, "{} ({})", self.host, self.read_write)
-    }
-}
 
 /// An endpoint with its last successful resolution, so that a DNS outage does not compound a
 /// member's outage.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pgha_proxy::Routes;
+use pgha_session_proxy::MemberAddress;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::cluster::Cluster;
 use super::probe::{ProbeResult, Prober};
-use super::resolver::{MemberAddress, Resolver};
+use super::resolver::Resolver;
 use crate::service_manager::ServiceManager;
 
 /// Interval between polls of a member. New connections do not wait for it, because members forward
@@ -29,11 +30,12 @@ enum Update {
     Probed(MemberAddress, ProbeResult),
 }
 
-/// Keeps the routes up to date. Never returns.
+/// Keeps the routes and the members' addresses up to date. Never returns.
 pub(super) async fn watch(
     mut resolver: Resolver,
     mut cluster: Cluster,
     routes: watch::Sender<Arc<Routes>>,
+    members: watch::Sender<Vec<MemberAddress>>,
     manager: Option<&ServiceManager>,
 ) -> Infallible {
     let (updates, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
@@ -63,6 +65,7 @@ pub(super) async fn watch(
                     };
                     pollers.entry(address.clone()).or_insert_with(spawn_poller);
                 }
+                members.send_replace(addresses.clone());
                 cluster.set_addresses(addresses);
             }
             Some(Update::Probed(address, result)) => cluster.record_probe(&address, result),

@@ -1,0 +1,172 @@
+//! Accepts clients, and distributes them over the worker threads.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use pgha_proxy::{FirstPacket, Listen, PortKind, Routes, parse_first_packet};
+use pgha_session::Session;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{Config, MemberAddress};
+use crate::driver::Driver;
+use crate::metrics::Metrics;
+use crate::poll::poll_members;
+use crate::shared::Shared;
+use crate::sockets::linger;
+use crate::upstream;
+use crate::view::Stage;
+
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long the sessions that outlast a drain get to send their error.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The bound ports of a proxy that keeps sessions.
+pub struct Proxy {
+    shared: Arc<Shared>,
+    listeners: [Option<TcpListener>; 2],
+    workers: Vec<Handle>,
+    connections: Arc<Semaphore>,
+    next_id: AtomicUsize,
+}
+
+impl Proxy {
+    /// Binds the read-write and the read-only port.
+    pub fn bind(
+        ports: [Option<Listen>; 2],
+        config: Config,
+        routes: watch::Receiver<Arc<Routes>>,
+    ) -> anyhow::Result<Self> {
+        let bind = |(address, flag): Listen| {
+            let listener = pgha_proxy::listen(address).and_then(TcpListener::from_std);
+            listener.with_context(|| format!("could not listen on {address} (change {flag})"))
+        };
+        let [read_write, read_only] = ports.map(|port| port.map(bind).transpose());
+        let workers: io::Result<_> = (0..config.limits.workers).map(|_| start_worker()).collect();
+        Ok(Self {
+            listeners: [read_write?, read_only?],
+            workers: workers.context("could not start a worker thread")?,
+            connections: Arc::new(Semaphore::new(config.limits.connections_max)),
+            shared: Arc::new(Shared::new(config, routes, Metrics::new()?)),
+            next_id: AtomicUsize::new(0),
+        })
+    }
+
+    pub fn metrics(&self) -> Metrics {
+        self.shared.metrics.clone()
+    }
+
+    /// Serves until `stop`, and then until the open transactions have finished or timed out.
+    pub async fn run(self, members: watch::Receiver<Vec<MemberAddress>>, stop: CancellationToken) {
+        let shared = Arc::clone(&self.shared);
+        tokio::select! {
+            () = self.serve(stop) => {}
+            never = poll_members(&shared, members) => match never {},
+            never = shared.metrics.log_increases() => match never {},
+        }
+    }
+
+    async fn serve(self, stop: CancellationToken) {
+        let [read_write, read_only] = &self.listeners;
+        tokio::select! {
+            never = self.accept(read_write.as_ref(), PortKind::ReadWrite) => match never {},
+            never = self.accept(read_only.as_ref(), PortKind::ReadOnly) => match never {},
+            () = stop.cancelled() => {}
+        }
+        drop(self.listeners);
+        let grace = self.shared.config.limits.shutdown_grace;
+        for (stage, limit) in [(Stage::Draining, grace), (Stage::Stopping, STOP_TIMEOUT)] {
+            self.shared.update_view(|view| view.stage = stage);
+            // Only sessions subscribe to the view.
+            let _ = timeout(limit, self.shared.view.closed()).await;
+        }
+    }
+
+    async fn accept(&self, listener: Option<&TcpListener>, port: PortKind) -> Infallible {
+        let Some(listener) = listener else {
+            return pending().await;
+        };
+        loop {
+            let permit = Arc::clone(&self.connections).acquire_owned().await;
+            let Ok(client) = listener
+                .accept()
+                .await
+                .and_then(|(client, _)| client.into_std())
+            else {
+                sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            };
+            let (shared, id) = (
+                Arc::clone(&self.shared),
+                self.next_id.fetch_add(1, Ordering::Relaxed),
+            );
+            self.workers[id % self.workers.len()].spawn(async move {
+                let limit = shared.config.limits.startup_timeout;
+                // Boxed, so that a long session does not keep the memory.
+                match Box::pin(timeout(limit, admit(shared, id, port, client))).await {
+                    Ok(Ok(Some(driver))) => linger(driver.run().await).await,
+                    Ok(Err(error)) => tracing::debug!("connection rejected: {error:#}"),
+                    Ok(Ok(None)) | Err(_) => {}
+                }
+                drop(permit);
+            });
+        }
+    }
+}
+
+/// Each thread has a runtime of its own, so that relaying a message wakes no other thread.
+fn start_worker() -> io::Result<Handle> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("sessions".to_owned());
+    thread.spawn(move || runtime.block_on(pending::<()>()))?;
+    Ok(handle)
+}
+
+/// Reads the client's first packets. Returns `None` if they start no session.
+async fn admit(
+    shared: Arc<Shared>,
+    id: usize,
+    port: PortKind,
+    client: std::net::TcpStream,
+) -> anyhow::Result<Option<Box<Driver>>> {
+    let (peer, mut client) = (client.peer_addr()?, TcpStream::from_std(client)?);
+    let mut bytes = Vec::with_capacity(512);
+    loop {
+        match parse_first_packet(&bytes)? {
+            None if client.read_buf(&mut bytes).await? == 0 => return Ok(None),
+            None => {}
+            Some((FirstPacket::Ssl | FirstPacket::GssEncryption, size)) => {
+                bytes.drain(..size);
+                client.write_all(b"N").await?;
+            }
+            Some((FirstPacket::Startup, size)) => {
+                let mut session = Session::new(&bytes[..size], shared.config.session);
+                session.receive_from_client(&bytes[size..]);
+                return Ok(Some(Driver::new(shared, id, port, (client, peer), session)));
+            }
+            Some((FirstPacket::Cancel, size)) => {
+                if let Some(target) = shared.registry.cancel(&bytes[8..size]).await {
+                    upstream::cancel(&shared.config, target)
+                        .await
+                        .context("could not forward a cancel request")?;
+                }
+                return Ok(None);
+            }
+            Some((FirstPacket::DirectTls | FirstPacket::Forward(_), _)) => {
+                anyhow::bail!(
+                    "--keep-sessions accepts only unencrypted connections from applications"
+                )
+            }
+        }
+    }
+}

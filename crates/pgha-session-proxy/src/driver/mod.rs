@@ -1,0 +1,206 @@
+//! Runs one session: gives its state machine the bytes, connections and facts that it needs.
+
+mod plan;
+mod task;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgha_core::Mono;
+use pgha_proxy::PortKind;
+use pgha_session::{EndReason, Event, Functions, Need, Session};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::time::sleep;
+
+use crate::config::MemberAddress;
+use crate::metrics::Counted;
+use crate::registry::CancelRequest;
+use crate::shared::{CacheEntry, Shared, now};
+use crate::sockets::Sockets;
+use crate::view::View;
+use task::{Running, Task};
+
+/// A session that has queued behind others still gets this long for its first attempt.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The search of a session for a server.
+struct Search {
+    since: Mono,
+    deadline: Mono,
+    failures: u32,
+    must_pause: bool,
+    _held: Counted,
+}
+
+impl Search {
+    fn count_failure(&mut self) {
+        self.failures += 1;
+        self.must_pause = true;
+    }
+
+    fn allow_first_attempt(&mut self) {
+        if self.failures == 0 {
+            self.deadline = self.deadline.max(now() + FIRST_ATTEMPT_TIMEOUT);
+        }
+    }
+}
+
+/// What a session has once its client is logged in.
+struct Established {
+    cancel_key: Vec<u8>,
+    cancels: mpsc::Receiver<CancelRequest>,
+    _counted: Counted,
+}
+
+pub(crate) struct Driver {
+    shared: Arc<Shared>,
+    view: watch::Receiver<Arc<View>>,
+    id: usize,
+    port: PortKind,
+    peer: SocketAddr,
+    session: Session,
+    sockets: Sockets,
+    /// The member of the server connection.
+    member: Option<Arc<MemberAddress>>,
+    connected_at: Mono,
+    established: Option<Established>,
+    search: Option<Search>,
+    /// The permission to move.
+    turn: Option<OwnedSemaphorePermit>,
+    /// The cache entry that this session is filling, and since when.
+    functions: Option<(Mono, CacheEntry<Arc<Functions>>)>,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        id: usize,
+        port: PortKind,
+        (client, peer): (TcpStream, SocketAddr),
+        session: Session,
+    ) -> Box<Self> {
+        Box::new(Self {
+            view: shared.view.subscribe(),
+            shared,
+            id,
+            port,
+            peer,
+            session,
+            sockets: Sockets {
+                client,
+                server: None,
+            },
+            member: None,
+            connected_at: Mono::ZERO,
+            established: None,
+            search: None,
+            turn: None,
+            functions: None,
+        })
+    }
+
+    /// Serves the session to its end, and returns the client's socket.
+    pub(crate) async fn run(mut self: Box<Self>) -> TcpStream {
+        let mut running: Option<(Task, Running)> = None;
+        loop {
+            self.handle_events();
+            let view = self.follow();
+            let task = self.plan(&view);
+            drop(view);
+            if self.session.need() == Need::Close {
+                break;
+            }
+            if task.as_ref() != running.as_ref().map(|(task, _)| task) {
+                running = task.map(|task| (task.clone(), self.start(task)));
+            }
+            let is_queued = matches!(running, Some((Task::TakeTurn { .. }, _)));
+            let deadline = self
+                .search
+                .as_ref()
+                .filter(|_| !is_queued)
+                .map(|it| it.deadline);
+            let (task, established) = (running.as_mut(), self.established.as_mut());
+            tokio::select! {
+                biased;
+                // First, because a large result keeps the sockets ready.
+                _ = self.view.changed() => {}
+                Some(request) = async { established?.cancels.recv().await } => self.cancel(request).await,
+                () = self.sockets.transfer(&mut self.session) => {}
+                Some(()) = async { sleep(deadline?.since(now())).await; Some(()) } => {
+                    self.session.end(EndReason::Timeout);
+                }
+                Some(done) = async { Some(task?.1.as_mut().await) } => {
+                    running = None;
+                    self.complete(done);
+                }
+            }
+        }
+        drop(running);
+        self.handle_events();
+        (self.turn, self.functions, self.search) = (None, None, None);
+        self.shared.registry.set_location(self.id, None);
+        if let Some(established) = self.established.take() {
+            self.shared
+                .registry
+                .remove_cancel_key(&established.cancel_key);
+        }
+        self.sockets.flush(&self.session).await;
+        self.sockets.client
+    }
+
+    async fn cancel(&mut self, request: CancelRequest) {
+        // The statement may still be in the client's socket.
+        tokio::select! {
+            biased;
+            () = self.sockets.transfer(&mut self.session) => {}
+            () = std::future::ready(()) => {}
+        }
+        if let (Some(key), Some(member)) = (self.session.cancel(), &self.member) {
+            let _ = request.send((Arc::clone(member), self.port, key.to_vec()));
+        }
+    }
+
+    fn handle_events(&mut self) {
+        let metrics = &self.shared.metrics;
+        while let Some(event) = self.session.next_event() {
+            match event {
+                Event::Started(cancel_key) => {
+                    metrics.sessions_total.inc();
+                    self.search = None;
+                    self.established = Some(Established {
+                        cancels: self.shared.registry.add_cancel_key(&cancel_key),
+                        cancel_key,
+                        _counted: Counted::new(&metrics.sessions),
+                    });
+                }
+                Event::ReadFunctions(functions) => {
+                    if let Some((since, mut entry)) = self.functions.take() {
+                        *entry = Some((since, functions));
+                    }
+                }
+                Event::Kept(reason) => {
+                    metrics.kept(reason).inc();
+                    self.search = None;
+                }
+                Event::Ended(reason, detail) => {
+                    metrics.ended(reason).inc();
+                    let [user, database, application] = ["user", "database", "application_name"]
+                        .map(|name| String::from_utf8_lossy(self.session.parameter(name)));
+                    if reason != EndReason::ProxyShutdown {
+                        tracing::info!(
+                            reason = reason.code(),
+                            ?user,
+                            ?database,
+                            ?application,
+                            ?detail,
+                            "terminated a connection because {}",
+                            reason.text()
+                        );
+                    }
+                }
+            }
+        }
+    }
+}

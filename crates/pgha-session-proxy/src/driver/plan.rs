@@ -1,0 +1,158 @@
+//! Applies the cluster's state to a session, and chooses what it waits for next.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pgha_proxy::PortKind;
+use pgha_session::{EndReason, Need};
+
+use super::task::Task;
+use super::{Driver, Search};
+use crate::metrics::Counted;
+use crate::shared::now;
+use crate::view::{Location, Stage, View};
+
+/// A change of the view ends this wait early.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+/// A crashing primary may still answer for this long after it has closed a connection.
+const CRASH_DELAY: Duration = Duration::from_millis(500);
+/// How long a session waits for one server to catch up before it tries another.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// As PostgreSQL's `authentication_timeout`.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Driver {
+    /// Tells the session to leave its server, or to give it up.
+    pub(super) fn follow(&mut self) -> Arc<View> {
+        let server = self.session.server();
+        let location = self
+            .member
+            .clone()
+            .map(|member| Location { member, server });
+        // Registered before the view is read, so that a drain either waits for this session or is
+        // seen by it. A session on an unidentified server would never leave.
+        let can_leave = server.is_some() || !self.session.is_attached();
+        self.shared
+            .registry
+            .set_location(self.id, location.clone().filter(|_| can_leave));
+        let view = Arc::clone(&self.view.borrow_and_update());
+        match view.stage {
+            Stage::Serving => {}
+            Stage::Draining => self.session.shut_down(),
+            Stage::Stopping => self.session.end(EndReason::ProxyShutdown),
+        }
+        if let Some(location) = location {
+            let leave = view.leave(self.port, &location);
+            let active_at = self.connected_at.max(self.session.answered_at());
+            let is_lost = view.is_gone(&location, active_at)
+                || server.is_some_and(|it| self.shared.history.read().is_superseded(it));
+            match is_lost || (leave.is_some() && !self.session.is_attached()) {
+                true => self.session.server_lost(),
+                false => self.session.set_leave(leave),
+            }
+        }
+        view
+    }
+
+    /// Returns the task that the session needs, if any.
+    pub(super) fn plan(&mut self, view: &View) -> Option<Task> {
+        if self.session.need() == Need::History
+            && !self.search.as_ref().is_some_and(|it| it.must_pause)
+        {
+            self.judge();
+        }
+        if !self.session.is_asking() {
+            self.functions = None;
+        }
+        let task = match self.session.need() {
+            Need::Nothing | Need::Close => None,
+            Need::Server => self.plan_connection(view),
+            Need::History => Some(Task::Sleep(RETRY_DELAY * 4)),
+            Need::Functions => Some(self.after_turn(Task::LockFunctions)),
+            Need::ShutdownCheck => self.session.server().map(Task::CheckShutdown),
+        };
+        let is_settled = task.is_none() && self.session.is_attached() && !self.session.is_asking();
+        if is_settled || matches!(task, Some(Task::Sleep(_))) {
+            self.turn = None;
+        }
+        task
+    }
+
+    fn judge(&mut self) {
+        self.session.judge(&self.shared.history.read());
+        if self.session.need() == Need::History {
+            self.search.iter_mut().for_each(|it| it.must_pause = true);
+            if now() >= self.connected_at + CATCH_UP_TIMEOUT {
+                let why =
+                    "no server is known to have replayed everything that the session has read";
+                self.session.connection_failed(why.to_owned());
+                self.session.server_lost();
+            }
+        }
+    }
+
+    fn after_turn(&self, task: Task) -> Task {
+        match self.turn.is_some() || self.established.is_none() {
+            true => task,
+            false => Task::TakeTurn {
+                is_client_waiting: self.session.is_client_waiting(),
+            },
+        }
+    }
+
+    fn plan_connection(&mut self, view: &View) -> Option<Task> {
+        if self.member.take().is_some() {
+            self.sockets.close_server(&mut self.session);
+            self.shared.registry.set_location(self.id, None);
+            self.search.iter_mut().for_each(Search::count_failure);
+        }
+        let (config, is_new) = (&self.shared.config, self.established.is_none());
+        let search = self.search.get_or_insert_with(|| Search {
+            since: now(),
+            deadline: now()
+                + if is_new {
+                    config.hold_timeout + LOGIN_TIMEOUT
+                } else {
+                    config.restore_timeout
+                },
+            failures: 0,
+            must_pause: false,
+            _held: Counted::new(&self.shared.metrics.held),
+        });
+        if let Some(lost) = self.session.lost_server() {
+            let history = self.shared.history.read();
+            if !history.knows(lost) {
+                self.session.end(EndReason::UnknownServer);
+                return None;
+            } else if history.primary() == Some(lost) {
+                if history.was_primary_after(lost, search.since + CRASH_DELAY)
+                    && !view.is_draining(lost)
+                {
+                    self.session.end(EndReason::ConnectionLost);
+                }
+                return Some(Task::Sleep(RECHECK_INTERVAL));
+            }
+        }
+        let routes = Arc::clone(&self.shared.routes.borrow());
+        let targets = view.targets(self.port, is_new, &routes);
+        if search.must_pause || targets.is_empty() {
+            if is_new && now() >= search.since + config.hold_timeout {
+                self.session.end(EndReason::Timeout);
+            }
+            let backoff = (RETRY_DELAY * search.failures).min(RETRY_DELAY_MAX);
+            return Some(Task::Sleep(if search.must_pause {
+                backoff
+            } else {
+                RECHECK_INTERVAL
+            }));
+        }
+        let first = match self.port {
+            PortKind::ReadWrite => 0,
+            PortKind::ReadOnly => self.id % routes.read_only.len().max(1),
+        };
+        let target = targets[(first + search.failures as usize) % targets.len()];
+        Some(self.after_turn(Task::Connect(Arc::clone(&target.address))))
+    }
+}

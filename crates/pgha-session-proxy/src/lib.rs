@@ -1,0 +1,22 @@
+//! `pgha proxy --keep-sessions`: the sockets, timers and polling around the state machine in
+//! [`pgha_session`].
+
+#![allow(
+    missing_docs,
+    reason = "only the pgha binary uses this crate, and most names explain themselves"
+)]
+
+mod accept;
+mod config;
+mod driver;
+mod metrics;
+mod poll;
+mod registry;
+mod shared;
+mod sockets;
+mod upstream;
+mod view;
+
+pub use accept::Proxy;
+pub use config::{Config, MemberAddress, Tls};
+pub use metrics::Metrics;

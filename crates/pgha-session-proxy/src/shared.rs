@@ -1,0 +1,101 @@
+//! What all sessions and pollers share.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
+
+use parking_lot::{Mutex, RwLock};
+use pgha_core::Mono;
+use pgha_core::continuity::ServerId;
+use pgha_proxy::Routes;
+use pgha_session::{Functions, History};
+use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
+
+use crate::config::Config;
+use crate::metrics::Metrics;
+use crate::registry::Registry;
+use crate::view::View;
+
+/// How many sessions move at a time. All at once would starve the new primary.
+const MOVING_IDLE_MAX: usize = 8;
+const MOVING_WAITING_MAX: usize = 32;
+const CACHE_ENTRIES_MAX: usize = 256;
+
+pub(crate) fn now() -> Mono {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Mono::ZERO + START.elapsed()
+}
+
+/// A value, and when fetching it began.
+type Fetched<T> = Option<(Mono, T)>;
+pub(crate) type CacheEntry<T> = OwnedMutexGuard<Fetched<T>>;
+
+/// Lets one session fetch a value that thousands need at the same moment.
+pub(crate) struct Cache<K, T>(Mutex<BTreeMap<K, Arc<tokio::sync::Mutex<Fetched<T>>>>>);
+
+impl<K: Ord, T> Cache<K, T> {
+    pub(crate) async fn lock(&self, key: K) -> CacheEntry<T> {
+        let entry = {
+            let mut entries = self.0.lock();
+            if entries.len() >= CACHE_ENTRIES_MAX {
+                entries.clear();
+            }
+            Arc::clone(entries.entry(key).or_default())
+        };
+        entry.lock_owned().await
+    }
+}
+
+/// A server, with the names of a database and a user.
+pub(crate) type DatabaseKey = (Option<ServerId>, [Vec<u8>; 2]);
+
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    /// Identifies this process to the members.
+    pub(crate) id: u64,
+    pub(crate) routes: watch::Receiver<Arc<Routes>>,
+    pub(crate) view: watch::Sender<Arc<View>>,
+    pub(crate) history: RwLock<History>,
+    pub(crate) registry: Registry,
+    pub(crate) metrics: Metrics,
+    /// Separate, so that sessions whose clients wait do not queue behind idle ones.
+    pub(crate) idle_turns: Arc<Semaphore>,
+    pub(crate) waiting_turns: Arc<Semaphore>,
+    pub(crate) functions: Cache<DatabaseKey, Arc<Functions>>,
+    /// Whether a server is shutting down.
+    pub(crate) shutdowns: Cache<ServerId, bool>,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        config: Config,
+        routes: watch::Receiver<Arc<Routes>>,
+        metrics: Metrics,
+    ) -> Self {
+        Self {
+            config,
+            id: rand::random(),
+            routes,
+            view: watch::Sender::default(),
+            history: RwLock::default(),
+            registry: Registry::default(),
+            metrics,
+            idle_turns: Arc::new(Semaphore::new(MOVING_IDLE_MAX)),
+            waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
+            functions: Cache(Mutex::default()),
+            shutdowns: Cache(Mutex::default()),
+        }
+    }
+
+    pub(crate) fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    pub(crate) fn update_view(&self, update: impl FnOnce(&mut View)) {
+        self.view.send_if_modified(|view| {
+            let before = Arc::clone(view);
+            update(Arc::make_mut(view));
+            *view != before
+        });
+    }
+}

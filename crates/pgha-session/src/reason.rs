@@ -1,0 +1,77 @@
+//! Why a session was kept or terminated, for clients, the log and metrics.
+
+macro_rules! end_reasons {
+    ($($name:ident => $code:literal, $sqlstate:literal, $text:literal;)*) => {
+        /// Why a session could not continue.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum EndReason {
+            $(#[doc = $text] $name,)*
+        }
+
+        impl EndReason {
+            /// Every reason.
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// The label in metrics and reports.
+            pub const fn code(self) -> &'static str {
+                match self { $(Self::$name => $code,)* }
+            }
+
+            /// Completes the sentence "terminating connection because".
+            pub const fn text(self) -> &'static str {
+                match self { $(Self::$name => $text,)* }
+            }
+
+            pub(crate) const fn sqlstate(self) -> &'static str {
+                match self { $(Self::$name => $sqlstate,)* }
+            }
+        }
+    };
+}
+
+end_reasons! {
+    AdvisoryLock => "advisory_lock", "57P01", "its advisory locks cannot move to another server";
+    Listen => "listen", "57P01", "it uses LISTEN and could miss notifications on another server";
+    TemporaryTable => "temporary_table", "57P01", "its temporary tables cannot move to another server";
+    HeldCursor => "held_cursor", "57P01", "its cursors WITH HOLD cannot move to another server";
+    PreparedStatement => "prepared_statement", "57P01", "a prepared statement could not be restored on another server";
+    UnknownState => "unknown_state", "57P01", "its session state is not fully known and cannot be restored on another server";
+    FunctionState => "function_state", "57P01", "a function may have changed session state that cannot be restored on another server";
+    PossibleDataLoss => "possible_data_loss", "08006", "a failover may have lost data that the session wrote or read";
+    CommitUnknown => "commit_unknown", "08007", "the outcome of its transaction is unknown";
+    PartialMessage => "partial_message", "08006", "the server was lost in the middle of a large row";
+    Terminated => "terminated", "57P01", "the server terminated the session";
+    ConnectionLost => "connection_lost", "08006", "the connection to the server was lost without a failover";
+    UnknownServer => "unknown_server", "08006", "the server was lost, and no other server is known to have its data";
+    LoginFailed => "login_failed", "08006", "pgha proxy could not log in to the new server";
+    RestoreFailed => "restore_failed", "08006", "its settings could not be restored on the new server";
+    Timeout => "timeout", "08006", "no server became available in time";
+    ProxyShutdown => "proxy_shutdown", "57P01", "pgha proxy is shutting down";
+    ProtocolError => "protocol_error", "08P01", "pgha proxy received an unexpected message";
+}
+
+/// In which state a session continued on a new connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeepReason {
+    /// The client noticed nothing.
+    #[default]
+    Idle,
+    /// Its transaction was rolled back.
+    RolledBack,
+    /// Its commit was in flight, and had succeeded.
+    Committed,
+}
+
+impl KeepReason {
+    /// Every reason.
+    pub const ALL: &[Self] = &[Self::Idle, Self::RolledBack, Self::Committed];
+
+    /// The label in metrics.
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Idle => "idle",
+            Self::RolledBack => "rolled_back",
+            Self::Committed => "committed",
+        }
+    }
+}

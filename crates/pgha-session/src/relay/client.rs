@@ -1,0 +1,334 @@
+//! The messages from the client.
+
+use std::sync::Arc;
+
+use super::{Doubt, Failure, Handled, Pending, Relay, Status, Transaction};
+use crate::sql::{Changes, Effects, Kind, Summary};
+use crate::state::{Statement, significant};
+use crate::wire::{BUFFER_BYTES, Builtin, EXECUTE_RESPONSES, Fields, Message, Output, Writer};
+
+const CURRENT_XID: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.pg_current_xact_id_if_assigned()";
+/// The statement behind a further portal counts as unknown.
+const PORTALS_MAX: usize = 10_000;
+
+impl Relay {
+    pub(crate) fn handle_client(&mut self, message: Message<'_>, out: &mut Output) -> Handled {
+        let tag = message.tag();
+        if self.request.is_copying {
+            // PostgreSQL ignores these during COPY, unless it has already failed.
+            if matches!(tag, b'S' | b'H') {
+                return Handled::Dropped;
+            }
+            self.request.is_copying = tag == b'd';
+            return self.forward(message, &mut out.server);
+        }
+        if self.request.is_sent {
+            return Handled::Held;
+        }
+        if self.request.is_local {
+            return self.answer_locally(tag, &mut out.client);
+        }
+        if self.must_wait(tag) {
+            return self.wait(&mut out.server);
+        }
+        // COPY data may still arrive after an error.
+        if matches!(tag, b'd' | b'c' | b'f') || (self.request.has_failed && tag != b'S') {
+            return Handled::Dropped;
+        }
+        if tag == b'H' {
+            if !self.pending.is_empty() {
+                self.forward(message, &mut out.server);
+            }
+            return Handled::Dropped;
+        }
+        if !self.is_busy() && self.status == Status::InBlock && self.transaction.has_written {
+            // Sent with the next statement, this saves a round trip at COMMIT.
+            self.transaction.has_written = false;
+            self.request_xid(true, &mut out.server);
+        }
+        match self.admit(message, out) {
+            Ok(pending) => {
+                self.request.is_open |= !matches!(tag, b'P' | b'D' | b'C');
+                self.request.is_sent = matches!(tag, b'Q' | b'F' | b'S');
+                self.request.is_settled &= tag == b'S';
+                self.pending.push_back(pending);
+                self.forward(message, &mut out.server)
+            }
+            Err(handled) => handled,
+        }
+    }
+
+    /// Whether the meaning of the next message depends on a pending response.
+    fn must_wait(&self, tag: u8) -> bool {
+        let depends = match self.pending.back() {
+            Some(Pending::Reprepare(_)) => true,
+            Some(Pending::Execute(summary)) if summary.kind.ends_transaction() => tag != b'S',
+            Some(Pending::Execute(summary)) => {
+                matches!(summary.kind, Kind::Copy | Kind::Unpredictable)
+            }
+            _ => false,
+        };
+        // An error in the extended protocol would make the server skip a Query.
+        depends || (matches!(tag, b'Q' | b'F') && self.awaits_response())
+    }
+
+    /// Holds the client's message until the pending ones are answered.
+    fn wait(&mut self, to: &mut Writer) -> Handled {
+        if !std::mem::replace(&mut self.is_flushed, true) {
+            to.message(b'H', &[]);
+        }
+        Handled::Held
+    }
+
+    fn forward(&mut self, message: Message<'_>, to: &mut Writer) -> Handled {
+        let request = &mut self.request;
+        request.is_unrepeatable |= request.messages.len() + message.bytes.len() >= BUFFER_BYTES;
+        if !request.is_unrepeatable {
+            request.messages.extend_from_slice(message.bytes);
+        }
+        self.is_flushed = message.tag() == b'H';
+        to.raw(message.bytes);
+        Handled::Forwarded
+    }
+
+    fn answer_locally(&mut self, tag: u8, to: &mut Writer) -> Handled {
+        let expects_response = !matches!(tag, b'H' | b'd' | b'c' | b'f');
+        let failure = self.request.failure.take_if(|_| expects_response);
+        if let Some(failure) = failure {
+            failure.write(to);
+            self.request.has_failed = true;
+        }
+        if tag == b'S' || (failure.is_some() && matches!(tag, b'Q' | b'F')) {
+            self.finish_locally(to);
+        }
+        Handled::Dropped
+    }
+
+    /// Records a message that is about to be forwarded, or returns what happens to it instead.
+    fn admit(&mut self, message: Message<'_>, out: &mut Output) -> Result<Pending, Handled> {
+        let mut body = message.body();
+        Ok(match message.tag() {
+            b'P' => {
+                let (name, text) = (body.string(), body.string());
+                let summary = self.state.analyze(message, name, text);
+                let statement = Arc::new(Statement::new(name, text, body.0, summary));
+                self.request
+                    .parsed
+                    .insert(statement.name.clone(), Arc::clone(&statement));
+                Pending::Parse(statement)
+            }
+            b'B' => {
+                let portal = significant(body.string());
+                let statement = self.statement(body.string(), &mut out.server)?;
+                self.transaction.portals.remove(portal);
+                if let Some(statement) = statement {
+                    self.note_bound_names(&statement.summary.changes, body);
+                    if self.transaction.portals.len() < PORTALS_MAX {
+                        self.transaction.portals.insert(portal.to_vec(), statement);
+                    } else {
+                        self.state.note(&statement.summary.changes);
+                    }
+                }
+                Pending::Bind
+            }
+            b'D' => {
+                let is_portal = body.byte() == b'P';
+                let statement = match is_portal {
+                    true => self.portal(body.string()).cloned(),
+                    false => self.statement(body.string(), &mut out.server)?,
+                };
+                Pending::Describe {
+                    statement,
+                    is_portal,
+                }
+            }
+            b'C' => {
+                let (is_portal, name) = (body.byte() == b'P', significant(body.string()));
+                if is_portal {
+                    self.transaction.portals.remove(name);
+                }
+                Pending::Close((!is_portal).then(|| name.to_vec()))
+            }
+            b'E' => {
+                let summary = match self.portal(body.string()) {
+                    Some(statement) => Arc::clone(&statement.summary),
+                    None => Arc::new(Summary::opaque(Kind::Unpredictable, Effects::EXECUTE)),
+                };
+                self.run(&summary, false, out)?;
+                Pending::Execute(summary)
+            }
+            b'S' => {
+                if self.expected_status() == Status::Idle && !self.is_ending_transaction() {
+                    self.prepare_commit(false, &mut out.server)?;
+                }
+                Pending::Sync
+            }
+            b'Q' => {
+                let summary = self.state.analyze(message, b"", body.string());
+                self.run(&summary, true, out)?;
+                self.state.prepared.remove(b"");
+                Pending::Query(Arc::new(summary))
+            }
+            // A FunctionCall. The server terminates the session for any other message.
+            _ => {
+                let summary = Summary::opaque(Kind::Atomic, Effects::empty());
+                self.run(&summary, true, out)?;
+                Pending::Query(Arc::new(summary))
+            }
+        })
+    }
+
+    fn is_ending_transaction(&self) -> bool {
+        let last = self.pending.back();
+        self.request.has_failed
+            || matches!(last, Some(Pending::Execute(it)) if it.kind.ends_transaction())
+    }
+
+    fn portal(&self, name: &[u8]) -> Option<&Arc<Statement>> {
+        self.transaction.portals.get(significant(name))
+    }
+
+    /// Looks up a statement, and prepares it first if the server lacks it.
+    fn statement(
+        &mut self,
+        name: &[u8],
+        to: &mut Writer,
+    ) -> Result<Option<Arc<Statement>>, Handled> {
+        let parsed = self.request.parsed.get(significant(name));
+        match parsed.or_else(|| self.state.prepared.get(name)).cloned() {
+            Some(statement) if statement.is_missing() => {
+                // A pending message may close the statement.
+                if self.pending.is_empty() {
+                    statement.write(to);
+                    self.pending.push_back(Pending::Reprepare(statement));
+                    self.is_flushed = false;
+                }
+                Err(self.wait(to))
+            }
+            statement => Ok(statement),
+        }
+    }
+
+    /// Records the settings that `set_config($1, ...)` changes with these Bind values.
+    fn note_bound_names(&mut self, changes: &Changes, mut bind: Fields<'_>) {
+        if changes.name_parameters.is_empty() {
+            return;
+        }
+        let formats = bind.count();
+        bind.take(formats * 2);
+        let mut bound = Changes::default();
+        for number in 1..=bind.count() {
+            let name = bind.value().unwrap_or_default();
+            for (_, is_local) in changes
+                .name_parameters
+                .range((number, false)..=(number, true))
+            {
+                bound.add_setting(name, *is_local);
+                // The name lies beyond the buffered part of a long message.
+                if bind.0.is_empty() && !is_local {
+                    bound.effects |= Effects::UNTRACKED;
+                }
+            }
+        }
+        self.state.note(&bound);
+    }
+
+    /// Records a statement that is about to run, from a Query if `is_simple`.
+    fn run(&mut self, summary: &Summary, is_simple: bool, out: &mut Output) -> Result<(), Handled> {
+        if summary.commits_first && self.transaction.owes_error {
+            return Err(self.refuse_commit(is_simple, out));
+        }
+        let status = self.expected_status();
+        let is_autocommit = status == Status::Idle && !summary.opens_block;
+        let may_commit_unseen = match summary.kind {
+            Kind::Unpredictable => true,
+            Kind::Utility | Kind::Copy => is_autocommit,
+            Kind::Atomic => is_autocommit && is_simple,
+            // A Query also commits the extended-protocol statements before it.
+            _ => is_simple && status == Status::Idle && self.transaction.has_work,
+        };
+        if may_commit_unseen {
+            self.request.doubt = Some(Doubt::Unknown);
+        }
+        match summary.kind {
+            Kind::Commit if status != Status::Failed => {
+                self.prepare_commit(is_simple, &mut out.server)?;
+            }
+            Kind::Commit | Kind::Rollback | Kind::RollbackToSavepoint | Kind::Harmless => {}
+            Kind::Atomic | Kind::Utility | Kind::Copy | Kind::Unpredictable => {
+                self.transaction.has_work = true;
+                self.transaction.is_xid_current = false;
+                self.request.is_unrepeatable |= self.is_primary != Some(false) || self.is_repeating;
+            }
+        }
+        if summary.opens_block || summary.kind == Kind::RollbackToSavepoint {
+            self.request.expected = Some(Status::InBlock);
+        } else if summary.kind.ends_transaction() {
+            self.request.expected = Some(Status::Idle);
+        }
+        self.state.note(&summary.changes);
+        Ok(())
+    }
+
+    /// Holds a commit until its outcome could be reported without the server's response.
+    fn prepare_commit(&mut self, is_simple: bool, to: &mut Writer) -> Result<(), Handled> {
+        let is_needed = self.transaction.has_work && self.is_primary != Some(false);
+        if !is_needed || self.request.doubt.is_some() {
+            return Ok(());
+        }
+        self.request_xid(is_simple, to);
+        if !self.pending.iter().all(|it| it.acknowledgment().is_some()) {
+            return Err(self.wait(to));
+        }
+        self.request.is_unrepeatable = true;
+        self.request.doubt = Some(match self.is_primary {
+            Some(_) => Doubt::Commit(self.transaction.xid),
+            None => Doubt::Unknown,
+        });
+        Ok(())
+    }
+
+    /// Asks for the transaction's ID unless it is known. The cheaper fast-path call is possible
+    /// only inside a block and between requests.
+    fn request_xid(&mut self, uses_fast_path: bool, to: &mut Writer) {
+        let transaction = &mut self.transaction;
+        if transaction.xid.is_some() || transaction.is_xid_current || self.is_primary != Some(true)
+        {
+            return;
+        }
+        transaction.is_xid_current = true;
+        if uses_fast_path {
+            to.call(Builtin::CurrentXactIdIfAssigned, &[]);
+            self.pending.push_back(Pending::Own(b'Z'));
+            self.is_flushed = true;
+        } else {
+            self.execute(CURRENT_XID, to);
+        }
+    }
+
+    fn execute(&mut self, sql: &[u8], to: &mut Writer) {
+        to.execute(sql, &[]);
+        self.pending.extend(EXECUTE_RESPONSES.map(Pending::Own));
+        self.is_flushed = false;
+    }
+
+    /// Fails the commit of a lost transaction. The server would end its aborted transaction without
+    /// an error.
+    fn refuse_commit(&mut self, is_simple: bool, out: &mut Output) -> Handled {
+        if !self.pending.is_empty() {
+            return self.wait(&mut out.server);
+        }
+        Failure::RolledBack.write(&mut out.client);
+        self.execute(b"ROLLBACK", &mut out.server);
+        (self.status, self.transaction) = (Status::Idle, Transaction::default());
+        let request = &mut self.request;
+        (request.is_open, request.has_failed, request.is_unrepeatable) = (true, true, true);
+        request.expected = None;
+        if is_simple {
+            request.is_sent = true;
+            out.server.message(b'S', &[]);
+            self.pending.push_back(Pending::Sync);
+        }
+        Handled::Dropped
+    }
+}

@@ -1,0 +1,118 @@
+//! Answers a request in place of a server that is gone.
+
+use super::{Doubt, Failure, Pending, Relay, Request, Status, Transaction};
+use crate::reason::{EndReason, KeepReason};
+use crate::sql::Effects;
+use crate::wire::{Message, Reader, Writer};
+
+impl Relay {
+    /// Gives the client the responses to a commit that turned out to have succeeded.
+    pub(crate) fn confirm_commit(&mut self, to: &mut Writer) -> Result<(), EndReason> {
+        while let Some(pending) = self.pending.front() {
+            let mut response = Writer::default();
+            match (pending.acknowledgment(), pending) {
+                (Some(tag), _) => response.message(tag, &[]),
+                (None, Pending::Execute(_) | Pending::Query(_)) if self.request.doubt.is_some() => {
+                    response.message(b'C', &[b"COMMIT\0"]);
+                }
+                (None, _) => break,
+            }
+            self.handle_server(
+                Message {
+                    bytes: response.bytes(),
+                    missing: 0,
+                },
+                to,
+            )?;
+        }
+        (self.request.doubt, self.request.is_settled) = (None, true);
+        self.state.end_transaction();
+        Ok(())
+    }
+
+    /// Answers a commit whose outcome stays unknown. This is an ordinary error: some drivers drop
+    /// the SQLSTATE of a fatal one, and Go's lib/pq runs the statement again.
+    pub(crate) fn report_doubt(&self, detail: &str, to: &mut Writer) {
+        if self.doubt().is_some() {
+            let text = "it is unknown whether the transaction has committed";
+            to.error("ERROR", EndReason::CommitUnknown.sqlstate(), text, detail);
+            if self.request.is_sent {
+                to.message(b'Z', &[&[Status::Idle as u8]]);
+            }
+        }
+    }
+
+    /// Records that a commit in flight has not succeeded. Returns true if there was one.
+    pub(crate) fn deny_commit(&mut self) -> bool {
+        self.request.doubt.take().is_some()
+    }
+
+    /// Fails whatever was in progress, which is known not to have committed. A request that had no
+    /// effect goes back into `input` instead.
+    pub(crate) fn roll_back(&mut self, input: &mut Reader, to: &mut Writer) -> KeepReason {
+        if self.request.is_local {
+            return KeepReason::Idle;
+        }
+        let is_waiting = self.awaits_response();
+        let opens_block = |it: &Pending| matches!(it, Pending::Execute(it) | Pending::Query(it) if it.opens_block);
+        let opens_block = self.pending.iter().any(opens_block);
+        let request = std::mem::take(&mut self.request);
+        self.pending.clear();
+        let fails = request.is_unrepeatable && !request.has_failed && !request.is_settled;
+        let is_in_block = match request.doubt {
+            Some(Doubt::Commit(_)) => false,
+            // The rest of a transaction must not run as autocommit statements.
+            _ => self.is_in_block() || (fails && opens_block),
+        };
+        if request.doubt == Some(Doubt::Unknown) && request.is_unrepeatable {
+            // Only on a replica, where nothing but session state can have been committed.
+            self.state.end_transaction();
+        }
+        self.state.uncommitted = Effects::empty();
+        let is_unaware = self.status == Status::InBlock || self.transaction.owes_error;
+        self.transaction = Transaction {
+            is_lost: is_in_block,
+            owes_error: is_in_block && is_unaware && !fails,
+            ..Transaction::default()
+        };
+        self.status = if is_in_block {
+            Status::Failed
+        } else {
+            Status::Idle
+        };
+        if !request.is_unrepeatable {
+            self.is_repeating |= !request.messages.is_empty();
+            input.unread(&request.messages);
+        } else {
+            if fails && is_waiting {
+                Failure::RolledBack.write(to);
+            }
+            if request.is_sent {
+                self.finish_locally(to);
+            } else if fails || request.has_failed {
+                // A client that expects no response would take an error for a notice.
+                self.fail_locally((fails && !is_waiting).then_some(Failure::RolledBack));
+            }
+        }
+        if fails || is_in_block {
+            KeepReason::RolledBack
+        } else {
+            KeepReason::Idle
+        }
+    }
+
+    /// Cancels the next request of an idle session, which has not reached a server.
+    pub(crate) fn cancel_held_request(&mut self) {
+        self.fail_locally(Some(Failure::Canceled));
+    }
+
+    /// Skips the client's messages up to Sync, after answering the first one with `failure`.
+    fn fail_locally(&mut self, failure: Option<Failure>) {
+        self.request = Request {
+            is_open: true,
+            is_local: true,
+            failure,
+            ..Request::default()
+        };
+    }
+}

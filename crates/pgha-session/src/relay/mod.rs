@@ -1,0 +1,238 @@
+//! Forwards the client's requests and tracks what each one has done so far.
+//!
+//! A *request* is a Query or FunctionCall, or the messages up to a Sync. Only one is in flight at a
+//! time, and the message that commits is held until the transaction's ID is known. So at any
+//! moment, at most one commit has an unknown outcome, and its ID can be looked up later.
+
+mod client;
+mod interrupt;
+mod server;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use crate::sql::{Kind, Summary};
+use crate::state::{State, Statement};
+use crate::wire::Writer;
+
+/// The transaction status in ReadyForQuery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+enum Status {
+    #[default]
+    Idle = b'I',
+    InBlock = b'T',
+    Failed = b'E',
+}
+
+/// What became of a client's message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Handled {
+    Forwarded,
+    Dropped,
+    /// It has to be offered again after the next response.
+    Held,
+}
+
+/// A commit that was sent and not answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// The commit of the transaction with this ID, or of one that had written nothing.
+    Commit(Option<u64>),
+    /// Anything may have committed.
+    Unknown,
+}
+
+/// An error that the proxy reports in the server's place.
+#[derive(Clone, Copy)]
+enum Failure {
+    RolledBack,
+    Canceled,
+}
+
+impl Failure {
+    fn write(self, to: &mut Writer) {
+        match self {
+            Self::RolledBack => to.error(
+                "ERROR",
+                "40001",
+                "the transaction was rolled back because the session moved to another server",
+                "pgha proxy has restored the session. Retry the transaction.",
+            ),
+            Self::Canceled => to.error(
+                "ERROR",
+                "57014",
+                "canceling statement due to user request",
+                "",
+            ),
+        }
+    }
+}
+
+/// A message that the server has yet to answer.
+enum Pending {
+    Parse(Arc<Statement>),
+    Bind,
+    Describe {
+        statement: Option<Arc<Statement>>,
+        is_portal: bool,
+    },
+    Execute(Arc<Summary>),
+    /// With the name, if it closes a statement.
+    Close(Option<Vec<u8>>),
+    /// A Query or FunctionCall.
+    Query(Arc<Summary>),
+    Sync,
+    /// The proxy's own message, which a response of this type completes. Any value in the response
+    /// is the transaction's ID.
+    Own(u8),
+    /// The proxy prepares a statement that the server lacks.
+    Reprepare(Arc<Statement>),
+}
+
+impl Pending {
+    const fn is_own(&self) -> bool {
+        matches!(self, Self::Own(_) | Self::Reprepare(_))
+    }
+
+    /// The type of the response, if that has no content and so is known in advance.
+    fn acknowledgment(&self) -> Option<u8> {
+        match self {
+            Self::Parse(_) => Some(b'1'),
+            Self::Bind => Some(b'2'),
+            Self::Close(_) => Some(b'3'),
+            Self::Describe {
+                statement: Some(statement),
+                is_portal: true,
+            } => (statement.summary.kind == Kind::Commit).then_some(b'n'),
+            _ => None,
+        }
+    }
+}
+
+/// The request in progress.
+#[derive(Default)]
+struct Request {
+    /// It did more than prepare, describe or close, so it lasts until ReadyForQuery.
+    is_open: bool,
+    /// Its last message was sent.
+    is_sent: bool,
+    /// The client has received an error. Messages up to Sync are skipped.
+    has_failed: bool,
+    /// The server knows nothing of it, so the proxy answers its Sync.
+    is_local: bool,
+    /// The answer to the client's next message.
+    failure: Option<Failure>,
+    /// Its last statement ended the transaction and was answered.
+    is_settled: bool,
+    /// The server expects COPY data.
+    is_copying: bool,
+    /// The transaction status if all messages sent so far succeed. `None` if it is unchanged.
+    expected: Option<Status>,
+    doubt: Option<Doubt>,
+    /// Its messages, while they can be sent again.
+    messages: Vec<u8>,
+    /// It may have written, is too large, or the client has part of its response.
+    is_unrepeatable: bool,
+    /// The statements of Parse messages that are not answered yet.
+    parsed: BTreeMap<Vec<u8>, Arc<Statement>>,
+}
+
+/// The open transaction, explicit or implicit.
+#[derive(Default)]
+struct Transaction {
+    /// It ran a statement that may write.
+    has_work: bool,
+    /// A command tag has shown that it wrote rows.
+    has_written: bool,
+    xid: Option<u64>,
+    /// Its ID was requested after its last statement.
+    is_xid_current: bool,
+    /// It was lost with a server. An aborted transaction on the new server takes its place.
+    is_lost: bool,
+    /// It was lost, and the client has not received the error yet.
+    owes_error: bool,
+    portals: BTreeMap<Vec<u8>, Arc<Statement>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Relay {
+    pub(crate) state: State,
+    /// Whether the server is a primary. `None` if the role may not ask.
+    pub(crate) is_primary: Option<bool>,
+    /// As of the last response.
+    status: Status,
+    transaction: Transaction,
+    request: Request,
+    pending: VecDeque<Pending>,
+    /// The server will answer all pending messages without another Flush.
+    is_flushed: bool,
+    /// The request in progress is being repeated. If it crashes servers, it must not reach a third.
+    is_repeating: bool,
+}
+
+impl Relay {
+    /// Whether the client has sent something that is not answered yet.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.request.is_open || !self.pending.is_empty()
+    }
+
+    /// Whether the session is between transactions.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.status == Status::Idle && !self.is_busy()
+    }
+
+    pub(crate) fn is_in_block(&self) -> bool {
+        self.status != Status::Idle
+    }
+
+    /// Whether the server works on one of the client's messages.
+    pub(crate) fn awaits_response(&self) -> bool {
+        self.pending.iter().any(|it| !it.is_own())
+    }
+
+    /// Whether the client's next message needs no server.
+    pub(crate) const fn is_local(&self) -> bool {
+        self.request.is_local
+    }
+
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
+        self.request
+            .doubt
+            .filter(|_| self.is_primary != Some(false))
+    }
+
+    /// Whether an autocommit statement has its results, but not its commit. PostgreSQL would not
+    /// have sent those results yet.
+    pub(crate) fn is_autocommitting(&self) -> bool {
+        self.status == Status::Idle && matches!(self.request.doubt, Some(Doubt::Commit(_)))
+    }
+
+    fn expected_status(&self) -> Status {
+        self.request.expected.unwrap_or(self.status)
+    }
+
+    /// Completes the request, as ReadyForQuery does.
+    fn finish_request(&mut self, status: Status) {
+        if status == Status::Idle {
+            self.transaction = Transaction::default();
+            self.state.become_idle();
+        } else if self.request.doubt == Some(Doubt::Unknown) {
+            // The open transaction may be a new one.
+            self.transaction.xid = None;
+            self.transaction.owes_error = false;
+            let effects = self.state.uncommitted;
+            self.state.end_transaction();
+            self.state.uncommitted = effects;
+        }
+        self.status = status;
+        self.request = Request::default();
+        self.is_repeating = false;
+        self.pending.shrink_to(16);
+    }
+
+    fn finish_locally(&mut self, to: &mut Writer) {
+        to.message(b'Z', &[&[self.status as u8]]);
+        self.request = Request::default();
+    }
+}

@@ -1,0 +1,350 @@
+//! The life cycle of a session: login, relaying, leaving a server, and restoring on another.
+
+mod connect;
+mod forward;
+mod restore;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use pgha_core::continuity::ServerId;
+use pgha_core::{Lsn, Mono};
+
+use crate::batch::Batch;
+use crate::functions::Functions;
+use crate::login::{Credentials, Login};
+use crate::reason::{EndReason, KeepReason};
+use crate::relay::Relay;
+use crate::sql::Effects;
+use crate::state::Parameters;
+use crate::wire::{Output, Reader, Writer};
+
+/// The proxy's options that affect a session.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Refuse servers that do not authenticate by SCRAM with channel binding.
+    pub requires_channel_binding: bool,
+    /// Try again without TLS if `pg_hba.conf` rejects an encrypted login, like `sslmode=prefer`.
+    pub falls_back_to_plaintext: bool,
+    /// Assume that functions leave no session state that matters.
+    pub trusts_functions: bool,
+    /// Move to a new connection at every idle point, for testing.
+    pub always_reconnects: bool,
+}
+
+/// What a session waits for, besides bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Only bytes.
+    Nothing,
+    /// A new connection in place of the current one: [`Session::connected`].
+    Server,
+    /// Whether the server is shutting down: [`Session::resolve_termination`].
+    ShutdownCheck,
+    /// The functions of its database: [`Session::provide_functions`].
+    Functions,
+    /// The cluster's history: [`Session::judge`].
+    History,
+    /// The remaining bytes are to be sent, and both connections closed.
+    Close,
+}
+
+/// A request to move to another connection at the next idle point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leave {
+    /// A session that cannot move stays.
+    IfPossible,
+    /// A session that cannot move is terminated.
+    Required,
+}
+
+/// What a session reports.
+#[derive(Debug)]
+pub enum Event {
+    /// The client is logged in, and has received this cancel key.
+    Started(Vec<u8>),
+    /// The session has read the functions of its database, which others can use too.
+    ReadFunctions(Arc<Functions>),
+    /// The session continues on a new connection.
+    Kept(KeepReason),
+    /// The session was terminated. The text is a detail, and may be empty.
+    Ended(EndReason, String),
+}
+
+enum Phase {
+    Disconnected,
+    LoggingIn(Login),
+    /// The server answers the proxy's own queries.
+    Asking(Question, Batch),
+    AwaitingFunctions,
+    AwaitingHistory,
+    Relaying,
+    /// A replication connection, whose bytes are passed on unread.
+    Passing,
+    /// The server sent this message, because of a shutdown or `pg_terminate_backend`.
+    Terminated(Vec<u8>),
+    Closed,
+}
+
+#[derive(Clone, Copy)]
+enum Question {
+    Identity,
+    Functions,
+    /// Parts of the session's state, and whether the session reads them in order to leave.
+    State(Effects, bool),
+    CommitStatus {
+        may_have_lost: bool,
+        is_xid_exact: bool,
+    },
+    Restore,
+}
+
+/// The current server connection.
+#[derive(Default)]
+struct Connection {
+    input: Reader,
+    server: Option<ServerId>,
+    /// On a replica: its replay position, until [`Session::judge`] has found that too low.
+    replayed: Option<Lsn>,
+    cancel_key: Vec<u8>,
+    /// What the server has reported, until the client is attached.
+    parameters: Parameters,
+    /// The notices of the login, until the client is attached.
+    notices: Writer,
+    /// It has the session's state, and serves the client.
+    is_attached: bool,
+    has_answered: bool,
+    leave: Option<Leave>,
+}
+
+/// The progress of the first login.
+#[derive(Default)]
+struct Startup {
+    has_asked_for_password: bool,
+    has_negotiated: bool,
+    /// The error with which the server rejected the login over TLS.
+    tls_rejection: Option<Vec<u8>>,
+}
+
+/// One client's session.
+pub struct Session {
+    options: Options,
+    credentials: Credentials,
+    /// `None` once the client is logged in.
+    startup: Option<Startup>,
+    allows_tls: bool,
+    phase: Phase,
+    input: Reader,
+    out: Output,
+    connection: Connection,
+    relay: Relay,
+    /// The server that has everything that the session wrote and read.
+    home: Option<ServerId>,
+    /// The connection to `home` broke, so its backend may have been terminated or may still run.
+    is_interrupted: bool,
+    has_foreign_tables: bool,
+    outcome: KeepReason,
+    /// When the server's last bytes arrived, and when the last ones for the client did.
+    received_at: Mono,
+    answered_at: Mono,
+    last_error: String,
+    is_client_gone: bool,
+    is_shutting_down: bool,
+    events: VecDeque<Event>,
+}
+
+impl Session {
+    /// Starts a session for a client's StartupMessage.
+    pub fn new(startup: &[u8], options: Options) -> Self {
+        let mut session = Self {
+            options,
+            credentials: Credentials {
+                startup: startup.to_vec(),
+                password: None,
+            },
+            startup: Some(Startup::default()),
+            allows_tls: true,
+            phase: Phase::Disconnected,
+            input: Reader::default(),
+            out: Output::default(),
+            connection: Connection::default(),
+            relay: Relay::default(),
+            home: None,
+            is_interrupted: false,
+            has_foreign_tables: false,
+            outcome: KeepReason::Idle,
+            received_at: Mono::ZERO,
+            answered_at: Mono::ZERO,
+            last_error: String::new(),
+            is_client_gone: false,
+            is_shutting_down: false,
+            events: VecDeque::new(),
+        };
+        if startup.get(4..6) != Some(&[0, 3]) {
+            session.refuse(
+                "0A000",
+                "unsupported frontend protocol: pgha proxy supports version 3",
+            );
+        }
+        session
+    }
+
+    /// What the session waits for.
+    pub const fn need(&self) -> Need {
+        match self.phase {
+            Phase::Disconnected => Need::Server,
+            Phase::AwaitingFunctions => Need::Functions,
+            Phase::AwaitingHistory => Need::History,
+            Phase::Terminated(_) => Need::ShutdownCheck,
+            Phase::Closed => Need::Close,
+            Phase::LoggingIn(_) | Phase::Asking(..) | Phase::Relaying | Phase::Passing => {
+                Need::Nothing
+            }
+        }
+    }
+
+    /// Whether [`Self::next_event`] has something to report.
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    /// Takes the oldest unreported event.
+    pub fn next_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// A parameter of the startup message, such as `user`; empty if it is absent.
+    pub fn parameter(&self, name: &str) -> &[u8] {
+        self.credentials.parameter(name).unwrap_or_default()
+    }
+
+    /// The server of the current connection, once it is known.
+    pub const fn server(&self) -> Option<ServerId> {
+        self.connection.server
+    }
+
+    /// The server whose connection broke, until the session has found a successor.
+    pub fn lost_server(&self) -> Option<ServerId> {
+        self.home.filter(|_| self.is_interrupted)
+    }
+
+    /// Whether a server connection has the session's state and serves the client.
+    pub const fn is_attached(&self) -> bool {
+        self.connection.is_attached
+    }
+
+    /// Whether the server is answering the proxy's own queries.
+    pub const fn is_asking(&self) -> bool {
+        matches!(self.phase, Phase::Asking(..))
+    }
+
+    /// Whether the client waits for a response.
+    pub fn is_client_waiting(&self) -> bool {
+        !self.input.is_empty() || self.relay.is_busy()
+    }
+
+    /// When the last response for the client arrived.
+    pub const fn answered_at(&self) -> Mono {
+        self.answered_at
+    }
+
+    /// Asks the session to leave its current connection, or withdraws the request.
+    pub fn set_leave(&mut self, leave: Option<Leave>) {
+        self.connection.leave = leave;
+        self.advance();
+    }
+
+    /// Terminates the session at its next idle point.
+    pub fn shut_down(&mut self) {
+        self.is_shutting_down = true;
+        self.advance();
+    }
+
+    /// Handles a cancel request. Returns the key to send to the server, if the statement is there.
+    pub fn cancel(&mut self) -> Option<&[u8]> {
+        let is_passing = matches!(self.phase, Phase::Passing);
+        if self.is_attached() && (self.relay.awaits_response() || is_passing) {
+            return Some(&self.connection.cancel_key);
+        }
+        if self.relay.is_idle() && !self.input.is_empty() {
+            self.relay.cancel_held_request();
+            self.advance();
+        }
+        None
+    }
+
+    /// Terminates the session now, with an error that names the reason.
+    pub fn end(&mut self, reason: EndReason) {
+        let detail = match reason {
+            EndReason::FunctionState => {
+                let name = self.relay.state.suspect.as_deref().unwrap_or_default();
+                format!("Function: {name}. See the option --trust-functions of pgha proxy.")
+            }
+            _ => std::mem::take(&mut self.last_error),
+        };
+        self.end_with(reason, detail);
+    }
+
+    fn end_with(&mut self, reason: EndReason, detail: String) {
+        if matches!(self.phase, Phase::Closed) {
+            return;
+        }
+        if self.startup.is_some() {
+            let why = if detail.is_empty() {
+                reason.text()
+            } else {
+                &detail
+            };
+            return self.refuse(
+                "57P03",
+                &format!("pgha cannot serve this connection now: {why}"),
+            );
+        }
+        // An error in the middle of a message would be read as its content.
+        if !self.connection.input.is_forwarding() && !matches!(self.phase, Phase::Passing) {
+            let text = format!("terminating connection because {}", reason.text());
+            self.relay.report_doubt(&text, &mut self.out.client);
+            self.out
+                .client
+                .error("FATAL", reason.sqlstate(), &text, &detail);
+        }
+        self.events.push_back(Event::Ended(reason, detail));
+        self.close();
+    }
+
+    /// Rejects a client that is not logged in yet.
+    fn refuse(&mut self, sqlstate: &str, text: &str) {
+        self.out.client.error("FATAL", sqlstate, text, "");
+        self.close();
+    }
+
+    fn close(&mut self) {
+        self.log_out();
+        self.phase = Phase::Closed;
+    }
+
+    fn log_out(&mut self) {
+        let is_logged_in = matches!(
+            self.phase,
+            Phase::Relaying | Phase::Asking(..) | Phase::AwaitingFunctions | Phase::AwaitingHistory
+        );
+        if is_logged_in && !self.input.is_forwarding() {
+            self.out.server.message(b'X', &[]);
+        }
+    }
+
+    /// Gives up the current connection.
+    fn disconnect(&mut self) {
+        self.log_out();
+        self.input.discard_rest();
+        self.connection = Connection::default();
+        self.phase = Phase::Disconnected;
+    }
+
+    fn ask(&mut self, question: Question, mut batch: Batch) {
+        self.out
+            .server
+            .raw(std::mem::take(&mut batch.requests).bytes());
+        self.phase = Phase::Asking(question, batch);
+    }
+}

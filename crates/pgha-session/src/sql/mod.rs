@@ -1,0 +1,165 @@
+//! Tells from the words of a statement whether it can commit, and which session state it may
+//! change. There is no grammar here: the words only say what to read back from the server.
+
+mod effects;
+mod lexer;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use effects::{Changes, Effects, is_custom_setting, name_hash};
+pub(crate) use lexer::Dialect;
+
+use effects::Scanner;
+use lexer::{Lexer, Token};
+
+/// What a statement can do to the transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Changes nothing outside the session, like `SET` and `BEGIN`.
+    #[default]
+    Harmless,
+    /// Commits only when the transaction around it does, like `INSERT`.
+    Atomic,
+    /// May commit on its own outside a transaction block, like `CALL` and some DDL.
+    Utility,
+    /// A utility statement that may switch to the copy protocol.
+    Copy,
+    Commit,
+    Rollback,
+    RollbackToSavepoint,
+    /// May commit even inside a transaction block, like `INSERT ...; COMMIT`.
+    Unpredictable,
+}
+
+impl Kind {
+    pub(crate) const fn ends_transaction(self) -> bool {
+        matches!(self, Self::Commit | Self::Rollback)
+    }
+}
+
+/// The result of analyzing a query string.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Summary {
+    pub(crate) kind: Kind,
+    /// The first statement is `BEGIN`, or ends with `AND CHAIN`.
+    pub(crate) opens_block: bool,
+    /// The first statement is `COMMIT` or `PREPARE TRANSACTION`.
+    pub(crate) commits_first: bool,
+    /// The string is exactly one `PREPARE` statement.
+    pub(crate) is_prepare: bool,
+    /// The string is exactly one `DEALLOCATE` of this name.
+    pub(crate) deallocates: Option<Vec<u8>>,
+    pub(crate) changes: Changes,
+}
+
+impl Summary {
+    /// The summary of a statement whose text is not available.
+    pub(crate) fn opaque(kind: Kind, effects: Effects) -> Self {
+        let changes = Changes {
+            effects,
+            ..Changes::default()
+        };
+        Self {
+            kind,
+            changes,
+            ..Self::default()
+        }
+    }
+}
+
+/// Analyzes a query string. `on_call` gets the [`name_hash`] of each function that it may call.
+pub(crate) fn analyze(text: &[u8], dialect: Dialect, on_call: &mut dyn FnMut(u32)) -> Summary {
+    let (mut lexer, mut scanner) = (Lexer::new(text, dialect), Scanner::new(dialect, on_call));
+    let mut summary: Option<Summary> = None;
+    loop {
+        let mut rest = lexer.clone();
+        let Some(first) = rest.next() else { break };
+        scanner.scan_statement(&mut lexer, 0);
+        if first != Token::Other(b';') {
+            let next = classify(first, rest);
+            summary = Some(match summary {
+                None => next,
+                Some(before) => append(&before, next.kind),
+            });
+        }
+    }
+    if lexer.is_ambiguous {
+        return Summary::opaque(Kind::Unpredictable, Effects::UNTRACKED);
+    }
+    let mut summary = Summary {
+        changes: scanner.changes,
+        ..summary.unwrap_or_default()
+    };
+    if summary.deallocates.is_some() {
+        summary.changes.effects -= Effects::PREPARED;
+    }
+    summary
+}
+
+/// Finds the changes that the body of a function may make.
+pub(crate) fn analyze_function(source: &[u8], on_call: &mut dyn FnMut(u32)) -> Changes {
+    let mut scanner = Scanner::new(Dialect::default(), on_call);
+    scanner.scan_code(source, 1);
+    scanner.changes
+}
+
+/// The summary of a query string with one more statement.
+fn append(before: &Summary, next: Kind) -> Summary {
+    let may_end = |kind: Kind| kind.ends_transaction() || kind == Kind::Unpredictable;
+    Summary {
+        kind: match (before.kind, next) {
+            (Kind::Harmless, Kind::Harmless) => Kind::Harmless,
+            _ if may_end(before.kind) || may_end(next) => Kind::Unpredictable,
+            _ => Kind::Utility,
+        },
+        opens_block: before.opens_block,
+        commits_first: before.commits_first,
+        ..Summary::default()
+    }
+}
+
+fn classify(first: Token<'_>, mut rest: Lexer<'_>) -> Summary {
+    const ATOMIC: &[&str] = &[
+        "select", "insert", "update", "delete", "merge", "with", "values", "table", "execute",
+        "explain", "truncate",
+    ];
+    let mut summary = Summary::default();
+    summary.kind = if first.is_any(ATOMIC) || first == Token::Other(b'(') {
+        Kind::Atomic
+    } else if first.is_any(&["begin", "start"]) {
+        summary.opens_block = true;
+        Kind::Harmless
+    } else if first.is_any(&["commit", "end", "rollback", "abort"]) && !rest.accept(&["prepared"]) {
+        rest.accept(&["work", "transaction"]);
+        summary.opens_block = rest.accept(&["and"]) && rest.accept(&["chain"]);
+        summary.commits_first = first.is_any(&["commit", "end"]);
+        match summary.commits_first {
+            true => Kind::Commit,
+            false if rest.accept(&["to"]) => Kind::RollbackToSavepoint,
+            false => Kind::Rollback,
+        }
+    } else if first.is_any(&["prepare"]) {
+        summary.commits_first = rest.accept(&["transaction"]);
+        summary.is_prepare = !summary.commits_first;
+        if summary.is_prepare {
+            Kind::Harmless
+        } else {
+            Kind::Unpredictable
+        }
+    } else if first.is_any(&["deallocate"]) {
+        rest.accept(&["prepare"]);
+        summary.deallocates = match (rest.next(), rest.next().unwrap_or(Token::Other(b';'))) {
+            (Some(Token::Word(name)), Token::Other(b';')) => Some(name.to_ascii_lowercase()),
+            (Some(Token::Quoted(name)), _) if !name.contains(&b'"') => Some(name.to_vec()),
+            _ => None,
+        };
+        Kind::Harmless
+    } else if first.is_any(&["set", "reset", "show", "discard", "close", "unlisten"]) {
+        Kind::Harmless
+    } else if first.is_any(&["copy"]) {
+        Kind::Copy
+    } else {
+        Kind::Utility
+    };
+    summary
+}

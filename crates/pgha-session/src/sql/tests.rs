@@ -1,0 +1,103 @@
+use proptest::prelude::*;
+
+use super::*;
+
+fn summary(text: &str) -> Summary {
+    analyze(text.as_bytes(), Dialect::default(), &mut |_| ())
+}
+
+#[test]
+fn statements_are_classified_by_what_they_can_commit() {
+    for (text, kind) in [
+        ("", Kind::Harmless),
+        ("-- ping", Kind::Harmless),
+        ("BEGIN; SET LOCAL a.b = 1", Kind::Harmless),
+        ("(SELECT 1)", Kind::Atomic),
+        (
+            "INSERT INTO t VALUES ('; COMMIT', $x$; END$x$, E'\\'; END')",
+            Kind::Atomic,
+        ),
+        ("SELECT E'a'\n'\\'; COMMIT'", Kind::Atomic),
+        ("/* a /* b */ */ end transaction;;", Kind::Commit),
+        ("ROLLBACK WORK TO a", Kind::RollbackToSavepoint),
+        ("COMMIT PREPARED 'a'", Kind::Utility),
+        ("CALL p()", Kind::Utility),
+        ("SELECT '\\'; COMMIT", Kind::Unpredictable),
+        ("SELECT a$b$; COMMIT; SELECT a$b$", Kind::Unpredictable),
+        ("ROLLBACK; DELETE FROM t", Kind::Unpredictable),
+        ("PREPARE TRANSACTION 'a'", Kind::Unpredictable),
+    ] {
+        assert_eq!(summary(text).kind, kind, "{text}");
+    }
+    assert!(summary("COMMIT AND CHAIN").opens_block);
+    assert!(!summary("COMMIT AND NO CHAIN").opens_block);
+}
+
+#[test]
+fn words_show_which_state_may_change() {
+    let (none, named) = (Effects::empty(), Effects::NAMED_SETTINGS);
+    for (text, effects, names) in [
+        ("UPDATE t SET temp = 'setseed(1)'", none, ""),
+        ("SELECT pg_advisory_xact_lock(1)", none, ""),
+        (
+            "-- update\nSET SESSION App.\"Tenant\" TO 1",
+            named,
+            "app.tenant",
+        ),
+        ("SET local.user = 1", named, "local.user"),
+        (
+            "SET LOCAL app.tenant = 1; SET LOCAL work_mem = 64",
+            none,
+            "app.tenant",
+        ),
+        ("SELECT set_config('a.b'::text, f(1, 2), true)", none, "a.b"),
+        (
+            "SELECT set_config('a.b', '1', true AND false)",
+            named,
+            "a.b",
+        ),
+        (
+            "SELECT set_config('a.' || x, '1', false)",
+            Effects::UNTRACKED,
+            "",
+        ),
+        (
+            "DO 'BEGIN PERFORM set_config(''a.b'', '''', false); END'",
+            named,
+            "a.b",
+        ),
+        (
+            "DO $$BEGIN IF a THEN LISTEN c; END IF; END$$",
+            Effects::LISTEN,
+            "",
+        ),
+        (
+            "SET LOCAL synchronous_commit = off",
+            Effects::ASYNC_COMMIT,
+            "",
+        ),
+        ("SET LOCAL synchronous_commit TO 'on'", none, ""),
+        ("SELECT 1 INTO TEMP t", Effects::TEMPORARY, ""),
+        ("DEALLOCATE a", none, ""),
+        ("SELECT 1; DEALLOCATE a", Effects::PREPARED, ""),
+    ] {
+        let changes = summary(text).changes;
+        let found = Vec::from_iter(changes.names).join(&b' ');
+        assert_eq!(
+            (changes.effects, &found[..]),
+            (effects, names.as_bytes()),
+            "{text}"
+        );
+    }
+}
+
+proptest! {
+    #[test]
+    fn string_content_neither_hides_nor_fakes_a_commit(content in r#"(['"\\$;*/e\n-]|COMMIT| )*"#) {
+        let standard = content.replace('\'', "''");
+        let escaped = content.replace('\\', "\\\\").replace('\'', "\\'");
+        let select = format!("SELECT '{standard}', E'{escaped}', $q${content}$q$");
+        prop_assert_eq!(summary(&select).kind, Kind::Atomic);
+        prop_assert_eq!(summary(&format!("{select};COMMIT")).kind, Kind::Unpredictable);
+    }
+}
