@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Write as _;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use pgha_postgres::LibpqTls;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -64,13 +66,20 @@ async fn poll_member(shared: Arc<Shared>, address: MemberAddress) {
                 address.health
             );
         }
+        // An HTTP or certificate error says nothing against the member's open sessions.
+        let empty = result
+            .as_ref()
+            .is_err_and(|it| !is_unreachable(it))
+            .then(MemberStatus::default);
         (has_warned, last) = (result.is_err(), result.ok());
         let before = shared.history.read().primary();
         if let Some(status) = &last {
             shared.history.write().record(status, asked_at);
         }
         let primary = shared.history.read().primary();
-        shared.update_view(|view| view.record(&address, last.as_ref(), primary, now()));
+        shared.update_view(|view| {
+            view.record(&address, last.as_ref().or(empty.as_ref()), primary, now());
+        });
         if primary != before {
             tracing::info!("keeping sessions on the primary at {address}");
         }
@@ -78,6 +87,15 @@ async fn poll_member(shared: Arc<Shared>, address: MemberAddress) {
             sleep(RETRY_DELAY).await;
         }
     }
+}
+
+fn is_unreachable(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref().map(std::io::Error::kind);
+    error.is::<Elapsed>()
+        || matches!(
+            kind,
+            Some(ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable)
+        )
 }
 
 /// Builds the next poll. During a drain, first waits a while for the sessions to leave.
@@ -153,9 +171,8 @@ impl<'a> Client<'a> {
 
     async fn get<T: DeserializeOwned>(&mut self, path: &str) -> anyhow::Result<T> {
         let response = timeout(REQUEST_TIMEOUT, self.request(path)).await;
-        let (status, body) = response
-            .ok()
-            .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?}"))??;
+        let (status, body) =
+            response.with_context(|| format!("timed out after {REQUEST_TIMEOUT:?}"))??;
         let is_outdated = matches!(status, StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED);
         ensure!(
             !is_outdated,

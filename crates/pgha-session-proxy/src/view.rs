@@ -44,7 +44,7 @@ pub(crate) struct Member {
     /// Its latest response had that server.
     is_serving: bool,
     is_draining: bool,
-    /// Since when its polls fail, after it had published a server.
+    /// Since when its host does not answer, after it had published a server.
     failing_since: Option<Mono>,
     is_gone: bool,
 }
@@ -89,7 +89,7 @@ impl View {
         }
     }
 
-    /// Records the result of a poll, and the primary according to the history.
+    /// Records the result of a poll (`None` if the host did not answer), and the latest primary.
     pub(crate) fn record(
         &mut self,
         address: &MemberAddress,

@@ -42,6 +42,14 @@ impl Batch {
         self.responses.push(Response::default());
     }
 
+    /// Exempts the rest of the request from the client's `statement_timeout`.
+    pub(crate) fn disable_timeout(&mut self) {
+        self.requests.execute(
+            b"SELECT pg_catalog.set_config('statement_timeout', '0', true)",
+            &[],
+        );
+    }
+
     pub(crate) fn call(&mut self, function: Builtin, arguments: &[&[u8]]) {
         self.requests.call(function, arguments);
         self.responses.push(Response::default());

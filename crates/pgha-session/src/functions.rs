@@ -6,10 +6,14 @@ use std::collections::HashMap;
 use crate::batch::{Batch, Response};
 use crate::sql::{Changes, Effects, analyze_function, is_custom_setting, name_hash};
 
+/// A longer function may do anything.
+const SOURCE_BYTES_MAX: usize = 1_000_000;
 /// Returns each function's name, its source, and what runs it without naming it: `t` for a trigger,
 /// `o` for another object such as a view. A row without a name means that there are foreign tables.
+/// Text is read as bytes, because the client's encoding may lack some characters.
 const SOURCES: &str = "/* pgha proxy */ \
-SELECT proname, CASE WHEN prosrc = '' THEN pg_catalog.pg_get_functiondef(p.oid) ELSE prosrc END,
+SELECT pg_catalog.convert_to(proname, 'SQL_ASCII'), pg_catalog.substr(pg_catalog.convert_to(
+  CASE WHEN prosrc = '' THEN pg_catalog.pg_get_functiondef(p.oid) ELSE prosrc END, 'SQL_ASCII'), 1, $1),
  (SELECT CASE WHEN classid = 'pg_catalog.pg_trigger'::pg_catalog.regclass THEN 't' ELSE 'o' END
   FROM pg_catalog.pg_depend WHERE refclassid = p.tableoid AND refobjid = p.oid
    AND classid <> p.tableoid AND classid <> 'pg_catalog.pg_event_trigger'::pg_catalog.regclass LIMIT 1)
@@ -67,9 +71,11 @@ pub struct Functions {
 impl Functions {
     pub(crate) fn query() -> Batch {
         let mut batch = Batch::default();
-        let no_timeout = b"SELECT pg_catalog.set_config('statement_timeout', '0', true)";
-        batch.requests.execute(no_timeout, &[]);
-        batch.requests.execute(SOURCES.as_bytes(), &[]);
+        batch.disable_timeout();
+        batch.requests.execute(
+            SOURCES.as_bytes(),
+            &[SOURCE_BYTES_MAX.to_string().as_bytes()],
+        );
         batch.sync();
         batch
     }
@@ -101,6 +107,9 @@ impl Functions {
             let mut changes = analyze_function(source, &mut |hash| {
                 callers.entry(hash).or_default().push(index);
             });
+            if source.len() >= SOURCE_BYTES_MAX {
+                changes.effects |= Effects::UNTRACKED;
+            }
             all.push(Function {
                 name: String::from_utf8_lossy(name).into_owned(),
                 // In PL/pgSQL, `EXECUTE` runs a string and not a prepared statement.

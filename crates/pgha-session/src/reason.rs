@@ -39,7 +39,7 @@ end_reasons! {
     FunctionState => "function_state", "57P01", "a function may have changed session state that cannot be restored on another server";
     PossibleDataLoss => "possible_data_loss", "08006", "a failover may have lost data that the session wrote or read";
     CommitUnknown => "commit_unknown", "08007", "the outcome of its transaction is unknown";
-    PartialMessage => "partial_message", "08006", "the server was lost in the middle of a large row";
+    PartialMessage => "partial_message", "08006", "the server was lost in the middle of a large result";
     Terminated => "terminated", "57P01", "the server terminated the session";
     ConnectionLost => "connection_lost", "08006", "the connection to the server was lost without a failover";
     UnknownServer => "unknown_server", "08006", "the server was lost, and no other server is known to have its data";

@@ -164,6 +164,21 @@ impl Reader {
         self.buffer.is_empty()
     }
 
+    /// Whether the unread messages are exactly one request of a client.
+    pub(crate) fn has_one_request(&self) -> bool {
+        let mut rest = Fields(self.buffer.get(self.rest..).unwrap_or_default());
+        while !rest.0.is_empty() {
+            let (tag, length) = (rest.byte(), usize::try_from(rest.int()).unwrap_or(0));
+            rest.take(length.saturating_sub(4));
+            if matches!(tag, b'Q' | b'F' | b'S')
+                || (tag == b'H' && rest.0.is_empty() && self.buffer[0] == b'P')
+            {
+                return rest.0.is_empty();
+            }
+        }
+        false
+    }
+
     pub(crate) fn wants_more(&self) -> bool {
         self.buffer.len() < BUFFER_BYTES || (self.rest == 0 && matches!(self.peek(), Ok(None)))
     }

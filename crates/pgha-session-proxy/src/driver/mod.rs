@@ -65,6 +65,8 @@ pub(crate) struct Driver {
     /// The member of the server connection.
     member: Option<Arc<MemberAddress>>,
     connected_at: Mono,
+    /// See [`Session::set_grace`].
+    has_grace: bool,
     established: Option<Established>,
     search: Option<Search>,
     /// The permission to move.
@@ -94,6 +96,7 @@ impl Driver {
             },
             member: None,
             connected_at: Mono::ZERO,
+            has_grace: false,
             established: None,
             search: None,
             turn: None,

@@ -20,6 +20,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 const CRASH_DELAY: Duration = Duration::from_millis(500);
 /// How long a session waits for one server to catch up before it tries another.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long after an `INSERT` a client may still ask for the new row's ID before the session leaves.
+const GRACE: Duration = Duration::from_millis(50);
 /// As PostgreSQL's `authentication_timeout`.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,6 +47,9 @@ impl Driver {
         }
         if let Some(location) = location {
             let leave = view.leave(self.port, &location);
+            self.has_grace = leave.is_some()
+                && (self.session.is_client_waiting() || now() < self.session.answered_at() + GRACE);
+            self.session.set_grace(self.has_grace);
             let active_at = self.connected_at.max(self.session.answered_at());
             let is_lost = view.is_gone(&location, active_at)
                 || server.is_some_and(|it| self.shared.history.read().is_superseded(it));
@@ -67,6 +72,11 @@ impl Driver {
             self.functions = None;
         }
         let task = match self.session.need() {
+            Need::Nothing
+                if self.has_grace && self.session.is_attached() && !self.session.is_asking() =>
+            {
+                Some(Task::Sleep(GRACE))
+            }
             Need::Nothing | Need::Close => None,
             Need::Server => self.plan_connection(view),
             Need::History => Some(Task::Sleep(RETRY_DELAY * 4)),
@@ -150,7 +160,9 @@ impl Driver {
         }
         let first = match self.port {
             PortKind::ReadWrite => 0,
-            PortKind::ReadOnly => self.id % routes.read_only.len().max(1),
+            // Always through the same member, which balances the sessions. It keeps those of a
+            // parallel `pg_dump` on one replica.
+            PortKind::ReadOnly => self.shared.id as usize % routes.read_only.len().max(1),
         };
         let target = targets[(first + search.failures as usize) % targets.len()];
         Some(self.after_turn(Task::Connect(Arc::clone(&target.address))))

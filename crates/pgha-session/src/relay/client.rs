@@ -5,9 +5,13 @@ use std::sync::Arc;
 use super::{Doubt, Failure, Handled, Pending, Relay, Status, Transaction};
 use crate::sql::{Changes, Effects, Kind, Summary};
 use crate::state::{Statement, significant};
-use crate::wire::{BUFFER_BYTES, Builtin, EXECUTE_RESPONSES, Fields, Message, Output, Writer};
+use crate::wire::{
+    BUFFER_BYTES, Builtin, EXECUTE_RESPONSES, Fields, Message, Output, STATEMENT_BYTES_MAX, Writer,
+};
 
 const CURRENT_XID: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.pg_current_xact_id_if_assigned()";
+const CHANGED_RESULT: &[u8] =
+    b"SELECT 'pgha proxy: the result type of a prepared statement has changed'::pg_catalog.int4";
 /// The statement behind a further portal counts as unknown.
 const PORTALS_MAX: usize = 10_000;
 
@@ -50,7 +54,7 @@ impl Relay {
             Ok(pending) => {
                 self.request.is_open |= !matches!(tag, b'P' | b'D' | b'C');
                 self.request.is_sent = matches!(tag, b'Q' | b'F' | b'S');
-                self.request.is_settled &= tag == b'S';
+                self.request.is_settled &= matches!(tag, b'S' | b'C');
                 self.pending.push_back(pending);
                 self.forward(message, &mut out.server)
             }
@@ -109,6 +113,13 @@ impl Relay {
         let mut body = message.body();
         Ok(match message.tag() {
             b'P' => {
+                // The text of each unanswered Parse is in memory.
+                if self.pending.is_empty() {
+                    self.request.parsed_bytes = 0;
+                } else if self.request.parsed_bytes > STATEMENT_BYTES_MAX {
+                    return Err(self.wait(&mut out.server));
+                }
+                self.request.parsed_bytes += message.bytes.len();
                 let (name, text) = (body.string(), body.string());
                 let summary = self.state.analyze(message, name, text);
                 let statement = Arc::new(Statement::new(name, text, body.0, summary));
@@ -197,8 +208,12 @@ impl Relay {
         let parsed = self.request.parsed.get(significant(name));
         match parsed.or_else(|| self.state.prepared.get(name)).cloned() {
             Some(statement) if statement.is_missing() => {
-                // A pending message may close the statement.
-                if self.pending.is_empty() {
+                if !self.pending.is_empty() {
+                    // A pending message may close the statement.
+                } else if self.request.has_changed_result {
+                    // Only an error on the server aborts the transaction.
+                    self.execute(CHANGED_RESULT, to);
+                } else {
                     statement.write(to);
                     self.pending.push_back(Pending::Reprepare(statement));
                     self.is_flushed = false;
@@ -207,6 +222,25 @@ impl Relay {
             }
             statement => Ok(statement),
         }
+    }
+
+    /// Gives `DEALLOCATE` an empty statement to remove, if the server lacks the real one.
+    fn prepare_deallocation(&mut self, name: &[u8], to: &mut Writer) -> Result<(), Handled> {
+        let is_missing = self
+            .state
+            .prepared
+            .get(name)
+            .is_some_and(|it| it.is_missing());
+        if !is_missing || std::mem::take(&mut self.request.has_placeholder) {
+            return Ok(());
+        }
+        if self.pending.is_empty() {
+            to.close_statement(name);
+            to.message(b'P', &[name, &[0; 4]]);
+            self.pending.extend(b"31".map(Pending::Own));
+            (self.request.has_placeholder, self.is_flushed) = (true, false);
+        }
+        Err(self.wait(to))
     }
 
     /// Records the settings that `set_config($1, ...)` changes with these Bind values.
@@ -235,8 +269,11 @@ impl Relay {
 
     /// Records a statement that is about to run, from a Query if `is_simple`.
     fn run(&mut self, summary: &Summary, is_simple: bool, out: &mut Output) -> Result<(), Handled> {
-        if summary.commits_first && self.transaction.owes_error {
+        if summary.commits_first && self.transaction.is_lost {
             return Err(self.refuse_commit(is_simple, out));
+        }
+        if let Some(name) = &summary.deallocates {
+            self.prepare_deallocation(name, &mut out.server)?;
         }
         let status = self.expected_status();
         let is_autocommit = status == Status::Idle && !summary.opens_block;

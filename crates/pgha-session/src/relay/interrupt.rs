@@ -7,7 +7,14 @@ use crate::wire::{Message, Reader, Writer};
 
 impl Relay {
     /// Gives the client the responses to a commit that turned out to have succeeded.
-    pub(crate) fn confirm_commit(&mut self, to: &mut Writer) -> Result<(), EndReason> {
+    pub(crate) fn confirm_commit(&mut self, to: &mut Writer) {
+        self.acknowledge(to);
+        (self.request.doubt, self.request.is_settled) = (None, true);
+        self.state.end_transaction();
+    }
+
+    /// Answers the pending messages around a successful commit.
+    fn acknowledge(&mut self, to: &mut Writer) {
         while let Some(pending) = self.pending.front() {
             let mut response = Writer::default();
             match (pending.acknowledgment(), pending) {
@@ -17,17 +24,14 @@ impl Relay {
                 }
                 (None, _) => break,
             }
-            self.handle_server(
-                Message {
-                    bytes: response.bytes(),
-                    missing: 0,
-                },
-                to,
-            )?;
+            let message = Message {
+                bytes: response.bytes(),
+                missing: 0,
+            };
+            if self.handle_server(message, to).is_err() {
+                break;
+            }
         }
-        (self.request.doubt, self.request.is_settled) = (None, true);
-        self.state.end_transaction();
-        Ok(())
     }
 
     /// Answers a commit whose outcome stays unknown. This is an ordinary error: some drivers drop
@@ -52,6 +56,9 @@ impl Relay {
     pub(crate) fn roll_back(&mut self, input: &mut Reader, to: &mut Writer) -> KeepReason {
         if self.request.is_local {
             return KeepReason::Idle;
+        }
+        if self.request.is_settled {
+            self.acknowledge(to);
         }
         let is_waiting = self.awaits_response();
         let opens_block = |it: &Pending| matches!(it, Pending::Execute(it) | Pending::Query(it) if it.opens_block);

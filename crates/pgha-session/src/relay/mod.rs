@@ -11,7 +11,7 @@ mod server;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::sql::{Kind, Summary};
+use crate::sql::{Effects, Kind, Summary};
 use crate::state::{State, Statement};
 use crate::wire::Writer;
 
@@ -48,6 +48,7 @@ pub(crate) enum Doubt {
 enum Failure {
     RolledBack,
     Canceled,
+    ChangedResult,
 }
 
 impl Failure {
@@ -58,6 +59,14 @@ impl Failure {
                 "40001",
                 "the transaction was rolled back because the session moved to another server",
                 "pgha proxy has restored the session. Retry the transaction.",
+            ),
+            // Drivers recognize the routine, and prepare the statement again.
+            Self::ChangedResult => to.message(
+                b'E',
+                &[
+                    b"SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0",
+                    b"RRevalidateCachedQuery\0\0",
+                ],
             ),
             Self::Canceled => to.error(
                 "ERROR",
@@ -136,6 +145,13 @@ struct Request {
     is_unrepeatable: bool,
     /// The statements of Parse messages that are not answered yet.
     parsed: BTreeMap<Vec<u8>, Arc<Statement>>,
+    parsed_bytes: usize,
+    /// The server has an empty statement for the held `DEALLOCATE`.
+    has_placeholder: bool,
+    /// The held message uses a statement whose columns differ from those that the client knows.
+    has_changed_result: bool,
+    /// A cancel request was forwarded for it.
+    was_canceled: bool,
 }
 
 /// The open transaction, explicit or implicit.
@@ -169,6 +185,8 @@ pub(crate) struct Relay {
     is_flushed: bool,
     /// The request in progress is being repeated. If it crashes servers, it must not reach a third.
     is_repeating: bool,
+    /// The last statement was an `INSERT`.
+    pub(crate) has_just_inserted: bool,
 }
 
 impl Relay {
@@ -189,6 +207,18 @@ impl Relay {
     /// Whether the server works on one of the client's messages.
     pub(crate) fn awaits_response(&self) -> bool {
         self.pending.iter().any(|it| !it.is_own())
+    }
+
+    /// Returns true if a cancel request has to go to the server.
+    pub(crate) fn forward_cancel(&mut self) -> bool {
+        let is_running = self.pending.iter().any(|it| !matches!(it, Pending::Own(_)));
+        self.request.was_canceled |= is_running;
+        is_running
+    }
+
+    /// Whether the open transaction may have written to another server, which commits on its own.
+    pub(crate) fn may_have_written_remotely(&self) -> bool {
+        self.transaction.has_work && self.state.uncommitted.contains(Effects::REMOTE_WRITE)
     }
 
     /// Whether the client's next message needs no server.
@@ -217,10 +247,16 @@ impl Relay {
         if status == Status::Idle {
             self.transaction = Transaction::default();
             self.state.become_idle();
+            // The cancel may have ended the wait for the standbys, and `client_min_messages` can
+            // hide the warning about that.
+            if self.request.was_canceled && !self.request.has_failed {
+                self.state.note_synchronous_commit(b"local");
+            }
         } else if self.request.doubt == Some(Doubt::Unknown) {
             // The open transaction may be a new one.
             self.transaction.xid = None;
-            self.transaction.owes_error = false;
+            self.transaction.is_lost &= status == Status::Failed;
+            self.transaction.owes_error &= status == Status::Failed;
             let effects = self.state.uncommitted;
             self.state.end_transaction();
             self.state.uncommitted = effects;

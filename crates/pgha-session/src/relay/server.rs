@@ -25,7 +25,7 @@ impl Relay {
             }
             b'E' => self.handle_error(message, to)?,
             _ if self.pending.front().is_some_and(Pending::is_own) => {
-                self.handle_own_response(message)?;
+                self.handle_own_response(message);
                 false
             }
             b'N' => true,
@@ -41,24 +41,21 @@ impl Relay {
         Ok(is_forwarded)
     }
 
-    fn handle_own_response(&mut self, message: Message<'_>) -> Result<(), EndReason> {
+    fn handle_own_response(&mut self, message: Message<'_>) {
         let mut body = message.body();
         match (self.pending.front(), message.tag()) {
             (Some(Pending::Own(_)), tag @ (b'D' | b'V')) => {
                 body.take(if tag == b'D' { 2 } else { 0 });
                 self.transaction.xid = body.value().and_then(number);
-                return Ok(());
+                return;
             }
             (Some(Pending::Own(last)), tag) if *last == tag => {}
             (Some(Pending::Reprepare(statement)), b'T' | b'n') => {
-                if !statement.confirm(column_hash(message)) {
-                    return Err(EndReason::PreparedStatement);
-                }
+                self.request.has_changed_result = !statement.confirm(column_hash(message));
             }
-            _ => return Ok(()),
+            _ => return,
         }
         self.pending.pop_front();
-        Ok(())
     }
 
     fn handle_response(&mut self, message: Message<'_>) -> Result<(), EndReason> {
@@ -121,6 +118,7 @@ impl Relay {
     }
 
     fn complete_statement(&mut self, summary: &Summary, tag: &[u8]) {
+        self.has_just_inserted = tag.starts_with(b"INSERT");
         match (tag, &summary.deallocates) {
             (b"DEALLOCATE ALL" | b"DISCARD ALL", _) => self.state.prepared.remove_all_named(),
             (b"DEALLOCATE", Some(name)) => self.state.prepared.remove(name),
@@ -152,14 +150,16 @@ impl Relay {
         if code == NO_SUCH_STATEMENT && self.state.prepared.has_missing() {
             return Err(EndReason::PreparedStatement);
         }
-        let mut is_commit = false;
+        let (mut is_commit, mut is_deallocate) = (false, false);
         match self.pending.front() {
             // After a failed fast-path call, the client's COMMIT would roll back without an error.
             None | Some(Pending::Own(b'Z')) => return Err(EndReason::ProtocolError),
             Some(Pending::Parse(statement)) if statement.name.is_empty() => {
                 self.state.prepared.remove(b"");
             }
-            Some(Pending::Query(it) | Pending::Execute(it)) => is_commit = it.kind == Kind::Commit,
+            Some(Pending::Query(it) | Pending::Execute(it)) => {
+                (is_commit, is_deallocate) = (it.kind == Kind::Commit, it.deallocates.is_some());
+            }
             Some(_) => {}
         }
         self.pending
@@ -174,11 +174,17 @@ impl Relay {
         request.doubt.take_if(|it| *it != Doubt::Unknown);
         let transaction = &mut self.transaction;
         transaction.is_xid_current = false;
-        let shows_loss = std::mem::take(&mut transaction.owes_error)
-            || (transaction.is_lost && code == NO_SUCH_SAVEPOINT);
-        if shows_loss {
-            Failure::RolledBack.write(to);
-        }
-        Ok(!shows_loss)
+        let failure =
+            if transaction.owes_error || (transaction.is_lost && code == NO_SUCH_SAVEPOINT) {
+                Failure::RolledBack
+            } else if request.has_changed_result {
+                Failure::ChangedResult
+            } else {
+                return Ok(true);
+            };
+        // Drivers ignore the errors of `DEALLOCATE`.
+        transaction.owes_error &= is_deallocate;
+        failure.write(to);
+        Ok(false)
     }
 }

@@ -54,7 +54,8 @@ impl Session {
     pub fn wants_server_bytes(&self) -> bool {
         self.has_connection()
             && self.connection.input.wants_more()
-            && !(self.is_attached() && self.out.client.is_full())
+            && !(matches!(self.phase, Phase::Relaying | Phase::Passing)
+                && self.out.client.is_full())
     }
 
     const fn has_connection(&self) -> bool {
@@ -201,6 +202,8 @@ impl Session {
                     self.connection.has_answered = true;
                 }
                 self.connection.input.consume(is_forwarded);
+                self.connection.is_congested = self.relay.is_busy()
+                    && (self.connection.is_congested || self.out.client.is_full());
             }
             Err(reason) => {
                 let detail = (message.tag() == b'E').then(|| message.error_text());
@@ -274,6 +277,18 @@ impl Session {
         false
     }
 
+    fn may_ask_for_inserted_id(&self) -> bool {
+        let is_function = |word: &[u8]| {
+            [b"lastval", b"currval"]
+                .iter()
+                .any(|it| word.eq_ignore_ascii_case(*it))
+        };
+        let next = self.input.peek().unwrap_or_default();
+        self.connection.has_grace
+            && self.relay.has_just_inserted
+            && next.is_none_or(|next| next.bytes.windows(7).any(is_function))
+    }
+
     fn act_while_idle(&mut self) {
         if self.is_shutting_down {
             return self.end(EndReason::ProxyShutdown);
@@ -286,7 +301,8 @@ impl Session {
             .connection
             .leave
             .or_else(|| is_forced.then_some(Leave::IfPossible));
-        let leaves = leave.is_some_and(|it| it == Leave::Required || self.obstacle().is_none());
+        let leaves = leave.is_some_and(|it| it == Leave::Required || self.obstacle().is_none())
+            && !self.may_ask_for_inserted_id();
         if leaves && self.relay.state.has_run {
             self.phase = Phase::AwaitingFunctions;
         } else if self.relay.state.needs_reading() && self.home.is_some() {

@@ -115,6 +115,10 @@ struct Connection {
     is_attached: bool,
     has_answered: bool,
     leave: Option<Leave>,
+    /// See [`Session::set_grace`].
+    has_grace: bool,
+    /// The response in progress has filled the client's buffer.
+    is_congested: bool,
 }
 
 /// The progress of the first login.
@@ -254,6 +258,12 @@ impl Session {
         self.advance();
     }
 
+    /// While this is set, a session does not leave between an `INSERT` and a query for the ID of the
+    /// new row: `lastval` and `currval` work only on the same connection.
+    pub const fn set_grace(&mut self, has_grace: bool) {
+        self.connection.has_grace = has_grace;
+    }
+
     /// Terminates the session at its next idle point.
     pub fn shut_down(&mut self) {
         self.is_shutting_down = true;
@@ -263,10 +273,11 @@ impl Session {
     /// Handles a cancel request. Returns the key to send to the server, if the statement is there.
     pub fn cancel(&mut self) -> Option<&[u8]> {
         let is_passing = matches!(self.phase, Phase::Passing);
-        if self.is_attached() && (self.relay.awaits_response() || is_passing) {
+        if self.is_attached() && (self.relay.forward_cancel() || is_passing) {
             return Some(&self.connection.cancel_key);
         }
-        if self.relay.is_idle() && !self.input.is_empty() {
+        // Of several requests, the first may be the `BEGIN` or `SET ROLE` that the others rely on.
+        if self.relay.is_idle() && self.input.has_one_request() {
             self.relay.cancel_held_request();
             self.advance();
         }

@@ -18,7 +18,11 @@ const ABORT: &[u8] =
 impl Session {
     /// Why the session cannot continue on any other connection.
     pub(super) fn obstacle(&self) -> Option<EndReason> {
-        if self.connection.input.is_forwarding() {
+        // A backend that is terminated while it waits to send a result closes without an error. On
+        // a replica, nothing else tells that from a failure.
+        let may_be_terminated =
+            self.connection.is_congested && self.relay.is_primary == Some(false);
+        if self.connection.input.is_forwarding() || may_be_terminated {
             Some(EndReason::PartialMessage)
         } else if self.home.is_none() {
             Some(EndReason::UnknownServer)
@@ -166,11 +170,11 @@ impl Session {
     /// Reports the outcome of the request in flight, and starts to restore the session.
     fn settle(&mut self, has_committed: bool, may_have_lost: bool) {
         if has_committed {
-            if let Err(reason) = self.relay.confirm_commit(&mut self.out.client) {
-                return self.end(reason);
-            }
+            self.relay.confirm_commit(&mut self.out.client);
             (self.outcome, self.answered_at) = (KeepReason::Committed, self.received_at);
-        } else if self.relay.doubt().is_some() && self.has_foreign_tables {
+        } else if (self.relay.doubt().is_some() && self.has_foreign_tables)
+            || self.relay.may_have_written_remotely()
+        {
             return self.end(EndReason::CommitUnknown);
         } else if let Some(reason) = may_have_lost
             .then_some(EndReason::PossibleDataLoss)

@@ -29,6 +29,8 @@ bitflags::bitflags! {
         const NOTIFY = 1 << 11;
         /// Lowers `synchronous_commit`.
         const ASYNC_COMMIT = 1 << 12;
+        /// May commit on another server, like `dblink`.
+        const REMOTE_WRITE = 1 << 13;
     }
 }
 
@@ -101,9 +103,12 @@ pub(crate) fn is_custom_setting(name: &[u8]) -> bool {
     name.contains(&b'.')
 }
 
-/// Hashes a function name regardless of case (FNV-1a).
+/// Hashes a function name regardless of case and encoding (FNV-1a).
 pub(crate) fn name_hash(name: &[u8]) -> u32 {
-    let bytes = name.iter().take(IDENTIFIER_BYTES_MAX);
+    let bytes = name
+        .iter()
+        .take(IDENTIFIER_BYTES_MAX)
+        .take_while(|it| it.is_ascii());
     bytes.fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193)
     })
@@ -177,7 +182,13 @@ impl<'a> Scanner<'a> {
                 Token::Dollar(code) if runs_strings => self.scan_code(code, depth + 1),
                 Token::String(code) if runs_strings => {
                     let code = String::from_utf8_lossy(code).replace("''", "'");
-                    self.scan_code(code.as_bytes(), depth + 1);
+                    // An appended piece, such as `|| ' SET n = 1'`, does not start a statement.
+                    let before = if previous == Token::Other(b'|') {
+                        "|"
+                    } else {
+                        ""
+                    };
+                    self.scan_code([before, &code].concat().as_bytes(), depth + 1);
                 }
                 _ => {}
             }
@@ -262,6 +273,7 @@ fn function_effects(name: &[u8]) -> Effects {
             Effects::RELEASE
         }
         b"pg_notify" => Effects::NOTIFY,
+        b"dblink" | b"dblink_exec" => Effects::REMOTE_WRITE,
         b"set_limit" => Effects::SETTINGS,
         b"setseed"
         | b"set_user"

@@ -79,6 +79,11 @@ fn words_show_which_state_may_change() {
         ("SET LOCAL synchronous_commit TO 'on'", none, ""),
         ("SELECT 1 INTO TEMP t", Effects::TEMPORARY, ""),
         ("DEALLOCATE a", none, ""),
+        (
+            "DO $$BEGIN EXECUTE 'UPDATE ' || t || ' SET n = 1'; END$$",
+            Effects::EXECUTE,
+            "",
+        ),
         ("SELECT 1; DEALLOCATE a", Effects::PREPARED, ""),
     ] {
         let changes = summary(text).changes;

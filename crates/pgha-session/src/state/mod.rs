@@ -184,7 +184,7 @@ impl State {
     pub(crate) fn note_functions(&mut self, functions: &Functions, unknowable: Effects) {
         for function in functions.reachable(&self.calls) {
             self.permanent |= function.effects & Effects::ASYNC_COMMIT;
-            self.uncommitted |= function.effects & Effects::NOTIFY;
+            self.uncommitted |= function.effects & (Effects::NOTIFY | Effects::REMOTE_WRITE);
             if self.resolve(function.effects).intersects(unknowable) {
                 self.suspect = Some(function.name.clone());
             }
@@ -205,7 +205,13 @@ impl State {
         }
         if parts.intersects(ANY_SETTINGS) {
             self.settings
-                .read(parts.contains(Effects::SETTINGS), &mut batch.requests);
+                .read_by_name(parts.contains(Effects::SETTINGS), &mut batch.requests);
+        }
+        if parts != Effects::NAMED_SETTINGS {
+            batch.disable_timeout();
+        }
+        if parts.contains(Effects::SETTINGS) {
+            batch.requests.execute(settings::BUILT_IN, &[]);
         }
         if parts.contains(Effects::PREPARED) {
             batch.requests.execute(PREPARED, &[]);

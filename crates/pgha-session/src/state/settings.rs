@@ -27,14 +27,18 @@ const FORMATS: [&[u8]; 5] = [
     b"standard_conforming_strings",
 ];
 /// Restored after everything else, which they could interrupt.
-const TIMEOUTS: [&[u8]; 2] = [b"statement_timeout", b"transaction_timeout"];
+const TIMEOUTS: [&[u8]; 2] = [STATEMENT_TIMEOUT, b"transaction_timeout"];
+/// Always read by name, because the proxy then disables it for its slower queries.
+const STATEMENT_TIMEOUT: &[u8] = b"statement_timeout";
 
 const BY_NAME: &[u8] =
     b"/* pgha proxy */ SELECT 'setting', n, pg_catalog.current_setting(n, true) \
     FROM pg_catalog.unnest(pg_catalog.string_to_array($1, pg_catalog.chr(1))) n";
-const BUILT_IN: &[u8] =
+/// Takes about a millisecond, so it runs only for a setting that is not known yet.
+pub(super) const BUILT_IN: &[u8] =
     b"/* pgha proxy */ SELECT 'setting', name, pg_catalog.current_setting(name) \
-    FROM pg_catalog.pg_settings WHERE source OPERATOR(pg_catalog.=) 'session'";
+    FROM pg_catalog.pg_settings WHERE source OPERATOR(pg_catalog.=) 'session' \
+    AND name OPERATOR(pg_catalog.<>) 'statement_timeout'";
 const SET: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.set_config($1, $2, false)";
 const SET_IF_DIFFERENT: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.set_config($1, $2, false) \
     WHERE (pg_catalog.current_setting($1, true) OPERATOR(pg_catalog.=) $2) IS NOT TRUE";
@@ -104,15 +108,12 @@ impl Settings {
         effects
     }
 
-    /// Reading `pg_settings` takes about a millisecond, so known settings are read by name.
-    pub(super) fn read(&self, includes_unknown: bool, to: &mut Writer) {
+    /// Reads the known settings, or only those that [`BUILT_IN`] does not show.
+    pub(super) fn read_by_name(&self, omits_built_in: bool, to: &mut Writer) {
         let names = self.values.keys().map(Vec::as_slice);
-        let names = names.filter(|name| !includes_unknown || is_custom_setting(name));
-        let names: Vec<_> = names.chain(ROLES).collect();
+        let names = names.filter(|name| !omits_built_in || is_custom_setting(name));
+        let names: Vec<_> = names.chain(ROLES).chain([STATEMENT_TIMEOUT]).collect();
         to.execute(BY_NAME, &[&names.join(&1)]);
-        if includes_unknown {
-            to.execute(BUILT_IN, &[]);
-        }
     }
 
     pub(super) fn replace(&mut self, found: &BTreeMap<&[u8], Option<&[u8]>>) {
@@ -144,7 +145,8 @@ impl Settings {
     fn set<'a>(&self, names: impl Iterator<Item = &'a [u8]>, batch: &mut Batch) {
         for name in names {
             // What is only known by name may be a default that the role is not allowed to set.
-            let may_be_default = is_custom_setting(name) || ROLES.contains(&name);
+            let may_be_default =
+                is_custom_setting(name) || ROLES.contains(&name) || name == STATEMENT_TIMEOUT;
             if let Some(Some(value)) = self.values.get(name) {
                 let sql = if may_be_default {
                     SET_IF_DIFFERENT
