@@ -83,6 +83,11 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
         filter: args.log_level.clone(),
     });
     variables::log_ignored();
+    if sessions.is_some()
+        && let Err(error) = pgha_guard::forbid_core_dumps()
+    {
+        tracing::warn!(%error, "could not disable core dumps, which would contain the clients' passwords");
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
