@@ -15,18 +15,27 @@ use crate::resolver::Resolver;
 use crate::{Config, secret};
 
 /// Read by `pgha-ctl`, `pgha move` and `pgha proxy`, often set beside ours.
-const FOREIGN_VARIABLES: [&str; 11] = [
+const FOREIGN_VARIABLES: [&str; 20] = [
     "PGHA_ENDPOINTS",
+    "PGHA_HEALTH_ROOTCERT",
     "PGHA_HOLD_MS",
     "PGHA_IDENTITY",
+    "PGHA_KEEP_SESSIONS",
     "PGHA_LISTEN_READ_ONLY",
     "PGHA_PROXY_HTTP_LISTEN",
     "PGHA_PROXY_LISTEN",
     "PGHA_PROXY_LOG_LEVEL",
+    "PGHA_REQUIRE_CHANNEL_BINDING",
+    "PGHA_RESTORE_TIMEOUT_MS",
     "PGHA_SEND_PROXY",
     "PGHA_SERVERS",
     "PGHA_SOURCE_PASSWORD",
+    "PGHA_SSLHOST",
+    "PGHA_SSLMODE",
+    "PGHA_SSLROOTCERT",
     "PGHA_TARGET_PASSWORD",
+    "PGHA_TEST_RECONNECT",
+    "PGHA_TRUST_FUNCTIONS",
 ];
 
 /// Not wrong, but probably not what was meant, or not safe.
