@@ -206,14 +206,25 @@ fn a_demo_shows_a_cluster_and_leaves_nothing() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("a_demo_shows_a_cluster_and_leaves_nothing") {
         return Ok(());
     }
-    run_isolated(
-        "umask 077 # as on hardened hosts
+    let blocks = include_str!("../../../docs/keep-sessions.md").split("```sh\n");
+    let mut blocks = blocks.skip(1).filter_map(|rest| rest.split("```").next());
+    let session = blocks.find(|block| block.contains("PGHA_DEMO_PROXY"));
+    let session = session.expect("a session with a switchover");
+    run_isolated(&format!(
+        r#"umask 077 # as on hardened hosts
          export PGSERVICE=production PGSSLMODE=verify-full # of a server that the user works with
+         session() {{ {session} }}
+         check() {{
+             test "$(psql -Atc 'SELECT 6 * 7')" = 42
+             [[ $(session) = SET?5501?*550[23]?acme ]]
+             exit 3
+         }}
+         export -f session check
          code=0
          # The reader of its output goes away, as `head` does.
-         pgha demo -- sh -c 'test \"$(psql -Atc \"SELECT 6 * 7\")\" = 42 && exit 3' | true || code=$?
+         pgha demo -- bash -exc check | true || code=$?
          test $code = 3
-         test -z \"$(ls /tmp)\"
-         ! grep -lsE '^(pgha|postgres)$' /proc/[0-9]*/comm",
-    )
+         test -z "$(ls /tmp)"
+         ! grep -lsE '^(pgha|postgres)$' /proc/[0-9]*/comm"#
+    ))
 }

@@ -62,7 +62,7 @@ impl Directory {
     }
 
     pub(super) fn logs(&self) -> String {
-        format!("{}/n1.log, n2.log, n3.log", self.path.display())
+        format!("{}/n1.log, n2.log, n3.log, proxy.log", self.path.display())
     }
 
     pub(super) fn remove(&self) -> anyhow::Result<()> {

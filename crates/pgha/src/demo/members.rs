@@ -1,4 +1,5 @@
-//! The members of a demo: assigns their ports and supervises their sidecars like a service manager.
+//! The members and the proxy of a demo: assigns their ports and supervises them like a service
+//! manager.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -23,6 +24,8 @@ const BACKUPS: &str = "backups";
 /// A shell script that points the clients in another terminal at the demo.
 pub(super) const ENVIRONMENT: &str = "env";
 const NUMBERS: [u16; 3] = [1, 2, 3];
+/// The proxy's ports come just before those of the members.
+const PROXY_NUMBER: u16 = 0;
 const GRPC: u16 = 7400;
 const HTTP: u16 = 8100;
 pub(super) const READ_WRITE: u16 = 6500;
@@ -30,7 +33,7 @@ pub(super) const READ_ONLY: u16 = 6600;
 const POSTGRES: u16 = 5500;
 /// How long the sidecars may take to exit. The data is not worth waiting for a clean shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
-/// A sidecar that exits sooner than this counts as a failed start.
+/// A process that exits sooner than this counts as a failed start.
 const UPTIME_MIN: Duration = Duration::from_secs(5);
 const FAILED_STARTS_MAX: u32 = 3;
 
@@ -43,11 +46,26 @@ pub(super) struct Members {
     /// Added to every default port if one of them is in use.
     offset: u16,
     has_backups: bool,
-    running: Vec<Sidecar>,
+    running: Vec<Running>,
 }
 
-struct Sidecar {
-    number: u16,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Service {
+    Sidecar(u16),
+    Proxy,
+}
+
+impl Service {
+    fn name(self) -> String {
+        match self {
+            Self::Sidecar(number) => format!("n{number}"),
+            Self::Proxy => "proxy".to_owned(),
+        }
+    }
+}
+
+struct Running {
+    service: Service,
     process: Child,
     since: Instant,
     failed_starts: u32,
@@ -97,9 +115,12 @@ impl Members {
             let home = self.directory.path().join(format!("n{number}"));
             fs::create_dir(&home)?;
             self.set_owner(&home)?;
-            let process = self.start(number)?;
-            self.running.push(Sidecar {
-                number,
+        }
+        let sidecars = NUMBERS.map(Service::Sidecar);
+        for service in sidecars.into_iter().chain([Service::Proxy]) {
+            let process = self.start(service)?;
+            self.running.push(Running {
+                service,
                 process,
                 since: Instant::now(),
                 failed_starts: 0,
@@ -115,12 +136,10 @@ impl Members {
         }
     }
 
-    /// Starts a sidecar in a process group of its own, as Ctrl-C is meant for the demo. If the demo
-    /// is killed, the sidecar gets SIGTERM.
-    fn start(&self, number: u16) -> anyhow::Result<Child> {
-        let name = format!("n{number}");
-        let home = self.directory.path().join(&name);
-        let log = log_file(&self.directory.path().join(format!("{name}.log")))?;
+    /// Starts a service in a process group of its own, as Ctrl-C is meant for the demo. If the demo
+    /// is killed, the service gets SIGTERM.
+    fn start(&self, service: Service) -> anyhow::Result<Child> {
+        let log = log_file(&self.log_path(service))?;
         let mut command = Command::new("setpriv");
         if let Some(user) = &self.account {
             let ids = [
@@ -131,6 +150,24 @@ impl Members {
             command.args(ids).args(["--init-groups", "setpriv"]);
         }
         command.args(["--pdeathsig", "TERM"]).arg(&self.binary);
+        match service {
+            Service::Sidecar(number) => self.configure_sidecar(&mut command, number),
+            Service::Proxy => self.configure_proxy(&mut command),
+        }
+        // The services must not inherit the caller's settings.
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        command.env_clear().env("PATH", path);
+        command.env("LC_ALL", "C.UTF-8");
+        command.env("HOME", self.directory.path()).process_group(0);
+        command.stdin(Stdio::null());
+        command.stdout(log.try_clone()?).stderr(log);
+        let started = command.spawn();
+        started.context("could not run setpriv (part of util-linux)")
+    }
+
+    fn configure_sidecar(&self, command: &mut Command, number: u16) {
+        let name = Service::Sidecar(number).name();
+        let home = self.directory.path().join(&name);
         let at = |base: u16| self.address(base, number);
         let peers = NUMBERS.map(|n| format!("n{n}={}", self.address(GRPC, n)));
         let flags = [
@@ -155,50 +192,67 @@ impl Members {
             // A test restore would occupy the replica that the user is about to restore on.
             command.args(["--backup-proof", "none"]);
         }
-        // The members must not inherit the caller's settings.
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        command.env_clear().env("PATH", path);
-        command.env("LC_ALL", "C.UTF-8");
-        command.env("HOME", self.directory.path()).process_group(0);
-        command.stdin(Stdio::null());
-        command.stdout(log.try_clone()?).stderr(log);
-        let started = command.spawn();
-        started.context("could not run setpriv (part of util-linux)")
     }
 
-    /// Restarts sidecars that have exited, like a service manager. Fails if one repeatedly cannot
+    fn configure_proxy(&self, command: &mut Command) {
+        let flags = [
+            ("--servers", self.addresses(READ_WRITE)),
+            ("--read-only-port", self.ports(READ_ONLY)),
+            ("--health-port", self.ports(HTTP)),
+            ("--listen", self.address(READ_WRITE, PROXY_NUMBER)),
+            ("--listen-read-only", self.address(READ_ONLY, PROXY_NUMBER)),
+            ("--http-listen", self.address(HTTP, PROXY_NUMBER)),
+        ];
+        command.args(["proxy", "--keep-sessions"]);
+        for (flag, value) in flags {
+            command.args([flag, &value]);
+        }
+        // This is how the next demo recognizes a leftover proxy.
+        command.current_dir(self.directory.path());
+    }
+
+    /// Restarts services that have exited, like a service manager. Fails if one repeatedly cannot
     /// start.
     pub(super) fn restart_exited(&mut self) -> anyhow::Result<()> {
         for index in 0..self.running.len() {
-            let sidecar = &mut self.running[index];
-            if sidecar.process.try_wait()?.is_none() {
+            let running = &mut self.running[index];
+            if running.process.try_wait()?.is_none() {
                 continue;
             }
-            let number = sidecar.number;
-            let lived = sidecar.since.elapsed() >= UPTIME_MIN;
-            sidecar.failed_starts = if lived { 0 } else { sidecar.failed_starts + 1 };
-            if sidecar.failed_starts == FAILED_STARTS_MAX {
-                bail!("could not start n{number}: {}", self.last_log_line(number));
+            let (service, name) = (running.service, running.service.name());
+            let lived = running.since.elapsed() >= UPTIME_MIN;
+            running.failed_starts = if lived { 0 } else { running.failed_starts + 1 };
+            if running.failed_starts == FAILED_STARTS_MAX {
+                bail!("could not start {name}: {}", self.last_log_line(service));
             }
+            let subject = match service {
+                Service::Sidecar(_) => format!("sidecar on {name}"),
+                Service::Proxy => name,
+            };
             print_text(&format!(
-                "the sidecar on n{number} exited: restarting it, as a service manager would\n"
+                "the {subject} exited: restarting it, as a service manager would\n"
             ));
-            let process = self.start(number)?;
-            let sidecar = &mut self.running[index];
-            sidecar.process = process;
-            sidecar.since = Instant::now();
+            let process = self.start(service)?;
+            let running = &mut self.running[index];
+            running.process = process;
+            running.since = Instant::now();
         }
         Ok(())
     }
 
-    fn last_log_line(&self, number: u16) -> String {
-        let log = self.directory.path().join(format!("n{number}.log"));
-        let text = fs::read_to_string(log).unwrap_or_default();
+    fn log_path(&self, service: Service) -> PathBuf {
+        self.file(&format!("{}.log", service.name())).into()
+    }
+
+    fn last_log_line(&self, service: Service) -> String {
+        let text = fs::read_to_string(self.log_path(service)).unwrap_or_default();
         text.lines().last().unwrap_or("its log is empty").to_owned()
     }
 
     /// Sends SIGTERM to the sidecars, and soon afterwards kills whatever remains.
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+        // The proxy stops last, because the sidecars wait for it to confirm their drains.
+        let proxy = self.running.pop_if(|it| it.service == Service::Proxy);
         for sidecar in &self.running {
             if let Some(pid) = sidecar.process.id() {
                 let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
@@ -210,6 +264,9 @@ impl Members {
             }
         };
         let _ = tokio::time::timeout(STOP_TIMEOUT, all).await;
+        if let Some(mut proxy) = proxy {
+            let _ = proxy.process.kill().await;
+        }
         self.directory.kill_processes()
     }
 
@@ -224,6 +281,12 @@ impl Members {
     /// Returns every member's address for one kind of port, comma-separated.
     pub(super) fn addresses(&self, base: u16) -> String {
         NUMBERS.map(|number| self.address(base, number)).join(",")
+    }
+
+    /// Like [`Self::addresses`], without the hosts.
+    fn ports(&self, base: u16) -> String {
+        let ports = NUMBERS.map(|number| (base + self.offset + number).to_string());
+        ports.join(",")
     }
 
     /// Points `pgha-ctl` and libpq clients at the demo cluster. Removes the user's own libpq
@@ -255,13 +318,14 @@ impl Members {
         create_private(&self.directory.path().join(ENVIRONMENT), &text)
     }
 
-    fn environment(&self) -> [(&'static str, String); 7] {
-        let ports = NUMBERS.map(|number| (READ_WRITE + self.offset + number).to_string());
+    fn environment(&self) -> [(&'static str, String); 8] {
+        let proxy = self.address(READ_WRITE, PROXY_NUMBER);
         [
             ("PGHA_DEMO_DIR", self.directory.path().display().to_string()),
+            ("PGHA_DEMO_PROXY", format!("postgresql://{proxy}")),
             ("PGHA_ENDPOINTS", self.addresses(GRPC)),
             ("PGHOST", NUMBERS.map(|_| "127.0.0.1").join(",")),
-            ("PGPORT", ports.join(",")),
+            ("PGPORT", self.ports(READ_WRITE)),
             ("PGUSER", "postgres".to_owned()),
             ("PGPASSWORD", self.password.clone()),
             ("PGDATABASE", "postgres".to_owned()),
@@ -305,7 +369,8 @@ fn free_offset() -> anyhow::Result<u16> {
         let ports = bases
             .iter()
             .flat_map(|base| NUMBERS.map(|number| base + offset + number));
-        ports.into_iter().all(is_free)
+        let proxy = [HTTP, READ_WRITE, READ_ONLY].map(|base| base + offset + PROXY_NUMBER);
+        ports.chain(proxy).all(is_free)
     };
     (0..100).step_by(10).find(all_free).context(
         "too many ports are in use in the ranges starting at 5500, 6500, 6600, 7400 and 8100: run \

@@ -53,7 +53,7 @@ async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let mut interrupts = Interrupts::listen()?;
     let directory = Directory::claim()?;
     let shown = directory.path().display();
-    print_text(&format!("starting three members in {shown}\n"));
+    print_text(&format!("starting three members and a proxy in {shown}\n"));
     let mut members = Members::prepare(directory, args.backups)?;
     let shown = run_cluster(args, &ctl, &mut members, &mut interrupts).await;
     print_text("stopping the members\n");
@@ -187,7 +187,11 @@ Try, in another terminal{as_root}:
   pgha-ctl status
   kill -9 $(cat $PGHA_DEMO_DIR/n1/run/pgha.pid)    # crash the primary
   pgha-ctl explain
-  pgha-ctl switchover --yes
+
+Then keep a session through a switchover. The server's port changes, and the setting stays:
+  pgha-ctl wait
+  psql -At -d $PGHA_DEMO_PROXY -c 'SET app.tenant = acme' -c 'SHOW port' \\
+    -c '\\! pgha-ctl switchover --yes' -c 'SHOW port' -c 'SHOW app.tenant'
 
 Logs: {}
 Ctrl-C stops the demo and removes {home}.
