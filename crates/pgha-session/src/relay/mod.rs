@@ -267,8 +267,18 @@ impl Relay {
         self.pending.shrink_to(16);
     }
 
+    /// Writes ReadyForQuery. A lost transaction counts as failed only once the client has its error.
+    fn write_ready(&self, to: &mut Writer) {
+        let status = if self.transaction.owes_error {
+            Status::InBlock
+        } else {
+            self.status
+        };
+        to.message(b'Z', &[&[status as u8]]);
+    }
+
     fn finish_locally(&mut self, to: &mut Writer) {
-        to.message(b'Z', &[&[self.status as u8]]);
+        self.write_ready(to);
         self.request = Request::default();
     }
 }

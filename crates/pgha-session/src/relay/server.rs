@@ -35,8 +35,10 @@ impl Relay {
                 true
             }
         };
-        if is_forwarded {
-            to.raw(message.bytes);
+        match (is_forwarded, message.tag()) {
+            (true, b'Z') => self.write_ready(to),
+            (true, _) => to.raw(message.bytes),
+            (false, _) => {}
         }
         Ok(is_forwarded)
     }
