@@ -272,6 +272,10 @@ fn function_effects(name: &[u8]) -> Effects {
         b"pg_advisory_unlock" | b"pg_advisory_unlock_shared" | b"pg_advisory_unlock_all" => {
             Effects::RELEASE
         }
+        b"pg_create_physical_replication_slot" | b"pg_create_logical_replication_slot" => {
+            Effects::TEMPORARY
+        }
+        b"pg_drop_replication_slot" => Effects::RELEASE,
         b"pg_notify" => Effects::NOTIFY,
         b"dblink" | b"dblink_exec" => Effects::REMOTE_WRITE,
         b"set_limit" => Effects::SETTINGS,

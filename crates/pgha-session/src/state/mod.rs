@@ -35,9 +35,11 @@ const IMMOVABLE: [(Effects, EndReason, &str); 4] = [
     (
         Effects::TEMPORARY,
         EndReason::TemporaryTable,
-        "pg_catalog.pg_depend \
+        "(SELECT FROM pg_catalog.pg_get_replication_slots() \
+         WHERE temporary AND active_pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid() \
+         UNION ALL SELECT FROM pg_catalog.pg_depend \
          WHERE refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass \
-         AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()",
+         AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()) objects",
     ),
     (
         Effects::HELD_CURSORS,

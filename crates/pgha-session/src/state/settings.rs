@@ -27,9 +27,10 @@ const FORMATS: [&[u8]; 5] = [
     b"standard_conforming_strings",
 ];
 /// Restored after everything else, which they could interrupt.
-const TIMEOUTS: [&[u8]; 2] = [STATEMENT_TIMEOUT, b"transaction_timeout"];
-/// Always read by name, because the proxy then disables it for its slower queries.
-const STATEMENT_TIMEOUT: &[u8] = b"statement_timeout";
+const TIMEOUTS: [&[u8]; 2] = [b"statement_timeout", b"transaction_timeout"];
+/// Read even if the session has not set them. `ALTER ROLE` may have changed the default path, and
+/// the proxy disables the timeout for its slower queries.
+const ALWAYS_READ: [&[u8]; 2] = [b"search_path", b"statement_timeout"];
 
 const BY_NAME: &[u8] =
     b"/* pgha proxy */ SELECT 'setting', n, pg_catalog.current_setting(n, true) \
@@ -112,7 +113,7 @@ impl Settings {
     pub(super) fn read_by_name(&self, omits_built_in: bool, to: &mut Writer) {
         let names = self.values.keys().map(Vec::as_slice);
         let names = names.filter(|name| !omits_built_in || is_custom_setting(name));
-        let names: Vec<_> = names.chain(ROLES).chain([STATEMENT_TIMEOUT]).collect();
+        let names: Vec<_> = names.chain(ROLES).chain(ALWAYS_READ).collect();
         to.execute(BY_NAME, &[&names.join(&1)]);
     }
 
@@ -146,7 +147,7 @@ impl Settings {
         for name in names {
             // What is only known by name may be a default that the role is not allowed to set.
             let may_be_default =
-                is_custom_setting(name) || ROLES.contains(&name) || name == STATEMENT_TIMEOUT;
+                is_custom_setting(name) || ROLES.contains(&name) || ALWAYS_READ.contains(&name);
             if let Some(Some(value)) = self.values.get(name) {
                 let sql = if may_be_default {
                     SET_IF_DIFFERENT
