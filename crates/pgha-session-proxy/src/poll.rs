@@ -208,7 +208,10 @@ impl<'a> Client<'a> {
         stream.set_nodelay(true)?;
         match tls {
             Some(tls) => {
-                Connection::open(tls.connect(host, stream).await?, health, BODY_BYTES_MAX).await
+                let stream = tls.connect(host, stream).await.map_err(|error| {
+    std::io::Error::other(format!("HTTPS failed (check http.tls on the member, and --health-rootcert): {error}"))
+})?;
+                Connection::open(stream, health, BODY_BYTES_MAX).await
             }
             None => Connection::open(stream, health, BODY_BYTES_MAX).await,
         }

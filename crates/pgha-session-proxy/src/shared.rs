@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use pgha_core::Mono;
@@ -20,6 +20,7 @@ use crate::view::View;
 const MOVING_IDLE_MAX: usize = 8;
 const MOVING_WAITING_MAX: usize = 32;
 const CACHE_ENTRIES_MAX: usize = 256;
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) fn now() -> Mono {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -64,6 +65,7 @@ pub(crate) struct Shared {
     pub(crate) functions: Cache<DatabaseKey, Arc<Functions>>,
     /// Whether a server is shutting down.
     pub(crate) shutdowns: Cache<ServerId, bool>,
+    next_warning: Mutex<Mono>,
 }
 
 impl Shared {
@@ -78,12 +80,22 @@ impl Shared {
             routes,
             view: watch::Sender::default(),
             history: RwLock::default(),
+            next_warning: Mutex::default(),
             registry: Registry::default(),
             metrics,
             idle_turns: Arc::new(Semaphore::new(MOVING_IDLE_MAX)),
             waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
             functions: Cache(Mutex::default()),
             shutdowns: Cache(Mutex::default()),
+        }
+    }
+
+    /// Logs a warning that every session may have, unless one was logged recently.
+    pub(crate) fn warn_occasionally(&self, text: &str) {
+        let mut next = self.next_warning.lock();
+        if now() >= *next {
+            *next = now() + WARNING_INTERVAL;
+            tracing::warn!("{text}");
         }
     }
 

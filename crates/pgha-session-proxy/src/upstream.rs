@@ -38,10 +38,24 @@ pub(crate) async fn connect(
         return Ok((Either::Left(stream), None));
     };
     stream.write_all(&SSL_REQUEST).await?;
-    match stream.read_u8().await? {
+    let response = stream
+        .read_u8()
+        .await
+        .map_err(|error| match config.sends_proxy_header {
+            true => with_hint(
+                &error,
+                "--send-proxy requires this host in proxy.trusted_proxies",
+            ),
+            false => error,
+        });
+    match response? {
         b'S' => {
             let host = tls.host.as_ref().unwrap_or(&member.host);
-            let stream = tls.connector.connect(host, stream).await?;
+            let stream = tls.connector.connect(host, stream).await;
+            let stream = stream.map_err(|error| match tls.is_verified {
+                true => with_hint(&error, "see --sslhost and --sslrootcert of pgha proxy"),
+                false => error,
+            })?;
             let encryption = Encryption {
                 is_verified: tls.is_verified,
                 certificate_hash: stream.certificate_hash().map(Vec::from),
@@ -53,6 +67,10 @@ pub(crate) async fn connect(
             "the member has no server that offers TLS, which --sslmode requires",
         )),
     }
+}
+
+fn with_hint(error: &io::Error, hint: &str) -> io::Error {
+    io::Error::other(format!("{error} ({hint})"))
 }
 
 /// Forwards a cancel request, and waits until the server has acted on it. The request is not

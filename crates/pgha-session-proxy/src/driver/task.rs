@@ -89,7 +89,7 @@ impl Driver {
             }
             Done::Connected(member, Err(error)) => {
                 let why = format!("could not connect to {}: {error}", member.port(self.port));
-                tracing::debug!("{why}");
+                self.shared.warn_occasionally(&why);
                 self.session.connection_failed(why);
                 self.search.iter_mut().for_each(Search::count_failure);
             }

@@ -111,6 +111,9 @@ impl SessionArgs {
 
     fn tls(&self) -> Result<Option<Tls>, String> {
         let mode = self.sslmode();
+        if self.sslhost.is_some() && mode != SslMode::VerifyFull {
+            return Err("--sslhost requires --sslmode verify-full and --sslrootcert".to_owned());
+        }
         let connector = match (mode, &self.sslrootcert) {
             (SslMode::Disable, _) if self.require_channel_binding => {
                 return Err(
