@@ -108,6 +108,10 @@ missing() {
     /usr/bin/python3 -c 'import psycopg' 2>/dev/null || echo "python3-psycopg a driver whose clients the tests run"
     /usr/bin/python3 -c 'import psycopg_pool' 2>/dev/null || echo "python3-psycopg-pool its pool"
     /usr/bin/python3 -c 'import asyncpg' 2>/dev/null || echo "python3-asyncpg another such driver"
+    have javac || echo "default-jdk-headless runs the JDBC clients"
+    [ -e /usr/share/java/postgresql.jar ] || echo "libpostgresql-jdbc-java the JDBC driver"
+    have go || echo "golang-go runs the Go client"
+    [ -e /usr/share/gocode/src/github.com/lib/pq ] || echo "golang-github-lib-pq-dev the lib/pq driver"
     missing_managers "$(postgresql_major)"
     [ "$purpose" = bench ] || return 0
     have etcd || echo "etcd-server Patroni's store (not started as a service)"

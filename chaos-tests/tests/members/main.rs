@@ -27,6 +27,7 @@ mod helpers;
 mod hiccups;
 mod interface;
 mod joining;
+mod keep_sessions;
 mod lease;
 mod major_upgrade;
 mod manual_failover;

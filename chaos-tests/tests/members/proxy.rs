@@ -16,7 +16,12 @@ use crate::helpers::{TIMEOUT, start_load};
 /// Where the process listens: read-write, read-only, HTTP.
 type Listeners = [SocketAddr; 3];
 
-fn start(cluster: &mut Cluster, log: &Path) -> anyhow::Result<(tokio::process::Child, Listeners)> {
+/// Starts `pgha proxy` on the clients' host, with additional `flags`.
+pub(crate) fn start(
+    cluster: &mut Cluster,
+    log: &Path,
+    flags: &[&str],
+) -> anyhow::Result<(tokio::process::Child, Listeners)> {
     let mut listener = || anyhow::Ok(SocketAddr::from(([127, 0, 0, 1], cluster.ports.take()?)));
     let listeners = [listener()?, listener()?, listener()?];
     let of_all = |text: fn(&pgha_harness::options::Addresses) -> String| {
@@ -24,7 +29,9 @@ fn start(cluster: &mut Cluster, log: &Path) -> anyhow::Result<(tokio::process::C
         let texts: Vec<String> = members.map(|member| text(&member.addresses)).collect();
         texts.join(",")
     };
-    let mut command = cluster.account.command(&cluster.binaries.pgha, None);
+    let mut command = cluster
+        .account
+        .command(&cluster.binaries.pgha, cluster.client());
     command.args([
         "proxy",
         "--endpoints",
@@ -42,7 +49,7 @@ fn start(cluster: &mut Cluster, log: &Path) -> anyhow::Result<(tokio::process::C
         command.arg(flag).arg(listener.to_string());
     }
     let log = std::fs::File::create(log)?;
-    command.stdin(Stdio::null()).stderr(log);
+    command.args(flags).stdin(Stdio::null()).stderr(log);
     let mut command = tokio::process::Command::from(command);
     Ok((command.kill_on_drop(true).spawn()?, listeners))
 }
@@ -51,7 +58,7 @@ fn start(cluster: &mut Cluster, log: &Path) -> anyhow::Result<(tokio::process::C
 async fn clients_of_localhost_follow_the_primary() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let log = cluster.scratch.path().join("proxy.log");
-    let (mut proxy, [read_write, read_only, health]) = start(&mut cluster, &log)?;
+    let (mut proxy, [read_write, read_only, health]) = start(&mut cluster, &log, &[])?;
     let first = cluster.primary().await?;
     let port = |address| {
         let member = cluster.read_write(&first);
