@@ -11,6 +11,7 @@ use anyhow::{Context as _, ensure};
 use pgha_core::continuity::{MemberStatus, ServerId};
 use pgha_http_client::{Connection, StatusCode};
 use pgha_postgres::LibpqTls;
+use pgha_proxy::Route;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -69,7 +70,7 @@ async fn poll_member(shared: Arc<Shared>, address: MemberAddress) {
         // An HTTP or certificate error says nothing against the member's open sessions.
         let empty = result
             .as_ref()
-            .is_err_and(|it| !is_unreachable(it))
+            .is_err_and(|it| !is_unreachable(it) || is_reachable_primary(&shared, &address))
             .then(MemberStatus::default);
         (has_warned, last) = (result.is_err(), result.ok());
         let before = shared.history.read().primary();
@@ -87,6 +88,16 @@ async fn poll_member(shared: Arc<Shared>, address: MemberAddress) {
             sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Whether the member is the latest primary and still accepts connections, as when a firewall
+/// blocks only its HTTP port.
+fn is_reachable_primary(shared: &Shared, address: &MemberAddress) -> bool {
+    let (view, primary) = (shared.view(), shared.history.read().primary());
+    let member = primary.and_then(|it| view.member_of(it));
+    let route = &shared.routes.borrow().read_write;
+    member.is_some_and(|it| *it.address == *address)
+        && matches!(route, Route::Members { ports, .. } if ports.contains(&address.read_write))
 }
 
 fn is_unreachable(error: &anyhow::Error) -> bool {

@@ -291,7 +291,9 @@ impl Session {
                 let name = self.relay.state.suspect.as_deref().unwrap_or_default();
                 format!("Function: {name}. See the option --trust-functions of pgha proxy.")
             }
-            _ => std::mem::take(&mut self.last_error),
+            EndReason::Timeout if self.last_error.is_empty() => "no member has reported a primary; check `pgha-ctl status`, and that pgha proxy can \
+                 reach the health check port of every member".to_owned(),
+_ => std::mem::take(&mut self.last_error),
         };
         self.end_with(reason, detail);
     }
