@@ -17,7 +17,7 @@ use crate::registry::Registry;
 use crate::view::View;
 
 /// How many sessions move at a time. All at once would starve the new primary.
-const MOVING_IDLE_MAX: usize = 8;
+const MOVING_IDLE_MAX: usize = 32;
 const MOVING_WAITING_MAX: usize = 32;
 const CACHE_ENTRIES_MAX: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
