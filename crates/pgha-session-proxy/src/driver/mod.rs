@@ -5,7 +5,6 @@ mod task;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use pgha_core::Mono;
 use pgha_proxy::PortKind;
@@ -22,9 +21,6 @@ use crate::sockets::Sockets;
 use crate::view::View;
 use task::{Running, Task};
 
-/// A session that has queued behind others still gets this long for its first attempt.
-const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The search of a session for a server.
 struct Search {
     since: Mono,
@@ -38,12 +34,6 @@ impl Search {
     fn count_failure(&mut self) {
         self.failures += 1;
         self.must_pause = true;
-    }
-
-    fn allow_first_attempt(&mut self) {
-        if self.failures == 0 {
-            self.deadline = self.deadline.max(now() + FIRST_ATTEMPT_TIMEOUT);
-        }
     }
 }
 
@@ -124,6 +114,7 @@ impl Driver {
                 .as_ref()
                 .filter(|_| !is_queued)
                 .map(|it| it.deadline);
+            let began = now();
             let (task, established) = (running.as_mut(), self.established.as_mut());
             tokio::select! {
                 biased;
@@ -138,6 +129,10 @@ impl Driver {
                     running = None;
                     self.complete(done);
                 }
+            }
+            // Queuing behind other sessions does not count against the timeout.
+            if let Some(search) = self.search.as_mut().filter(|_| is_queued) {
+                search.deadline = search.deadline + now().since(began);
             }
         }
         drop(running);

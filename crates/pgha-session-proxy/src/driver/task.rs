@@ -78,10 +78,7 @@ impl Driver {
     pub(super) fn complete(&mut self, done: Done) {
         match done {
             Done::Slept => self.search.iter_mut().for_each(|it| it.must_pause = false),
-            Done::Turn(turn) => {
-                self.turn = turn;
-                self.search.iter_mut().for_each(Search::allow_first_attempt);
-            }
+            Done::Turn(turn) => self.turn = turn,
             Done::Connected(member, Ok((stream, encryption))) => {
                 (self.sockets.server, self.member) = (Some(stream), Some(member));
                 self.connected_at = now();
