@@ -32,7 +32,7 @@ macro_rules! end_reasons {
 end_reasons! {
     AdvisoryLock => "advisory_lock", "57P01", "its advisory locks cannot move to another server";
     Listen => "listen", "57P01", "it uses LISTEN and could miss notifications on another server";
-    TemporaryTable => "temporary_table", "57P01", "its temporary tables cannot move to another server";
+    TemporaryTable => "temporary_table", "57P01", "its temporary tables or other temporary objects cannot move to another server";
     HeldCursor => "held_cursor", "57P01", "its cursors WITH HOLD cannot move to another server";
     PreparedStatement => "prepared_statement", "57P01", "a prepared statement could not be restored on another server";
     UnknownState => "unknown_state", "57P01", "its session state is not fully known and cannot be restored on another server";

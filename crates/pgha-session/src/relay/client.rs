@@ -318,6 +318,7 @@ impl Relay {
             return Err(self.wait(to));
         }
         self.request.is_unrepeatable = true;
+        self.request.commits_writes |= self.transaction.xid.is_some();
         self.request.doubt = Some(match self.is_primary {
             Some(_) => Doubt::Commit(self.transaction.xid),
             None => Doubt::Unknown,

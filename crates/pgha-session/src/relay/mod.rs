@@ -152,6 +152,8 @@ struct Request {
     has_changed_result: bool,
     /// A cancel request was forwarded for it.
     was_canceled: bool,
+    /// It has sent the commit of a transaction that wrote.
+    commits_writes: bool,
 }
 
 /// The open transaction, explicit or implicit.
@@ -249,7 +251,9 @@ impl Relay {
             self.state.become_idle();
             // The cancel may have ended the wait for the standbys, and `client_min_messages` can
             // hide the warning about that.
-            if self.request.was_canceled && !self.request.has_failed {
+            let may_have_waited =
+                self.request.commits_writes || self.request.doubt == Some(Doubt::Unknown);
+            if may_have_waited && self.request.was_canceled && !self.request.has_failed {
                 self.state.note_synchronous_commit(b"local");
             }
         } else if self.request.doubt == Some(Doubt::Unknown) {

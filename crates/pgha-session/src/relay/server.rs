@@ -150,6 +150,9 @@ impl Relay {
     fn handle_error(&mut self, message: Message<'_>, to: &mut Writer) -> Result<bool, EndReason> {
         let code = message.field(b'C');
         if code == NO_SUCH_STATEMENT && self.state.prepared.has_missing() {
+            if matches!(self.pending.front(), Some(Pending::Query(it)) if it.kind == Kind::Atomic) {
+                self.request.doubt = None;
+            }
             return Err(EndReason::PreparedStatement);
         }
         let (mut is_commit, mut is_deallocate) = (false, false);

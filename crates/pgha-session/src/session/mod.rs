@@ -291,7 +291,7 @@ impl Session {
                 let name = self.relay.state.suspect.as_deref().unwrap_or_default();
                 format!("Function: {name}. See the option --trust-functions of pgha proxy.")
             }
-            EndReason::Timeout if self.last_error.is_empty() => "no member has reported a primary; check `pgha-ctl status`, and that pgha proxy can \
+            EndReason::Timeout if self.last_error.is_empty() && self.need() == Need::Server => "no member has reported a primary; check `pgha-ctl status`, and that pgha proxy can \
                  reach the health check port of every member".to_owned(),
 _ => std::mem::take(&mut self.last_error),
         };
@@ -308,10 +308,9 @@ _ => std::mem::take(&mut self.last_error),
             } else {
                 &detail
             };
-            return self.refuse(
-                "57P03",
-                &format!("pgha cannot serve this connection now: {why}"),
-            );
+            // A member's own refusal starts the same way.
+            const PREFIX: &str = "pgha cannot serve this connection now: ";
+            return self.refuse("57P03", &[PREFIX, why.trim_start_matches(PREFIX)].concat());
         }
         // An error in the middle of a message would be read as its content.
         if !self.connection.input.is_forwarding() && !matches!(self.phase, Phase::Passing) {
