@@ -185,7 +185,7 @@ keys! {
     "http.key_file", Given::Flag("http-key-file"), Text, "FILE", "none",
         "Private key for `http.cert_file` (PEM)";
     "http.token_file", Given::Flag("http-token-file"), Text, "FILE", "none: no token required",
-        "File containing the token required for all HTTP requests except health checks";
+        "File containing the token required for all HTTP requests except health checks and `/sessions`";
     "http.postgres_metrics", Given::Flag("http-postgres-metrics"), Switch, "BOOL", "true",
         "Include PostgreSQL statistics in the metrics, under the names that `postgres_exporter` uses";
     "proxy.read_write", Given::Flag("proxy-rw"), Text, "IP:PORT", "0.0.0.0:5432",
