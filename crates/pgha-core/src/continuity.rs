@@ -1,8 +1,6 @@
 //! What members publish so that `pgha proxy --keep-sessions` can decide whether a session may
 //! continue on another server (P16).
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::journal::{Cause, JournalEntry};
@@ -95,31 +93,6 @@ pub struct Change {
     pub wal_end: Option<Lsn>,
     /// See [`RecoveryEnd::first_xid`].
     pub first_xid: Option<u64>,
-}
-
-/// How many sessions continued on another connection, and how many could not.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SessionCounts {
-    /// The sessions that continued.
-    pub kept: u64,
-    /// The sessions that were terminated, by reason code.
-    pub ended: BTreeMap<String, u64>,
-}
-
-impl SessionCounts {
-    /// The increase since `earlier`.
-    #[must_use]
-    pub fn since(&self, earlier: &Self) -> Self {
-        let increase = |(reason, count): (&String, &u64)| {
-            let more = count.saturating_sub(earlier.ended.get(reason).copied().unwrap_or(0));
-            (more > 0).then(|| (reason.clone(), more))
-        };
-        Self {
-            kept: self.kept.saturating_sub(earlier.kept),
-            ended: self.ended.iter().filter_map(increase).collect(),
-        }
-    }
 }
 
 /// The latest primary changes, oldest first. `recovery` belongs to the current primary.

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::continuity::SessionCounts;
 use crate::{MemberName, Nonce};
 
 /// The report of one failover drill.
@@ -44,6 +43,31 @@ pub struct Switchover {
     /// and below [`crate::Level::FOURTH`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions: Option<SessionCounts>,
+}
+
+/// How many sessions continued on another connection, and how many could not.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SessionCounts {
+    /// The sessions that continued.
+    pub kept: u64,
+    /// The sessions that were terminated, by reason code.
+    pub ended: BTreeMap<String, u64>,
+}
+
+impl SessionCounts {
+    /// The increase since `earlier`.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        let increase = |(reason, count): (&String, &u64)| {
+            let more = count.saturating_sub(earlier.ended.get(reason).copied().unwrap_or(0));
+            (more > 0).then(|| (reason.clone(), more))
+        };
+        Self {
+            kept: self.kept.saturating_sub(earlier.kept),
+            ended: self.ended.iter().filter_map(increase).collect(),
+        }
+    }
 }
 
 /// The sessions of one application on one host.

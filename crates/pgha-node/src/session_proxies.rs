@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgha_core::Mono;
-use pgha_core::continuity::{MemberStatus, SessionCounts};
+use pgha_core::continuity::MemberStatus;
+use pgha_core::drill::SessionCounts;
 use tokio::sync::watch;
 
 /// How many proxies can poll one member.

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use pgha_core::continuity::SessionCounts;
+use pgha_core::drill::SessionCounts;
 use pgha_session::{EndReason, KeepReason};
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;

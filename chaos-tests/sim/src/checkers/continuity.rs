@@ -8,9 +8,9 @@ use pgha_core::{Epoch, Generation, Lsn};
 
 use crate::checkers::Checkers;
 use crate::checkers::failure::Failure;
+use crate::faults::session_proxies::SessionProxies;
 use crate::kinds::Kind;
 use crate::model::World;
-use crate::model::session_proxies::SessionProxies;
 
 /// One run of PostgreSQL as a primary. It spans several epochs if the primary is reinstated, and so
 /// do its sessions.

@@ -9,9 +9,9 @@ use pgha_core::{ClusterState, Phase};
 
 use crate::checkers::Checkers;
 use crate::checkers::failure::Failure;
+use crate::faults::session_proxies::SessionProxies;
 use crate::kinds::Kind;
 use crate::model::World;
-use crate::model::session_proxies::SessionProxies;
 use crate::time::{Nanos, SECOND};
 
 /// How long an election that was running when the cluster was paused may take to finish.

@@ -2,3 +2,4 @@
 
 pub mod fault;
 pub mod profile;
+pub mod session_proxies;

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::faults::fault::{Fault, PermanentFault};
-use crate::model::session_proxies::SessionProxies;
+use crate::faults::session_proxies::SessionProxies;
 use crate::time::{MS, Nanos, SECOND};
 
 /// Makes clocks run up to 40% too fast or too slow.

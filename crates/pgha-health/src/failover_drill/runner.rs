@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::StreamExt as _;
-use pgha_core::continuity::SessionCounts;
-use pgha_core::drill::{Application, DrillReport, Switchover};
+use pgha_core::drill::{Application, DrillReport, SessionCounts, Switchover};
 use pgha_core::profile::differences;
 use pgha_core::text::single_line;
 use pgha_core::{Level, MemberName};
