@@ -104,7 +104,7 @@ impl Session {
         self.out.server.advance(count);
     }
 
-    /// The client sends no more. What it has sent is still forwarded.
+    /// The client sends no more. What it has sent is still forwarded, but not to a new server.
     pub fn client_closed(&mut self) {
         self.is_client_gone = true;
         self.advance();
@@ -163,7 +163,8 @@ impl Session {
         while !matches!(self.phase, Phase::Closed) && self.process_client_message() {}
         if self.is_client_gone {
             let has_more = matches!(self.input.peek(), Ok(Some(next)) if next.tag() != b'X');
-            if !has_more || self.startup.is_some() {
+            // A client that gave up on a held statement may already be retrying it elsewhere.
+            if !has_more || !self.is_attached() {
                 self.close();
             }
         }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use pgha_core::Mono;
-use pgha_session::{EndReason, Event, Leave, Options, Session};
+use pgha_session::{EndReason, Event, Leave, Need, Options, Session};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -136,6 +136,16 @@ fn no_error_is_written_into_a_partly_forwarded_row() {
         last,
         Some(Event::Ended(EndReason::PartialMessage, _))
     ));
+}
+
+#[test]
+fn a_held_statement_is_dropped_with_its_client() {
+    let mut session = Sender::Client.session(b'Q');
+    session.set_leave(Some(Leave::Required));
+    session.receive_from_client(&message(b'Q', "INSERT\0"));
+    assert_eq!(session.need(), Need::Server);
+    session.client_closed();
+    assert_eq!(session.need(), Need::Close);
 }
 
 #[test]
