@@ -14,6 +14,7 @@ mod history;
 mod login;
 mod reason;
 mod relay;
+mod scram;
 mod session;
 mod sql;
 mod state;

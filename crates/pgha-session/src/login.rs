@@ -1,11 +1,9 @@
 //! Logs in to PostgreSQL with the client's password, as libpq would.
 
 use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{
-    ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256,
-};
-use zeroize::Zeroizing;
+use postgres_protocol::authentication::sasl::{SCRAM_SHA_256, SCRAM_SHA_256_PLUS};
 
+use crate::scram::{Password, Scram};
 use crate::wire::{Fields, Writer};
 
 const OK: i32 = 0;
@@ -35,7 +33,7 @@ pub struct Encryption {
 /// The client's startup message and password.
 pub(crate) struct Credentials {
     pub(crate) startup: Vec<u8>,
-    pub(crate) password: Option<Zeroizing<Vec<u8>>>,
+    pub(crate) password: Option<Password>,
 }
 
 impl Credentials {
@@ -71,7 +69,7 @@ pub(crate) struct Login {
     /// Channel binding is required, and has not begun.
     lacks_binding: bool,
     /// Set until the server has proved that it knows the password.
-    scram: Option<Box<ScramSha256>>,
+    scram: Option<Box<Scram>>,
     pub(crate) is_authenticated: bool,
 }
 
@@ -89,34 +87,39 @@ impl Login {
     pub(crate) fn respond(
         &mut self,
         mut request: Fields<'_>,
-        credentials: &Credentials,
+        credentials: &mut Credentials,
         to: &mut Writer,
     ) -> Result<(), LoginError> {
         let refused = |why: &str| LoginError::Refused(why.to_owned());
-        let failed = |error| LoginError::Refused(format!("SCRAM authentication failed: {error}"));
+        let user = credentials.parameter("user").unwrap_or_default().to_vec();
         let password = credentials
             .password
-            .as_ref()
+            .as_mut()
             .ok_or(LoginError::NeedsPassword);
         match (request.int(), &mut self.scram) {
             (SASL_CONTINUE, Some(scram)) => {
-                scram.update(request.0).map_err(failed)?;
-                to.message(b'p', &[scram.message()]);
+                let proof = scram
+                    .prove(request.0, password?)
+                    .map_err(LoginError::Refused)?;
+                to.message(b'p', &[proof.as_bytes()]);
             }
-            (SASL_FINAL, Some(scram)) => {
-                scram.finish(request.0).map_err(failed)?;
-                self.scram = None;
-            }
+            (SASL_FINAL, Some(scram)) if scram.verify(request.0) => self.scram = None,
             (_, Some(_)) => {
                 return Err(refused("the server did not complete SCRAM authentication"));
             }
             (SASL, None) => {
-                let (mechanism, binding) = self.choose_mechanism(request.0).map_err(refused)?;
-                let scram = ScramSha256::new(password?, binding);
-                let length = (scram.message().len() as u32).to_be_bytes();
+                let (header, binding) = self.choose_binding(request.0).map_err(refused)?;
+                password?;
+                let mechanism = if binding.is_empty() {
+                    SCRAM_SHA_256
+                } else {
+                    SCRAM_SHA_256_PLUS
+                };
+                let (scram, first) = Scram::start(header, binding, &rand::random::<[u8; 18]>());
+                let length = (first.len() as u32).to_be_bytes();
                 to.message(
                     b'p',
-                    &[mechanism.as_bytes(), b"\0", &length, scram.message()],
+                    &[mechanism.as_bytes(), b"\0", &length, first.as_bytes()],
                 );
                 (self.scram, self.lacks_binding) = (Some(Box::new(scram)), false);
             }
@@ -125,12 +128,11 @@ impl Login {
             }
             (OK, None) => self.is_authenticated = true,
             (CLEARTEXT, None) if self.encryption.as_ref().is_some_and(|it| it.is_verified) => {
-                to.message(b'p', &[password?, b"\0"]);
+                to.message(b'p', &[&password?.text, b"\0"]);
             }
             (CLEARTEXT, None) => return Err(refused(UNVERIFIED_CLEARTEXT)),
             (MD5, None) => {
-                let user = credentials.parameter("user").unwrap_or_default();
-                let hash = md5_hash(user, password?, request.int().to_be_bytes());
+                let hash = md5_hash(&user, &password?.text, request.int().to_be_bytes());
                 to.message(b'p', &[hash.as_bytes(), b"\0"]);
             }
             _ => return Err(refused(UNSUPPORTED_METHOD)),
@@ -138,25 +140,20 @@ impl Login {
         Ok(())
     }
 
-    fn choose_mechanism(
-        &self,
-        offer: &[u8],
-    ) -> Result<(&'static str, ChannelBinding), &'static str> {
+    /// Returns the GS2 header and the data for channel binding.
+    fn choose_binding(&self, offer: &[u8]) -> Result<(&'static str, &[u8]), &'static str> {
         let offers = |name: &str| offer.split(|it| *it == 0).any(|it| it == name.as_bytes());
         match self
             .encryption
             .as_ref()
-            .and_then(|it| it.certificate_hash.clone())
+            .and_then(|it| it.certificate_hash.as_deref())
         {
-            Some(hash) if offers(SCRAM_SHA_256_PLUS) => Ok((
-                SCRAM_SHA_256_PLUS,
-                ChannelBinding::tls_server_end_point(hash),
-            )),
+            Some(hash) if offers(SCRAM_SHA_256_PLUS) => Ok(("p=tls-server-end-point,,", hash)),
             _ if !offers(SCRAM_SHA_256) => Err(UNSUPPORTED_METHOD),
             _ if self.lacks_binding => Err(NO_CHANNEL_BINDING),
             // Lets the server detect that its offer of channel binding was removed on the way.
-            Some(_) => Ok((SCRAM_SHA_256, ChannelBinding::unrequested())),
-            None => Ok((SCRAM_SHA_256, ChannelBinding::unsupported())),
+            Some(_) => Ok(("y,,", &[])),
+            None => Ok(("n,,", &[])),
         }
     }
 }

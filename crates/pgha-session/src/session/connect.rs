@@ -7,6 +7,7 @@ use super::{Connection, Event, Phase, Question, Session};
 use crate::batch::{Batch, Response};
 use crate::login::{CLEARTEXT, Encryption, Login, LoginError, UNSUPPORTED_METHOD};
 use crate::reason::EndReason;
+use crate::scram::Password;
 use crate::wire::{BUFFER_BYTES, Builtin, Message, Writer, number};
 
 /// PostgreSQL counts microseconds from the year 2000.
@@ -46,7 +47,7 @@ impl Session {
         }
         match self.input.peek() {
             Ok(Some(message)) if message.tag() == b'p' && message.bytes.len() < BUFFER_BYTES => {
-                self.credentials.password = Some(message.body().string().to_vec().into());
+                self.credentials.password = Some(Password::new(message.body().string()));
                 self.input.consume(false);
             }
             Ok(None) => {}
@@ -59,7 +60,7 @@ impl Session {
         let Phase::LoggingIn(login) = &mut self.phase else {
             return true;
         };
-        let result = login.respond(request.body(), &self.credentials, &mut self.out.server);
+        let result = login.respond(request.body(), &mut self.credentials, &mut self.out.server);
         match (result, &mut self.startup) {
             (Ok(()), _) => return true,
             (Err(LoginError::NeedsPassword), Some(startup)) => {
