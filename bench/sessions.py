@@ -39,7 +39,7 @@ MEMBERS = ["n0", "n1", "n2"]
 PORT_FLAGS = ["--listen", "--http-listen", "--proxy-rw", "--proxy-ro", "--pg-listen"]
 PARTS = ["throughput", "memory", "restore"]
 PASSWORD = secrets.token_hex()
-TIMEOUT_SECONDS = 100
+TIMEOUT_SECONDS = 200
 TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -262,17 +262,15 @@ class Benchmark:
         return {f"{outcome} {reason}": int(count) for outcome, reason, count in series}
 
     def measure_restore(self, pid: int, active: Session, pool: ThreadPoolExecutor) -> None:
-        target, stop = MEMBERS[MEMBERS.index(self.primary()) - 1], threading.Event()
+        replicas, stop = set(MEMBERS) - {self.primary()}, threading.Event()
         latencies = pool.submit(active.sample_latency, stop)
         try:
             time.sleep(2)
             requested = time.monotonic()
-            switchover = pool.submit(self.ctl, "switchover", "--yes", f"--to={target}")
+            switchover = pool.submit(self.ctl, "switchover", "--yes")
 
             def is_promoted() -> bool:
-                if switchover.done():
-                    switchover.result()
-                return http_get(self.port(target, "--http-listen"), "/primary")[0] == 200
+                return any(http_get(self.port(name, "--http-listen"), "/primary")[0] == 200 for name in replicas)
 
             wait_for("the new primary", is_promoted, 0.02)
             promoted, proxy, machine = time.monotonic(), process_cpu(pid), machine_cpu()
@@ -281,6 +279,8 @@ class Benchmark:
         finally:
             stop.set()
         print(f"new primary {promoted - requested:.2f} s after the switchover command")
+        # Thousands of exiting backends can outlast the fast shutdown, which then ends in a failover.
+        print(switchover.exception() or self.ctl("history"))
         print(f"restore took {restored - promoted:.2f} s from then; with the active client: {self.outcomes()}")
         print(f"CPU during the restore: proxy {proxy:.2f} s, machine {machine:.2f} s on {os.cpu_count()} cores")
         phases = [("before", 0.0, requested), ("switchover", requested, promoted), ("restore", promoted, restored)]
