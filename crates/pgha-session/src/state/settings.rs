@@ -48,7 +48,7 @@ const SET_IF_DIFFERENT: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.set_config(
 pub(super) struct Settings {
     /// By lowercase name. A custom setting has no value until it is read.
     values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// What the client was told.
+    /// The values that the client has received.
     reported: Parameters,
     /// The values that the open transaction has replaced in `reported`.
     replaced: Parameters,
