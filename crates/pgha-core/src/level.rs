@@ -28,8 +28,10 @@ impl Level {
     /// lease, openings that a Revoke overtook, the comparison and rehearsal of a major upgrade, and
     /// what `pgha proxy --keep-sessions` needs in the journal and in drill reports.
     pub const FOURTH: Self = Self(9);
+    /// The level of release 0.5.0: operations with recorded outcomes, and downtime in the journal.
+    pub const FIFTH: Self = Self(10);
     /// The highest level that this binary supports.
-    pub const KNOWN: Self = Self::FOURTH;
+    pub const KNOWN: Self = Self::FIFTH;
 
     /// Whether this is the level of release 0.1.0. It is not serialized, because that release has
     /// no field for it.
