@@ -12,10 +12,11 @@ use crate::time::SECOND;
 /// The level of the next version of pgha: its members raise the cluster's level beyond today's.
 pub(crate) const NEWEST: Level = Level(Level::KNOWN.0 + 1);
 /// The feature levels of all releases, and of the next one.
-const RELEASED: [Level; 5] = [
+const RELEASED: [Level; 6] = [
     Level::FIRST,
     Level::SECOND,
     Level::THIRD,
+    Level::FOURTH,
     Level::KNOWN,
     NEWEST,
 ];
@@ -28,7 +29,7 @@ pub(crate) fn levels_for_seed(seed: u64, count: usize) -> Vec<Level> {
         0 => Level::KNOWN,
         1 => Level::FIRST,
         2 => mixed(node, 2),
-        _ => mixed(node, 4),
+        _ => mixed(node, RELEASED.len() - 1),
     };
     (0..count).map(knows).collect()
 }
