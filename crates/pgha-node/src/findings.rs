@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use pgha_core::profile::Readiness;
 use pgha_core::report::Finding;
 use pgha_core::text::single_line;
@@ -16,20 +16,14 @@ pub(crate) const REPLAY_PAUSED: &str = "replay";
 /// The finding for a member with corrupt pages.
 pub const CORRUPT_PAGES: &str = "pages";
 
-/// The finding for a member whose PostgreSQL would not start again.
-pub const TAKEOVER: &str = "takeover";
-
-/// The finding for a member that lacks something the others have.
-pub const DIFFERS: &str = "differences";
-
-/// The name suffix of a warning about a check that has no result.
-const UNCHECKED_SUFFIX: &str = " check";
+/// A finding, and what it means for this member's rank in an election.
+type RankedFindings = Mutex<BTreeMap<String, (Finding, Readiness)>>;
 
 /// This member's findings, keyed by stable names such as `pooler` or `notifications`.
 pub struct LocalFindings {
-    problems: Mutex<BTreeMap<String, Finding>>,
+    problems: RankedFindings,
     /// Things that still work but will need an operator soon.
-    warnings: Mutex<BTreeMap<String, Finding>>,
+    warnings: RankedFindings,
     /// Wakes the agent, which reports changes to the other members.
     wake: Wake,
 }
@@ -44,20 +38,25 @@ impl LocalFindings {
     }
 
     pub fn all(&self) -> BTreeMap<String, Finding> {
-        self.lock().clone()
+        without_ranks(&self.problems)
     }
 
     /// Sets the problem called `name`, or clears it with `None`.
     pub fn set(&self, name: &str, finding: Option<Finding>) {
-        let finding = finding.map(on_one_line);
-        let mut problems = self.lock();
+        self.set_ranked(name, finding, Readiness::Ready);
+    }
+
+    /// Like [`Self::set`], for a problem that lowers this member's rank in an election.
+    pub fn set_ranked(&self, name: &str, finding: Option<Finding>, readiness: Readiness) {
+        let finding = finding.map(|it| (on_one_line(it), readiness));
+        let mut problems = self.problems.lock();
         if problems.get(name) == finding.as_ref() {
             return;
         }
         match finding {
-            Some(Finding { text, hint }) => {
+            Some((Finding { text, hint }, _)) => {
                 tracing::warn!(way_out = hint, "{name}: {text}");
-                problems.insert(name.to_owned(), Finding { text, hint });
+                problems.insert(name.to_owned(), (Finding { text, hint }, readiness));
             }
             None => {
                 tracing::info!("{name}: resolved");
@@ -69,15 +68,18 @@ impl LocalFindings {
     }
 
     pub fn warnings(&self) -> BTreeMap<String, Finding> {
-        let warnings = self.warnings.lock();
-        warnings.clone()
+        without_ranks(&self.warnings)
     }
 
     /// Sets the warning called `name`, or clears it with `None`.
     pub fn warn(&self, name: &str, warning: Option<Finding>) {
+        self.warn_ranked(name, warning, Readiness::Ready);
+    }
+
+    fn warn_ranked(&self, name: &str, warning: Option<Finding>, readiness: Readiness) {
         let mut warnings = self.warnings.lock();
         match warning {
-            Some(warning) => warnings.insert(name.to_owned(), on_one_line(warning)),
+            Some(warning) => warnings.insert(name.to_owned(), (on_one_line(warning), readiness)),
             None => warnings.remove(name),
         };
     }
@@ -85,31 +87,46 @@ impl LocalFindings {
     /// Records that the check called `name` failed or timed out, or with `None` that it has a
     /// result again.
     pub fn warn_unchecked(&self, name: &str, warning: Option<Finding>) {
-        self.warn(&format!("{name}{UNCHECKED_SUFFIX}"), warning);
+        self.warn_ranked(&format!("{name} check"), warning, Readiness::Doubtful);
     }
 
     /// What the problems and warnings mean for an election.
     pub fn readiness(&self) -> Readiness {
-        if [TAKEOVER, DIFFERS]
-            .iter()
-            .any(|it| self.lock().contains_key(*it))
-        {
-            return Readiness::Differs;
-        }
-        let warnings = self.warnings.lock();
-        match warnings.keys().any(|name| name.ends_with(UNCHECKED_SUFFIX)) {
-            true => Readiness::Doubtful,
-            false => Readiness::Ready,
-        }
+        let worst = |of: &RankedFindings| of.lock().values().map(|(_, rank)| *rank).max();
+        worst(&self.problems)
+            .max(worst(&self.warnings))
+            .unwrap_or_default()
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Finding>> {
-        self.problems.lock()
-    }
+fn without_ranks(findings: &RankedFindings) -> BTreeMap<String, Finding> {
+    let findings = findings.lock();
+    let each = findings.iter();
+    each.map(|(name, (it, _))| (name.clone(), it.clone()))
+        .collect()
 }
 
 /// Replaces control characters, so that user-chosen table and role names cannot forge log lines.
 fn on_one_line(Finding { text, hint }: Finding) -> Finding {
     let [text, hint] = [text, hint].map(|it| single_line(&it));
     Finding { text, hint }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readiness_follows_the_worst_finding_whatever_its_name() {
+        let findings = LocalFindings::new(Wake::default());
+        let (text, hint) = Default::default();
+        let found = Some(Finding { text, hint });
+        findings.warn("backup check", found.clone());
+        assert_eq!(findings.readiness(), Readiness::Ready);
+        findings.warn_unchecked("catalog", found.clone());
+        findings.set_ranked("libraries", found, Readiness::Differs);
+        assert_eq!(findings.readiness(), Readiness::Differs);
+        findings.set("libraries", None);
+        assert_eq!(findings.readiness(), Readiness::Doubtful);
+    }
 }

@@ -11,10 +11,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use pgha_core::MemberName;
-use pgha_core::profile::{Profile, differences};
+use pgha_core::profile::{Profile, Readiness, differences};
 use pgha_core::report::Finding;
 use pgha_node::context::Joined;
-use pgha_node::findings::DIFFERS;
 use pgha_postgres::Session;
 use pgha_proto::v1;
 use pgha_runtime::tick;
@@ -124,9 +123,10 @@ async fn compare_continuously(monitor: Arc<HealthMonitor>) {
             Some((name, (hash, profile)))
         }));
         cached.extend(fetched.await.into_iter().flatten());
-        monitor.node.findings.set(
-            DIFFERS,
+        monitor.node.findings.set_ranked(
+            "differences",
             drift_finding(joined, &monitor.node.config.name, &cached),
+            Readiness::Differs,
         );
         tick::next(POLL_INTERVAL).await;
     }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::ClusterState;
+use pgha_core::profile::Readiness;
 use pgha_core::report::Finding;
 use pgha_data::config::{
     self, UserParameters, alter_system_settings, disabled_lines, fingerprint, restore_include,
 };
 use pgha_data::{FileError, has_ignored_hba_edits};
 use pgha_node::context::Event;
-use pgha_node::findings::TAKEOVER;
 use pgha_node::postgres::{LocalPostgres, SLOT_SYNC_MIN_VERSION, STATEMENT_TIMEOUT};
 use pgha_postgres::Session;
 use pgha_runtime::tick;
@@ -238,10 +238,11 @@ impl TakeoverMonitor {
         if !self.monitor.node.is_serving() {
             return;
         }
-        self.monitor
-            .node
-            .findings
-            .set(TAKEOVER, obstacles_finding(&obstacles));
+        self.monitor.node.findings.set_ranked(
+            "takeover",
+            obstacles_finding(&obstacles),
+            Readiness::Differs,
+        );
         self.last_trial = Some(TrialStart {
             at: Instant::now(),
             fingerprint,
