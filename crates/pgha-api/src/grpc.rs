@@ -59,7 +59,9 @@ pub fn start(
     let thread = std::thread::Builder::new().name("lease-grantor".to_owned());
     let routes = routes(context, features, raft, lease, &main);
     let (others, operators) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(serve(routes.clone(), operators));
+    context
+        .node
+        .supervise("gRPC server", serve(routes.clone(), operators));
     tokio::spawn(access::accept_local_connections(
         context.node.config.listeners.grpc,
         Arc::clone(&context.node.access),

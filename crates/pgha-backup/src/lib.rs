@@ -366,8 +366,14 @@ pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
     })?;
     remote::listen(node)?;
     if node.server.is_some() {
-        tokio::spawn(repository::watch(Arc::clone(node), Arc::clone(backups)));
-        tokio::spawn(scheduler::run(Arc::clone(node), Arc::clone(backups)));
+        node.supervise(
+            "backup repository",
+            repository::watch(Arc::clone(node), Arc::clone(backups)),
+        );
+        node.supervise(
+            "backup scheduler",
+            scheduler::run(Arc::clone(node), Arc::clone(backups)),
+        );
     }
     Ok(())
 }

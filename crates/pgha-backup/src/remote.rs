@@ -96,11 +96,13 @@ pub(crate) fn listen(node: &Arc<Node>) -> anyhow::Result<()> {
     let path = socket(&node.config);
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).with_context(|| path.display().to_string())?;
-    let node = Arc::clone(node);
-    tokio::spawn(async move {
+    let shared = Arc::clone(node);
+    node.supervise("backup relay", async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(handle_connection(Arc::clone(&node), stream))),
+                Ok((stream, _)) => {
+                    tokio::spawn(handle_connection(Arc::clone(&shared), stream));
+                }
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
         }

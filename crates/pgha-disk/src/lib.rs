@@ -43,9 +43,14 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 pub fn start(node: &Arc<Node>) -> watch::Receiver<Facts> {
     let (measures, measured) = watch::channel(Measurement::default());
     let (sender, facts) = watch::channel(Facts::default());
-    tokio::spawn(measure(Arc::clone(node), measures));
-    tokio::spawn(wal::watch(Arc::clone(node), measured.clone()));
-    tokio::spawn(alarm::watch(Arc::clone(node), measured, sender));
+    node.supervise("disk space", measure(Arc::clone(node), measures));
+    if node.server.is_some() {
+        node.supervise("WAL limits", wal::watch(Arc::clone(node), measured.clone()));
+    }
+    node.supervise(
+        "disk alarms",
+        alarm::watch(Arc::clone(node), measured, sender),
+    );
     facts
 }
 
@@ -80,10 +85,10 @@ async fn measure(node: Arc<Node>, measures: watch::Sender<Measurement>) {
 
 /// Measures the repository in its own task. It is often a network mount, and the reserves must be
 /// maintained even if it hangs.
-fn watch_repository(node: &Node) -> watch::Receiver<Option<(u64, Disk)>> {
+fn watch_repository(node: &Arc<Node>) -> watch::Receiver<Option<(u64, Disk)>> {
     let (sender, receiver) = watch::channel(None);
     if let Some(repository) = volumes::repository(node) {
-        tokio::spawn(async move {
+        node.supervise("repository space", async move {
             loop {
                 let directories = vec![repository.clone()];
                 let polled = tokio::task::spawn_blocking(|| volumes::disks(directories).pop());

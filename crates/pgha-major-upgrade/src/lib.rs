@@ -62,7 +62,9 @@ const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts this member's major upgrade task.
 pub fn start(node: &Arc<Node>) {
-    tokio::spawn(supervise(Arc::clone(node)));
+    if node.server.is_some() {
+        node.supervise("major upgrade", supervise(Arc::clone(node)));
+    }
 }
 
 /// Stops the shadow instance with the sidecar. The next sidecar resumes it.

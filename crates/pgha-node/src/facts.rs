@@ -18,7 +18,7 @@ const CHANGE_THRESHOLD_DIVISOR: u64 = 1000;
 
 /// Polls until the process exits.
 pub async fn watch(node: Arc<Node>, of_disks: watch::Receiver<Facts>) {
-    tokio::spawn(probe_store(Arc::clone(&node)));
+    node.supervise("store latency", probe_store(Arc::clone(&node)));
     let mut reported = Facts::default();
     loop {
         tick::next(POLL_INTERVAL).await;

@@ -2,6 +2,7 @@
 //! read them from here.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use pgha_core::profile::Readiness;
@@ -15,6 +16,9 @@ pub(crate) const REPLAY_PAUSED: &str = "replay";
 
 /// The finding for a member with corrupt pages.
 pub const CORRUPT_PAGES: &str = "pages";
+
+/// Tasks also end when Raft is stopped just before the process exits, which is no problem.
+const EXIT_GRACE: Duration = Duration::from_secs(2);
 
 /// A finding, and what it means for this member's rank in an election.
 type RankedFindings = Mutex<BTreeMap<String, (Finding, Readiness)>>;
@@ -90,6 +94,17 @@ impl LocalFindings {
         self.warn_ranked(&format!("{name} check"), warning, Readiness::Doubtful);
     }
 
+    /// Runs `task`, and reports a problem if it ends.
+    pub(crate) async fn supervise(&self, name: &str, task: impl Future) {
+        task.await;
+        tokio::time::sleep(EXIT_GRACE).await;
+        let finding = Finding {
+            text: "this background task of pgha has stopped unexpectedly".to_owned(),
+            hint: "restart the sidecar, and report this as a bug with the member's log".to_owned(),
+        };
+        self.set(&format!("task {name}"), Some(finding));
+    }
+
     /// What the problems and warnings mean for an election.
     pub fn readiness(&self) -> Readiness {
         let worst = |of: &RankedFindings| of.lock().values().map(|(_, rank)| *rank).max();
@@ -115,6 +130,18 @@ fn on_one_line(Finding { text, hint }: Finding) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_task_that_ends_is_a_problem() {
+        let findings = LocalFindings::new(Wake::default());
+        let running = findings.supervise("scrub", std::future::pending::<()>());
+        tokio::select! {
+            biased;
+            () = running => {}
+            () = findings.supervise("prewarm", async {}) => {}
+        }
+        assert_eq!(Vec::from_iter(findings.all().keys()), ["task prewarm"]);
+    }
 
     #[test]
     fn readiness_follows_the_worst_finding_whatever_its_name() {

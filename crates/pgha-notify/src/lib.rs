@@ -94,8 +94,11 @@ pub fn start(
     let _ = load_targets(node, &targets, &path, &name);
     let (shared, changes) = (Arc::clone(node), targets.subscribe());
     files.watch(move || load_targets(&shared, &targets, &path, &name))?;
-    tokio::spawn(recorder::run(Arc::clone(node), problems));
-    tokio::spawn(run(Arc::clone(node), changes));
+    node.supervise(
+        "notification recorder",
+        recorder::run(Arc::clone(node), problems),
+    );
+    node.supervise("notification sender", run(Arc::clone(node), changes));
     Ok(())
 }
 

@@ -33,18 +33,6 @@ const TLS_ONLY: &str = "this port requires TLS: use https://\n";
 /// Delay after a failed accept: without free file descriptors, the next one would fail too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves `router` until the process exits. With `https`, only over TLS.
-fn serve(listener: TcpListener, router: Router, https: Option<Https>) -> anyhow::Result<()> {
-    let listener = tokio::net::TcpListener::from_std(listener)?;
-    let port = Port {
-        router,
-        https,
-        request_timeout: REQUEST_TIMEOUT,
-    };
-    tokio::spawn(port.accept(listener, CLIENTS_MAX));
-    Ok(())
-}
-
 #[derive(Clone)]
 struct Port {
     router: Router,
@@ -115,7 +103,14 @@ pub fn start(
     let web_ui = ui::open(context, features, tokens.clone());
     // Merged the other way round, unknown paths would be answered without a token.
     let router = web_ui.merge(router(HttpState::new(context, features), tokens));
-    serve(listener, with_patroni_paths(router), https(context)?)
+    let port = Port {
+        router: with_patroni_paths(router),
+        https: https(context)?,
+        request_timeout: REQUEST_TIMEOUT,
+    };
+    let accept = port.accept(tokio::net::TcpListener::from_std(listener)?, CLIENTS_MAX);
+    context.node.supervise("HTTP server", accept);
+    Ok(())
 }
 
 fn tokens(config: &HttpConfig) -> anyhow::Result<Option<Arc<Tokens>>> {

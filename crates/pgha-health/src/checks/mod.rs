@@ -36,7 +36,10 @@ const NAMED_MAX: usize = 10;
 /// Starts the collation check and the scrub, which run until the process exits.
 pub(crate) fn start(monitor: &Arc<HealthMonitor>) {
     if let Some(server) = &monitor.node.server {
-        tokio::spawn(collation::watch(Arc::clone(monitor), Arc::clone(server)));
+        monitor.node.supervise(
+            "collations",
+            collation::watch(Arc::clone(monitor), Arc::clone(server)),
+        );
         scrub::start(monitor, server);
     }
 }

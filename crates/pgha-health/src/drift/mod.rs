@@ -33,9 +33,15 @@ const DIFFERENCES_SHOWN: usize = 12;
 
 /// Starts the comparison tasks, which run until the process exits.
 pub(crate) fn start(monitor: &Arc<HealthMonitor>, session: watch::Receiver<Option<Arc<Session>>>) {
-    tokio::spawn(local::watch(Arc::clone(monitor), session));
-    tokio::spawn(compare_continuously(Arc::clone(monitor)));
-    tokio::spawn(log_handovers(Arc::clone(monitor)));
+    monitor
+        .node
+        .supervise("host profile", local::watch(Arc::clone(monitor), session));
+    monitor
+        .node
+        .supervise("drift", compare_continuously(Arc::clone(monitor)));
+    monitor
+        .node
+        .supervise("unlogged tables", log_handovers(Arc::clone(monitor)));
 }
 
 /// The profile of a member, which may be this one. With `read`, the member rereads its catalogs

@@ -21,14 +21,16 @@ use crate::{HealthMonitor, checks, drift};
 
 pub use takeover::refused_lines;
 
-/// Starts all background tasks, including the disk monitor, health checks and prewarm. They run
-/// until the process exits.
+/// Starts the health checks.
 pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<ClientMap>>) {
     let (latest, session) = watch::channel(None);
-    tokio::spawn(binaries::watch(Arc::clone(monitor), session.clone()));
     drift::start(monitor, session.clone());
-    tokio::spawn(takeover::watch(Arc::clone(monitor), session));
-    tokio::spawn(keep_session(Arc::clone(monitor), visits, latest));
+    let (node, own) = (&monitor.node, || Arc::clone(monitor));
+    if node.server.is_some() {
+        node.supervise("binaries", binaries::watch(own(), session.clone()));
+        node.supervise("takeover", takeover::watch(own(), session));
+        node.supervise("session checks", keep_session(own(), visits, latest));
+    }
     checks::start(monitor);
 }
 

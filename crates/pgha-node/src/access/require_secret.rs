@@ -62,9 +62,14 @@ fn write(data_dir: &Path, closed: bool) -> io::Result<()> {
 
 /// Opens or closes this member's port as the cluster settings change. The current settings are
 /// applied before this returns.
-pub fn watch_settings(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
+/// Returns the task that applies later changes.
+pub fn watch_settings(
+    access: &Arc<Access>,
+    raft: &RaftNode,
+    data_dir: &Path,
+) -> Option<impl Future<Output = ()> + use<>> {
     if !access.has_secret() {
-        return;
+        return None;
     }
     let (access, data_dir) = (Arc::clone(access), data_dir.to_owned());
     let mut state = raft.state();
@@ -83,11 +88,11 @@ pub fn watch_settings(access: &Arc<Access>, raft: &RaftNode, data_dir: &Path) {
         }
     };
     apply(&state.borrow_and_update().state);
-    tokio::spawn(async move {
+    Some(async move {
         while state.changed().await.is_ok() {
             apply(&state.borrow_and_update().state);
         }
-    });
+    })
 }
 
 /// The authentication error from the last call to each address.

@@ -89,6 +89,14 @@ impl Node {
         Ok(())
     }
 
+    /// Starts a background task that must run until the process exits. If it ends, `doctor` reports
+    /// a problem with its name.
+    pub fn supervise(self: &Arc<Self>, name: &'static str, task: impl Future + Send + 'static) {
+        // Boxed, or the enclosing futures would each reserve room for a copy.
+        let (node, task) = (Arc::clone(self), Box::pin(task));
+        tokio::spawn(async move { node.findings.supervise(name, task).await });
+    }
+
     /// Sends an event to the agent. Returns false if the agent is not running.
     pub fn send(&self, event: Event) -> bool {
         self.agent().is_some_and(|agent| agent.send(event).is_ok())

@@ -78,7 +78,7 @@ pub fn start(routing: &Arc<Routing>, fence: &Arc<PoolerFence>) {
                 paused: routing.pools_paused.clone(),
                 fence: Arc::clone(fence),
             };
-            tokio::spawn(pooler.run());
+            routing.node.supervise("pooler", pooler.run());
         }
     }
 }

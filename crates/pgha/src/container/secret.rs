@@ -73,12 +73,12 @@ const DEFAULT_SECRETS: [(&str, &str); 3] = [
 /// deployments set such a password on some nodes and none on the others, so it is all that the
 /// nodes have in common.
 pub(crate) fn watch(context: &Arc<Context>) {
-    let context = Arc::clone(context);
-    tokio::spawn(async move {
+    let node = Arc::clone(&context.node);
+    context.node.supervise("default secret", async move {
         loop {
-            context.node.findings.set(
+            node.findings.set(
                 FINDING_NAME,
-                default_secret_finding(&context.node.access.fingerprints()),
+                default_secret_finding(&node.access.fingerprints()),
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -33,9 +33,17 @@ pub(super) fn start(
         Doctor(Arc::clone(health)),
     )?;
     local_operations::publish_stored(node);
-    tokio::spawn(facts::watch(Arc::clone(node), pgha_disk::start(node)));
-    tokio::spawn(hba_reload::watch_hba_reload(Arc::clone(node)));
-    tokio::spawn(prewarm::run(Arc::clone(context)));
+    node.supervise(
+        "warnings",
+        facts::watch(Arc::clone(node), pgha_disk::start(node)),
+    );
+    if node.server.is_some() {
+        node.supervise(
+            "authentication rules",
+            hba_reload::watch_hba_reload(Arc::clone(node)),
+        );
+        node.supervise("prewarm", prewarm::run(Arc::clone(context)));
+    }
     pgha_health::tasks::start(health, context.client_sessions.get().cloned());
     pgha_major_upgrade::start(node);
     pooler::start(&routing, pooler_fence);

@@ -14,7 +14,6 @@ use pgha_node::formation::MemberStartup;
 use pgha_node::lease::{
     ElectorateWatch, Grants, HolderHandle, HolderThread, LeaseService, LeaseSlot,
 };
-use pgha_notify::log_primary_changes;
 use pgha_raft::{Binding, InitializeError, RaftNode, RaftService, RoleView, Store};
 use pgha_runtime::environment::CONTAINER;
 
@@ -35,7 +34,6 @@ impl RaftGroup {
         entry: MemberStartup,
     ) -> anyhow::Result<Self> {
         let raft = RaftNode::start(store.clone(), entry.in_doubt, service).await?;
-        tokio::spawn(log_primary_changes(raft.state()));
         let binding = store
             .binding()
             .context("the Raft store is not bound to a cluster")?;

@@ -1,5 +1,6 @@
 //! Reports liveness to the service manager, and a missing watchdog device to operators.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,12 +18,25 @@ use crate::service_manager::{ServiceManager, status_line};
 /// this.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Starts the tasks for the service manager and the watchdog device, if there are any.
+pub(super) fn start(context: &Arc<Context>, shutdown: watch::Receiver<bool>) {
+    if let Some(manager) = ServiceManager::from_env() {
+        let task = notify_service_manager(manager, Arc::clone(context), shutdown);
+        context.node.supervise("service manager", task);
+    }
+    if let Some(device) = context.node.config.watchdog.clone() {
+        let task = check_watchdog_device(device, Arc::clone(context));
+        context.node.supervise("watchdog device", task);
+    }
+}
+
 /// Reports readiness to the service manager, then status changes, agent liveness and shutdown. A
 /// frozen agent stops the watchdog pings, which gets the sidecar restarted.
-pub(super) async fn notify_service_manager(context: Arc<Context>, shutdown: watch::Receiver<bool>) {
-    let Some(manager) = ServiceManager::from_env() else {
-        return;
-    };
+async fn notify_service_manager(
+    manager: ServiceManager,
+    context: Arc<Context>,
+    shutdown: watch::Receiver<bool>,
+) {
     manager.notify(&NotifyState::Ready);
     let (mut shown, mut is_stopping) = (String::new(), false);
     loop {
@@ -54,12 +68,9 @@ pub(super) async fn notify_service_manager(context: Arc<Context>, shutdown: watc
 const WATCHDOG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reports a missing watchdog device. The guard lets no primary run without it.
-pub(super) async fn check_watchdog_device(context: Arc<Context>) {
-    let Some(device) = &context.node.config.watchdog else {
-        return;
-    };
+async fn check_watchdog_device(device: PathBuf, context: Arc<Context>) {
     loop {
-        let finding = watchdog_obstacle(device).map(|why| Finding {
+        let finding = watchdog_obstacle(&device).map(|why| Finding {
             text: format!(
                 "watchdog.device = {}: {why}; this member cannot become primary",
                 device.display()

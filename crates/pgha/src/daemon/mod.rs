@@ -32,6 +32,7 @@ use pgha_node::postgres::AdoptedStandby;
 use pgha_node::rundir;
 use pgha_node::store_rollback::RollbackDetector;
 use pgha_notify::callbacks::Callbacks;
+use pgha_notify::log_primary_changes;
 use pgha_raft::RaftNode;
 use pgha_routing::{pooler, virtual_ip};
 use pgha_runtime::logging;
@@ -97,7 +98,10 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let mut claimed = Claimed::claim(&config).await?;
     let leftovers = claimed.leftovers.clone();
     let context = Arc::new(claimed.build_context(config, started)?);
-    tokio::spawn(shutdown::reload_on_sighup(reload, Arc::clone(&context)));
+    context.node.supervise(
+        "SIGHUP",
+        shutdown::reload_on_sighup(reload, Arc::clone(&context)),
+    );
     let outcome = run_member(&context, claimed, shutdown, repeated_shutdown, replacement).await;
     // However early this process exits, the next one must not find a half-stopped PostgreSQL.
     let left = leftovers.finish().await;
@@ -117,16 +121,12 @@ async fn run_member(
     if *shutdown.borrow() {
         return Ok(());
     }
-    let config = &context.node.config;
+    let (node, config) = (&context.node, &context.node.config);
     let is_new = claimed.is_new();
     let features = Features::new(context);
     let pooler_fence = claimed.bound.ports.pooler_fence();
     let frontend = Frontend::open(context, &features, claimed.bound)?;
-    tokio::spawn(liveness::notify_service_manager(
-        Arc::clone(context),
-        shutdown.clone(),
-    ));
-    tokio::spawn(liveness::check_watchdog_device(Arc::clone(context)));
+    liveness::start(context, shutdown.clone());
     tracing::info!(
         name = %config.name, cluster = config.cluster, listen = %config.listeners.grpc,
         "the sidecar is up"
@@ -155,12 +155,21 @@ async fn run_member(
     set_waiting(Reason::Forming, "the Raft group is starting");
     let (raft, binding) = (&group.raft, &group.binding);
     let (own_raft, own_context) = (|| Arc::clone(raft), || Arc::clone(context));
-    access::watch_settings(&context.node.access, raft, &config.data_dir);
+    if let Some(watch) = access::watch_settings(&node.access, raft, &config.data_dir) {
+        node.supervise("access settings", watch);
+    }
+    node.supervise("failover log", log_primary_changes(raft.state()));
     tokio::spawn(group::create_cluster(own_raft(), own_context()));
-    tokio::spawn(reconcile_membership(own_raft(), own_context()));
-    tokio::spawn(admission::locate_moved_members(own_raft(), own_context()));
+    node.supervise(
+        "Raft membership",
+        reconcile_membership(own_raft(), own_context()),
+    );
+    node.supervise(
+        "member addresses",
+        admission::locate_moved_members(own_raft(), own_context()),
+    );
     let stall_watch = stall::watch(own_raft(), binding.raft_id, own_context());
-    tokio::spawn(stall_watch);
+    node.supervise("agent monitor", stall_watch);
     let lease = Lease::start(context, &claimed.store, &group, &frontend.lease)?;
     let holder = || lease.holder.clone();
     let ruled_out = retire_store::retire_when_superseded(
@@ -196,11 +205,11 @@ async fn run_member(
     secret::watch(context);
     let callbacks = Callbacks::start(&context.node);
     let _virtual_ip = virtual_ip::start(&routing)?;
-    tokio::spawn(shutdown::forward_repeated_requests(
-        repeated_shutdown,
-        agent.events(),
-    ));
-    tokio::spawn(replace::watch(replacement, Arc::clone(context)));
+    node.supervise(
+        "shutdown requests",
+        shutdown::forward_repeated_requests(repeated_shutdown, agent.events()),
+    );
+    node.supervise("SIGUSR2", replace::watch(replacement, Arc::clone(context)));
     let mismatch = identity::wait_for_mismatch(raft, context, binding.raft_id);
     let end = shutdown::run_until_exit(raft, agent, &context.gate, shutdown, mismatch).await;
     frontend.clients.shut_down().await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pgha_api::{Features, grpc, http};
 use pgha_config::Config;
 use pgha_core::ClusterId;
+use pgha_core::report::Finding;
 use pgha_node::context::Context;
 use pgha_node::lease::LeaseSlot;
 use pgha_node::rundir;
@@ -86,13 +87,17 @@ impl ClientPorts {
             routes: context.routes.subscribe(),
             cluster: Arc::clone(&cluster),
         };
+        let node = Arc::clone(&context.node);
         let running = ports.run(wiring, cancel.clone());
         Self {
             cluster,
             cancel,
             running: tokio::spawn(async move {
                 if let Err(error) = running.await {
-                    tracing::error!(%error, "the client ports are no longer accepting connections: restart the sidecar");
+                    let text = format!("no longer accepting connections: {error}");
+                    let hint = "restart the sidecar".to_owned();
+                    node.findings
+                        .set("task client ports", Some(Finding { text, hint }));
                 }
             }),
         }

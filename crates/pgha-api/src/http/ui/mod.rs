@@ -77,7 +77,9 @@ pub(super) fn open(
         lag: Mutex::default(),
         checks: Checks::cached(&features.health),
     });
-    tokio::spawn(lag::record_continuously(Arc::clone(&web_ui)));
+    context
+        .node
+        .supervise("lag history", lag::record_continuously(Arc::clone(&web_ui)));
     let mut router = Router::new()
         .route("/ui/data", get(data))
         .route("/ui/", get(async || Redirect::permanent("../ui")));

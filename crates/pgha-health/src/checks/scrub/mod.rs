@@ -64,7 +64,7 @@ pub(super) fn start(monitor: &Arc<HealthMonitor>, server: &Arc<LocalPostgres>) {
     };
     // Publish before the member can take part in an election.
     pages.publish();
-    tokio::spawn(pages.run(requests));
+    monitor.node.supervise("scrub", pages.run(requests));
 }
 
 struct Scrubber {
