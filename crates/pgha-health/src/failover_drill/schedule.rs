@@ -17,7 +17,9 @@ const NAME: &str = "rehearsal";
 
 /// Starts the drill scheduler, which runs until the process exits.
 pub fn start_drill_scheduler(monitor: &Arc<HealthMonitor>) {
-    tokio::spawn(run_scheduler(Arc::clone(monitor)));
+    monitor
+        .node
+        .supervise("drill scheduler", run_scheduler(Arc::clone(monitor)));
 }
 
 async fn run_scheduler(monitor: Arc<HealthMonitor>) {
