@@ -5,6 +5,7 @@ mod access;
 mod adopt;
 mod adopt_managed;
 mod apply;
+mod background_tasks;
 mod backup;
 mod bad_start;
 mod chaos;

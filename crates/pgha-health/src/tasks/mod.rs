@@ -50,7 +50,7 @@ async fn keep_session(
     visits: Option<Arc<ClientMap>>,
     latest: watch::Sender<Option<Arc<Session>>>,
 ) {
-    let (Some(server), Some(visits)) = (monitor.node.server.clone(), &visits) else {
+    let Some(server) = monitor.node.server.clone() else {
         return;
     };
     loop {
@@ -67,6 +67,9 @@ async fn keep_session(
                 }
             };
             let log = async {
+                let Some(visits) = &visits else {
+                    return std::future::pending().await;
+                };
                 while let Err(error) = log_client_connections(&session, visits).await {
                     tracing::debug!(%error, "could not write client connections to the PostgreSQL log");
                     tick::next(POLL_INTERVAL).await;
@@ -78,7 +81,9 @@ async fn keep_session(
                 () = checks::watch_sessions(&monitor, &session) => {}
             }
         }
-        visits.set_listener(None);
+        if let Some(visits) = &visits {
+            visits.set_listener(None);
+        }
         sleep(RECONNECT_DELAY).await;
     }
 }

@@ -48,8 +48,9 @@ impl BoundPorts {
         if config.witness {
             return None;
         }
-        let file = config.postgres.socket_dir.join(CLIENTS_FILE);
-        match ClientMap::open(&file) {
+        let directory = &config.postgres.socket_dir;
+        let file = directory.join(CLIENTS_FILE);
+        match std::fs::create_dir_all(directory).and_then(|()| ClientMap::open(&file)) {
             Ok(visits) => Some(self.ports.set_client_map(Arc::new(visits))),
             Err(error) => {
                 tracing::warn!(%error, "could not open {}: pgha.clients() cannot report client addresses", file.display());
