@@ -267,6 +267,11 @@ fn record_open_attempt(store_dir: &Path) -> Result<(), Failure> {
             "pgha died {crashes} times in a row while opening it"
         )));
     }
+    if crashes + 1 == OPEN_CRASHES_MAX {
+        // A broken index may be what crashes the database, so the last attempt goes without it.
+        ignore_not_found(SledDisk::set_index_aside(&store_dir.join("log")).map(drop))
+            .map_err(|error| Failure::Host("moving the index aside", error))?;
+    }
     fs::write(&path, (crashes + 1).to_string())
         .map_err(|error| Failure::Host("writing the file `opening`", error))
 }

@@ -7,14 +7,13 @@
 //!   own.
 //! - It moves large pages to files that it never syncs, so values are kept in
 //!   [pieces](super::pieces).
-//! - On a corrupt file it may panic instead of returning an error.
+//! - On a corrupt file it may panic instead of returning an error. That aborts the sidecar, so
+//!   recovery is left to the next start.
 //! - Its iterators continue after an error.
 //! - After a database is dropped, sled's own threads close it a while later.
 
-use std::any::Any;
 use std::fs::{File, TryLockError};
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -49,7 +48,7 @@ impl SledDisk {
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
         await_closed(&dir.join(DATA_FILE))?;
-        let database = catch_panic(|| config.open())?.map_err(classify_error)?;
+        let database = config.open().map_err(classify_error)?;
         let data_file = File::open(dir.join(DATA_FILE)).map_err(DiskError::from_io)?;
         // A killed process may have written data without syncing it. This process reads that data
         // and relies on it, so sync it first. sled syncs when it opens, unless the log ends where a
@@ -83,14 +82,12 @@ impl SledDisk {
 
 impl Disk for SledDisk {
     fn read_all(&mut self) -> Result<Vec<Record>, DiskError> {
-        let database = &self.database;
-        let stored = catch_panic(|| {
-            database
-                .iter()
-                .map(|item| item.map(|(key, value)| (key.to_vec(), value.to_vec())))
-                .collect::<Result<Vec<_>, _>>()
-        })?
-        .map_err(classify_error)?;
+        let stored = self
+            .database
+            .iter()
+            .map(|item| item.map(|(key, value)| (key.to_vec(), value.to_vec())))
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(classify_error)?;
         Ok(self.pieces.join(stored))
     }
 
@@ -133,20 +130,6 @@ fn await_closed(data_file: &Path) -> Result<(), DiskError> {
             Err(error) => return Err(DiskError::Host(error.into())),
         }
     }
-}
-
-/// Converts a sled panic into a corruption error, because corrupt files trigger its assertions.
-fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DiskError> {
-    catch_unwind(AssertUnwindSafe(work))
-        .map_err(|panic| DiskError::Corruption(format!("sled panicked: {}", panic_text(&*panic))))
-}
-
-fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    panic
-        .downcast_ref::<String>()
-        .map(String::as_str)
-        .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("no message")
 }
 
 fn classify_error(error: sled::Error) -> DiskError {

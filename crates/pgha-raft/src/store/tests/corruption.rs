@@ -142,7 +142,9 @@ fn corrupt(path: &Path, kind: Corruption, random: &mut StdRng) {
 /// Opens a corrupted copy. Returns true if it is intact, and false if it was quarantined with all
 /// its files.
 fn check(path: &Path, expected: &Content, what: &str) -> bool {
-    match Store::open(path) {
+    // A panic aborts the sidecar, which is then restarted.
+    let mut starts = (0..4).map(|_| std::panic::catch_unwind(|| Store::open(path)));
+    match starts.find_map(Result::ok).expect(what) {
         Ok(store) => {
             assert_eq!(&content(&store), expected, "{what}");
             true
@@ -244,4 +246,16 @@ fn repeated_crashes_while_opening_count_as_corruption() {
     fs::write(path.join("store/opening"), "3").unwrap();
     let error = Store::open(&path).unwrap_err();
     assert!(matches!(error, StoreError::Quarantined { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn the_last_attempt_after_crashes_does_not_read_the_index() {
+    let (_dir, path) = temp_store_path();
+    let expected = build(&path).await;
+    for (crashes, is_set_aside) in [("1", false), ("2", true)] {
+        fs::write(path.join("store/opening"), crashes).unwrap();
+        assert!(check(&path, &expected, crashes));
+        let is_index = |file: &PathBuf| file.to_string_lossy().contains("broken-snap.");
+        assert_eq!(files(&path).iter().any(is_index), is_set_aside);
+    }
 }
