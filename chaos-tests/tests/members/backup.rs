@@ -382,3 +382,27 @@ async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyho
     cluster.finish();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_state_file_does_not_stall_the_sidecar() -> anyhow::Result<()> {
+    if skip_if_missing(
+        "a_stalled_state_file_does_not_stall_the_sidecar",
+        PGBACKREST,
+    ) {
+        return Ok(());
+    }
+    let cluster = cluster_with_backup("").await?;
+    let primary = cluster.primary().await?;
+    // Reading a FIFO blocks while it is open for writing, like a file on a stalled disk.
+    let path = cluster.member(&primary)?.directory.join("pgbackrest/gap");
+    nix::unistd::mkfifo(&path, nix::sys::stat::Mode::from_bits_truncate(0o644))?;
+    let _writer = wait::until("the scheduler to open the file", TIMEOUT, || async {
+        Ok(tokio::net::unix::pipe::OpenOptions::new().open_sender(&path)?)
+    })
+    .await?;
+    let ctl = cluster.ctl_of(&primary)?;
+    ctl.run_ok(&["switchover", "--yes"]).await?;
+    std::fs::remove_file(&path)?;
+    cluster.finish();
+    Ok(())
+}

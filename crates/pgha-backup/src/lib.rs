@@ -336,8 +336,7 @@ fn reload_credentials(config: &Config, backups: &Backups) {
             );
         }
     };
-    let mut backup_state = backups.state();
-    if backup_state.credentials == credentials {
+    if backups.state().credentials == credentials {
         return;
     }
     let conf = Conf {
@@ -347,7 +346,7 @@ fn reload_credentials(config: &Config, backups: &Backups) {
     match conf.write() {
         Ok(()) => {
             tracing::info!("reloaded the backup repository credentials");
-            backup_state.credentials = credentials;
+            backups.state().credentials = credentials;
         }
         Err(error) => {
             tracing::warn!(%error, "could not write the new backup repository credentials");

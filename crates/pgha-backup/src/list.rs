@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pgha_core::report::{BackupReport, Finding, Restored};
+use pgha_data::files::blocking_io;
 use pgha_node::context::{Joined, Node};
 use pgha_pgbackrest::Backup;
 use pgha_pgbackrest::archive::{failing_since, gap};
@@ -95,10 +96,12 @@ pub(crate) async fn check(backups: &Backups) -> Result<String, String> {
     }
     backups.repository_changed.notify_one();
     let checked = backups.tool.run("check", &[], |_| {}).await;
-    checked.map_err(|failure| match failing_since(&backups.config.directory) {
-        Some((_, why)) => format!("{}: {why}", failure.text),
-        None => failure.text,
-    })?;
+    checked.map_err(
+        |failure| match blocking_io(|| failing_since(&backups.config.directory)) {
+            Some((_, why)) => format!("{}: {why}", failure.text),
+            None => failure.text,
+        },
+    )?;
     let repository = &backups.config.repository;
     Ok(format!(
         "WAL archiving from the primary to {repository} works"
@@ -118,6 +121,8 @@ pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, 
     let mut add = |name: &str, text: String, hint: &str| {
         found.insert(name.to_owned(), (text, hint.to_owned()));
     };
+    // Before taking the lock, for which other tasks would wait as long as the disk stalls.
+    let files = is_primary.then(|| blocking_io(|| (failing_since(directory), gap(directory))));
     let known = backups.state();
     if let Some(why) = known
         .read_error
@@ -156,9 +161,9 @@ pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, 
         let hint = "run `pgha-ctl backup now --kind full`, then `pgha-ctl backup prove`";
         add("proof", text, hint);
     }
-    if !is_primary {
+    let Some((failing, gap)) = files else {
         return found;
-    }
+    };
     let newest = known
         .stanza
         .as_ref()
@@ -173,7 +178,7 @@ pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, 
         );
     }
     let is_persistent = |(since, _): &(i64, _)| now() - since > FAILING_SECONDS;
-    if let Some((since, why)) = failing_since(directory).filter(is_persistent) {
+    if let Some((since, why)) = failing.filter(is_persistent) {
         let text = format!(
             "WAL archiving to {repository} has been failing since {}: {why}",
             time(since)
@@ -184,7 +189,7 @@ pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, 
             "fix archiving: unarchived WAL is kept up to the limit of backup.wal_max or disk space, and then discarded",
         );
     }
-    if let Some(file) = gap(directory) {
+    if let Some(file) = gap {
         let text = format!(
             "the WAL archive has a gap: unarchived WAL up to {file} was discarded because it \
              exceeded backup.wal_max or the available disk space"

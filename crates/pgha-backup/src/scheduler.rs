@@ -7,6 +7,7 @@ use std::time::Duration;
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, TimelineId};
+use pgha_data::files::blocking_io;
 use pgha_node::context::{Event, Joined, Node};
 use pgha_pgbackrest::archive::{
     gap, last_archived, record_archived, record_no_archive, record_timeline,
@@ -28,8 +29,8 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
     let mut reported = None;
     loop {
         if let Some(joined) = node.joined() {
-            let is_primary = poll(&node, joined, &backups);
-            let report = backups.report(is_primary);
+            // Both use the archiver's state files.
+            let report = blocking_io(|| backups.report(poll(&node, joined, &backups)));
             if reported.as_ref() != Some(&report)
                 && node.send(Event::Backup(Box::new(report.clone())))
             {
@@ -100,7 +101,8 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
 async fn archive_first_segment(backups: Arc<Backups>, timeline: TimelineId) {
     tokio::time::sleep(FIRST_SEGMENT_DELAY).await;
     let prefix = format!("{:08X}", timeline.0);
-    let is_behind = last_archived(&backups.config.directory).is_some_and(|(name, _)| name < prefix);
+    let archived = blocking_io(|| last_archived(&backups.config.directory));
+    let is_behind = archived.is_some_and(|(name, _)| name < prefix);
     let is_primary = backups.state().is_primary;
     if is_behind
         && is_primary
