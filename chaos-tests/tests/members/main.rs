@@ -17,6 +17,7 @@ mod corruption;
 mod ctl;
 mod discovery;
 mod disks;
+mod downtime;
 mod drivers;
 mod endurance;
 mod failover;

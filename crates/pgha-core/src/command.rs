@@ -36,6 +36,13 @@ pub enum Command {
     Primary(Primary),
     /// The primary's gate is open, with the result of its promotion.
     Opened(Opened),
+    /// The primary acknowledges commits. After its opening, it may have waited for a standby.
+    Writable {
+        /// Its epoch.
+        epoch: Epoch,
+        /// See [`crate::journal::JournalEntry::downtime_ms`].
+        downtime_ms: Option<u64>,
+    },
     /// Starts a planned change of primary (switchover): the holder hands over, to the target if one
     /// is named.
     Handover {
@@ -356,6 +363,7 @@ impl Command {
             | Self::Notification(_)
             | Self::Notified { .. }
             | Self::Operation(_) => Level::SECOND,
+            Self::Writable { .. } => Level::FIFTH,
             Self::Create(create) => create.level(),
             Self::PutMember { knows, .. } => *knows,
             Self::Bootstrap { .. }

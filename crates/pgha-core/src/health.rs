@@ -202,6 +202,12 @@ impl Health {
         self.wal_waits = is_awaited.then_some((streak, flush));
     }
 
+    /// Since when commits wait for a WAL flush, if that was observed for at least `least`.
+    pub(crate) fn wal_stalled_since(&self, least: Duration) -> Option<Mono> {
+        let (streak, _) = self.wal_waits?;
+        (streak.length() >= least).then_some(streak.first)
+    }
+
     /// Notes the result of a test login: the system error, if it failed with one.
     pub fn record_login(&mut self, error: Option<String>, at: Mono) {
         let streak = Streak::extend(self.logins.take().map(|(streak, _)| streak), at);

@@ -301,6 +301,14 @@ pub struct JournalEntry {
     pub steps: Vec<TimedStep>,
     /// Whether the gate opened.
     pub opened: bool,
+    /// The epoch has opened, but its primary has not reported yet that it acknowledges commits.
+    /// Written from [`crate::Level::FIFTH`] on.
+    #[serde(default, skip_serializing_if = "crate::member::is_false")]
+    pub awaits_writes: bool,
+    /// For how long no primary acknowledged commits before this one did, if known. Written from
+    /// [`crate::Level::FIFTH`] on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub downtime_ms: Option<u64>,
 }
 
 impl JournalEntry {
@@ -326,6 +334,8 @@ impl JournalEntry {
             evidence: Vec::new(),
             steps: Vec::new(),
             opened: false,
+            awaits_writes: false,
+            downtime_ms: None,
         }
     }
 

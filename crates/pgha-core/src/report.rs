@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command::Opened;
+use crate::downtime::LastWritable;
 use crate::free_space::FreeSpace;
 use crate::health::{DiskState, HealthReport};
 use crate::integrity::Integrity;
@@ -182,6 +183,10 @@ pub struct MemberReport {
     pub wal_position: Option<WalPosition>,
     /// The epoch for which its gate is open.
     pub gate_open: Option<Epoch>,
+    /// When a primary last could acknowledge commits.
+    #[serde(default, deserialize_with = "known_word")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_writable: Option<LastWritable>,
     /// The epoch that names it as primary, and whose lease it never renews again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resigned: Option<Epoch>,
@@ -412,6 +417,7 @@ impl MemberReport {
             system_identifier: None,
             wal_position: None,
             gate_open: None,
+            last_writable: None,
             resigned: None,
             grant: GrantReport::default(),
             opened: None,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pgha_node::operations::summary::Summary;
+use pgha_node::operations::summary::{Summary, wait_for_downtime};
 use pgha_raft::StateView;
 use tokio::sync::watch;
 
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 pub async fn log_primary_changes(mut state: watch::Receiver<Arc<StateView>>) {
     let mut logged = None;
     loop {
-        let view = state.borrow_and_update().clone();
+        let view = wait_for_downtime(&mut state).await;
         let journal = &view.state.journal;
         let mut opened = journal.iter().filter(|entry| entry.opened);
         for entry in opened

@@ -12,7 +12,7 @@ use pgha_core::{ClusterState, Command, MemberName};
 use pgha_node::context::{Joined, Node, PROPOSE_TIMEOUT};
 use pgha_node::findings::CORRUPT_PAGES;
 use pgha_node::operations::describe;
-use pgha_node::operations::summary::Summary;
+use pgha_node::operations::summary::{Summary, wait_for_downtime};
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
             continue;
         };
         let view = leader_view(joined).filter(|view| !view.state.notifications.sent.is_empty());
-        let Some(view) = view else {
+        let Some(mut view) = view else {
             timers = ProblemTimers::default();
             continue;
         };
@@ -55,6 +55,10 @@ pub(crate) async fn run(node: Arc<Node>, problems: impl ProblemSource) {
                 DEBOUNCE_DELAY / 2
             };
             examined = Some((Instant::now() + pause, found));
+        }
+        let is_unnotified = view.state.notifications.epoch < view.state.epoch;
+        if is_unnotified && view.state.awaits_writes() {
+            view = wait_for_downtime(&mut joined.raft.state()).await;
         }
         let mut found = problems.reported();
         found.extend(examined.iter().flat_map(|(_, found)| found.clone()));

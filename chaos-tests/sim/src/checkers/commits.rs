@@ -42,6 +42,9 @@ impl Checkers {
             Command::Operation(operation) => {
                 self.count(&format!("operation {}", operation.change.kind()));
             }
+            Command::Writable { epoch, downtime_ms } => {
+                self.check_downtime(world, *epoch, *downtime_ms)
+            }
             Command::Opened(_) => self.openings.note_committed(),
             _ => {}
         }

@@ -71,7 +71,7 @@ const RARE_OUTCOMES: [(&str, u64); 3] = [
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const REQUIRED_OUTCOMES: [&str; 86] = [
+const REQUIRED_OUTCOMES: [&str; 87] = [
     "PostgreSQL resumed",
     "PostgreSQL suspended",
     "answer held at the gate",
@@ -86,6 +86,7 @@ const REQUIRED_OUTCOMES: [&str; 86] = [
     "commit waits for a disk",
     "commit waits for a standby",
     "copies of slots compared",
+    "downtime measured",
     "drain of a primary confirmed",
     "drain of a primary timed out",
     "drain of a replica confirmed",

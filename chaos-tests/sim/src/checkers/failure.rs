@@ -76,6 +76,20 @@ pub enum Failure {
         /// What contradicts it.
         why: String,
     },
+    /// The journal's downtime is not what clients saw.
+    #[error(
+        "epoch {epoch} reports {reported} ms of downtime, but clients saw {least} to {most} ms"
+    )]
+    FalseDowntime {
+        /// The epoch that ended the downtime.
+        epoch: Epoch,
+        /// The journal's value.
+        reported: u64,
+        /// The time in which no member accepted writes.
+        least: u64,
+        /// The time since the last acknowledgement of an earlier primary.
+        most: u64,
+    },
     /// The same events repeat without any time passing.
     #[error("spins at one moment: {event}")]
     Livelock {

@@ -7,6 +7,7 @@
 mod commits;
 mod continuity;
 pub mod coverage;
+mod downtime;
 pub mod failure;
 mod flush_positions;
 mod healthy;
@@ -49,6 +50,7 @@ struct Checkers {
     openings: Openings,
     flush_positions: FlushPositions,
     reads: Reads,
+    writable: downtime::WritableTimes,
     recovery: Recovery,
     operations: OperationChecker,
     /// The number of clones and rewinds that the permanently broken member has started.
@@ -79,6 +81,7 @@ impl Observer for Checkers {
                 );
             }
             Observation::Reported(node, report) => {
+                self.writable.sample(world);
                 self.note_shadow(world, node);
                 self.check_offered(world, node, report);
                 self.check_reported_position(world, node, report);
@@ -93,6 +96,7 @@ impl Observer for Checkers {
             } => self.check_promotion(world, node, end, history_ahead),
             Observation::PromotedManually(node) => self.note_fork(world, node),
             Observation::ReplicasRead => {
+                self.writable.sample(world);
                 self.check_reads(world);
                 self.check_read_integrity(world);
             }

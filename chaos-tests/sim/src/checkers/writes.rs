@@ -86,6 +86,7 @@ impl Checkers {
         let Some(record) = data.and_then(|data| data.wal.get(session.index)) else {
             return;
         };
+        self.writable.note_acknowledged(world, session);
         self.writes.push(AcknowledgedWrite {
             index: session.index,
             chain: session.chain,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pgha_core::decide::{
-    ExternalValues, Input, LeaseView, LocalGrant, ReceivedReport, decide, latency,
+    ExternalValues, Input, LeaseView, LocalGrant, ReceivedReport, decide, last_writable, latency,
 };
 use pgha_core::lease::Hold;
 use pgha_core::report::Facts;
@@ -98,6 +98,7 @@ impl World {
             fresh: &fresh,
         };
         let mut decision = decide(&input);
+        sidecar.local.last_writable = last_writable(&input, &decision.why);
         let proxies = self.profile.session_proxies;
         proxies.record_drain(&mut sidecar.local, &mut decision, now);
         let changed = sidecar.why != decision.why;

@@ -234,7 +234,7 @@ pub enum Message {
         adopted: Epoch,
     },
     /// A member's report, and when it was sent.
-    Report(Nanos, Box<MemberReport>),
+    Report(Nanos, Mono, Box<MemberReport>),
     /// A holder releases its lease.
     Release {
         /// The epoch.

@@ -1,14 +1,18 @@
 //! The network between sidecars: delays, drops, duplicates, reorders and cuts.
 
+use std::time::Duration;
+
 use pgha_core::Generation;
+use pgha_core::Mono;
 use pgha_core::decide::ReceivedReport;
+use pgha_core::downtime::SendTime;
 use pgha_core::report::MemberReport;
 use rand::Rng;
 
 use crate::model::World;
 use crate::model::event::{Message, NodeEvent};
 use crate::mutant::Mutant;
-use crate::time::{MS, Nanos};
+use crate::time::{MS, Nanos, SECOND};
 
 impl World {
     /// Sends `message`. The model of the network decides whether and when it arrives.
@@ -118,7 +122,7 @@ impl World {
                     self.on_renewal_answer(node, by, epoch, send, granted, adopted);
                 }
             }
-            Message::Report(sent, report) => self.on_report(node, sent, *report),
+            Message::Report(sent, clock, report) => self.on_report(node, sent, clock, *report),
             Message::Release {
                 epoch,
                 secret,
@@ -134,7 +138,7 @@ impl World {
     }
 
     /// Handles a peer's report. Reports use one stream at a time, so they are never reordered.
-    fn on_report(&mut self, node: usize, sent: Nanos, report: MemberReport) {
+    fn on_report(&mut self, node: usize, sent: Nanos, clock: Mono, report: MemberReport) {
         let now = self.nodes[node].now(self.now);
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
@@ -151,7 +155,15 @@ impl World {
         let since = sidecar.peers.get(&report.name).map_or(now, |known| {
             ReceivedReport::since_after(known.since, known.at, known.refused_at.is_some(), now)
         });
+        let stream = sidecar
+            .peers
+            .get(&report.name)
+            .filter(|it| it.report.nonce == report.nonce);
+        // A stream whose first report takes longer is opened again.
+        let first = now - Duration::from_nanos((self.now - sent).saturating_sub(SECOND));
+        let arrived = stream.map_or(first, |_| now);
         let peer = ReceivedReport {
+            sent: SendTime::new(stream.map(|it| it.sent), clock, arrived),
             at: now,
             since,
             refused_at: None,

@@ -315,6 +315,6 @@ impl World {
         }
         sidecar.last_report = Some((report.clone(), now));
         self.observe(Observation::Reported(node, &report));
-        self.broadcast(node, &Message::Report(self.now, Box::new(report)));
+        self.broadcast(node, &Message::Report(self.now, now, Box::new(report)));
     }
 }

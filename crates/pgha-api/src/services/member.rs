@@ -199,6 +199,7 @@ impl Member for MemberService {
                     identity: Some(identity.clone()),
                     sequence: current.sequence,
                     report_json: json,
+                    sent_nanos: clock::now().as_nanos(),
                     your_store_sequence,
                     your_nonce,
                     cluster_reason: current.why.cluster.as_ref().map(|(reason, text)| {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::RaftView;
 use super::local::{Local, Unreplayed};
+use crate::downtime::SendTime;
 use crate::journal::TimedStep;
 use crate::lineage::Position;
 use crate::report::{MemberReport, MemberState};
@@ -137,6 +138,8 @@ pub struct ReceivedReport {
     pub report: MemberReport,
     /// The time of the last contact with the member.
     pub at: Mono,
+    /// When the member sent that message.
+    pub sent: SendTime,
     /// The start of the current uninterrupted contact.
     pub since: Mono,
     /// Since when its address refuses connections, if it does.

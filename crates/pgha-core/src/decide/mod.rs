@@ -8,6 +8,7 @@ mod action;
 mod clean_stop;
 mod clones;
 mod declared_slots;
+mod downtime;
 mod drain;
 mod elect;
 mod fencing;
@@ -40,6 +41,7 @@ use std::time::Duration;
 
 pub use action::{Action, Decision, Rationale};
 pub use declared_slots::{SlotError, slot_finding};
+pub use downtime::last_writable;
 pub use drain::DRAIN_TIMEOUT;
 pub use handover::pools_paused_for;
 pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};

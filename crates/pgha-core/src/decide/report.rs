@@ -7,8 +7,8 @@ use super::fencing::has_opened_late;
 use super::input::step;
 use super::wal_position::{loss_to_report, wal_position};
 use super::{
-    Data, Input, Job, JobKind, Rationale, Tree, clones, declared_slots, elect, health, is_mine,
-    read_status, standby_cluster, synchronous,
+    Data, Input, Job, JobKind, Rationale, Tree, clones, declared_slots, downtime, elect, health,
+    is_mine, read_status, standby_cluster, synchronous,
 };
 use crate::command::Opened;
 use crate::journal::TimedStep;
@@ -72,6 +72,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         },
         wal_position: wal_position(input),
         gate_open: local.gate_open.filter(|epoch| local.lease.holds(*epoch)),
+        last_writable: downtime::report(input, why),
         resigned: resigned_epoch(input),
         grant: grant_report(input),
         opened: opened(input),

@@ -19,6 +19,7 @@ impl ClusterState {
             Command::Revoke(revoke) => self.revoke(index, revoke),
             Command::Primary(primary) => self.name_primary(index, primary),
             Command::Opened(opened) => self.apply_opened(opened),
+            Command::Writable { epoch, downtime_ms } => self.record_writable(*epoch, *downtime_ms),
             Command::Handover {
                 epoch,
                 target,

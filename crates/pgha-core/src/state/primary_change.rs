@@ -238,11 +238,26 @@ impl ClusterState {
             fork.fork_lsn = opened.fork_lsn.unwrap_or(fork.fork_lsn);
             fork.fork_row_lsn = opened.fork_row_lsn;
         }
+        let is_measured = self.level >= Level::FIFTH;
         if let Some(entry) = self.journal_entry(opened.epoch) {
             entry.opened = true;
+            entry.awaits_writes = is_measured && entry.cause != Cause::Formation;
             entry.fork_lsn = opened.fork_lsn;
             entry.steps.clone_from(&opened.steps);
         }
+    }
+
+    /// Whether the current primary has opened, but its downtime is not in the journal yet.
+    pub fn awaits_writes(&self) -> bool {
+        self.journal.last().is_some_and(|entry| entry.awaits_writes)
+    }
+
+    pub(super) fn record_writable(&mut self, epoch: Epoch, downtime_ms: Option<u64>) -> Applied {
+        let Some(entry) = self.journal_entry(epoch).filter(|it| it.awaits_writes) else {
+            return Err(self.out_of_phase("record the downtime"));
+        };
+        (entry.awaits_writes, entry.downtime_ms) = (false, downtime_ms);
+        Ok(())
     }
 
     pub(super) fn begin_handover(

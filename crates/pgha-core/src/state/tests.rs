@@ -25,6 +25,7 @@ fn counts_once(command: &Command) -> bool {
         | Command::Revoke(_)
         | Command::Primary(_)
         | Command::Opened(_)
+        | Command::Writable { .. }
         | Command::Recover(_)
         | Command::RaiseLevel { .. }
         | Command::ChangeSettings(_)

@@ -30,7 +30,7 @@ fn text(entries: &[HistoryEntry]) -> String {
         "TIME",
         "FROM",
         "TO",
-        "DURATION",
+        "DOWNTIME",
         "DATA LOSS",
         "CAUSE",
     ];
@@ -41,7 +41,7 @@ fn text(entries: &[HistoryEntry]) -> String {
             entry.at.clone(),
             output::cell(entry.previous_primary.as_ref()),
             entry.primary.clone(),
-            format_duration(entry),
+            format_downtime(entry),
             format_loss(entry),
             format_cause(entry),
         ]
@@ -49,10 +49,15 @@ fn text(entries: &[HistoryEntry]) -> String {
     output::format_table(&headings, entries.iter().map(row))
 }
 
-/// Members before 0.4 send only the steps, which are each measured from the fault.
-fn format_duration(entry: &HistoryEntry) -> String {
+/// Without a measurement, the duration is a lower bound. Members before 0.4 send only its steps.
+fn format_downtime(entry: &HistoryEntry) -> String {
     let longest = entry.steps.iter().map(|step| step.ms).max();
-    output::cell(entry.duration_ms.or(longest).map(|ms| format!("{ms} ms")))
+    let least = entry
+        .duration_ms
+        .or(longest)
+        .filter(|_| entry.cause != "formation");
+    let measured = entry.downtime_ms.map(|ms| format!("{ms} ms"));
+    output::cell(measured.or_else(|| least.map(|ms| format!("at least {ms} ms"))))
 }
 
 /// Members before 0.4 send only the cause's code.

@@ -326,6 +326,7 @@ impl Agent {
         self.add_data_dir_to_detail(&mut decision.why);
         let report = pgha_core::decide::report(&input, &decision.why);
         let arrives = pgha_core::decide::replay_progress(&input);
+        self.local.last_writable = pgha_core::decide::last_writable(&input, &decision.why);
         self.update_read_deadline(report.as_ref(), arrives);
         self.publish(report, &decision, &state, &peers);
         self.local.record_drain(&decision, clock::now());

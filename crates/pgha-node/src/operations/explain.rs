@@ -16,6 +16,7 @@ pub(super) fn entry(entry: &JournalEntry, summary: &Summary<'_>) -> v1::HistoryE
         cause_text: summary.cause(),
         loss_text: summary.data_loss(),
         duration_ms: summary.duration_ms(),
+        downtime_ms: entry.downtime_ms,
         epoch: entry.epoch.0,
         timeline: entry.timeline.map_or(0, |timeline| timeline.0),
         primary: entry.primary.clone().unwrap_or_default().0,

@@ -2,11 +2,27 @@
 //! `explain` and the web UI.
 
 use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use pgha_core::journal::{Cause, JournalEntry};
 use pgha_core::text::{human_bytes, human_seconds, single_line};
 use pgha_core::{MemberName, StartKind};
+use pgha_raft::StateView;
+use tokio::sync::watch;
+
+/// How long the report of a change waits for its downtime. A primary may wait for a synchronous
+/// standby indefinitely, and operators have to hear of it.
+const DOWNTIME_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state from which to summarize a change that has just opened: with its downtime, unless that
+/// takes too long.
+pub async fn wait_for_downtime(state: &mut watch::Receiver<Arc<StateView>>) -> Arc<StateView> {
+    let measured = state.wait_for(|view| !view.state.awaits_writes());
+    drop(tokio::time::timeout(DOWNTIME_TIMEOUT, measured).await);
+    state.borrow_and_update().clone()
+}
 
 /// A change of primary as clients saw it: from the last primary that accepted writes, through any
 /// failed attempts, to one journal entry.
@@ -58,7 +74,7 @@ impl<'a> Summary<'a> {
         cause.is_manual() || *cause == Cause::Formation
     }
 
-    /// Milliseconds from the fault until the new primary accepted writes.
+    /// Milliseconds from the detection of the fault until the new primary opened.
     pub fn duration_ms(&self) -> Option<u64> {
         let steps = self.last.steps.iter().filter(|_| self.last.opened);
         let own = steps.map(|step| step.ms).max()?;
@@ -71,6 +87,13 @@ impl<'a> Summary<'a> {
         };
         let earlier = began(self.last).zip(began(self.first()));
         Some(own + earlier.map_or(0, |(last, first)| last.saturating_sub(first)))
+    }
+
+    /// For how long clients could not commit. If that was not measured, the steps give a lower bound.
+    pub fn downtime(&self) -> Option<String> {
+        let least = self.duration_ms().filter(|_| self.old.is_some());
+        let least = least.map(|ms| format!("at least {}", duration(ms)));
+        self.last.downtime_ms.map(duration).or(least)
     }
 
     /// What happened, and how long it took.
@@ -94,8 +117,8 @@ impl<'a> Summary<'a> {
             }
             _ => format!("failover from {old} to {new}"),
         };
-        match self.duration_ms() {
-            Some(ms) => format!("{event} in {}", duration(ms)),
+        match self.downtime() {
+            Some(downtime) => format!("{event} in {downtime}"),
             None => event,
         }
     }
@@ -231,9 +254,12 @@ mod tests {
 
     #[test]
     fn a_failover_names_both_primaries_the_cause_the_duration_and_the_loss() {
+        let mut journal = journal(&[(SILENT, "db2", true)]);
+        journal[1].downtime_ms = Some(2400);
+        assert_eq!(last(&journal).duration_ms(), Some(1600));
         assert_eq!(
-            last(&journal(&[(SILENT, "db2", true)])).to_string(),
-            "failover from db1 to db2 in 1.6 s: db1 stopped responding; data loss: unknown until db1 returns"
+            last(&journal).to_string(),
+            "failover from db1 to db2 in 2.4 s: db1 stopped responding; data loss: unknown until db1 returns"
         );
     }
 
@@ -241,7 +267,10 @@ mod tests {
     fn a_failed_promotion_adds_its_time_but_does_not_hide_the_first_cause() {
         let failed = Cause::PromotionFailed { why: String::new() };
         let journal = journal(&[(SILENT, "db2", false), (failed, "db3", true)]);
-        assert_eq!(last(&journal).event(), "failover from db1 to db3 in 11.6 s");
+        assert_eq!(
+            last(&journal).event(),
+            "failover from db1 to db3 in at least 11.6 s"
+        );
         assert_eq!(last(&journal).cause(), "db1 stopped responding");
     }
 

@@ -118,6 +118,7 @@ impl Peers {
                 let received = ReceivedReport {
                     report,
                     at: peer.at,
+                    sent: peer.sent,
                     since: peer.since,
                     refused_at: peer.refused_at,
                 };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::bail;
 use parking_lot::Mutex;
 use pgha_core::decide::ReceivedReport;
+use pgha_core::downtime::SendTime;
 use pgha_core::report::MemberReport;
 use pgha_core::{MemberName, Mono, Nonce, RaftId, StoreId};
 use pgha_guard::clock;
@@ -43,6 +44,7 @@ pub(super) struct PeerState {
     /// Its store is an old copy.
     rolled_back: bool,
     pub(super) at: Mono,
+    pub(super) sent: SendTime,
     pub(super) since: Mono,
     pub(super) refused_at: Option<Mono>,
     /// The error returned at the member's address while it is not reporting. The address may now
@@ -131,9 +133,12 @@ impl Watch {
         require_secret::record_auth_result(&self.target.address, &reports);
         let reports = reports?;
         let mut reports = reports.into_inner();
+        let mut previous = None;
         while let Some(report) = tokio::time::timeout(IDLE_TIMEOUT, reports.message()).await?? {
             let by = self.raft.check_identity(report.identity.as_ref())?;
-            self.handle_report(&by, &report)?;
+            let sent = SendTime::new(previous, Mono::from_nanos(report.sent_nanos), clock::now());
+            previous = Some(sent);
+            self.handle_report(&by, &report, sent)?;
             let reporter = Nonce(report.your_nonce);
             self.rollback_detector
                 .check_peer_sequence(report.your_store_sequence, reporter);
@@ -141,7 +146,12 @@ impl Watch {
         Ok(())
     }
 
-    fn handle_report(&self, by: &Parties, report: &v1::Report) -> anyhow::Result<()> {
+    fn handle_report(
+        &self,
+        by: &Parties,
+        report: &v1::Report,
+        sent: SendTime,
+    ) -> anyhow::Result<()> {
         let now = clock::now();
         let update = self.target.parse_report(&self.name, by, report)?;
         let mut table = self.table.lock();
@@ -150,6 +160,7 @@ impl Watch {
         let refused = peer.refused_at.is_some();
         peer.since = ReceivedReport::since_after(peer.since, peer.at, refused, now);
         peer.at = now;
+        peer.sent = sent;
         peer.last_error = None;
         peer.cluster_reason.clone_from(&report.cluster_reason);
         let came_back = peer.refused_at.take().is_some();

@@ -278,7 +278,10 @@ impl World {
         let sidecar = self.nodes[node].sidecar.as_ref();
         let last_report = sidecar.and_then(|sidecar| sidecar.last_report.clone());
         if let Some((report, _)) = last_report {
-            self.broadcast(node, &Message::Report(self.now, Box::new(report)));
+            self.broadcast(
+                node,
+                &Message::Report(self.now, self.nodes[node].now(self.now), Box::new(report)),
+            );
         }
     }
 }

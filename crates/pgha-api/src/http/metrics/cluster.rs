@@ -165,6 +165,11 @@ fn last_change(journal: &[JournalEntry]) -> Vec<MetricFamily> {
             took.map(|ms| ms as f64 / 1000.0),
         ),
         metric(
+            "pgha_last_change_downtime_seconds",
+            "Time in which no primary acknowledged commits during the last primary change.",
+            change.downtime_ms.map(|ms| ms as f64 / 1000.0),
+        ),
+        metric(
             "pgha_last_change_lost_bytes",
             "Bytes of WAL known to be lost in the last primary change.",
             Some(lost as f64),

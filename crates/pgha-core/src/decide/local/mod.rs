@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::command::Opened;
+use crate::downtime::LastWritable;
 use crate::free_space::FreeSpace;
 use crate::health::Health;
 use crate::integrity::{Corruption, Integrity};
@@ -120,6 +121,8 @@ pub struct Local {
     pub gate_open: Option<Epoch>,
     /// When the gate was opened.
     pub gate_opened_at: Option<Mono>,
+    /// When a primary last could acknowledge commits.
+    pub last_writable: Option<LastWritable>,
     /// The last epoch for which this process started or assumed a tree as primary.
     pub served: Option<Epoch>,
     /// The last epoch whose primary this process stopped for its own shutdown or for

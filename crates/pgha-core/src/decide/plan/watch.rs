@@ -8,6 +8,7 @@ use super::revoke::revoke_cause;
 use super::{Reports, TRANSFER_DELAY, automatic, major_upgrade, synchronous};
 use crate::command::Revoke;
 use crate::decide::{Decision, Input, repair};
+use crate::downtime::LastWritable;
 use crate::report::{MemberReport, MemberState};
 use crate::state::PrimaryRecord;
 use crate::{Command, Reason};
@@ -58,6 +59,7 @@ pub(super) fn watch(
     }
     journal_losses(input, reports, decision);
     synchronous::reconcile(input, record, holder, decision);
+    journal_downtime(input, holder, decision);
     manage_handover(input, record, holder, decision);
     major_upgrade::advance(input, record, decision);
     if let Some(holder) = holder {
@@ -67,6 +69,18 @@ pub(super) fn watch(
     automatic::run_schedule(input, record, decision);
     automatic::journal_slots(input, holder, decision);
     automatic::revert_failing_parameter(input, reports, decision);
+}
+
+/// Journals the downtime that the new primary has measured.
+fn journal_downtime(input: &Input<'_>, holder: Option<&MemberReport>, decision: &mut Decision) {
+    if let Some(LastWritable {
+        epoch, downtime_ms, ..
+    }) = holder.and_then(|it| it.last_writable)
+        && epoch == input.state.epoch
+        && input.state.awaits_writes()
+    {
+        decision.propose(Command::Writable { epoch, downtime_ms });
+    }
 }
 
 /// Journals what a member that is back reports as lost.

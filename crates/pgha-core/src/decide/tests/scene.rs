@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::fixtures::{cluster, create, expired, name, opened, primary, report_of};
 use crate::command::{Command, Primary, Revoke};
 use crate::decide::*;
+use crate::downtime::SendTime;
 use crate::journal::Cause;
 use crate::lease::Quorums;
 use crate::lineage::Position;
@@ -88,6 +89,7 @@ impl Scene {
         let received = ReceivedReport {
             report,
             at: NOW,
+            sent: SendTime::new(None, NOW, NOW),
             since: Mono::ZERO,
             refused_at: None,
         };

@@ -208,6 +208,10 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
             at: String::new(),
             change: Change::Upgrade(step(state, draw, epoch)),
         }),
+        21 if state.awaits_writes() => Command::Writable {
+            epoch,
+            downtime_ms: u64::from(draw.small).checked_sub(1),
+        },
         21 => Command::Unconfirmed {
             epoch,
             commits: u64::from(draw.small),

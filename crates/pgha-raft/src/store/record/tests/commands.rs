@@ -28,7 +28,7 @@ fn a_command_of_each_kind_is_made() {
         .iter()
         .map(|command| format!("{:?}", discriminant(command)))
         .collect();
-    assert_eq!((made.len(), kinds.len()), (20, 20));
+    assert_eq!((made.len(), kinds.len()), (21, 21));
 }
 
 pub(super) fn any_command() -> impl Strategy<Value = Command> {
@@ -182,7 +182,11 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             epoch,
             commits: number,
         },
-        Some(Command::Unconfirmed { .. }) => Command::Source {
+        Some(Command::Unconfirmed { .. }) => Command::Writable {
+            epoch,
+            downtime_ms: yes.then_some(number),
+        },
+        Some(Command::Writable { .. }) => Command::Source {
             index: number,
             history: SourceHistory {
                 system_identifier: SystemIdentifier(number),

@@ -1,0 +1,166 @@
+//! Measures the downtime of a change of primary. Every member tracks when a primary last could
+//! acknowledge commits, and the next primary takes the difference. No decision depends on it.
+
+use std::time::Duration;
+
+use super::{Input, Rationale, ReceivedReport};
+use crate::downtime::{Basis, LastWritable};
+use crate::journal::{Cause, JournalEntry};
+use crate::report::MemberState;
+use crate::{Epoch, Level, MemberName, Mono};
+
+/// A PostgreSQL that has not answered or flushed for this long acknowledges no commits either.
+const STALL_MIN: Duration = Duration::from_secs(2);
+/// Converting one time from successive reports gives results this far apart.
+const JITTER: Duration = Duration::from_millis(20);
+/// Members report at least this often.
+const REPORT_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// The next value of [`super::Local::last_writable`], which the caller stores after each decision.
+pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable> {
+    let (local, mut last) = (input.local, input.local.last_writable);
+    if let Some(own) = last.as_mut().filter(|it| it.basis == Basis::Serving)
+        && let Some(at) = stopped_at(input, why, own.epoch)
+    {
+        // A frozen sidecar passed no acknowledgements, whatever it finds on waking.
+        let was_frozen = at.since(own.at) >= STALL_MIN;
+        own.at = if was_frozen { own.at } else { at };
+        own.basis = Basis::Stopped;
+    }
+    for seen in input.peers.values().filter_map(|it| observe(input, it)) {
+        let is_kept = |known: LastWritable| {
+            let is_same = known.epoch == seen.epoch
+                && (known.at - JITTER..known.at + JITTER).contains(&seen.at);
+            known.epoch > seen.epoch || (known.basis == Basis::SeenStopping && is_same)
+        };
+        if !last.is_some_and(is_kept) {
+            last = Some(seen);
+        }
+    }
+    let serves = |epoch: &Epoch| stopped_at(input, why, *epoch).is_none();
+    let Some(epoch) = local.gate_open.filter(serves) else {
+        return last;
+    };
+    let downtime_ms = match last {
+        Some(own) if own.epoch == epoch => own.downtime_ms,
+        _ => measure(input, last, epoch).and_then(|it| it.as_millis().try_into().ok()),
+    };
+    Some(LastWritable {
+        epoch,
+        at: input.now,
+        basis: Basis::Serving,
+        downtime_ms,
+    })
+}
+
+/// Observers report only once the epoch has ended, because their time changes with each contact.
+pub(super) fn report(input: &Input<'_>, why: &Rationale) -> Option<LastWritable> {
+    let is_needed = |it: &LastWritable| it.is_firsthand() || it.epoch < input.state.epoch;
+    let mut last = last_writable(input, why).filter(is_needed)?;
+    if last.basis == Basis::Serving {
+        // Each change of a report wakes every member.
+        last.at = Mono::ZERO;
+    }
+    (input.state.level >= Level::FIFTH).then_some(last)
+}
+
+/// Since when this member cannot acknowledge commits of `epoch`. `None` while it can.
+fn stopped_at(input: &Input<'_>, why: &Rationale, epoch: Epoch) -> Option<Mono> {
+    let (local, now, set) = (input.local, input.now, input.state.sync_set());
+    let probe = local.probe.as_ref();
+    let standbys = probe.map(|it| {
+        it.senders
+            .iter()
+            .filter(|it| set.lists(&it.standby))
+            .count()
+    });
+    let serves = local.gate_open == Some(epoch)
+        && local.lease.holds(epoch)
+        && local.stopping.is_none()
+        && why.state != MemberState::Stopping
+        && standbys >= Some(set.count());
+    let deadlines = local.lease.deadlines.filter(|_| local.lease.epoch == epoch);
+    let causes = [
+        (!serves).then_some(now),
+        deadlines.map(|at| at.hold).filter(|at| *at <= now),
+        probe
+            .map(|it| it.at)
+            .filter(|at| now.since(*at) >= STALL_MIN),
+        local.health.wal_stalled_since(STALL_MIN),
+    ];
+    causes.into_iter().flatten().min()
+}
+
+/// What the report of a current or former primary shows, on this member's clock.
+fn observe(input: &Input<'_>, peer: &ReceivedReport) -> Option<LastWritable> {
+    let reported = peer.report.last_writable?;
+    let (at, basis) = match reported.basis {
+        Basis::Serving => {
+            let (grant, heard) = (&input.local.grant, peer.sent.local);
+            let next_report = heard + REPORT_INTERVAL_MAX;
+            // Renewals are more frequent than reports.
+            let renewed = grant
+                .silent_at
+                .filter(|_| grant.promised && grant.epoch == reported.epoch);
+            let renewed = renewed.map(|at| at - input.state.settings.lease().silent_after());
+            let known = input.local.last_writable.map(|it| it.at);
+            let at = renewed
+                .max(known)
+                .filter(|at| (heard..next_report).contains(at));
+            match peer.refused_at.is_some_and(|at| at < next_report) {
+                true => (at.unwrap_or(heard), Basis::SeenStopping),
+                false => (at.unwrap_or(heard), Basis::LastContact),
+            }
+        }
+        Basis::Stopped => (
+            input.now - peer.sent.age_of(reported.at, input.now),
+            Basis::SeenStopping,
+        ),
+        Basis::SeenStopping | Basis::LastContact => return None,
+    };
+    // The clock cannot express a time before this host booted.
+    (at > Mono::ZERO).then_some(LastWritable {
+        at,
+        basis,
+        downtime_ms: None,
+        ..reported
+    })
+}
+
+/// For how long no primary before that of `epoch` has acknowledged commits, if that is known.
+fn measure(input: &Input<'_>, own: Option<LastWritable>, epoch: Epoch) -> Option<Duration> {
+    let reported = input.peers.iter().filter_map(|(name, peer)| {
+        let last = input.fresh(name)?.last_writable?;
+        Some((name, last, peer.sent.age_of(last.at, input.now)))
+    });
+    let own = own.map(|last| (&input.me.name, last, input.now.since(last.at)));
+    let mut known: Vec<_> = reported.chain(own).collect();
+    let newest = known.iter().map(|(_, last, _)| last.epoch).max()?;
+    known.retain(|(_, last, _)| last.epoch == newest && last.basis != Basis::Serving);
+
+    // No member remembers a later primary that served, or the cluster was meant to have none.
+    let is_unmeasurable = |entry: &JournalEntry| {
+        let has_served = entry.epoch < epoch && entry.opened && !entry.awaits_writes;
+        entry.epoch > newest && (has_served || entry.cause == Cause::ClusterPromoted)
+    };
+    if input.state.journal.iter().any(is_unmeasurable) {
+        return None;
+    }
+    if let Some((.., age)) = known.iter().find(|(_, last, _)| last.is_firsthand()) {
+        return Some(*age);
+    }
+    // The primary cannot have kept its lease after losing contact with a quorum.
+    let knows = |voter: &MemberName| known.iter().any(|(name, ..)| *name == voter);
+    let raft = input.raft;
+    let is_certain = raft
+        .quorums
+        .reached(|id| raft.voters.get(&id).is_some_and(knows))
+        || known
+            .iter()
+            .any(|(_, last, _)| last.basis == Basis::SeenStopping);
+    known
+        .iter()
+        .map(|(.., age)| *age)
+        .min()
+        .filter(|_| is_certain)
+}
