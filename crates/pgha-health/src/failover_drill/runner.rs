@@ -253,12 +253,8 @@ impl DrillRun<'_> {
             ensure!(outcome.kind() == Kind::Done, "{}", outcome.text);
             let entry = outcome.entry.unwrap_or_default();
             self.epoch = entry.epoch;
-            return Ok(entry
-                .steps
-                .iter()
-                .map(|step| step.ms)
-                .max()
-                .unwrap_or_default());
+            let steps = entry.steps.iter().map(|step| step.ms).max();
+            return Ok(entry.downtime_ms.or(steps).unwrap_or_default());
         }
         bail!("the Raft leader did not report the result of the switchover")
     }

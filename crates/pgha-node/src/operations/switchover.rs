@@ -12,7 +12,7 @@ use pgha_proto::v1::outcome::Kind;
 use pgha_raft::ProposeError;
 use tonic::Status;
 
-use super::summary::Summary;
+use super::summary::{Summary, wait_for_downtime};
 use super::target::Targets;
 use super::{explain, new_operation, timeout_or_default_ms};
 use crate::context::{Joined, Node, PROPOSE_TIMEOUT, wall_clock};
@@ -210,7 +210,13 @@ async fn follow_change(
         let mut journal = view.state.journal.iter().rev();
         let last = journal.find(|entry| entry.epoch > from);
         if let Some(entry) = last.filter(|entry| entry.opened) {
-            return send_change_outcome(&view.state.journal, entry, wanted, sender).await;
+            let measured = wait_for_downtime(&mut state).await;
+            let journal = &measured.state.journal;
+            let entry = journal
+                .iter()
+                .rfind(|it| it.epoch == entry.epoch)
+                .unwrap_or(entry);
+            return send_change_outcome(journal, entry, wanted, sender).await;
         }
         if last.is_none() && view.state.epoch == from && view.state.handover.is_none() {
             let text = "the switchover was aborted; the primary is unchanged".to_owned();
@@ -279,10 +285,14 @@ async fn send_change_outcome(
     sender: &ProgressSender,
 ) {
     let primary = entry.primary.clone().unwrap_or_default();
-    let wire = Some(explain::entry(entry, &Summary::new(journal, entry)));
+    let summary = Summary::new(journal, entry);
+    let wire = Some(explain::entry(entry, &summary));
+    let downtime = summary
+        .downtime()
+        .map_or_else(String::new, |it| format!("; downtime: {it}"));
     let timeline = entry.timeline.unwrap_or_default();
     let epoch = entry.epoch;
-    let text = format!("{primary} is primary (epoch {epoch}, timeline {timeline})");
+    let text = format!("{primary} is primary (epoch {epoch}, timeline {timeline}){downtime}");
     let missed = match wanted {
         ExpectedPrimary::Exactly(target) => {
             (*target != primary).then(|| format!("{target} could not"))
