@@ -10,7 +10,7 @@ use pgha_harness::{Cluster, process, wait};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::helpers::{TIMEOUT, assert_prints, primary_first};
+use crate::helpers::{TIMEOUT, assert_prints, primary_first, until_prints};
 
 /// The client has to reconnect, and the start of an outage is known only to a lease renewal or three.
 const TOLERANCE: Duration = Duration::from_secs(1);
@@ -96,6 +96,7 @@ async fn downtime_includes_a_lost_quorum_and_the_detection_of_a_failure() -> any
         majority.iter().try_for_each(|it| it.thaw(Component::Node))
     };
     compare(&cluster, &primary, frozen_majority).await?;
+    until_prints(&cluster.ctl(), &["doctor"], &["24 hours, for up to 3"]).await?;
 
     for part in [Component::Postgres, Component::Node] {
         cluster.wait_healthy(TIMEOUT).await?;

@@ -141,7 +141,7 @@ impl Agent {
                 let timing = self.state.borrow().state.settings.lease();
                 let renewed = lease.map_or(report.seen_at, |at| at.close - timing.close_after());
                 let seconds = report.seen_at.since(renewed).as_secs_f64();
-                format!("it lost contact for {seconds:.1} s and could not renew the lease")
+                format!("it gave up after {seconds:.1} s without contact with a quorum")
             }
             (guard::EmptyCause::PostmasterExited, None) => {
                 "PostgreSQL exited unexpectedly".to_owned()
