@@ -52,6 +52,7 @@ pub use local::{
     StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
 };
 pub use phase_tracker::PhaseTracker;
+pub use plan::unsettled_replication;
 pub use raft_view::{RaftFacts, RaftView};
 pub use read::{Readers, ReplayProgress, STALE_READ_TIMEOUT, read_status, replay_progress};
 pub use report::{CATCH_UP_TIMEOUT, report};

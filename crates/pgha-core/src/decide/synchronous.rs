@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use super::{Action, Decision, Input, Tree};
-use crate::StartKind;
 use crate::report::Standbys;
 use crate::state::PrimaryRecord;
 use crate::sync::may_open;
+use crate::{Level, StartKind};
 
 /// A walsender that may still use an older set this long after a change is restarted, because a
 /// changed count is not visible in its status.
@@ -88,9 +88,11 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     // Until the gate opens, the number is still that of the epoch before, and would be journaled
     // for this one.
     let is_open = input.local.gate_open == Some(input.state.epoch);
+    let connected = || probe.senders.iter().map(|it| it.standby.clone()).collect();
     Some(Standbys {
         done: done.map(|synchronous| synchronous.index),
         caught_up: local.caught_up.clone(),
+        connected: (input.state.level >= Level::FIFTH).then(connected),
         unconfirmed: if is_open { local.unconfirmed } else { 0 },
     })
 }

@@ -15,6 +15,8 @@ use crate::decide::reports::Reports;
 use crate::decide::{Decision, Input, elect, report, standby_cluster};
 use crate::{Command, MemberName, Phase, Reason};
 
+pub use synchronous::unsettled_replication;
+
 /// Leadership is not moved before a primary has served this long, nor tried again sooner.
 const TRANSFER_DELAY: Duration = Duration::from_secs(3);
 

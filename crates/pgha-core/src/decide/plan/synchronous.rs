@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use crate::command::{SyncStep, Synchronize};
 use crate::decide::{Decision, Input};
-use crate::report::{MemberReport, Standbys};
+use crate::report::{MemberReport, MemberState, Standbys};
 use crate::settings::SyncMode;
 use crate::state::PrimaryRecord;
 use crate::sync::{Method, SyncSet, next_step};
-use crate::{Command, Member, MemberName};
+use crate::{ClusterState, Command, Member, MemberName};
 
 /// How long standbys have to connect to a new primary before commits proceed without them.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -77,7 +77,7 @@ fn plan_step(
             return None;
         }
     }
-    let wanted = desired_set(input, record, standbys, &newest);
+    let wanted = desired_set(state, record, standbys, &newest);
     if synchronous.is_none() {
         // Commits wait for no standby yet, so no intermediate step is needed.
         return Some(SyncStep::To(wanted));
@@ -85,23 +85,55 @@ fn plan_step(
     next_step(&newest, &wanted).map(SyncStep::To)
 }
 
+/// Why a replica that reports itself as streaming is not yet, or may soon be reconnected: its own
+/// report can be a second old, and a change of the synchronous set can restart every walsender.
+pub fn unsettled_replication(
+    state: &ClusterState,
+    primary: &MemberReport,
+    replica: &MemberReport,
+) -> Option<&'static str> {
+    let (record, standbys) = (state.primary()?, primary.standbys.as_ref()?);
+    let member = state.members.get(&replica.name)?;
+    if replica.state != MemberState::Streaming || member.tags.replicate_from.is_some() {
+        return None;
+    }
+    if standbys
+        .connected
+        .as_ref()
+        .is_some_and(|it| !it.contains(&replica.name))
+    {
+        return Some("has not caught up with the primary yet");
+    }
+    let is_settled = match (&state.synchronous, state.settings.sync_mode) {
+        (synchronous, SyncMode::Async) => synchronous.is_none(),
+        (None, _) => false,
+        (Some(synchronous), _) => {
+            let (mut soon, newest) = (standbys.clone(), state.sync_set());
+            soon.caught_up.insert(replica.name.clone());
+            !synchronous.in_force.is_changing()
+                && desired_set(state, record, &soon, &newest) == newest
+        }
+    };
+    (!is_settled).then_some("is waiting for a change of the synchronous standbys")
+}
+
 /// The set that commits should wait for now.
 fn desired_set(
-    input: &Input<'_>,
+    state: &ClusterState,
     record: &PrimaryRecord,
     standbys: &Standbys,
     newest: &SyncSet<MemberName>,
 ) -> SyncSet<MemberName> {
-    let settings = &input.state.settings;
+    let settings = &state.settings;
     let counts = |(name, member): &(&MemberName, &Member)| {
         **name != record.node && member.can_be_sync_standby()
     };
-    let mut eligible: Vec<_> = input.state.data_members().filter(counts).collect();
+    let mut eligible: Vec<_> = state.data_members().filter(counts).collect();
     eligible.sort_by_key(|(name, member)| (Reverse(member.priority), *name));
     // Better a standby in the same site than none.
     let is_caught_up = |name: &MemberName| standbys.caught_up.contains(name);
-    let is_wanted = |(_, member): &(_, &Member)| input.state.is_wanted_site(&record.node, member);
-    let strict = input.state.settings.sync_mode == SyncMode::Strict;
+    let is_wanted = |(_, member): &(_, &Member)| state.is_wanted_site(&record.node, member);
+    let strict = state.settings.sync_mode == SyncMode::Strict;
     if strict
         || eligible
             .iter()
@@ -114,7 +146,7 @@ fn desired_set(
         .map(|(name, _)| name.clone())
         .partition(is_caught_up);
     let count = usize::try_from(settings.sync_count).unwrap_or(usize::MAX);
-    let receiver = input.state.receiver();
+    let receiver = state.receiver();
     // Even while the receiver is disconnected, or it could not rejoin in one step.
     let method = match receiver {
         Some(_) => Method::Priority,

@@ -52,7 +52,7 @@ fn report_caught_up(scene: &mut Scene, standbys: &[u64], done: Option<u64>) {
         standbys: Some(Standbys {
             done,
             caught_up: standbys.iter().map(|number| name(*number)).collect(),
-            unconfirmed: 0,
+            ..Standbys::default()
         }),
         ..serving_primary()
     });
@@ -397,4 +397,33 @@ fn cancelled_waits_count_for_the_epoch_whose_gate_was_open() {
     assert_eq!(reports(&scene), Some(0));
     scene.local.gate_open = Some(Epoch(2));
     assert_eq!(reports(&scene), Some(3));
+}
+
+#[test]
+fn replication_is_settled_once_the_replica_is_connected_and_in_the_set() {
+    let mut scene = Scene::new();
+    scene.state.level = Level::FIFTH;
+    let is_settled = |scene: &Scene, connected: &[u64]| {
+        let (mut primary, mut replica) = (serving_primary(), report_of(3));
+        replica.state = MemberState::Streaming;
+        primary.standbys = Some(Standbys {
+            caught_up: [name(1)].into(),
+            connected: Some(connected.iter().copied().map(name).collect()),
+            ..Standbys::default()
+        });
+        unsettled_replication(&scene.state, &primary, &replica).is_none()
+    };
+    assert!(is_settled(&scene, &[1, 3]) && !is_settled(&scene, &[1]));
+    scene.state.settings.sync_mode = SyncMode::Sync;
+    let to = |names| SyncStep::To(set(names, 1));
+    for step in [to(&[1]), SyncStep::Done, to(&[1, 3]), SyncStep::Done] {
+        assert!(!is_settled(&scene, &[1, 3]), "before {step:?}");
+        scene.apply(Command::Synchronize(Synchronize {
+            epoch: Epoch(1),
+            from: scene.state.synchronous.as_ref().map(|it| it.index),
+            step,
+            at: String::new(),
+        }));
+    }
+    assert!(is_settled(&scene, &[1, 3]));
 }
