@@ -56,4 +56,5 @@ mod subscription;
 mod switchover;
 mod synchronous;
 mod takeover;
+mod wait_command;
 mod web_ui;

@@ -10,6 +10,7 @@ mod standby_cluster;
 
 use std::sync::Arc;
 
+use pgha_core::decide::unsettled_replication;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::access;
@@ -229,11 +230,12 @@ fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
     let last_operation_index = state.events.last().map_or(0, |event| event.index);
     let latest = joined.latest_reports();
     let reports = state.members.keys().filter_map(|name| latest.report(name));
+    let primary = state.primary().and_then(|it| latest.report(&it.node));
     let members = reports.filter_map(|report| {
         let text = match report.applied_index < last_operation_index {
             true => "has not received the latest command yet",
             false if report.is_busy => "is still running a requested operation",
-            false => return None,
+            false => unsettled_replication(state, primary?, report)?,
         };
         Some(v1::Awaited {
             member: Some(report.name.to_string()),
