@@ -107,7 +107,7 @@ impl World {
         upgrade: &Upgrade,
         work: &mut ShadowWork,
     ) -> ShadowState {
-        let differs = self.fault_chance(15);
+        let differs = self.fault_chance(15) && !upgrade.in_place;
         if let Some(former) = &upgrade.former {
             let is_former = |shadow: &&mut Shadow| {
                 shadow.data.system_identifier == former.system_identifier
