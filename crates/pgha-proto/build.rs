@@ -17,12 +17,13 @@ const FILES: [&str; 9] = [
 
 /// Messages that are serialized directly as JSON output, so the names and order of their fields are
 /// a contract.
-const JSON: [&str; 23] = [
+const JSON: [&str; 24] = [
     "ChangedSetting",
     "Finding",
     "Following",
     "HistoryEntry",
     "MemberSizes",
+    "Operation",
     "Pool",
     "Proof",
     "QuorumMember",

@@ -3,10 +3,10 @@
 
 use pgha_core::StartKind;
 use pgha_core::continuity::Retained;
-use pgha_core::decide::{Action, JobKind, Maintenance, StopMode};
+use pgha_core::decide::{Action, JobKind, StopMode};
 use pgha_core::journal::Cause;
 use pgha_core::lease::RenewalRefusal;
-use pgha_core::operation::Change;
+use pgha_core::operation::{Change, Maintenance};
 use pgha_core::state::Refusal;
 
 /// An enum whose variants are counted.
@@ -35,12 +35,12 @@ kinds! {
     Action {
         Adopt HoldLease DropLease OpenGate DrainGate CloseGate StartStandby StartAttached StartPrimary Assume
         Stop Follow Begin CancelJob Abandon KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair RequestFetch PausePools
-        Release Propose TransferLeadership Synchronize ReconnectStandbys
+        Release Propose TransferLeadership Synchronize ReconnectStandbys Maintain Withdraw
     }
     JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Exchange Checkpoint }
     StopMode { Fast Immediate Kill }
     Refusal {
-        Epoch Phase Exists NoSuchMember Timeline Level SettingsVersion Setting Member Unchanged Recovery NoSuchEpoch Revoked
+        Epoch Phase Exists NoSuchMember Timeline Level SettingsVersion Setting Member Unchanged Recovery NoSuchEpoch Revoked Conflict
     }
     RenewalRefusal { OldEpoch Dead Promised StartWait CatchingUp Membership Unbelievable }
     Cause {

@@ -84,10 +84,13 @@ impl World {
                 SyncStep::Done => "commits wait so".to_owned(),
                 SyncStep::Off => "commits wait for no standby".to_owned(),
             },
-            Command::Operation(operation) => match &operation.change {
-                Change::Upgrade(step) => describe_upgrade_step(step),
-                change => format!("an operator orders {change:?}"),
-            },
+            Command::Operation(_) | Command::Track(_) => {
+                match command.operation().map(|it| &it.change) {
+                    Some(Change::Upgrade(step)) => describe_upgrade_step(step),
+                    None => return,
+                    Some(change) => format!("an operator orders {change:?}"),
+                }
+            }
             Command::Lost { epoch, .. } => format!("what epoch {epoch} does without is journaled"),
             Command::LostCommits { epoch, commits, .. } => {
                 format!("{commits} commits are not in epoch {epoch}")

@@ -230,7 +230,6 @@ pub(crate) async fn accept_restore(
     );
     restore_record.former = Some(former);
     restore_record.write(backups)?;
-    restart_sidecar();
     Ok(text)
 }
 
@@ -243,16 +242,13 @@ pub(crate) async fn cancel_restore(
     let restore_record =
         load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;
     backups.preview.lock().await.take();
-    let is_placed = restore_record.former.is_some();
     if let Some(former) = &restore_record.former {
         ensure_stopped(node)?;
         roll_back_restore(&server.layout.data_dir, former).map_err(|error| error.to_string())?;
     }
     clear_record(backups);
     recovery(server, backups).remove().await?;
-    if is_placed {
-        restart_sidecar();
-    }
+
     Ok(format!("restore cancelled: {name} has its original data"))
 }
 
@@ -275,8 +271,13 @@ fn ensure_stopped(node: &Node) -> Result<(), String> {
     }
 }
 
-/// Restarts the sidecar, because its cached view of the data directory is stale.
-fn restart_sidecar() {
+/// Whether restored data has replaced this member's data.
+pub(crate) fn is_placed(backups: &Backups) -> bool {
+    load_record(&backups.config.directory).is_some_and(|record| record.former.is_some())
+}
+
+/// Restarts the sidecar after a swap, because its cached view of the data directory is stale.
+pub(crate) fn restart_sidecar() {
     tokio::spawn(async {
         tokio::time::sleep(RESTART_DELAY).await;
         restart::reexec();

@@ -4,15 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_core::operation::{Outcome, OutcomeKind, Record};
 use pgha_core::{MemberName, TimelineId};
 use pgha_node::access;
 use pgha_node::context::Node;
+use pgha_node::operations::requested;
+use pgha_node::operations::task::{Cancelable, Task};
 use pgha_node::rpc::RpcResult;
-use pgha_node::rpc::progress::{ProgressStream, progress_response, send_outcome, send_progress};
+use pgha_node::rpc::progress::{ProgressStream, progress_response, send_progress, send_result};
 use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_proto::v1;
 use pgha_proto::v1::backup_server::Backup;
-use pgha_proto::v1::outcome::Kind;
 use pgha_proto::v1::run_backup_request::What;
 use pgha_tls::Role;
 use tokio::sync::mpsc;
@@ -90,6 +92,42 @@ impl BackupService {
     }
 }
 
+/// Records an operator's request. What one member delegates to another has no requester.
+async fn start_task(
+    node: &Arc<Node>,
+    request: &v1::RunBackupRequest,
+) -> Result<Option<Task>, Status> {
+    let name = &node.config.name;
+    let (kind, title) = match request.what() {
+        _ if request.by.is_empty() => return Ok(None),
+        What::Unspecified => return Ok(None),
+        What::Backup => ("backup", format!("{} backup", request.kind)),
+        What::Check => ("backup_check", "check of WAL archiving".to_owned()),
+        What::Proof => ("backup_prove", format!("test restore on {name}")),
+        What::Restore => (
+            "restore",
+            format!("restore to {} on {name}", request.target),
+        ),
+        What::Place => (
+            "restore_accept",
+            format!("switch of {name} to the restored data"),
+        ),
+        What::GiveUp => (
+            "restore_cancel",
+            format!("removal of the restored data on {name}"),
+        ),
+    };
+    let record = Record {
+        members: [name.clone()].into(),
+        ..requested(&request.by).record(kind, title.trim_start())
+    };
+    let cancelable = match request.what() {
+        What::Backup | What::Check => Cancelable::Yes,
+        _ => Cancelable::No,
+    };
+    Task::start(node, record, cancelable).await.map(Some)
+}
+
 /// Runs the request on this member, even if the caller disconnects.
 async fn run(
     node: Arc<Node>,
@@ -145,7 +183,15 @@ impl Backup for BackupService {
     }
 
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> RpcResult<ProgressStream> {
-        let (sender, request) = self.node.accept(request)?;
+        let (sender, mut request) = self.node.accept(request)?;
+        if request.passed_on_by.is_none() {
+            // Releases before 0.5.0 name no requester.
+            request.by = sender.audit_name(if request.by.is_empty() {
+                "unknown"
+            } else {
+                &request.by
+            });
+        }
         if request.primary.is_some() {
             sender.require_member()?;
         }
@@ -169,24 +215,32 @@ impl Backup for BackupService {
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let node = Arc::clone(&self.node);
         let progress_sender = sender.clone();
-        let on_progress: BoxedProgressFn = Box::new(move |text| {
-            // A caller that does not read must not hold the backup up.
-            let _ = progress_sender.try_send(Ok(v1::Progress {
-                text,
-                outcome: None,
-            }));
-        });
+        let on_progress: BoxedProgressFn =
+            Box::new(move |text| send_progress(&progress_sender, text));
+        let task = start_task(&node, &request).await?;
         tokio::spawn(async move {
-            if request.primary.is_none() {
-                // Acknowledge the request, so that a caller that does not wait can disconnect.
-                let taken = format!("{} accepted the request", node.config.name);
-                send_progress(&sender, taken).await;
-            }
-            let (kind, text) = match run(node, backups, request, on_progress).await {
-                Ok(text) => (Kind::Done, text),
-                Err(why) => (Kind::Failed, why),
+            let is_delegated = request.primary.is_some();
+            let swaps_data = request.what() == What::Place
+                || (request.what() == What::GiveUp && in_place::is_placed(&backups));
+            let accepted = format!("{} accepted the request", node.config.name);
+            let work = run(node, backups, request, on_progress);
+            let outcome = if let Some(task) = task {
+                task.run(&sender, work).await
+            } else {
+                if !is_delegated {
+                    send_progress(&sender, accepted);
+                }
+                let outcome: Outcome = tokio::select! {
+                    result = work => result.into(),
+                    // The primary has canceled the backup, or is gone.
+                    () = sender.closed(), if is_delegated => return,
+                };
+                send_result(&sender, None, outcome.clone(), None).await;
+                outcome
             };
-            send_outcome(&sender, kind, text, None).await;
+            if swaps_data && outcome.kind == OutcomeKind::Done {
+                in_place::restart_sidecar();
+            }
         });
         Ok(progress_response(receiver))
     }

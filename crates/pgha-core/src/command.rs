@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::{Cause, Evidence, LostRange, TimedStep};
 use crate::notification::Notification;
-use crate::operation::{Change, Operation};
+use crate::operation::{Change, Operation, Update};
 use crate::settings::{SettingError, SettingsChange};
 use crate::sync::SyncSet;
 use crate::{
@@ -97,6 +97,8 @@ pub enum Command {
     /// An operation requested by an operator.
     #[serde(rename = "order")]
     Operation(Operation),
+    /// Starts, advances or ends an operation.
+    Track(Box<Update>),
     /// Continues with one member after a permanent loss of quorum. Written by rewriting that
     /// member's store, never proposed.
     Recover(Recover),
@@ -303,6 +305,9 @@ pub struct Recover {
     pub reported_flush: Option<Lsn>,
     /// Wall clock of the survivor, RFC 3339; for display only.
     pub at: String,
+    /// Who requested it, if known; for display only.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub by: String,
 }
 
 /// See [`Command::Opened`].
@@ -325,10 +330,18 @@ impl Command {
     pub fn revoke(&self) -> Option<&Revoke> {
         match self {
             Self::Revoke(revoke) => Some(revoke),
-            Self::Operation(order) => match &order.change {
+            _ => match &self.operation()?.change {
                 Change::Failover(revoke) => Some(revoke),
                 _ => None,
             },
+        }
+    }
+
+    /// The change with a requester that this command carries, if any.
+    pub fn operation(&self) -> Option<&Operation> {
+        match self {
+            Self::Operation(operation) => Some(operation),
+            Self::Track(update) => update.change.as_ref(),
             _ => None,
         }
     }
@@ -363,7 +376,7 @@ impl Command {
             | Self::Notification(_)
             | Self::Notified { .. }
             | Self::Operation(_) => Level::SECOND,
-            Self::Writable { .. } => Level::FIFTH,
+            Self::Writable { .. } | Self::Track(_) => Level::FIFTH,
             Self::Create(create) => create.level(),
             Self::PutMember { knows, .. } => *knows,
             Self::Bootstrap { .. }
@@ -375,6 +388,17 @@ impl Command {
             | Self::SetSettings { .. }
             | Self::Recover(_)
             | Self::Lost { .. } => Level::FIRST,
+        }
+    }
+}
+
+impl Update {
+    /// Converts the update to a command that every member supports. Below the fifth feature level
+    /// there are no records, and only the change is left.
+    pub fn into_command(self, level: Level) -> Option<Command> {
+        match level >= Level::FIFTH {
+            true => Some(Command::Track(Box::new(self))),
+            false => Some(self.change?.into_command(level)),
         }
     }
 }

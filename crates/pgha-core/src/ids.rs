@@ -95,6 +95,10 @@ number!(
     TimelineId(u32)
 );
 
+text! {
+    /// Identifies an operation. The member that accepts the request draws it at random.
+    OperationId
+}
 text!(
     /// The name of a member, unique in its cluster.
     MemberName

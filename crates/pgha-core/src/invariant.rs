@@ -5,6 +5,7 @@ mod data;
 mod epochs;
 mod loss;
 mod major_upgrade;
+mod operations;
 
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ pub use major_upgrade::{
     check_each_commit_once, check_replica_kept, check_retired_data_unused, check_shadow_preserved,
     check_versions_equal,
 };
+pub use operations::{Effects, check_no_conflict, check_step_effect};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -262,6 +264,14 @@ pub enum Violation {
     VersionsDiffer {
         /// The epoch of the cutover.
         epoch: Epoch,
+    },
+    /// P17.
+    #[error("P17 operation: the {operation} {what}")]
+    FalseOutcome {
+        /// Its title.
+        operation: String,
+        /// What is wrong.
+        what: String,
     },
     /// P11.
     #[error("P11 role: epoch {epoch} began although nothing was taken from the primary")]

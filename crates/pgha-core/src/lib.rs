@@ -32,6 +32,7 @@ pub mod report;
 pub mod settings;
 mod source;
 pub mod state;
+pub mod steps;
 pub mod sync;
 pub mod tags;
 pub mod text;
@@ -39,8 +40,8 @@ mod time;
 
 pub use command::Command;
 pub use ids::{
-    ClusterId, Epoch, ForkId, Generation, MemberName, Nonce, RaftId, StoreId, SystemIdentifier,
-    TimelineId,
+    ClusterId, Epoch, ForkId, Generation, MemberName, Nonce, OperationId, RaftId, StoreId,
+    SystemIdentifier, TimelineId,
 };
 pub use journal::StartKind;
 pub use level::Level;

@@ -1,5 +1,6 @@
 //! What a member reports to the others about itself.
 
+mod evidence;
 mod facts;
 mod states;
 
@@ -23,6 +24,7 @@ use crate::{
     SourceStatus, StoreId, SystemIdentifier, TimelineId,
 };
 
+pub use evidence::{OperationEvidence, Processes};
 pub use facts::{
     BackupReport, BackupSummary, Disk, Facts, Finding, Hiccup, LocalOperation, MemoryResidency,
     PendingValue, PoolReport, RejectedParameter, RestoreTest, Restored, human_micros,
@@ -306,6 +308,13 @@ pub struct MemberReport {
     /// A requested operation is in progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
+    /// Absent before release 0.5.0.
+    #[serde(
+        default,
+        deserialize_with = "known_word",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub evidence: Option<OperationEvidence>,
     /// The most recent operations on its local PostgreSQL, oldest first.
     #[serde(rename = "own_orders", default, skip_serializing_if = "Vec::is_empty")]
     pub local_operations: Vec<LocalOperation>,
@@ -375,6 +384,12 @@ impl MemberReport {
         is_exhausted.then(|| {
             "its disk is full and the reserve is used up: free some space on it".to_owned()
         })
+    }
+
+    /// The first of `slots` that its promotion would lose. Releases before 0.5.0 do not report that.
+    pub fn missing_slot<'a>(&self, slots: &'a BTreeSet<String>) -> Option<&'a String> {
+        let usable = &self.evidence.as_ref()?.usable_slots;
+        slots.iter().find(|slot| !usable.contains(*slot))
     }
 
     /// Why it would be a poor primary.
@@ -459,6 +474,7 @@ impl MemberReport {
             health: HealthReport::default(),
             shadow: None,
             is_busy: false,
+            evidence: None,
             local_operations: Vec::new(),
             facts: Facts::default(),
         }

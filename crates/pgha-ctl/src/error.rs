@@ -29,6 +29,12 @@ pub(crate) enum CtlError {
     /// The cluster started the operation but did not complete it.
     #[error("{0}")]
     Failed(String),
+    /// The same, with a machine-readable reason code.
+    #[error("{text}")]
+    FailedWithReason { reason: String, text: String },
+    /// The client gave up on an operation that the cluster may still run.
+    #[error("{why}; the outcome is unknown: see `pgha-ctl operations follow {id}`")]
+    StoppedWaiting { why: String, id: String },
     /// A missing argument or confirmation.
     #[error("{0}")]
     Usage(String),
@@ -63,10 +69,11 @@ impl CtlError {
             Self::Refused(_)
             | Self::RefusedWithReason { .. }
             | Self::Failed(_)
+            | Self::FailedWithReason { .. }
             | Self::Output(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable(_) => 3,
-            Self::OutcomeUnknown(_) | Self::TimedOut(_) => 4,
+            Self::OutcomeUnknown(_) | Self::StoppedWaiting { .. } | Self::TimedOut(_) => 4,
         }
     }
 
@@ -80,7 +87,10 @@ impl CtlError {
             Self::Usage(_) => ("refused", "usage"),
             Self::Unreachable(_) => ("refused", "no_endpoint"),
             Self::Failed(_) => ("failed", "failed"),
-            Self::OutcomeUnknown(_) | Self::TimedOut(_) => ("unknown", "timed_out"),
+            Self::FailedWithReason { reason, .. } => ("failed", reason.as_str()),
+            Self::OutcomeUnknown(_) | Self::StoppedWaiting { .. } | Self::TimedOut(_) => {
+                ("unknown", "timed_out")
+            }
         };
         Some(Refusal {
             outcome,
@@ -95,7 +105,10 @@ pub(crate) fn with_hint(error: &CtlError, hint_command: &str) -> String {
     let text = error.to_string();
     let has_hint = text.contains('`') || text.contains("--");
     match error {
-        CtlError::Refused(_) | CtlError::RefusedWithReason { .. } | CtlError::Failed(_)
+        CtlError::Refused(_)
+        | CtlError::RefusedWithReason { .. }
+        | CtlError::Failed(_)
+        | CtlError::FailedWithReason { .. }
             if !has_hint =>
         {
             format!("{text}; see `pgha-ctl {hint_command}`")

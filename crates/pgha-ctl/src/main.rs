@@ -4,6 +4,7 @@ mod cli;
 mod command;
 mod confirm;
 mod credentials;
+mod effects;
 mod endpoint;
 mod error;
 mod metrics;
@@ -13,10 +14,9 @@ mod session;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
+use pgha_proto::v1::Nothing;
 use pgha_proto::v1::order_request::Change;
-use pgha_proto::v1::{Names, Nothing};
 
-use cli::operate::NamesArgs;
 use cli::upgrade::UpgradeTarget;
 use cli::{
     Cli, Command, CredentialArgs, DryRun, IdentityCommand, NotifyCommand, QuorumCommand,
@@ -24,8 +24,8 @@ use cli::{
 };
 use command::{
     apply, backup, bundle, change, check, doctor, dsn, events, failover_drill, history,
-    major_upgrade, member, operate, pool, quorum, restart, restore, rollout, secret, settings,
-    standby_cluster, status, top, topology, wait, watch,
+    major_upgrade, member, operate, operations, pool, quorum, restart, restore, rollout, secret,
+    settings, standby_cluster, status, top, topology, wait, watch,
 };
 use error::{CtlError, EXIT_DONE, Result, with_hint};
 use output::{Output, note, write_out};
@@ -43,6 +43,7 @@ async fn main() -> ExitCode {
         timeout: cli.timeout.unwrap_or(session::DEFAULT_TIMEOUT),
         given_timeout: cli.timeout,
         output: cli.output,
+        effects: effects::Effects::default(),
     };
     let (hint_command, is_operation) = (command.hint_command(), command.is_operation());
     let is_check = matches!(command, Command::Check(_));
@@ -53,7 +54,7 @@ async fn main() -> ExitCode {
         None | Some(Ok(())) => run(&session, &cli.proof, command).await,
         Some(Err(error)) => Err(error),
     };
-    match done {
+    match done.map_err(|error| session.effects.explain(error)) {
         Ok(()) => ExitCode::from(EXIT_DONE),
         Err(error) if is_check && !matches!(error, CtlError::Reported(_)) => {
             ExitCode::from(check::unknown(session.output, &error.to_string()))
@@ -135,16 +136,14 @@ async fn run(session: &Session, auth: &CredentialArgs, command: Command) -> Resu
         Command::Drain(args) => operate::drain(session, args).await,
         Command::Undrain(args) => submit(Change::Undrain(args.name), args.dry).await,
         Command::Stop(args) => operate::stop(session, args).await,
-        // This also starts a PostgreSQL that exited while the cluster was paused.
-        Command::Start(NamesArgs { names, dry, .. }) => {
-            submit(Change::Start(Names { names }), dry).await
-        }
+        Command::Start(args) => operate::start(session, args).await,
         Command::Pause(args) => operate::pause(session, &args).await,
         Command::Resume { yes: _ } => submit(Change::Resume(Nothing {}), DryRun::default()).await,
         Command::DemoteCluster(args) => standby_cluster::demote(session, args).await,
         Command::PromoteCluster(args) => standby_cluster::promote(session, args).await,
         Command::Events(args) if args.follow => events::follow(session).await,
         Command::Events(_) => events::run(session).await,
+        Command::Operations { command } => operations::run(session, command).await,
         Command::Restore(args) => restore::run(session, args).await,
         Command::Backup { command } => backup::run(session, command).await,
         Command::Bundle(args) => bundle::run(session, args.file).await,

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
+use pgha_core::Level;
 use pgha_proto::v1;
 use pgha_proto::v1::admin_client::AdminClient;
 use pgha_proto::v1::backup_client::BackupClient;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use crate::effects::Effects;
 use crate::endpoint::Endpoint;
 use crate::error::{CtlError, Result};
 use crate::output::Output;
@@ -43,6 +45,7 @@ pub(crate) struct Session {
     /// `--timeout`, which also overrides the defaults of long operations.
     pub(crate) given_timeout: Option<Duration>,
     pub(crate) output: Output,
+    pub(crate) effects: Effects,
 }
 
 /// A connection to a live member, with its view of the cluster.
@@ -53,6 +56,11 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
+    /// Whether the cluster records operations, and runs those of several steps.
+    pub(crate) fn records_operations(&self) -> bool {
+        self.status.feature_level >= Some(Level::FIFTH.0)
+    }
+
     /// Returns true for release 0.1.0, which reports no feature level.
     fn runs_first_release(&self) -> bool {
         self.status.feature_level.is_none()
@@ -125,13 +133,25 @@ impl Session {
         outcome.map_err(|_| CtlError::TimedOut(format!("{what} has not finished")))?
     }
 
-    /// Prints `value` in the chosen format. `table` renders the human-readable form.
+    /// Prints `value` in the chosen format, with the id of the command's operation. `table` renders
+    /// the human-readable form.
     pub(crate) fn print<T: Serialize>(
         &self,
         value: &T,
         table: impl FnOnce(&T) -> String,
     ) -> Result {
-        self.output.print(value, table)
+        #[derive(Serialize)]
+        struct WithOperation<'a, T> {
+            #[serde(flatten)]
+            value: &'a T,
+            operation: String,
+        }
+        match self.effects.operation() {
+            Some(operation) => self
+                .output
+                .print(&WithOperation { value, operation }, |it| table(it.value)),
+            None => self.output.print(value, table),
+        }
     }
 
     /// Returns a session that tries the contacted member, then the given endpoints, then all
@@ -152,6 +172,11 @@ impl Session {
     pub(crate) async fn send_once<T>(&self, sent: impl Future<Output = RpcResult<T>>) -> Result<T> {
         let answer = timeout(self.timeout, sent).await;
         let answer = answer.unwrap_or_else(|_| Err(deadline_exceeded()));
+        self.effects.read_operation(
+            answer
+                .as_ref()
+                .map_or_else(Status::metadata, Response::metadata),
+        );
         Ok(answer.map_err(change_error)?.into_inner())
     }
 
@@ -304,7 +329,7 @@ pub(crate) fn change_error(status: Status) -> CtlError {
 
 /// Returns the member's reason code, or one derived from the gRPC status.
 fn reason_code(status: &Status) -> String {
-    let given = status.metadata().get("pgha-reason");
+    let given = status.metadata().get(pgha_proto::REASON_HEADER);
     let given = given.and_then(|word| word.to_str().ok());
     let of_kind = match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => "not_permitted",

@@ -3,7 +3,6 @@
 use pgha_core::major_upgrade::{RowCheck, Stage, Upgrade, UpgradeStep};
 use pgha_core::{ClusterState, Level, MemberName};
 use pgha_node::context::Joined;
-use pgha_node::operations::target::Targets;
 use pgha_node::rpc::{RefusalCode, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::upgrade_postgres::Step as Wanted;
@@ -137,11 +136,7 @@ fn begin(
         .ok_or("no member is accepting writes: see `pgha-ctl status`")?
         .node;
     let reports = joined.latest_reports();
-    let targets = Targets {
-        state,
-        reports: &reports,
-        primary: Some(primary),
-    };
+    let targets = reports.view(state);
     // Prefer a replica, because the subscriber's shadow instance does most of the work.
     let replica = || {
         state

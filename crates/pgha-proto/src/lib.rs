@@ -4,6 +4,11 @@
 mod checked;
 pub mod json;
 
+/// The gRPC metadata key for the reason code of a refusal.
+pub const REASON_HEADER: &str = "pgha-reason";
+/// The gRPC metadata key for the id of the operation that a reply or refusal belongs to.
+pub const OPERATION_HEADER: &str = "pgha-operation";
+
 pub use checked::{
     FieldError, Parties, address, check_form, check_member, log_id_text, missing, raft_id, store_id,
 };

@@ -39,14 +39,15 @@ impl Checkers {
                 self.check_pause(world, primary, before);
                 self.flush_positions.note_promotion(primary);
             }
-            Command::Operation(operation) => {
-                self.count(&format!("operation {}", operation.change.kind()));
-            }
+            Command::Track(update) => self.check_update(world, update, before),
             Command::Writable { epoch, downtime_ms } => {
-                self.check_downtime(world, *epoch, *downtime_ms)
+                self.check_downtime(world, *epoch, *downtime_ms);
             }
             Command::Opened(_) => self.openings.note_committed(),
             _ => {}
+        }
+        if let Some(operation) = command.operation() {
+            self.count(&format!("operation {}", operation.change.kind()));
         }
         if let Some(revoke) = command.revoke() {
             self.count(&format!("revoke {}", revoke.cause.kind()));

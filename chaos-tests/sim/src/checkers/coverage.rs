@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pgha_core::StartKind;
 use pgha_core::continuity::Retained;
-use pgha_core::decide::{Action, JobKind, Maintenance, StopMode};
+use pgha_core::decide::{Action, JobKind, StopMode};
 use pgha_core::journal::Cause;
 use pgha_core::lease::RenewalRefusal;
-use pgha_core::operation::Change;
+use pgha_core::operation::{Change, Maintenance};
 use pgha_core::state::Refusal;
 
 use crate::checkers::failure::Failure;
@@ -71,7 +71,7 @@ const RARE_OUTCOMES: [(&str, u64); 3] = [
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const REQUIRED_OUTCOMES: [&str; 87] = [
+const REQUIRED_OUTCOMES: [&str; 95] = [
     "PostgreSQL resumed",
     "PostgreSQL suspended",
     "answer held at the gate",
@@ -114,6 +114,14 @@ const REQUIRED_OUTCOMES: [&str; 87] = [
     "opening with loss",
     "order to follow called off",
     "orderly end",
+    "outcome of reinit: done",
+    "outcome of reinit: failed",
+    "outcome of restart: done",
+    "outcome of restart: refused",
+    "outcome of rolling_restart: done",
+    "outcome of rolling_restart: failed",
+    "outcome of switchover: done",
+    "switchover with a slot",
     "program one version back",
     "program too old for the level",
     "promotion by hand",

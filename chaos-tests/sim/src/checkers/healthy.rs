@@ -36,6 +36,14 @@ pub(super) fn unhealthy_reason(world: &World) -> Option<String> {
     if world.truth.handover.is_some() {
         return Some("a handover is under way".to_owned());
     }
+    if let Some(record) = world.truth.operations.running().next() {
+        return Some(format!(
+            "the {} is at {:?}: {}",
+            record.title,
+            record.step(),
+            describe_members(world)
+        ));
+    }
     if let Some(problem) = upgrade_problem(world) {
         return Some(problem);
     }

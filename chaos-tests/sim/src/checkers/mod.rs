@@ -16,6 +16,7 @@ mod leases;
 mod loss_bound;
 mod major_upgrade;
 mod operations;
+mod outcomes;
 mod promotion_choice;
 mod promotions;
 mod reads;
@@ -53,6 +54,7 @@ struct Checkers {
     writable: downtime::WritableTimes,
     recovery: Recovery,
     operations: OperationChecker,
+    effects: outcomes::EffectsByOperation,
     /// The number of clones and rewinds that the permanently broken member has started.
     clones: u64,
     shadows: major_upgrade::ShadowEnds,
@@ -63,7 +65,10 @@ impl Observer for Checkers {
     fn observe(&mut self, world: &World, what: Observation<'_>) {
         match what {
             Observation::Outcome(what) => self.count(what),
-            Observation::Acted(node, action) => self.check_action(world, node, action),
+            Observation::Acted(node, action) => {
+                self.note_start(world, node, action);
+                self.check_action(world, node, action);
+            }
             Observation::StartRequested(node, epoch) => self.check_start(world, node, epoch),
             Observation::StopAccepted(node, epoch) => self.check_stop(world, node, epoch),
             Observation::Elected(node) => self.check_leader(world, node),
@@ -87,6 +92,7 @@ impl Observer for Checkers {
                 self.check_reported_position(world, node, report);
             }
             Observation::ShadowChanged(node, does) => self.check_shadow(world, node, does),
+            Observation::Cloned(node) => self.note_effect(world, node, |it| it.cloned = true),
             Observation::LossAccepted(reason) => self.note_loss_accepted(world, reason),
             Observation::Launched { node, primary } => self.check_launch(world, node, primary),
             Observation::Promoted {

@@ -184,21 +184,16 @@ impl Fault {
         match command {
             Command::Handover { .. } => Some(Self::Switchover),
             Command::ChangeSettings(_) | Command::SetSettings { .. } => Some(Self::Settings),
-            Command::Operation(operation) if matches!(operation.change, Change::Settings(_)) => {
-                Some(Self::Settings)
+            Command::Operation(_) | Command::Track(_) => {
+                let operation = command.operation()?;
+                match operation.change {
+                    Change::Settings(_) => Some(Self::Settings),
+                    Change::Switchover { .. } => Some(Self::Switchover),
+                    Change::Failover(_) => Some(Self::OperatorFailover),
+                    Change::Upgrade(_) => (operation.by == OPERATOR).then_some(Self::Upgrade),
+                    _ => (operation.by == OPERATOR).then_some(Self::Order),
+                }
             }
-            Command::Operation(operation)
-                if matches!(operation.change, Change::Switchover { .. }) =>
-            {
-                Some(Self::Switchover)
-            }
-            Command::Operation(operation) if matches!(operation.change, Change::Failover(_)) => {
-                Some(Self::OperatorFailover)
-            }
-            Command::Operation(operation) if matches!(operation.change, Change::Upgrade(_)) => {
-                (operation.by == OPERATOR).then_some(Self::Upgrade)
-            }
-            Command::Operation(operation) => (operation.by == OPERATOR).then_some(Self::Order),
             Command::Revoke(revoke) => matches!(revoke.cause, Cause::OperatorFailover { .. })
                 .then_some(Self::OperatorFailover),
             _ => None,

@@ -101,6 +101,7 @@ impl World {
         sidecar.local.last_writable = last_writable(&input, &decision.why);
         let proxies = self.profile.session_proxies;
         proxies.record_drain(&mut sidecar.local, &mut decision, now);
+        sidecar.local.blocked.record(&decision.blocked, now);
         let changed = sidecar.why != decision.why;
         let before = std::mem::replace(&mut sidecar.why, decision.why);
         sidecar.wake += 1;

@@ -85,6 +85,18 @@ impl World {
                 }
                 self.mark_dirty(node);
             }
+            Action::Maintain(id, kind) => {
+                if let Some(sidecar) = &mut self.nodes[node].sidecar {
+                    sidecar.local.request_maintenance(id, kind);
+                }
+                self.mark_dirty(node);
+            }
+            Action::Withdraw(id) => {
+                if let Some(sidecar) = &mut self.nodes[node].sidecar {
+                    sidecar.local.requests.withdraw(&id);
+                }
+                self.mark_dirty(node);
+            }
             Action::GiveTurn(name) => {
                 let now = self.nodes[node].now(self.now);
                 if let Some(sidecar) = &mut self.nodes[node].sidecar {

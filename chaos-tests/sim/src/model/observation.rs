@@ -47,6 +47,8 @@ pub enum Observation<'a> {
         /// Whether it starts as a primary.
         primary: bool,
     },
+    /// A clone has replaced the data of this node.
+    Cloned(usize),
     /// PostgreSQL has left recovery at pgha's request.
     Promoted {
         /// Which node.

@@ -60,6 +60,7 @@ impl World {
                 self.nodes[node].disk.data = Some(copy);
                 self.nodes[node].integrity.note_cloned(self.now);
                 self.count("clone");
+                self.observe(Observation::Cloned(node));
                 self.clear_marker_and_finish(node, REPLACED);
             }
             None => {

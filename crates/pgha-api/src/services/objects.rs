@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use pgha_node::context::{Context, Node};
+use pgha_node::operations::requested;
+use pgha_node::operations::task::{Cancelable, Task};
 use pgha_node::postgres::STATEMENT_TIMEOUT;
-use pgha_node::rpc::{RefusalCode, Refused, RpcResult};
+use pgha_node::rpc::{RefusalCode, Refused, RpcResult, unknown_if_unanswered};
 use pgha_postgres::Session;
 use pgha_postgres::session::objects::{Objects as Wanted, Reconciler};
 use pgha_proto::v1;
@@ -43,7 +45,10 @@ impl Objects for ObjectsService {
             let text = "no member is accepting writes: see `pgha-ctl status`";
             return Err(Refused::because(RefusalCode::NoPrimary, text).into());
         };
-        joined.forward(primary, request).await
+        joined
+            .forward(primary, request)
+            .await
+            .map_err(unknown_if_unanswered)
     }
 }
 
@@ -64,6 +69,11 @@ async fn apply(
     }
     let session = Session::connect(&server.session_options(), STATEMENT_TIMEOUT).await;
     let session = session.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let record = requested(&request.by).record("apply", "update of roles and databases");
+    let task = match request.dry_run {
+        true => None,
+        false => Some(Task::start(&node, record, Cancelable::No).await?),
+    };
     let mut run = Reconciler::new(request.dry_run);
     let failure = run.apply(&session, &wanted).await.err();
     for change in run.changes.iter().filter(|_| !request.dry_run) {
@@ -73,9 +83,20 @@ async fn apply(
             "applied a change from a roles and databases file"
         );
     }
-    Ok(Response::new(v1::ApplyObjectsReply {
+    let reply = v1::ApplyObjectsReply {
         changes: run.changes,
         failure,
         differences: run.differences,
-    }))
+    };
+    let Some(task) = task else {
+        return Ok(Response::new(reply));
+    };
+    // The statements are left out, because viewers can read the outcome.
+    let count = format!("changes made: {}", reply.changes.len());
+    let result = match &reply.failure {
+        Some(_) => Err(format!("a statement failed; {count}")),
+        None => Ok(count),
+    };
+    task.finish(result.into()).await;
+    Ok(task.reply(reply))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::decide::local::{JobKind, StopMode, Upstream};
+use crate::operation::{Maintenance, RequestId};
 use crate::report::{Fetch, MemberState, Role};
 use crate::sync::SyncSet;
 use crate::{Command, Epoch, Level, Lsn, MemberName, Mono, Reason, TimelineId};
@@ -80,6 +81,10 @@ pub enum Action {
     GiveTurn(Option<MemberName>),
     /// Re-clone to repair this corruption.
     Repair(crate::integrity::Corruption),
+    /// Accept the request of an operation.
+    Maintain(RequestId, Maintenance),
+    /// Give up a request whose operation has ended.
+    Withdraw(RequestId),
     /// Let a member fetch WAL that another one has, before it can become primary.
     RequestFetch(Fetch),
     /// Ask the poolers of all members to hold their clients for this handover.
@@ -127,6 +132,8 @@ pub struct Decision {
     pub why: Rationale,
     /// Whether proxies should detach their sessions, because PostgreSQL is about to stop.
     pub drains_proxies: bool,
+    /// The planned work that is blocked, for [`crate::steps::BlockedTimes`].
+    pub blocked: Vec<u64>,
 }
 
 impl Decision {
@@ -137,6 +144,7 @@ impl Decision {
             wake_at,
             why: Rationale::default(),
             drains_proxies: false,
+            blocked: Vec::new(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Replication slots declared in the settings. They exist on every member, so that they survive a
 //! change of primary. Other slots are left alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Decision, Input, Probe, UserSlot, slot_copies};
 use crate::ClusterState;
@@ -10,6 +10,8 @@ use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, parse_pg_bool
 
 /// How many bytes a replica's copy may lag behind the primary's slot. Advancing it costs a query.
 const SLOT_LAG_MAX: u64 = 16 << 20;
+/// The default size of a WAL segment. PostgreSQL retains whole segments.
+const SEGMENT_BYTES: u64 = 16 << 20;
 /// If either parameter is off, no replica has copies of logical slots.
 const SLOT_COPY_PARAMETERS: [&str; 2] = ["hot_standby_feedback", "sync_replication_slots"];
 
@@ -176,6 +178,50 @@ pub(super) fn logical_slot_kinds(input: &Input<'_>) -> BTreeMap<String, (u32, St
     there
         .filter(is_reported)
         .map(|slot| (slot.name.clone(), slot.kind()))
+        .collect()
+}
+
+/// The declared slots that exist here as declared, and have their WAL.
+fn intact<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a UserSlot> {
+    let slots = input.local.probe.iter().flat_map(|probe| &probe.user_slots);
+    slots.filter(|slot| {
+        let declared = input
+            .state
+            .settings
+            .slots
+            .get(&slot.name)
+            .and_then(Option::as_ref);
+        let is_declared = declared.is_some_and(|it| it.is_physical() != slot.logical);
+        is_declared && !slot.lost && slot.restart_lsn.is_some()
+    })
+}
+
+/// See [`crate::report::OperationEvidence::needed_slots`].
+pub(super) fn needed(input: &Input<'_>) -> BTreeSet<String> {
+    let slots = intact(input).filter(|_| primary_probe(input).is_some());
+    slots.map(|slot| slot.name.clone()).collect()
+}
+
+/// See [`crate::report::OperationEvidence::usable_slots`].
+pub(super) fn usable(input: &Input<'_>) -> BTreeSet<String> {
+    let primary = input
+        .state
+        .primary()
+        .and_then(|record| input.live_report(&record.node));
+    let is_usable = |slot: &&UserSlot| {
+        if slot.logical {
+            return slot.synced || input.local.slot_copies.is_usable(&slot.name);
+        }
+        let mut originals = primary.iter().flat_map(|report| &report.declared);
+        let needed = originals
+            .find(|it| it.name == slot.name)
+            .and_then(|it| it.restart_lsn);
+        let both = slot.restart_lsn.zip(needed);
+        both.is_none_or(|(own, needed)| own.0 / SEGMENT_BYTES <= needed.0 / SEGMENT_BYTES)
+    };
+    intact(input)
+        .filter(is_usable)
+        .map(|slot| slot.name.clone())
         .collect()
 }
 

@@ -12,6 +12,19 @@ use crate::report::{MemberReport, MemberState, PoolReport, Role};
 use crate::state::{Handover, PrimaryRecord};
 use crate::{MemberName, Reason};
 
+/// How long a handover that cannot be refused waits for copies of the declared slots.
+const SLOT_COPY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// On the Raft leader, returns true while such a handover should still wait.
+pub(super) fn wait_for_slot_copies(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) -> bool {
+    decision.blocked.push(record.index);
+    input.local.blocked.total(record.index) < SLOT_COPY_TIMEOUT
+}
+
 /// Carries out a planned change of primary. Returns false if it is too late to begin.
 pub(super) fn hand_over(
     input: &Input<'_>,
@@ -69,11 +82,13 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover)
         return true;
     }
     let may = |name: &MemberName| handover.target.as_ref().is_none_or(|target| target == name);
+    let slots = input.state.operations.required_slots(record.epoch);
     let mut others = input.peers.keys().filter_map(|name| input.fresh(name));
     others.any(|report| {
         let follows =
             report.state == MemberState::Streaming && report.timeline == Some(record.timeline);
-        follows && report.promotion_blocker().is_none() && may(&report.name)
+        let has_slots = slots.is_none_or(|slots| report.missing_slot(slots).is_none());
+        follows && has_slots && report.promotion_blocker().is_none() && may(&report.name)
     })
 }
 

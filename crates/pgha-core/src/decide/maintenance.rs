@@ -3,13 +3,49 @@
 use std::time::Duration;
 
 use super::drain::stop_when_drained;
-use super::local::{Maintenance, StopMode};
+use super::local::{JobKind, StopMode};
 use super::{Action, Data, Decision, Input, Tree, stop};
+use crate::operation::Maintenance;
 use crate::report::{MemberState, Role};
 use crate::{Mono, Phase, Reason};
 
 /// A WAL receiver that can start is streaming within this time.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Accepts what an operation asks of this member, and gives up what none asks for any more.
+pub(super) fn take_requests(input: &Input<'_>, decision: &mut Decision) {
+    let requests = &input.local.requests;
+    let wanted = input
+        .state
+        .operations
+        .request_for(&input.me.name, input.me.nonce);
+    if let Some(pending) = requests.pending()
+        && pending.id.index > 0
+        && wanted.as_ref().is_none_or(|(id, _)| *id != pending.id)
+    {
+        // A canceled clone leaves the old data untouched.
+        let is_clone = |kind: &JobKind| matches!(kind, JobKind::Clone { .. });
+        if pending.kind == Maintenance::Reinit {
+            decision
+                .actions
+                .retain(|action| !matches!(action, Action::Begin(kind) if is_clone(kind)));
+            if input
+                .local
+                .job
+                .as_ref()
+                .is_some_and(|job| is_clone(&job.kind))
+            {
+                decision.act(Action::CancelJob);
+            }
+        }
+        decision.act(Action::Withdraw(pending.id.clone()));
+    }
+    if let Some((id, kind)) = wanted
+        && requests.all().iter().all(|request| request.id != id)
+    {
+        decision.act(Action::Maintain(id, kind));
+    }
+}
 
 /// Keeps PostgreSQL stopped, and returns true, if an operator stopped it or this member was
 /// removed.
@@ -58,7 +94,7 @@ fn is_receiving_final_wal(input: &Input<'_>) -> bool {
 
 /// Restarts a running standby if an operator requested it. Returns true while it stops.
 pub(super) fn restart_if_requested(input: &Input<'_>, decision: &mut Decision) -> bool {
-    let requested = input.local.maintenance == Some(Maintenance::Restart);
+    let requested = input.local.requests.wants(Maintenance::Restart);
     if requested {
         stop_when_drained(input, decision);
         decision.set_state(Role::None, MemberState::Stopping, Reason::RestartOrdered);
@@ -88,7 +124,9 @@ pub(super) fn restart_replaced(input: &Input<'_>, detached: Mono, decision: &mut
 /// Returns true if a PostgreSQL that pgha did not stop must stay down. While the cluster is paused,
 /// an operator may have stopped it manually for maintenance.
 pub(super) fn leave_stopped_while_paused(input: &Input<'_>, decision: &mut Decision) -> bool {
-    let is_left = input.state.paused && input.local.left_stopped;
+    let is_left = input.state.paused
+        && input.local.left_stopped
+        && !input.state.operations.is_starting(&input.me.name);
     if is_left && matches!(input.local.data, Data::Cluster(_)) {
         decision.set_state(Role::None, MemberState::Stopped, Reason::Paused);
     }

@@ -48,7 +48,7 @@ pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
 pub use local::{
     Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView, Local, LocalGrant,
-    Maintenance, ObservedSource, Probe, Receivers, Releasable, Sender, SlotComparison, SlotCopies,
+    ObservedSource, Probe, Receivers, Releasable, Requests, Sender, SlotComparison, SlotCopies,
     StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
 };
 pub use phase_tracker::PhaseTracker;
@@ -89,6 +89,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
             decision.set_state(Role::None, MemberState::Failed, Reason::Hung);
         }
     }
+    maintenance::take_requests(input, &mut decision);
     health::describe(input, &mut decision);
     if let Some(at) = input.reports_silence_at() {
         decision.wake(input.now, at);
@@ -134,7 +135,11 @@ fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool
     let Some(job) = input.local.data_replacement_job() else {
         return false;
     };
-    if is_abandoned(input, &job.kind) && !job.cancelled {
+    let member = input.state.members.get(&input.me.name);
+    // An operator who stops a member may work on its files next.
+    let is_stopped =
+        member.is_some_and(|it| it.tags.stopped) && matches!(job.kind, JobKind::Clone { .. });
+    if (is_stopped || is_abandoned(input, &job.kind)) && !job.cancelled {
         decision.act(Action::CancelJob);
     }
     let (state, reason) = match &job.kind {

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::handover::wait_for_slot_copies;
 use super::reports::Reports;
 use super::{Action, Decision, Input};
 use crate::journal::{Cause, JournalEntry};
@@ -42,7 +43,11 @@ pub(super) fn hand_over(
             && input.is_successor(report, record, holder.received)
     });
     let priority = |report: &&MemberReport| Some(state.members.get(&report.name)?.priority);
-    if let Some(next) = clean.max_by_key(|report| (Reverse(report.readiness), priority(report))) {
+    let has_slots = |report: &MemberReport| reports.view().check_slots(&report.name).is_ok();
+    let next = clean.max_by_key(|it| (has_slots(it), Reverse(it.readiness), priority(it)));
+    if let Some(next) = next
+        && (has_slots(next) || !wait_for_slot_copies(input, record, decision))
+    {
         decision.propose(Command::Operation(Operation {
             by: format!("pgha, because {} has corrupt pages", record.node),
             at: input.fresh.at.clone(),
@@ -73,7 +78,9 @@ pub(super) fn reclone(input: &Input<'_>, primary: &MemberReport, decision: &mut 
     let own = input.state.members.get(&input.me.name);
     let is_delayed = own.is_some_and(|own| own.tags.apply_delay_ms > 0);
     let may = !input.state.paused && !is_delayed && !local.integrity.lacks_space_for_clone;
-    if may && primary.integrity.is_clean_after(corruption) && !would_block_commits(input) {
+    let is_free = local.requests.pending().is_none();
+    if may && is_free && primary.integrity.is_clean_after(corruption) && !would_block_commits(input)
+    {
         decision.act(Action::Repair(corruption));
     }
 }

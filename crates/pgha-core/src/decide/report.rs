@@ -13,7 +13,7 @@ use super::{
 use crate::command::Opened;
 use crate::journal::TimedStep;
 use crate::profile::Readiness;
-use crate::report::{Facts, GrantReport, MemberReport};
+use crate::report::{Facts, GrantReport, MemberReport, OperationEvidence, Processes};
 use crate::{Addresses, Epoch, Phase};
 
 /// The time that a healthy standby needs after its start to catch up with its primary.
@@ -40,7 +40,11 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         store_sequence: 0,
         is_busy: false,
         local_operations: Vec::new(),
-        facts: Facts::default(),
+        facts: Facts {
+            postgres_version: local.postgres_version.clone(),
+            ..Facts::default()
+        },
+        evidence: Some(evidence(input)),
         free_space: local.free_space,
         integrity: local.integrity.clone(),
         readiness: match local.binary_replaced {
@@ -116,6 +120,22 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         backup: local.backup.clone(),
         source: standby_cluster::recent_source(input).map(|seen| seen.status.clone()),
     })
+}
+
+fn evidence(input: &Input<'_>) -> OperationEvidence {
+    let local = input.local;
+    OperationEvidence {
+        index: input.state.operations.index,
+        processes: match local.tree {
+            Tree::Empty if local.data_replacement_job().is_none() => Processes::None,
+            Tree::Empty | Tree::Unknown => Processes::Other,
+            Tree::Standby { .. } => Processes::Standby,
+            Tree::Primary { .. } => Processes::Primary,
+        },
+        requests: local.requests.all().to_vec(),
+        needed_slots: declared_slots::needed(input),
+        usable_slots: declared_slots::usable(input),
+    }
 }
 
 /// Whether a standby has just started and still shows the position of its clone or last run. That

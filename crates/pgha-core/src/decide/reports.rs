@@ -2,6 +2,7 @@
 
 use super::Input;
 use crate::report::{MemberReport, ReleaseNote};
+use crate::steps::View;
 use crate::{Epoch, Lsn, MemberName, TimelineId};
 
 /// Every member's newest report with its age, and this member's own.
@@ -26,6 +27,19 @@ impl<'a> Reports<'a> {
             .members
             .keys()
             .filter_map(|name| self.fresh(name))
+    }
+
+    /// The cluster as operations see it. A slow member still counts.
+    pub(super) fn view(&self) -> View<'_> {
+        let input = self.input;
+        let others = input
+            .peers
+            .keys()
+            .filter_map(|name| input.live_report(name));
+        View {
+            state: input.state,
+            reports: self.own.iter().chain(others).collect(),
+        }
     }
 
     /// The release of `epoch`, if any member has one.

@@ -55,7 +55,8 @@ impl ClusterState {
                 member,
                 knows,
             } => self.put_member(name, *replaces, member, *knows),
-            Command::Operation(operation) => self.apply_operation(index, operation),
+            Command::Operation(operation) => self.apply_operation(index, operation, None),
+            Command::Track(update) => self.update_record(index, update),
             Command::Recover(recover) => self.recover(index, recover),
             Command::Lost { epoch, range, by } => self.record_loss(*epoch, *range, by),
             Command::LostCommits { epoch, commits, by } => {

@@ -8,6 +8,7 @@ mod notifications;
 mod operation;
 mod parameters;
 mod primary_change;
+mod records;
 mod recover;
 mod refusal;
 mod standby_cluster;
@@ -22,7 +23,7 @@ use crate::journal::{Cause, JournalEntry};
 use crate::lineage::{Lineage, Position, Verdict};
 use crate::major_upgrade::{LostRollback, Upgrade};
 use crate::notification::Notifications;
-use crate::operation::{Event, Removed, Scheduled, SlotMade};
+use crate::operation::{Event, Operations, Removed, Scheduled, SlotMade};
 use crate::{
     ClusterId, Epoch, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret, Settings,
     Source, StartKind, SystemIdentifier, TimelineId,
@@ -96,6 +97,9 @@ pub struct ClusterState {
     /// The applied operations, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<Event>,
+    /// The running and the recent operations, with their outcomes.
+    #[serde(skip_serializing_if = "Operations::is_empty")]
+    pub operations: Operations,
     /// The standbys that commits wait for; none in asynchronous mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub synchronous: Option<Synchronous>,

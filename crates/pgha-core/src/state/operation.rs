@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase};
 use crate::operation::{Change, Event, Operation, Removed};
-use crate::{MemberName, RaftId, Tags};
+use crate::{MemberName, OperationId, RaftId, Tags};
 
 /// How many recent operations are kept, and separately how many changes of settings.
 const EVENTS_MAX: usize = 100;
@@ -17,7 +17,12 @@ const REMOVED_MAX: usize = 50;
 const REVOKED_MAX: usize = 1000;
 
 impl ClusterState {
-    pub(super) fn apply_operation(&mut self, index: u64, operation: &Operation) -> Applied {
+    pub(super) fn apply_operation(
+        &mut self,
+        index: u64,
+        operation: &Operation,
+        id: Option<&OperationId>,
+    ) -> Applied {
         let before = self.clone();
         self.apply_change(index, operation)?;
         if *self == before {
@@ -33,7 +38,11 @@ impl ClusterState {
             change,
             ..operation.clone()
         };
-        self.events.push(Event { index, operation });
+        self.events.push(Event {
+            index,
+            operation,
+            id: id.cloned(),
+        });
         self.prune_events();
         Ok(())
     }

@@ -2,8 +2,10 @@
 
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase, Revoked};
+use crate::Level;
 use crate::command::Recover;
 use crate::journal::{Cause, JournalEntry};
+use crate::operation::{Obstacle, Record, RefusalCode, Step, Transition, Update};
 
 impl ClusterState {
     /// Begins a generation in which only the survivor votes, and an epoch in which it becomes
@@ -52,7 +54,43 @@ impl ClusterState {
             target: Some(recover.survivor.clone()),
             reported_flush: recover.reported_flush,
         });
+        self.record_recovery(index, recover);
         Ok(())
+    }
+
+    /// Ends the running operations, which were planned for other members, and records this one.
+    fn record_recovery(&mut self, index: u64, recover: &Recover) {
+        if self.level < Level::FIFTH {
+            return;
+        }
+        let interrupt = |record: &Record| {
+            let why = Obstacle::new(RefusalCode::Interrupted, "the quorum was lost");
+            Update::of(
+                record,
+                recover.at.clone(),
+                Transition::End(record.failure(why)),
+                None,
+            )
+        };
+        let mut updates: Vec<_> = self.operations.running().map(interrupt).collect();
+        let id = format!("recovery-{}", recover.generation).into();
+        let title = format!("quorum recovery on {}", recover.survivor);
+        let record = Record {
+            members: [recover.survivor.clone()].into(),
+            steps: vec![Step::AwaitPrimary],
+            ..Record::new(
+                id,
+                "quorum_recover",
+                &title,
+                recover.by.clone(),
+                recover.at.clone(),
+            )
+        };
+        updates.push(Update::start(record, None));
+        for update in updates {
+            // None has a change or a lock that could be refused.
+            let _applied = self.update_record(index, &update);
+        }
     }
 }
 
@@ -84,6 +122,7 @@ mod tests {
 
     fn recover_command(generation: u64, epoch: u64, survivor: &str) -> Command {
         Command::Recover(Recover {
+            by: String::new(),
             generation: Generation(generation),
             epoch: Epoch(epoch),
             survivor: survivor.into(),

@@ -74,6 +74,9 @@ pub enum Refusal {
     /// The operation was already applied.
     #[error("nothing to change: already in the requested state")]
     Unchanged,
+    /// Another operation is in the way.
+    #[error("{0}")]
+    Conflict(String),
     /// An invalid quorum recovery.
     #[error("cannot recover the quorum with only {survivor}: {why}")]
     Recovery {

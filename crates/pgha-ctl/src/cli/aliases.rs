@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::operate::{BackupCommand, MemberCommand};
+use super::operate::{BackupCommand, MemberCommand, OperationsCommand};
 use super::upgrade::{UpgradeArgs, UpgradeTarget};
 use super::{
     Command, DsnArgs, EditArgs, IdentityCommand, Notation, QuorumCommand, SecretCommand,
@@ -147,10 +147,13 @@ impl Command {
             | Self::Notify { .. } => true,
             Self::Rehearse(args) => !args.last,
             Self::Apply(_) => true,
+            Self::Operations { command } => {
+                !matches!(command, None | Some(OperationsCommand::List))
+            }
             Self::Upgrade(UpgradeArgs {
                 of: Some(UpgradeTarget::Postgres(args)),
                 ..
-            }) => args.to.is_some() || args.word.is_some(),
+            }) => args.minor || args.to.is_some() || args.word.is_some(),
             Self::Quorum { command } => matches!(command, QuorumCommand::Recover(_)),
             Self::Settings { command } => {
                 !matches!(command, SettingsCommand::Show | SettingsCommand::History)

@@ -18,7 +18,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Maintenance",
-        "restart reload checkpoint stop start drain undrain reinit verify accept-collation upgrade",
+        "restart reload checkpoint stop start drain undrain reinit verify accept-collation upgrade operations",
     ),
     ("Cluster", "member settings apply identity secret notify"),
     (

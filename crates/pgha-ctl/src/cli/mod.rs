@@ -18,8 +18,8 @@ use crate::endpoint::Endpoint;
 use crate::output::Output;
 use aliases::AnyCommand;
 use operate::{
-    BackupCommand, DemoteArgs, MaintenanceCommand, MemberCommand, NameArgs, NamesArgs, OneMember,
-    PauseArgs, PlanArgs, PromoteArgs, RestartArgs, RestoreArgs, StopArgs,
+    BackupCommand, DemoteArgs, DrainArgs, MaintenanceCommand, MemberCommand, NameArgs, OneMember,
+    OperationsCommand, PauseArgs, PlanArgs, PromoteArgs, RestartArgs, RestoreArgs, StopArgs,
 };
 
 pub(crate) use credentials::{
@@ -160,7 +160,7 @@ pub(crate) enum Command {
     ///
     /// A drained member serves no traffic that another member can serve. Draining the primary
     /// causes a switchover.
-    Drain(NameArgs),
+    Drain(DrainArgs),
     /// Return a drained member to service.
     Undrain(NameArgs),
     /// Stop PostgreSQL on one or more members.
@@ -170,7 +170,7 @@ pub(crate) enum Command {
     Stop(StopArgs),
     /// Start PostgreSQL on stopped members.
     #[command(alias = "unfence")]
-    Start(NamesArgs),
+    Start(StopArgs),
     /// Pause automatic failover (maintenance mode).
     Pause(PauseArgs),
     /// Resume automatic failover.
@@ -187,6 +187,11 @@ pub(crate) enum Command {
     PromoteCluster(PromoteArgs),
     /// Show the audit log of operations and who requested them.
     Events(EventsArgs),
+    /// List, follow and cancel operations.
+    Operations {
+        #[command(subcommand)]
+        command: Option<OperationsCommand>,
+    },
     /// List, take and test backups.
     Backup {
         #[command(subcommand)]
@@ -320,6 +325,15 @@ pub(crate) struct DryRun {
     pub(crate) dry_run: bool,
 }
 
+/// The `--allow-slot-loss` flag.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct SlotLoss {
+    /// Switch over even if the new primary has no usable copy of a declared replication slot. The
+    /// slot's consumer then misses changes.
+    #[arg(long)]
+    pub(crate) allow_slot_loss: bool,
+}
+
 /// A planned change of primary.
 #[derive(Debug, Args)]
 pub(crate) struct SwitchoverArgs {
@@ -328,6 +342,8 @@ pub(crate) struct SwitchoverArgs {
     pub(crate) to: Option<String>,
     #[command(flatten)]
     pub(crate) plan: PlanArgs,
+    #[command(flatten)]
+    pub(crate) slots: SlotLoss,
     #[command(flatten)]
     pub(crate) dry: DryRun,
     #[command(flatten)]
@@ -340,6 +356,8 @@ pub(crate) struct RehearseArgs {
     /// Show the report of the last drill instead of running one.
     #[arg(long)]
     pub(crate) last: bool,
+    #[command(flatten)]
+    pub(crate) slots: SlotLoss,
     /// Return as soon as the drill has started.
     #[arg(long, conflicts_with = "last")]
     pub(crate) no_wait: bool,

@@ -8,7 +8,7 @@ use pgha_pgbackrest::Target;
 use pgha_proto::v1::maintain_request::What;
 
 use super::time::{parse_span, parse_time};
-use super::{DryRun, WaitArgs, parse_pair};
+use super::{DryRun, SlotLoss, WaitArgs, parse_pair};
 
 /// Members.
 #[derive(Debug, Subcommand)]
@@ -76,9 +76,40 @@ pub(crate) struct NameArgs {
     pub(crate) dry: DryRun,
 }
 
+/// Arguments of `drain`.
+#[derive(Debug, Args)]
+pub(crate) struct DrainArgs {
+    #[command(flatten)]
+    pub(crate) member: NameArgs,
+    #[command(flatten)]
+    pub(crate) slots: SlotLoss,
+}
+
+/// Subcommands of `operations`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum OperationsCommand {
+    /// List the running and the recent operations (the default).
+    List,
+    /// Show the progress of an operation, and exit with its outcome.
+    Follow {
+        /// Operation ID, as shown by `operations list`.
+        id: String,
+    },
+    /// Stop an operation. What it has already done stays done.
+    Cancel {
+        /// Operation ID, as shown by `operations list`.
+        id: String,
+        /// Accepted for consistency; this command never prompts.
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
 /// Arguments of `member remove`.
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
+    #[command(flatten)]
+    pub(crate) slots: SlotLoss,
     /// Member name.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
@@ -136,6 +167,8 @@ pub(crate) struct RestartArgs {
     #[arg(long)]
     pub(crate) in_place: bool,
     #[command(flatten)]
+    pub(crate) slots: SlotLoss,
+    #[command(flatten)]
     pub(crate) wait: WaitArgs,
     #[command(flatten)]
     pub(crate) dry: DryRun,
@@ -169,7 +202,7 @@ pub(crate) struct NamesArgs {
     pub(crate) dry: DryRun,
 }
 
-/// Which members to stop.
+/// Arguments of `stop` and `start`.
 #[derive(Debug, Args)]
 pub(crate) struct StopArgs {
     #[command(flatten)]
@@ -184,7 +217,7 @@ pub(crate) struct StopArgs {
 pub(crate) struct PlanArgs {
     /// Schedule the switchover for this time, for example 2027-01-31T03:00 or 03:00; the time zone
     /// defaults to this host's.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "allow_slot_loss")]
     pub(crate) at: Option<Timestamp>,
     /// Cancel a switchover scheduled with --at.
     #[arg(long, conflicts_with_all = ["at", "to"])]

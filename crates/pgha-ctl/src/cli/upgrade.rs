@@ -36,6 +36,10 @@ pub(crate) struct PostgresArgs {
     /// Restart the members with the minor version that is installed on their hosts, replicas first.
     #[arg(long, conflicts_with_all = ["rehearse", "on", "no_wait"])]
     pub(crate) minor: bool,
+    /// With --minor: switch over even if the new primary has no usable copy of a declared
+    /// replication slot.
+    #[arg(long, requires = "minor")]
+    pub(crate) allow_slot_loss: bool,
     /// Test the upgrade on a copy, without the cutover, and print a report. Schema changes are
     /// rejected while it runs.
     #[arg(long, requires = "to")]

@@ -7,10 +7,12 @@ use pgha_proto::v1::run_backup_request::What;
 use pgha_proto::v1::{self, Proof, Restored};
 use serde::Serialize;
 
-use super::change::{WAIT_FOR_COMPLETION, follow_operation, print};
+use super::change::{WAIT_FOR_COMPLETION, print};
+use super::follow::follow_operation;
 use crate::cli::WaitArgs;
 use crate::cli::operate::{BackupArgs, BackupCommand};
 use crate::confirm::Permission;
+use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output;
 use crate::output::human_bytes;
@@ -89,6 +91,7 @@ async fn run_and_print(
 pub(super) fn request(what: What) -> v1::RunBackupRequest {
     v1::RunBackupRequest {
         what: what.into(),
+        by: caller_name(),
         ..v1::RunBackupRequest::default()
     }
 }
@@ -100,7 +103,7 @@ pub(super) async fn run_on_member(
     wait: &WaitArgs,
 ) -> Result<Change> {
     let mut client = session.contact().await?.backup_client().await?;
-    follow_operation(wait, BACKUP_TIMEOUT, client.run(request)).await
+    follow_operation(session, wait, BACKUP_TIMEOUT, client.run(request)).await
 }
 
 pub(super) async fn list(session: &Session) -> Result<Backups> {

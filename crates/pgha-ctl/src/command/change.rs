@@ -1,24 +1,20 @@
 //! `pgha-ctl switchover` and `failover`: confirms, submits the operation once, and follows it to
-//! completion. Other commands follow their operations the same way, and print the same outcomes.
+//! completion. Other commands print the same outcomes.
 
 use std::time::Duration;
 
 use pgha_core::Level;
 use pgha_proto::json::outcome::Change;
 use pgha_proto::v1;
-use pgha_proto::v1::outcome::Kind;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Response, Status, Streaming};
 
-use crate::cli::{FailoverArgs, SwitchoverArgs, WaitArgs};
+use super::follow::{follow_operation, with_outcome};
+use crate::cli::{FailoverArgs, SlotLoss, SwitchoverArgs, WaitArgs};
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::session::{Contact, Session, change_error, deadline_exceeded};
-
-/// The member enforces the deadline itself. This allows time for its last message to arrive.
-const FINAL_MESSAGE_GRACE: Duration = Duration::from_secs(2);
+use crate::session::{Contact, Session};
 
 /// The name of a problem in `status`.
 pub(super) const DIFFERENCES_FINDING: &str = "differences";
@@ -36,12 +32,12 @@ pub(super) const WAIT_FOR_COMPLETION: WaitArgs = WaitArgs {
 /// This flag needs a feature level check: a 0.1.0 member would ignore it and execute the operation.
 const DRY_RUN: &str = "--dry-run";
 
-pub(super) type Submitted = Result<Response<Streaming<v1::Progress>>, Status>;
-
 /// What happens to the current primary.
 pub(super) enum Handover {
     /// The named member takes over, or else the best replica.
-    To(Option<String>),
+    To(Option<String>, SlotLoss),
+    /// The best replica takes over, and the primary is then drained.
+    Drain(SlotLoss),
     /// The primary restarts in place.
     Restart,
 }
@@ -56,7 +52,7 @@ pub(crate) async fn switchover(session: &Session, args: SwitchoverArgs) -> Resul
         primary(&contact),
     );
     warn_before_handover(&contact, args.to.as_deref()).await;
-    let handover = Handover::To(args.to);
+    let handover = Handover::To(args.to, args.slots);
     if args.dry.dry_run {
         return print_dry_run(
             session,
@@ -83,7 +79,8 @@ pub(crate) async fn failover(session: &Session, args: FailoverArgs) -> Result {
     if dry_run {
         require_operations(&contact, DRY_RUN)?;
         let submitted = contact.client.failover(request);
-        let result = follow_operation(&WAIT_FOR_COMPLETION, session.timeout, submitted).await?;
+        let result =
+            follow_operation(session, &WAIT_FOR_COMPLETION, session.timeout, submitted).await?;
         return print_dry_run(session, &result.text);
     }
     let loss = if args.allow_data_loss {
@@ -101,7 +98,7 @@ pub(crate) async fn failover(session: &Session, args: FailoverArgs) -> Result {
     let submitted = contact.client.failover(request);
     print(
         session,
-        follow_operation(&args.wait, session.timeout, submitted).await?,
+        follow_operation(session, &args.wait, session.timeout, submitted).await?,
     )
 }
 
@@ -174,7 +171,15 @@ pub(super) async fn hand_over(
     wait: &WaitArgs,
 ) -> Result<Change> {
     let request = handover_request(session, &contact, to);
-    follow_operation(wait, session.timeout, contact.client.switchover(request)).await
+    let done = follow_operation(
+        session,
+        wait,
+        session.timeout,
+        contact.client.switchover(request),
+    )
+    .await?;
+    session.effects.add(&done.text);
+    Ok(done)
 }
 
 /// Describes what a handover would do now.
@@ -189,18 +194,26 @@ pub(super) async fn dry_run_handover(
         ..handover_request(session, &contact, to)
     };
     let submitted = contact.client.switchover(request);
-    let result = follow_operation(&WAIT_FOR_COMPLETION, session.timeout, submitted).await?;
+    let result =
+        follow_operation(session, &WAIT_FOR_COMPLETION, session.timeout, submitted).await?;
     Ok(result.text)
 }
 
 fn handover_request(session: &Session, contact: &Contact, to: Handover) -> v1::SwitchoverRequest {
-    let (to, restart) = match to {
-        Handover::To(to) => (to, false),
-        Handover::Restart => (None, true),
+    let (restart, drain) = (
+        matches!(to, Handover::Restart),
+        matches!(to, Handover::Drain(_)),
+    );
+    let (to, slots) = match to {
+        Handover::To(to, slots) => (to, slots),
+        Handover::Drain(slots) => (None, slots),
+        Handover::Restart => (None, SlotLoss::default()),
     };
     v1::SwitchoverRequest {
         to,
         restart,
+        drain,
+        allow_slot_loss: slots.allow_slot_loss,
         timeout_ms: millis(session.timeout),
         seen_epoch: contact.status.served_epoch,
         by: caller_name(),
@@ -221,70 +234,6 @@ pub(super) fn failover_request(
         seen_epoch: contact.status.served_epoch,
         by: caller_name(),
         ..v1::FailoverRequest::default()
-    }
-}
-
-/// Submits an operation, prints its progress, and converts its outcome to the command's result.
-pub(super) async fn follow_operation(
-    wait: &WaitArgs,
-    timeout: Duration,
-    submitted: impl Future<Output = Submitted>,
-) -> Result<Change> {
-    let deadline = Instant::now() + timeout + FINAL_MESSAGE_GRACE;
-    let submitted = timeout_at(deadline, submitted)
-        .await
-        .unwrap_or_else(|_| Err(deadline_exceeded()));
-    let mut stream = submitted.map_err(change_error)?.into_inner();
-    loop {
-        let message = timeout_at(deadline, stream.message())
-            .await
-            .unwrap_or_else(|_| Err(deadline_exceeded()));
-        let Some(progress) = message.map_err(change_error)? else {
-            let why = "the member closed the connection without reporting a result";
-            return Err(CtlError::OutcomeUnknown(why.to_owned()));
-        };
-        if !progress.text.is_empty() {
-            note(&progress.text);
-        }
-        if let Some(outcome) = progress.outcome {
-            return finish(outcome);
-        }
-        if wait.no_wait {
-            return Ok(submitted_only());
-        }
-    }
-}
-
-fn with_outcome(outcome: &'static str, text: String) -> Change {
-    Change {
-        outcome,
-        text,
-        entry: None,
-        command: None,
-    }
-}
-
-/// The result with `--no-wait`.
-pub(super) fn submitted_only() -> Change {
-    let text = "submitted; see `pgha-ctl status --watch`";
-    with_outcome("submitted", text.to_owned())
-}
-
-fn finish(outcome: v1::Outcome) -> Result<Change> {
-    let kind = outcome.kind();
-    let text = outcome.text;
-    match kind {
-        Kind::Done => Ok(Change {
-            entry: outcome.entry,
-            ..with_outcome("done", text)
-        }),
-        Kind::Refused if !outcome.reason.is_empty() => Err(CtlError::RefusedWithReason {
-            reason: outcome.reason,
-            text,
-        }),
-        Kind::Refused => Err(CtlError::Refused(text)),
-        Kind::Failed => Err(CtlError::Failed(text)),
-        Kind::TimedOut | Kind::Unspecified => Err(CtlError::OutcomeUnknown(text)),
     }
 }
 

@@ -64,12 +64,13 @@ pub(crate) async fn follow(given: &Session) -> Result {
 /// The events printed so far, oldest first. After a failover a lagging member may answer, and its
 /// older events must not count as new.
 #[derive(Default)]
-struct PrintedEvents(VecDeque<(u64, String)>);
+struct PrintedEvents(VecDeque<(u64, String, String)>);
 
 impl PrintedEvents {
-    /// The key includes the time, because an index may be reused after a quorum recovery.
-    fn key(event: &v1::Event) -> (u64, String) {
-        (event.index, event.at.clone())
+    /// The key includes the time, because an index may be reused after a quorum recovery. One Raft
+    /// entry can cause events of several kinds.
+    fn key(event: &v1::Event) -> (u64, String, String) {
+        (event.index, event.at.clone(), event.kind.clone())
     }
 
     fn has(&self, event: &v1::Event) -> bool {

@@ -5,28 +5,21 @@ use pgha_core::drill::{DrillReport, Switchover};
 use pgha_proto::v1;
 
 use super::change::warn_before_handover;
+use super::follow::{Received, next_message, result_of};
 use crate::cli::RehearseArgs;
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
 use crate::output::{self, note};
-use crate::session::{Session, change_error};
+use crate::session::Session;
 
 pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
-    let permission = Permission::from_flag(args.yes || args.last)?;
+    if args.last {
+        return print_last(session).await;
+    }
+    let permission = Permission::from_flag(args.yes)?;
     let contact = session.contact().await?;
     let mut client = contact.readiness_client().await?;
-    if args.last {
-        let last = session
-            .send_once(client.last_rehearsal(v1::LastRehearsalRequest {}))
-            .await?;
-        let none = || {
-            CtlError::Refused(
-                "no failover drill has been run yet: run `pgha-ctl rehearse`".to_owned(),
-            )
-        };
-        return print(session, &last.report.ok_or_else(none)?);
-    }
     warn_before_handover(&contact, None).await;
     permission.obtain(&format!(
         "Switch over cluster {} to each replica and back? Sessions are disconnected at each switchover.",
@@ -35,6 +28,7 @@ pub(crate) async fn run(session: &Session, args: &RehearseArgs) -> Result {
     let request = v1::RehearseRequest {
         passed_on_by: None,
         by: caller_name(),
+        allow_slot_loss: args.slots.allow_slot_loss,
     };
     let replies = session.send_once(client.rehearse(request)).await?;
     session
@@ -47,7 +41,17 @@ async fn watch(
     args: &RehearseArgs,
     mut replies: tonic::Streaming<v1::RehearseReply>,
 ) -> Result {
-    while let Some(reply) = replies.message().await.map_err(change_error)? {
+    loop {
+        let reply = match next_message(session, &mut replies).await? {
+            Received::Message(reply) => reply,
+            Received::Ended(operation) => {
+                result_of(*operation)?;
+                return print_last(session).await;
+            }
+        };
+        if reply.operation.is_some() {
+            session.effects.set_operation(reply.operation);
+        }
         match reply.report {
             Some(report) => return print(session, &report),
             None if args.no_wait => {
@@ -60,9 +64,17 @@ async fn watch(
             None => note(&reply.text),
         }
     }
-    Err(CtlError::OutcomeUnknown(
-        "the member closed the connection without sending a report".to_owned(),
-    ))
+}
+
+async fn print_last(session: &Session) -> Result {
+    let mut client = session.contact().await?.readiness_client().await?;
+    let last = session
+        .send_once(client.last_rehearsal(v1::LastRehearsalRequest {}))
+        .await?;
+    let none = || {
+        CtlError::Refused("no failover drill has been run yet: run `pgha-ctl rehearse`".to_owned())
+    };
+    print(session, &last.report.ok_or_else(none)?)
 }
 
 fn print(session: &Session, json: &str) -> Result {

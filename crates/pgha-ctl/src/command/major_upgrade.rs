@@ -14,7 +14,8 @@ use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use super::change::{print, print_done, print_dry_run, submitted_only};
+use super::change::{print, print_done, print_dry_run};
+use super::follow::submitted_only;
 use super::operate::{MEMBER_TIMEOUT, data_members, data_names, submit};
 use super::{restart, settings, wait};
 use crate::cli::DryRun;
@@ -252,6 +253,9 @@ async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
     permission.obtain("Continue?")?;
     if !needs.is_empty() {
         settings::set_quietly(session, needs).await?;
+        session
+            .effects
+            .add("the settings for logical replication were changed");
         let is_known = |status: &pgha_proto::json::status::Status| {
             let primary = status.primary.as_ref().and_then(|name| status.member(name));
             let waits = primary.is_some_and(|primary| !primary.restart_pending.is_empty());
@@ -318,7 +322,7 @@ async fn submit_and_follow(
     let before = state(session).await?.index;
     note(&submit_step(session, step, args, false).await?);
     if args.no_wait {
-        return print(session, submitted_only());
+        return print(session, submitted_only(session));
     }
     let (mut progress, mut last_reply_at, mut may_cancel) =
         (Progress::default(), Instant::now(), wanted.is_some());

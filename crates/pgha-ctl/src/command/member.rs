@@ -58,7 +58,15 @@ pub(crate) fn join_command(name: &str, status: &Status) -> String {
     )
 }
 
-async fn remove(session: &Session, RemoveArgs { name, yes, dry }: RemoveArgs) -> Result {
+async fn remove(
+    session: &Session,
+    RemoveArgs {
+        name,
+        yes,
+        dry,
+        slots,
+    }: RemoveArgs,
+) -> Result {
     let permission = Permission::from_flag(yes || dry.dry_run)?;
     let contact = session.contact().await?;
     change::require_operations(&contact, "`member remove`")?;
@@ -91,6 +99,7 @@ async fn remove(session: &Session, RemoveArgs { name, yes, dry }: RemoveArgs) ->
         name,
         Wanted::Remove,
         "would be removed",
+        slots,
         dry,
     )
     .await

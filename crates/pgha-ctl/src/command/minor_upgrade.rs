@@ -9,9 +9,9 @@ use pgha_proto::v1;
 
 use super::change::{DIFFERENCES_FINDING, print_done, print_dry_run};
 use super::{restart, wait};
-use crate::cli::DryRun;
 use crate::cli::operate::RestartArgs;
 use crate::cli::upgrade::PostgresArgs;
+use crate::cli::{DryRun, SlotLoss};
 use crate::confirm::Permission;
 use crate::error::{CtlError, Result};
 use crate::output::note;
@@ -40,12 +40,23 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
     let version = common_version(&versions.collect::<Vec<_>>())?;
     let options = RestartArgs {
         in_place: args.in_place,
+        slots: SlotLoss {
+            allow_slot_loss: args.allow_slot_loss,
+        },
         dry: DryRun {
             dry_run: args.dry_run,
         },
         ..restart::PENDING_ARGS
     };
-    match restart::rolling(session, session.contact().await?, permission, &options).await? {
+    match restart::rolling(
+        session,
+        session.contact().await?,
+        permission,
+        &options,
+        Some(version),
+    )
+    .await?
+    {
         None => print_done(
             session,
             format!("every member already runs the installed PostgreSQL {version}"),

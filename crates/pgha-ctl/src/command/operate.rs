@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pgha_core::Reason;
 use pgha_proto::json::outcome::Change;
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
@@ -10,11 +11,12 @@ use pgha_proto::v1::order_request::Change as Wanted;
 use serde::Serialize;
 
 use super::change::{Handover, WAIT_FOR_COMPLETION, print, print_done, print_dry_run};
+use super::follow::{follow_operation, follow_recorded, submitted_only};
 use super::{change, wait};
 use crate::cli::operate::{
-    MaintenanceCommand, NameArgs, OneMember, OneOrAll, PauseArgs, PlanArgs, StopArgs,
+    DrainArgs, MaintenanceCommand, NamesArgs, OneMember, OneOrAll, PauseArgs, PlanArgs, StopArgs,
 };
-use crate::cli::{DryRun, WaitArgs};
+use crate::cli::{DryRun, SlotLoss, WaitArgs};
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
 use crate::error::{CtlError, Result};
@@ -29,6 +31,14 @@ const SCRUB_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Submits one change, and returns a description of the result, or of the expected result in a dry
 /// run.
 pub(crate) async fn submit(session: &Session, change: Wanted, dry: DryRun) -> Result<String> {
+    let text = send(session, change, dry).await?;
+    if !dry.dry_run {
+        session.effects.add(&text);
+    }
+    Ok(text)
+}
+
+async fn send(session: &Session, change: Wanted, dry: DryRun) -> Result<String> {
     let mut client = session.operate_client().await?;
     let request = v1::OrderRequest {
         by: caller_name(),
@@ -36,6 +46,7 @@ pub(crate) async fn submit(session: &Session, change: Wanted, dry: DryRun) -> Re
         dry_run: dry.dry_run,
         ..v1::OrderRequest::default()
     };
+    session.effects.set_operation(None);
     Ok(session.send_once(client.order(request)).await?.text)
 }
 
@@ -57,59 +68,109 @@ pub(crate) async fn pause(session: &Session, args: &PauseArgs) -> Result {
 }
 
 pub(crate) async fn stop(session: &Session, args: StopArgs) -> Result {
-    let (no_wait, args) = (args.no_wait, args.members);
-    let permission = Permission::from_flag(args.yes || args.dry.dry_run)?;
-    let what = match args.all {
+    let members = &args.members;
+    let permission = Permission::from_flag(members.yes || members.dry.dry_run)?;
+    let what = match members.all {
         true => "every member".to_owned(),
-        false => args.names.join(", "),
+        false => members.names.join(", "),
     };
     permission.obtain(&format!(
         "Stop PostgreSQL on {what}? It stays stopped until `pgha-ctl start`."
     ))?;
-    let names = args.names.clone();
-    let text = submit(session, Wanted::Stop(v1::Names { names }), args.dry).await?;
-    if args.dry.dry_run {
+    // PostgreSQL does not run during a clone or rewind.
+    let has_stopped = |it: &Member| {
+        ["cloning", "rewinding"].contains(&it.state.as_str())
+            || (it.state == "stopped"
+                && it.reason.as_deref() == Some(Reason::StoppedByOperator.code()))
+    };
+    stop_or_start(session, &args, Wanted::Stop, session.timeout, has_stopped).await
+}
+
+pub(crate) async fn start(session: &Session, args: StopArgs) -> Result {
+    let is_running = |it: &Member| it.replayed_lsn.is_some() && it.role != "none";
+    stop_or_start(
+        session,
+        &args,
+        Wanted::Start,
+        session.timeout_or(MEMBER_TIMEOUT),
+        is_running,
+    )
+    .await
+}
+
+/// Waits for the effect. `has_obeyed` judges it from the status if the cluster records no outcome.
+async fn stop_or_start(
+    session: &Session,
+    args: &StopArgs,
+    change: fn(v1::Names) -> Wanted,
+    limit: Duration,
+    has_obeyed: fn(&Member) -> bool,
+) -> Result {
+    let NamesArgs {
+        names, all, dry, ..
+    } = &args.members;
+    let text = send(
+        session,
+        change(v1::Names {
+            names: names.clone(),
+        }),
+        *dry,
+    )
+    .await?;
+    if dry.dry_run {
         return print_dry_run(session, &text);
     }
-    if no_wait {
-        return print(session, change::submitted_only());
+    if args.no_wait {
+        return print(session, submitted_only(session));
     }
-    // Wait for the stop, because operators may move or delete the data next.
-    let is_target = |it: &&Member| it.kind == "data" && (args.all || args.names.contains(&it.name));
+    if let Some(done) = follow_recorded(session, limit).await? {
+        return print(session, done);
+    }
+    session.effects.add(&text);
+    let is_target = |it: &&Member| it.kind == "data" && (*all || names.contains(&it.name));
+    let is_unreachable = |it: &&Member| it.state == "unreachable";
     let missing = |status: &Status| {
-        let runs = status
+        let late = status
             .members
             .iter()
             .filter(is_target)
-            .find(|it| may_be_running(it))?;
+            .find(|it| !has_obeyed(it) && !is_unreachable(it))?;
         Some(format!(
             "PostgreSQL on {} is still {}",
-            runs.name, runs.state
+            late.name, late.state
         ))
     };
     let status = wait::until(session, session.timeout, missing).await?;
-    for Member { name, state, .. } in status.members.iter().filter(is_target) {
-        if state == "unreachable" {
-            note(&format!(
-                "{name} is unreachable: PostgreSQL may keep running there until it reconnects"
-            ));
-        }
+    match status.members.iter().filter(is_target).find(is_unreachable) {
+        Some(Member { name, .. }) => Err(CtlError::FailedWithReason {
+            reason: "unreachable".to_owned(),
+            text: format!("{name} is unreachable, and obeys only when it reconnects"),
+        }),
+        None => print_done(session, text),
     }
-    print_done(session, text)
-}
-
-/// Returns true if a reachable member has yet to stop PostgreSQL. It does not run during a clone or
-/// rewind.
-fn may_be_running(member: &Member) -> bool {
-    !["stopped", "unreachable", "cloning", "rewinding"].contains(&member.state.as_str())
 }
 
 /// Excludes the member from reads and elections.
-pub(crate) async fn drain(session: &Session, args: NameArgs) -> Result {
+pub(crate) async fn drain(
+    session: &Session,
+    DrainArgs {
+        member: args,
+        slots,
+    }: DrainArgs,
+) -> Result {
     let contact = session.contact().await?;
     change::require_operations(&contact, "`drain`")?;
     if contact.status.primary.as_ref() == Some(&args.name) {
         change::warn_before_handover(&contact, None).await;
+        if contact.records_operations() && !args.dry.dry_run {
+            let drained = change::hand_over(
+                session,
+                contact,
+                Handover::Drain(slots),
+                &WAIT_FOR_COMPLETION,
+            );
+            return print(session, drained.await?);
+        }
     }
     submit_after_switchover(
         session,
@@ -117,6 +178,7 @@ pub(crate) async fn drain(session: &Session, args: NameArgs) -> Result {
         args.name,
         Wanted::Drain,
         "would be drained",
+        slots,
         args.dry,
     )
     .await
@@ -129,14 +191,22 @@ pub(super) async fn submit_after_switchover(
     name: String,
     change: fn(String) -> Wanted,
     becomes: &str,
+    slots: SlotLoss,
     dry: DryRun,
 ) -> Result {
     if contact.status.primary.as_ref() == Some(&name) {
         if dry.dry_run {
-            let moves = change::dry_run_handover(session, contact, Handover::To(None)).await?;
+            let moves =
+                change::dry_run_handover(session, contact, Handover::To(None, slots)).await?;
             return print_dry_run(session, &format!("{moves}, then {name} {becomes}"));
         }
-        change::hand_over(session, contact, Handover::To(None), &WAIT_FOR_COMPLETION).await?;
+        change::hand_over(
+            session,
+            contact,
+            Handover::To(None, slots),
+            &WAIT_FOR_COMPLETION,
+        )
+        .await?;
     }
     submit_and_print(session, change(name), dry).await
 }
@@ -175,18 +245,25 @@ pub(crate) async fn run_maintenance(session: &Session, command: MaintenanceComma
     for name in &names {
         match maintain(session, name, what, DryRun::default(), &wait).await {
             Ok(done) => messages.push(done.text),
+            Err(error) if matches!(&error, CtlError::FailedWithReason { reason, .. } if reason == "canceled") =>
+            {
+                return Err(error);
+            }
             // Continue with the other members.
             Err(error) => {
-                let before = failed.replace(error);
+                let before = failed.replace((error, session.effects.operation()));
                 before
                     .iter()
-                    .for_each(|error| note(&format!("pgha-ctl: {error}")));
+                    .for_each(|(error, _)| note(&format!("pgha-ctl: {error}")));
             }
         }
     }
     match failed {
-        Some(error) => Err(error),
-        None if wait.no_wait => print(session, change::submitted_only()),
+        Some((error, operation)) => {
+            session.effects.set_operation(operation);
+            Err(error)
+        }
+        None if wait.no_wait => print(session, submitted_only(session)),
         None => print_done(session, messages.join("; ")),
     }
 }
@@ -244,7 +321,11 @@ pub(super) async fn maintain(
         ..v1::MaintainRequest::default()
     };
     let mut client = session.operate_client().await?;
-    change::follow_operation(wait, within, client.maintain(request)).await
+    let done = follow_operation(session, wait, within, client.maintain(request)).await?;
+    if !dry.dry_run {
+        session.effects.add(&done.text);
+    }
+    Ok(done)
 }
 
 pub(super) fn data_members(contact: &Contact) -> impl Iterator<Item = &v1::MemberStatus> {

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::RecoverArgs;
 use crate::confirm::Permission;
+use crate::credentials::caller_name;
 use crate::endpoint::Endpoint;
 use crate::error::{CtlError, Result};
 use crate::output::note;
@@ -50,6 +51,7 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
         cluster_id: args.confirm,
         survivor: quorum.name.clone(),
         generation: quorum.generation,
+        by: caller_name(),
     };
     let deadline = Instant::now() + session.timeout;
     let submitted = contact.client.recover_quorum(request);

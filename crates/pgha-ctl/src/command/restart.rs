@@ -2,29 +2,22 @@
 //! replicas working.
 
 use pgha_core::Reason;
+use pgha_core::operation::Step;
+use pgha_core::steps::RollingRestart;
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
 
 use super::change::{self, Handover, WAIT_FOR_COMPLETION, print_done, print_dry_run};
+use super::follow::{follow_recorded, submitted_only};
 use super::operate::{MEMBER_TIMEOUT, data_members, maintain};
 use super::wait;
 use crate::cli::operate::RestartArgs;
-use crate::cli::{DryRun, WaitArgs};
+use crate::cli::{DryRun, SlotLoss, WaitArgs};
 use crate::confirm::Permission;
+use crate::credentials::caller_name;
 use crate::error::Result;
 use crate::output::note;
 use crate::session::{Contact, Session};
-
-/// A replica stops replaying if one of these is lower than on its primary (manual, 27.4.3
-/// "Administrator's Overview"). So they are raised on the replicas first, and lowered on the
-/// primary first.
-const HOT_STANDBY_LIMITS: [&str; 5] = [
-    "max_connections",
-    "max_locks_per_transaction",
-    "max_prepared_transactions",
-    "max_wal_senders",
-    "max_worker_processes",
-];
 
 pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
     let dry = args.dry;
@@ -51,21 +44,23 @@ pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
             (false, false) => print_done(session, format!("{name} was restarted")),
         };
     }
-    let outcome = rolling(session, contact, permission, &args).await?;
+    let outcome = rolling(session, contact, permission, &args, None).await?;
     match (outcome, dry.dry_run) {
         (None, _) => print_done(session, "no member has a pending restart".to_owned()),
         (Some(text), true) => print_dry_run(session, &text),
-        (Some(_), false) if args.wait.no_wait => change::print(session, change::submitted_only()),
+        (Some(_), false) if args.wait.no_wait => change::print(session, submitted_only(session)),
         (Some(text), false) => print_done(session, text),
     }
 }
 
 /// Restarts several members, and returns what was done or would be. `None` if no member needs it.
+/// In a minor upgrade they must run `version` afterward.
 pub(super) async fn rolling(
     session: &Session,
     contact: Contact,
     permission: Permission,
     args: &RestartArgs,
+    version: Option<&str>,
 ) -> Result<Option<String>> {
     let waits = |member: &&v1::MemberStatus| !args.pending || !member.restart_pending.is_empty();
     for member in data_members(&contact).filter(is_stopped) {
@@ -76,69 +71,161 @@ pub(super) async fn rolling(
     if names.is_empty() {
         return Ok(None);
     }
-    let listed = names.join(", ");
-    let (replicas, serving): (Vec<_>, Vec<_>) = names
-        .into_iter()
-        .partition(|name| Some(name) != contact.status.primary.as_ref());
-    let serving = serving.first();
-    let limits = LimitChanges::of(&contact);
-    let in_place = limits.lowered || args.in_place || data_members(&contact).count() == 1;
-    if serving.is_some() && !in_place {
+    let (listed, plan) = (names.join(", "), plan(&contact, &names, args.in_place));
+    if plan.primary.is_some() && !plan.in_place {
         change::warn_before_handover(&contact, None).await;
     }
-    let handover = if in_place {
-        Handover::Restart
-    } else {
-        Handover::To(None)
-    };
-    if args.dry.dry_run {
-        for name in &replicas {
-            maintain(session, name, What::Restart, args.dry, &WAIT_FOR_COMPLETION).await?;
+    let primary = match &plan.primary {
+        None => "",
+        Some(_) if plan.lowers_limit => {
+            " The primary restarts without a switchover, because replicas cannot run with lower \
+             limits than the primary. Writes wait until it is back."
         }
-        let begins = if limits.lowered {
+        Some(_) if plan.in_place => {
+            " The primary restarts without a switchover; writes wait until it is back."
+        }
+        Some(_) => " A switchover is performed before the primary restarts.",
+    };
+    permission.obtain(&format!("Restart {listed}, one at a time?{primary}"))?;
+    if contact.records_operations() {
+        let request = v1::RollingRestartRequest {
+            by: caller_name(),
+            members: names,
+            in_place: plan.in_place,
+            allow_slot_loss: args.slots.allow_slot_loss,
+            version: version.map(str::to_owned),
+            dry_run: args.dry.dry_run,
+        };
+        run_on_cluster(session, &contact, request, &args.wait).await?;
+    } else {
+        run_from_here(session, &plan, args).await?;
+    }
+    if !args.dry.dry_run {
+        return Ok(Some(format!("{listed} restarted")));
+    }
+    let mut text = format!("{listed} would be restarted one at a time");
+    if plan.primary.is_some() {
+        text += if plan.lowers_limit {
             "; then "
         } else {
             "; finally "
         };
-        let primary = match serving {
-            Some(_) => {
-                begins.to_owned() + &change::dry_run_handover(session, contact, handover).await?
-            }
-            None => String::new(),
-        };
-        return Ok(Some(format!(
-            "{listed} would be restarted one at a time{primary}"
-        )));
+        text += &change::dry_run_handover(session, contact, handover(&plan, args)).await?;
     }
-    let primary = match (serving, in_place) {
-        (None, _) => "",
-        (_, true) if limits.lowered => {
-            " The primary restarts without a switchover, because replicas cannot run with lower \
-             limits than the primary. Writes wait until it is back."
-        }
-        (_, true) => " The primary restarts without a switchover; writes wait until it is back.",
-        (_, false) => " A switchover is performed before the primary restarts.",
+    Ok(Some(text))
+}
+
+fn plan(contact: &Contact, names: &[String], in_place: bool) -> RollingRestart {
+    let primary = contact
+        .status
+        .primary
+        .as_ref()
+        .filter(|name| names.contains(name));
+    let replicas = names.iter().filter(|name| Some(*name) != primary);
+    let mut plan = RollingRestart {
+        replicas: replicas.map(|name| name.as_str().into()).collect(),
+        primary: primary.map(|name| name.as_str().into()),
+        in_place: in_place || data_members(contact).count() == 1,
+        ..RollingRestart::default()
     };
-    permission.obtain(&format!("Restart {listed}, one at a time?{primary}"))?;
-    match serving {
-        None => restart_each(session, &replicas, &args.wait).await?,
-        Some(name) if limits.lowered => {
-            if limits.raised {
-                restart_each(session, &replicas, &WAIT_FOR_COMPLETION).await?;
-            }
-            restart_primary(session, name, &replicas).await?;
-            restart_each(session, &replicas, &args.wait).await?;
-        }
-        Some(name) => {
-            restart_each(session, &replicas, &WAIT_FOR_COMPLETION).await?;
-            change::hand_over(session, session.contact().await?, handover, &args.wait).await?;
-            if !in_place && !args.wait.no_wait {
-                note(&format!("waiting for {name} to start as a replica"));
-                wait::for_replica(session, name, session.timeout_or(MEMBER_TIMEOUT)).await?;
-            }
+    for member in data_members(contact) {
+        for (parameter, value) in &member.restart_values {
+            plan.add_pending(&member.name, parameter, &value.running, &value.configured);
         }
     }
-    Ok(Some(format!("{listed} restarted")))
+    plan
+}
+
+const fn handover(plan: &RollingRestart, args: &RestartArgs) -> Handover {
+    match plan.in_place {
+        true => Handover::Restart,
+        false => Handover::To(None, args.slots),
+    }
+}
+
+async fn run_on_cluster(
+    session: &Session,
+    contact: &Contact,
+    request: v1::RollingRestartRequest,
+    wait: &WaitArgs,
+) -> Result {
+    let mut client = contact.operate_client().await?;
+    session.effects.set_operation(None);
+    let title = session
+        .send_once(client.rolling_restart(request))
+        .await?
+        .text;
+    if let Some(id) = session.effects.operation().filter(|_| !wait.no_wait) {
+        note(&format!("{title} started as operation {id}"));
+        follow_recorded(
+            &session.with_all_members(contact),
+            session.timeout_or(MEMBER_TIMEOUT),
+        )
+        .await?;
+        session.effects.add(&title);
+    }
+    Ok(())
+}
+
+/// Runs the steps for a cluster that cannot, because it has members from before release 0.5.0.
+async fn run_from_here(session: &Session, plan: &RollingRestart, args: &RestartArgs) -> Result {
+    for name in &plan.replicas {
+        maintain(
+            session,
+            name.as_str(),
+            What::Restart,
+            DryRun { dry_run: true },
+            &WAIT_FOR_COMPLETION,
+        )
+        .await?;
+    }
+    if args.dry.dry_run {
+        return Ok(());
+    }
+    let (steps, limit) = (plan.steps(), session.timeout_or(MEMBER_TIMEOUT));
+    let epoch = session.contact().await?.status.epoch;
+    let last_restart = steps
+        .iter()
+        .rposition(|step| matches!(step, Step::Restart(..)));
+    for (at, step) in steps.iter().enumerate() {
+        let wait = if Some(at) == last_restart {
+            &args.wait
+        } else {
+            &WAIT_FOR_COMPLETION
+        };
+        match step {
+            Step::Restart(name, _) if plan.primary.as_ref() == Some(name) => {
+                change::hand_over(
+                    session,
+                    session.contact().await?,
+                    handover(plan, args),
+                    wait,
+                )
+                .await?;
+                if !plan.in_place && !wait.no_wait {
+                    note(&format!("waiting for {name} to start as a replica"));
+                    wait::for_replica(session, name.as_str(), limit).await?;
+                }
+            }
+            Step::Restart(name, _) => {
+                note(&format!("restarting {name}"));
+                maintain(
+                    session,
+                    name.as_str(),
+                    What::Restart,
+                    DryRun::default(),
+                    wait,
+                )
+                .await?;
+            }
+            Step::AwaitReplay(name) => {
+                wait::for_replay(session, epoch, &[name.to_string()], limit).await?;
+            }
+            // Each restart above waits until its member serves.
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// A stopped member gets new settings and binaries at its next start.
@@ -152,6 +239,9 @@ pub(super) const PENDING_ARGS: RestartArgs = RestartArgs {
     rolling: false,
     pending: true,
     in_place: false,
+    slots: SlotLoss {
+        allow_slot_loss: false,
+    },
     wait: WAIT_FOR_COMPLETION,
     dry: DryRun { dry_run: false },
 };
@@ -159,66 +249,7 @@ pub(super) const PENDING_ARGS: RestartArgs = RestartArgs {
 /// Restarts the members with a pending restart, as a step of another command.
 pub(super) async fn pending(session: &Session) -> Result {
     let contact = session.contact().await?;
-    rolling(session, contact, Permission::Given, &PENDING_ARGS)
+    rolling(session, contact, Permission::Given, &PENDING_ARGS, None)
         .await
         .map(drop)
-}
-
-/// Restarts the replicas one by one. `wait` applies only to the last; each earlier one must be back
-/// first.
-async fn restart_each(session: &Session, replicas: &[String], wait: &WaitArgs) -> Result {
-    for (at, name) in replicas.iter().enumerate() {
-        note(&format!("restarting {name}"));
-        let is_last = at + 1 == replicas.len();
-        let wait = if is_last { wait } else { &WAIT_FOR_COMPLETION };
-        maintain(session, name, What::Restart, DryRun::default(), wait).await?;
-    }
-    Ok(())
-}
-
-/// Restarts the primary in place, and waits until the replicas have replayed its lower limits. At
-/// startup a replica needs at least the last values that it replayed.
-async fn restart_primary(session: &Session, name: &str, replicas: &[String]) -> Result {
-    note(&format!("restarting {name} without a switchover"));
-    let contact = session.contact().await?;
-    let before = contact.status.epoch;
-    change::hand_over(session, contact, Handover::Restart, &WAIT_FOR_COMPLETION).await?;
-    wait::for_replay(
-        session,
-        before,
-        replicas,
-        session.timeout_or(MEMBER_TIMEOUT),
-    )
-    .await
-}
-
-/// How the pending restart changes the hot standby limits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct LimitChanges {
-    /// A limit decreases on the primary.
-    lowered: bool,
-    /// A limit increases on some member.
-    raised: bool,
-}
-
-impl LimitChanges {
-    fn of(contact: &Contact) -> Self {
-        let mut limits = Self::default();
-        for member in data_members(contact) {
-            let is_primary = contact.status.primary.as_ref() == Some(&member.name);
-            let waiting = member.restart_values.iter();
-            for (_, value) in
-                waiting.filter(|(name, _)| HOT_STANDBY_LIMITS.contains(&name.as_str()))
-            {
-                let number = |text: &str| text.parse::<u64>().ok();
-                let numbers = number(&value.running).zip(number(&value.configured));
-                let Some((running, configured)) = numbers else {
-                    continue;
-                };
-                limits.lowered |= is_primary && configured < running;
-                limits.raised |= configured > running;
-            }
-        }
-        limits
-    }
 }

@@ -9,7 +9,8 @@ use pgha_proto::v1::{self, Restored};
 use tokio::time::{Duration, sleep};
 
 use super::backup::{list, request, run_on_member};
-use super::change::{self, WAIT_FOR_COMPLETION, follow_operation, print, print_done};
+use super::change::{self, WAIT_FOR_COMPLETION, print, print_done};
+use super::follow::follow_operation;
 use super::operate::{data_names, submit};
 use super::{status, wait};
 use crate::cli::operate::{RestoreArgs, RestoreCommand};
@@ -109,7 +110,7 @@ async fn accept(session: &Session, permission: Permission) -> Result {
     let mut contact = session.contact().await?;
     let request = change::failover_request(session, &contact, member.clone());
     let submitted = contact.client.failover(request);
-    follow_operation(&SUBMIT_ONLY, session.timeout, submitted).await?;
+    follow_operation(session, &SUBMIT_ONLY, session.timeout, submitted).await?;
     submit_for_members(session, Change::Start, vec![member.clone()]).await?;
     note(&wait::for_primary(session).await?);
     let others = names.into_iter().filter(|name| name != member).collect();
@@ -147,6 +148,7 @@ async fn archive_final_wal(session: &Session, member: &str) {
 async fn cancel(session: &Session) -> Result {
     let restored = pending_restore(session).await?;
     let discarded = run_on(session, &restored.member, What::GiveUp).await?;
+    session.effects.add(&discarded.text);
     if restored.is_placed {
         wait_for_restart(session, &restored.member).await?;
         let contact = session.contact().await?;

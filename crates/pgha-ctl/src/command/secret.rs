@@ -15,6 +15,7 @@ use pgha_tls::Identity;
 use serde::Serialize;
 
 use super::change;
+use super::follow::follow_operation;
 use crate::cli::{CredentialArgs, NewIdentityArgs, RotateArgs};
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
@@ -41,7 +42,7 @@ pub(crate) async fn rotate(session: &Session, args: RotateArgs) -> Result {
     };
     let within = session.timeout_or(ROTATION_TIMEOUT);
     let rotated =
-        change::follow_operation(&args.wait, within, client.rotate_secret(request)).await?;
+        follow_operation(session, &args.wait, within, client.rotate_secret(request)).await?;
     if args.dry.dry_run {
         return change::print_dry_run(session, &rotated.text);
     }

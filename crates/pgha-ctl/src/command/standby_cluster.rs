@@ -4,7 +4,8 @@
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change as Wanted;
 
-use super::change::{print_done, print_dry_run, warn_before_handover};
+use super::change::{print, print_done, print_dry_run, warn_before_handover};
+use super::follow::{follow_recorded, submitted_only};
 use super::operate::submit;
 use super::wait;
 use crate::cli::DryRun;
@@ -27,7 +28,10 @@ pub(crate) async fn demote(session: &Session, args: DemoteArgs) -> Result {
     });
     warn_before_handover(&session.contact().await?, None).await;
     match confirm_and_submit(session, wanted, args.dry, permission).await? {
-        Some(text) => print_done(session, text),
+        Some(text) => {
+            follow_recorded(session, session.timeout).await?;
+            print_done(session, text)
+        }
         None => Ok(()),
     }
 }
@@ -41,8 +45,9 @@ pub(crate) async fn promote(session: &Session, args: PromoteArgs) -> Result {
         return Ok(());
     };
     if args.wait.no_wait {
-        return print_done(session, text);
+        return print(session, submitted_only(session));
     }
+    follow_recorded(session, session.timeout).await?;
     let primary = wait::for_primary(session).await?;
     print_done(session, format!("{primary}; {text}"))
 }

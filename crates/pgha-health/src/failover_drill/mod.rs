@@ -34,6 +34,7 @@ pub struct ReadinessService(pub Arc<HealthMonitor>);
 fn reply(report: Option<&DrillReport>) -> v1::RehearseReply {
     v1::RehearseReply {
         text: String::new(),
+        operation: None,
         report: report.and_then(|report| serde_json::to_string(report).ok()),
     }
 }
@@ -58,13 +59,20 @@ impl Readiness for ReadinessService {
             }
             return joined.relay(&primary, request).await;
         }
+        let drill = runner::start(&self.0, &request.by, request.allow_slot_loss).await?;
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let monitor = Arc::clone(&self.0);
         tokio::spawn(async move {
+            let operation = drill.task.id();
             // A caller that does not read must not block the drill.
-            let on_progress =
-                |text| drop(sender.try_send(Ok(v1::RehearseReply { text, report: None })));
-            let last = runner::run(&monitor, &request.by, &on_progress).await;
+            let on_progress = |text| {
+                drop(sender.try_send(Ok(v1::RehearseReply {
+                    text,
+                    report: None,
+                    operation: operation.clone(),
+                })));
+            };
+            let last = drill.run(&monitor, &on_progress).await;
             let _gone = sender.send(last.map(|report| reply(Some(&report)))).await;
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))

@@ -3,8 +3,8 @@
 
 use pgha_core::drill::DrillReport;
 use pgha_core::operation::Change;
-use pgha_core::{Command, Refusal};
-use pgha_node::context::{Joined, PROPOSE_TIMEOUT};
+use pgha_node::context::Joined;
+use pgha_node::operations::commit::propose_change;
 use pgha_node::operations::new_operation;
 use pgha_node::rpc::{RpcResult, with_leader};
 use pgha_proto::v1;
@@ -38,10 +38,13 @@ pub(super) async fn commit(
     by: &str,
     report: DrillReport,
 ) -> RpcResult<v1::RehearseReply> {
-    let command = Command::Operation(new_operation(by, Change::Drill(Box::new(report))));
-    match joined.raft.propose(command, PROPOSE_TIMEOUT).await {
-        Ok(Ok(()) | Err(Refusal::Unchanged)) => Ok(Response::new(v1::RehearseReply::default())),
-        Ok(Err(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
-        Err(error) => Err(Status::unavailable(error.to_string())),
+    // A member that was cut off must not replace the report of a later drill.
+    let last = joined.raft.state().borrow().state.drill.clone();
+    if report.runs_in.is_none()
+        && last.is_some_and(|last| last.primary != report.primary && last.at > report.at)
+    {
+        return Ok(Response::new(v1::RehearseReply::default()));
     }
+    propose_change(joined, new_operation(by, Change::Drill(Box::new(report)))).await?;
+    Ok(Response::new(v1::RehearseReply::default()))
 }

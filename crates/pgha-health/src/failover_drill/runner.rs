@@ -7,17 +7,21 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::StreamExt as _;
 use pgha_core::drill::{Application, DrillReport, SessionCounts, Switchover};
+use pgha_core::operation::{Lock, Obstacle, Outcome, Record};
 use pgha_core::profile::differences;
+use pgha_core::steps::BLOCKED_TIMEOUT;
 use pgha_core::text::single_line;
-use pgha_core::{Level, MemberName};
+use pgha_core::{Epoch, Level, MemberName};
 use pgha_guard::clock;
 use pgha_node::context::Joined;
 use pgha_node::operations::primary_change::PrimaryChange;
-use pgha_node::rpc::Refused;
+use pgha_node::operations::task::{Cancelable, Task};
+use pgha_node::operations::{commit, requested};
 use pgha_node::rpc::progress::ProgressFn;
+use pgha_node::rpc::{RefusalCode, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -27,6 +31,9 @@ use crate::doctor::examine;
 use crate::{HealthMonitor, drift, probe};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Longer than a switchover waits for slot copies and for the election together.
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time for the former primary to stream again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for the proxies to restore their sessions.
@@ -44,45 +51,145 @@ pub(super) fn now() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
 }
 
-/// Runs a drill on the primary. An error means that nothing was changed.
-pub(super) async fn run(
+/// A drill that has been accepted.
+pub(super) struct Drill {
+    pub(super) task: Task,
+    by: String,
+    allow_slot_loss: bool,
+    /// Below feature level 10, nothing else keeps a second drill out.
+    _lock: MutexGuard<'static, ()>,
+}
+
+/// Accepts a drill on the primary. An error means that nothing was changed.
+pub(super) async fn start(
     monitor: &HealthMonitor,
     by: &str,
-    on_progress: &ProgressFn<'_>,
-) -> Result<DrillReport, Status> {
-    let lock = DRILL_LOCK.try_lock();
-    let _lock = lock
-        .map_err(|_| Refused::from("a failover drill is already running: wait for it to finish"))?;
-    let joined = monitor.node.require_joined()?;
-    let candidates = obstacle::candidates(joined)?;
-    let mut run = DrillRun {
-        monitor,
-        joined,
-        on_progress,
-        epoch: joined.raft.state().borrow().state.epoch.0,
-        report: DrillReport {
-            at: now(),
-            primary: monitor.node.config.name.clone(),
-            runs_in: Some(monitor.node.nonce),
-            ..DrillReport::default()
-        },
+    allow_slot_loss: bool,
+) -> Result<Drill, Status> {
+    let (node, joined) = (&monitor.node, monitor.node.require_joined()?);
+    let record = Record {
+        locks: [Lock::Primary].into(),
+        ..requested(by).record("rehearsal", "failover drill")
     };
-    // Record the start first, so that a drill that crashes a sidecar does not start again at once.
-    report::record(monitor, by, &run.report).await?;
-    let stopped = run.test_candidates(candidates).await.err();
-    let report = DrillReport {
-        runs_in: None,
-        stopped: stopped.map(|error| truncate(&format!("{error:#}"))),
-        ..run.report
+    let checked = async {
+        commit::check_conflict(joined, &record).await?;
+        let lock = DRILL_LOCK
+            .try_lock()
+            .map_err(|_| "a failover drill is already running: wait for it to finish")?;
+        Ok::<_, Refused>((lock, obstacle::candidates(joined)?))
     };
-    tracing::info!("{}", report.summary());
-    if let Err(status) = report::record(monitor, by, &report).await {
-        tracing::warn!(
-            why = status.message(),
-            "could not save the failover drill report"
-        );
+    let (lock, candidates) = match checked.await {
+        Ok(checked) => checked,
+        Err(why) => return Err(commit::refuse(node, &record, why.into()).await),
+    };
+    let record = record
+        .locking(candidates)
+        .locking([node.config.name.clone()]);
+    Ok(Drill {
+        task: Task::start(node, record, Cancelable::Yes).await?,
+        by: by.to_owned(),
+        allow_slot_loss,
+        _lock: lock,
+    })
+}
+
+impl Drill {
+    /// Runs the drill, and records its outcome. An error means that the primary was not changed.
+    pub(super) async fn run(
+        self,
+        monitor: &HealthMonitor,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<DrillReport, Status> {
+        let joined = monitor.node.require_joined()?;
+        let result = self.test_cluster(monitor, joined, on_progress).await;
+        let outcome = match &result {
+            Ok((report, _)) if report.faults().is_empty() => Outcome::done(report.summary()),
+            Ok((report, code)) => Outcome::failed(*code, report.summary()),
+            Err(status) => commit::as_refusal(status),
+        };
+        self.task.finish(outcome).await;
+        result.map(|(report, _)| report)
     }
-    Ok(report)
+
+    fn stop_reason(&self, joined: &Joined) -> Option<Outcome> {
+        self.task.stop_reason(&joined.raft.state().borrow().state)
+    }
+
+    /// Returns the members to test, once they have copies of the declared slots.
+    async fn wait_for_slots(
+        &self,
+        joined: &Joined,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<Vec<MemberName>, Refused> {
+        let (until, mut is_first) = (Instant::now() + BLOCKED_TIMEOUT, true);
+        loop {
+            let candidates = obstacle::candidates(joined)?;
+            let waits = !self.allow_slot_loss && self.stop_reason(joined).is_none();
+            match obstacle::check_slots(joined, &candidates)
+                .err()
+                .filter(|_| waits)
+            {
+                None => return Ok(candidates),
+                Some(why) if Instant::now() >= until => return Err(why),
+                Some(why) if std::mem::take(&mut is_first) => {
+                    on_progress(format!("waiting: {why}"));
+                }
+                Some(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Returns the report, and the reason code in case it has faults.
+    async fn test_cluster(
+        &self,
+        monitor: &HealthMonitor,
+        joined: &Joined,
+        on_progress: &ProgressFn<'_>,
+    ) -> Result<(DrillReport, RefusalCode), Status> {
+        let candidates = self.wait_for_slots(joined, on_progress).await?;
+        let epoch = joined.raft.state().borrow().state.epoch.0;
+        if obstacle::primary(joined)? != monitor.node.config.name {
+            return Err(Refused::because(
+                RefusalCode::ChangedMeanwhile,
+                "the primary has just changed: try again",
+            )
+            .into());
+        }
+        let mut run = DrillRun {
+            drill: self,
+            monitor,
+            joined,
+            on_progress,
+            epoch,
+            report: DrillReport {
+                at: now(),
+                primary: monitor.node.config.name.clone(),
+                runs_in: Some(monitor.node.nonce),
+                ..DrillReport::default()
+            },
+        };
+        // Record the start first, so that a drill that crashes a sidecar does not start again at once.
+        let stopped = match report::record(monitor, &self.by, &run.report).await {
+            Ok(()) => run.test_candidates(candidates).await.err(),
+            Err(status) => Some(anyhow!("could not record the start: {}", status.message())),
+        };
+        let obstacle = stopped
+            .as_ref()
+            .and_then(|error| error.downcast_ref::<Obstacle>());
+        let code = obstacle.map_or(RefusalCode::Failed, |it| it.code);
+        let report = DrillReport {
+            runs_in: None,
+            stopped: stopped.map(|error| truncate(&format!("{error:#}"))),
+            ..run.report
+        };
+        tracing::info!("{}", report.summary());
+        // Until the report is saved, the drill seems to run, and no other member can start one.
+        while let Err(status) = report::record(monitor, &self.by, &report).await {
+            on_progress(format!("waiting to save the report: {}", status.message()));
+            sleep(SAVE_INTERVAL).await;
+        }
+        Ok((report, code))
+    }
 }
 
 fn truncate(text: &str) -> String {
@@ -91,6 +198,7 @@ fn truncate(text: &str) -> String {
 }
 
 struct DrillRun<'a> {
+    drill: &'a Drill,
     monitor: &'a HealthMonitor,
     joined: &'a Joined,
     on_progress: &'a ProgressFn<'a>,
@@ -107,6 +215,12 @@ impl DrillRun<'_> {
         for name in candidates {
             if self.report.unfit.contains_key(&name) {
                 continue;
+            }
+            if let Some(Outcome { text, .. }) = self.drill.stop_reason(self.joined) {
+                bail!(Obstacle::new(
+                    RefusalCode::Canceled,
+                    format!("{text} before testing {name}")
+                ));
             }
             ensure!(
                 may_continue(&self.report.switchovers),
@@ -203,15 +317,22 @@ impl DrillRun<'_> {
                     .log_end,
             ));
         }
-        (self.on_progress)(format!("switching over from {from} to {to}"));
         let counts = self.monitor.node.session_proxies.totals(clock::now());
+        let slots = self.joined.with_view(|view| view.needed_slots());
         let mut switchover = Switchover {
             to: to.clone(),
             gap_ms: self.hand_over(to).await?,
             ..Switchover::default()
         };
+        let lost_slot = self
+            .joined
+            .with_view(|view| view.lost_slot(Epoch(self.epoch), &slots));
         let checked = async {
             self.wait_until_streaming(from).await?;
+            if let Some(slot) = lost_slot {
+                let text = format!("slot {slot} was lost: resynchronize its consumer");
+                bail!(Obstacle::new(RefusalCode::SlotLost, text));
+            }
             switchover.sessions = self.proxy_sessions_since(counts).await;
             let missing = self.wait_for_applications(to, applications.clone()).await?;
             applications.retain(|application| !missing.contains(application));
@@ -239,6 +360,9 @@ impl DrillRun<'_> {
             to: Some(to.to_string()),
             seen_epoch: Some(self.epoch),
             by: "rehearsal".to_owned(),
+            parent: self.drill.task.id(),
+            allow_slot_loss: self.drill.allow_slot_loss,
+            timeout_ms: SWITCHOVER_TIMEOUT.as_secs() * 1000,
             ..Default::default()
         };
         let mut progress = PrimaryChange::Switchover(request)
@@ -246,8 +370,10 @@ impl DrillRun<'_> {
             .await
             .map_err(to_error)?
             .into_inner();
-        while let Some(message) = progress.next().await {
-            let Some(outcome) = message.map_err(to_error)?.outcome else {
+        while let Ok(Some(message)) = timeout(SWITCHOVER_TIMEOUT, progress.next()).await {
+            let message = message.map_err(to_error)?;
+            let Some(outcome) = message.outcome else {
+                (self.on_progress)(message.text);
                 continue;
             };
             ensure!(outcome.kind() == Kind::Done, "{}", outcome.text);
@@ -263,6 +389,11 @@ impl DrillRun<'_> {
         let until = Instant::now() + REJOIN_TIMEOUT;
         while let Some(why) = obstacle::of_member(self.joined, former) {
             ensure!(Instant::now() < until, "{why}");
+            let epoch = self.joined.raft.state().borrow().state.epoch;
+            ensure!(
+                epoch.0 <= self.epoch,
+                Obstacle::new(RefusalCode::Interrupted, "a failover interrupted the drill")
+            );
             sleep(POLL_INTERVAL).await;
         }
         Ok(())

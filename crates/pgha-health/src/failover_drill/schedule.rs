@@ -10,7 +10,7 @@ use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
 
 use super::policy::{OVERDUE_AFTER, QUIET_PERIOD, check_quiet, is_due};
-use super::runner;
+use super::{obstacle, runner};
 use crate::{HealthMonitor, drift, sql};
 
 const NAME: &str = "rehearsal";
@@ -76,7 +76,16 @@ async fn drill_if_quiet(monitor: &HealthMonitor, writes_max: u64) -> anyhow::Res
     }
     let view = monitor.node.require_joined()?.raft.state().borrow().clone();
     if monitor.gate.open_epoch() == epoch && is_due(&view.state, runner::now()) {
-        let ran = runner::run(monitor, "pgha", &|_| {}).await;
+        // A refusal every minute would fill the list of operations.
+        obstacle::check_now(monitor.node.require_joined()?)
+            .map_err(|why| anyhow::anyhow!("{why}"))?;
+        let ran = async {
+            runner::start(monitor, "pgha", false)
+                .await?
+                .run(monitor, &|_| {})
+                .await
+        }
+        .await;
         ran.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
     }
     Ok(())

@@ -34,6 +34,10 @@ pub(super) const CALLS: &[(&str, Requirement)] = &[
     ("Admin/RecoverQuorum", ADMIN),
     ("Operate/Events", VIEWER),
     ("Operate/Settled", VIEWER),
+    ("Operate/Operations", VIEWER),
+    ("Operate/RollingRestart", OPERATOR),
+    ("Operate/Cancel", OPERATOR),
+    ("Operate/Track", Member),
     ("Operate/Maintain", OPERATOR),
     // Some operations need a higher role: see `required_role`.
     ("Operate/Order", OPERATOR),

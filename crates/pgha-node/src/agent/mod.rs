@@ -108,8 +108,8 @@ pub struct Agent {
     readers: Readers,
     /// When to inspect unusable data again.
     next_data_check: Mono,
-    /// The number of maintenance operations accepted.
-    operations_accepted: u64,
+    /// The number of reloads that were requested.
+    reloads: u64,
     /// Polls the source that a standby cluster follows.
     source: Option<SourceWatch>,
     /// Provides new data from somewhere other than the given primary.
@@ -242,7 +242,7 @@ impl Agent {
             wal_history: WalEndHistory::default(),
             read_weights: ReadWeights::default(),
             next_data_check: Mono::ZERO,
-            operations_accepted: 0,
+            reloads: 0,
             source: None,
             restore_source: None,
             catch_up: None,
@@ -330,6 +330,7 @@ impl Agent {
         self.update_read_deadline(report.as_ref(), arrives);
         self.publish(report, &decision, &state, &peers);
         self.local.record_drain(&decision, clock::now());
+        self.local.blocked.record(&decision.blocked, clock::now());
         self.publish_session_status(&state.state, &decision);
         decision
     }

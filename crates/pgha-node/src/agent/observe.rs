@@ -34,6 +34,7 @@ impl Agent {
         self.watch_source(&state.state);
         let timing = state.state.settings.lease();
         let local = &mut self.local;
+        local.postgres_version.clone_from(&self.binaries.version);
         local.shutting_down |= *self.shutdown.borrow();
         local.has_proxy_sessions = self
             .context

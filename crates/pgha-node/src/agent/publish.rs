@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pgha_core::MemberName;
 use pgha_core::decide::{Action, Decision, ReceivedReport, Tree, pools_paused_for, slot_finding};
 use pgha_core::report::{Facts, Finding, MemberReport};
-use pgha_core::{MemberName, Reason};
 use pgha_raft::StateView;
 
 use super::{Agent, Published};
@@ -34,10 +34,11 @@ impl Agent {
     fn is_busy(&self, decision: &Decision) -> bool {
         let proposes = |action: &Action| matches!(action, Action::Propose(_));
         let proposes = self.in_flight.proposing || decision.actions.iter().any(proposes);
-        let reloads = Arc::strong_count(&self.reloading) > 1;
-        // A restart that `pgha-ctl stop` has interrupted stays pending until `pgha-ctl start`.
-        let is_stopped = decision.why.reason == Some(Reason::StoppedByOperator);
-        proposes || reloads || (self.local.maintenance.is_some() && !is_stopped)
+        proposes || self.is_reloading() || self.local.requests.pending().is_some()
+    }
+
+    fn is_reloading(&self) -> bool {
+        Arc::strong_count(&self.reloading) > 1
     }
 
     /// Stores data for the next report without waking subscribers.
@@ -116,9 +117,8 @@ impl Agent {
             let changed = published.report != report
                 || published.why != decision.why
                 || published.position != *position
-                || published.gave_up != self.local.maintenance_error
-                || (published.operations_accepted, published.maintenance)
-                    != (self.operations_accepted, self.local.maintenance);
+                || (published.reloads, published.is_reloading)
+                    != (self.reloads, self.is_reloading());
             if changed {
                 let sequence = published.sequence + 1;
                 let why = decision.why.clone();
@@ -128,9 +128,8 @@ impl Agent {
                     position: position.clone(),
                     sequence,
                     done: published.done,
-                    operations_accepted: self.operations_accepted,
-                    maintenance: self.local.maintenance,
-                    gave_up: self.local.maintenance_error.clone(),
+                    reloads: self.reloads,
+                    is_reloading: self.is_reloading(),
                     facts: published.facts.clone(),
                     local_operations: published.local_operations.clone(),
                 });

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use pgha_core::decide::{
-    JobDone, JobKind, Maintenance, ObservedSource, Rationale, SlotComparison, SlotError, Tree,
-    Upstream,
+    JobDone, JobKind, ObservedSource, Rationale, SlotComparison, SlotError, Tree, Upstream,
 };
 use pgha_core::free_space::FreeSpace;
 use pgha_core::integrity::Integrity;
 use pgha_core::lineage::Position;
 use pgha_core::major_upgrade::ShadowReport;
-use pgha_core::operation::SlotMade;
+use pgha_core::operation::{Maintenance, RequestId, SlotMade};
 use pgha_core::report::{
     BackupReport, Facts, LocalOperation, MemberReport, PendingValue, PoolReport,
 };
@@ -70,8 +69,10 @@ pub enum Event {
     Altered(BTreeMap<String, u64>),
     /// A second request to shut down the sidecar.
     ForceShutdown,
-    /// An operator requested maintenance of this member's PostgreSQL.
-    Maintain(Maintenance),
+    /// The request of an operation that is not in the replicated state.
+    Maintain(RequestId, Maintenance),
+    /// That operation has ended.
+    Withdraw(RequestId),
     /// An operator requested a reload of the configuration and access rules.
     Reload,
     /// The status of one port's pooler.
@@ -136,11 +137,9 @@ pub struct Published {
     pub sequence: u64,
     /// Whether the agent has stopped everything and the process may exit.
     pub done: bool,
-    /// The number of maintenance operations accepted, and the unfinished one.
-    pub operations_accepted: u64,
-    pub maintenance: Option<Maintenance>,
-    /// Why the last operation was abandoned.
-    pub gave_up: Option<String>,
+    /// The number of reloads that were requested, and whether one is in progress.
+    pub reloads: u64,
+    pub is_reloading: bool,
     /// Facts for operators, to be included in the next report.
     pub facts: Facts,
     pub local_operations: Vec<LocalOperation>,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use pgha_config::Config;
 use pgha_core::drill::DrillReport;
+use pgha_core::steps::View;
 use pgha_core::{MemberName, Mono, RaftId};
 use pgha_proto::v1;
 use pgha_proxy::{ClientMap, Gate, ReadOnlyAdmission, Routes, Stats};
@@ -108,6 +109,12 @@ impl Joined {
     pub fn latest_reports(&self) -> LatestReports {
         let own = self.published.borrow().report.clone();
         LatestReports::new(own, &self.peers)
+    }
+
+    /// Looks at the cluster as operations see it.
+    pub fn with_view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
+        let applied = self.raft.state().borrow().clone();
+        look(&self.latest_reports().view(&applied.state))
     }
 
     /// The last failover drill.

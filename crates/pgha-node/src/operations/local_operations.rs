@@ -1,10 +1,11 @@
-//! Records operations on this member's PostgreSQL, by operators or by the health checks, for
+//! Records the events of this member's PostgreSQL that are not in the Raft log, for
 //! `pgha-ctl events`. The records survive a sidecar restart.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use pgha_core::operation::Record;
 use pgha_core::report::LocalOperation;
 use pgha_data::write_atomically;
 
@@ -22,6 +23,20 @@ pub async fn record_operation(node: &Node, operation: LocalOperation) {
     let path = path(node);
     let stored = tokio::task::spawn_blocking(move || add(&path, operation)).await;
     node.send(Event::LocalOperations(stored.unwrap_or_default()));
+}
+
+/// Records the start of an operation that the cluster cannot record.
+pub async fn record_start(node: &Node, record: &Record) {
+    let operation = LocalOperation {
+        index: node
+            .joined()
+            .map_or(0, |joined| joined.raft.state().borrow().applied_index()),
+        at: record.at.clone(),
+        by: record.by.clone(),
+        kind: record.kind.clone(),
+        text: format!("{} requested", record.title),
+    };
+    record_operation(node, operation).await;
 }
 
 /// Reports the operations recorded by earlier sidecars to the other members.

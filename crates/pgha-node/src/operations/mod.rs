@@ -1,15 +1,19 @@
-//! Operations that operators request: their descriptions, their log, and manual switchover and
-//! failover.
+//! Operations that operators request: how they are recorded, followed and described, and manual
+//! switchover and failover.
 
+pub mod commit;
 pub mod describe;
 pub mod explain;
+pub mod follow;
 pub mod local_operations;
 pub mod primary_change;
 pub mod summary;
 mod switchover;
-pub mod target;
+pub mod task;
+pub mod unrecorded;
 
 use pgha_core::operation::{Change, Operation};
+use pgha_core::steps::Requested;
 
 use crate::context::wall_clock;
 
@@ -21,6 +25,15 @@ pub fn new_operation(by: &str, change: Change) -> Operation {
         by: sanitize_requester(by),
         at: wall_clock(),
         change,
+    }
+}
+
+/// Gives a request its id.
+pub fn requested(by: &str) -> Requested {
+    Requested {
+        id: format!("{:08x}", rand::random::<u32>()).into(),
+        by: sanitize_requester(by),
+        at: wall_clock(),
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pgha_core::decide::ReceivedReport;
 use pgha_core::report::MemberReport;
+use pgha_core::steps::View;
 use pgha_core::{ClusterState, Lsn, MemberName, Mono, StoreId};
 use pgha_guard::clock;
 use pgha_proto::v1;
@@ -241,6 +242,16 @@ impl LatestReports {
 
     fn answers(&self, received: &ReceivedReport) -> bool {
         received.refused_at.is_none() && clock::now().since(received.at) < REPORT_MAX_AGE
+    }
+
+    /// The cluster as operations see it.
+    pub fn view<'a>(&'a self, state: &'a ClusterState) -> View<'a> {
+        let reports = state
+            .members
+            .keys()
+            .filter_map(|name| self.report(name))
+            .collect();
+        View { state, reports }
     }
 
     /// The member that reports an open gate for the newest epoch.

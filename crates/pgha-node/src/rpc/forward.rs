@@ -11,6 +11,7 @@ use pgha_proto::v1::upgrade_client::UpgradeClient;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
+use super::refusal::unknown_if_unanswered;
 use super::{ReplyStream, RpcResult};
 use crate::access::Sender;
 use crate::context::{Joined, Node, PeerConnection};
@@ -60,6 +61,7 @@ calls! {
     SurveyRequest.identity: ReadinessClient::survey -> v1::SurveyReply;
     SwitchoverRequest.passed_on_by: AdminClient::switchover -> Streaming<v1::Progress>;
     TestNotifyRequest.passed_on_by: OperateClient::test_notify -> v1::TestNotifyReply;
+    TrackRequest.identity: OperateClient::track -> v1::Nothing;
 }
 
 impl PeerConnection {
@@ -87,7 +89,11 @@ impl Joined {
         to: &MemberName,
         request: impl Call<Streaming<Reply>>,
     ) -> RpcResult<ReplyStream<Reply>> {
-        let replies = self.forward(to, request).await?.into_inner();
+        let replies = self
+            .forward(to, request)
+            .await
+            .map_err(unknown_if_unanswered)?
+            .into_inner();
         Ok(tonic::Response::new(Box::pin(replies)))
     }
 }

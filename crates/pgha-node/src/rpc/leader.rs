@@ -9,7 +9,7 @@ use pgha_raft::RoleView;
 use tonic::{Code, Status};
 
 use crate::context::{Joined, Node, PeerConnection};
-use crate::rpc::{RefusalCode, Refused, RpcResult};
+use crate::rpc::{RefusalCode, Refused, RpcResult, unknown_if_unanswered};
 
 /// A Raft election finishes within this time.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -72,15 +72,7 @@ pub async fn with_leader<T, F: Future<Output = RpcResult<T>>>(
                 tries += 1;
                 tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
-            // The client would mistake a transport error for a refusal by this member.
-            Err(refusal) if refusal.source().is_some() => {
-                let why = refusal.message();
-                let text = format!(
-                    "the Raft leader did not respond, but the command may still take effect: {why}"
-                );
-                return Err(Status::unknown(text));
-            }
-            outcome => return outcome,
+            outcome => return outcome.map_err(unknown_if_unanswered),
         }
     }
 }

@@ -14,7 +14,8 @@ use tonic::{Response, Status};
 
 pub use forward::{Call, Forwardable};
 pub use leader::with_leader;
-pub use refusal::{RefusalCode, Refused};
+pub use pgha_core::operation::RefusalCode;
+pub use refusal::{Refused, has_reason, is_outcome_unknown, reason_of, unknown_if_unanswered};
 
 /// The result of a gRPC call.
 pub type RpcResult<T> = Result<Response<T>, Status>;

@@ -1,12 +1,12 @@
 //! The progress messages and the outcome of a long operation.
 
+use pgha_core::operation::{Outcome, OutcomeKind};
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-use super::Refused;
 use crate::rpc::ReplyStream;
 
 pub type ProgressStream = ReplyStream<v1::Progress>;
@@ -18,42 +18,63 @@ pub fn progress_response(
     Response::new(Box::pin(ReceiverStream::new(receiver)))
 }
 
-pub async fn send_outcome(
-    sender: &ProgressSender,
-    kind: Kind,
-    text: String,
-    entry: Option<v1::HistoryEntry>,
-) {
+/// Ends the stream of a dry run, or of a client that has waited long enough.
+pub async fn send_outcome(sender: &ProgressSender, kind: Kind, text: String) {
     let outcome = v1::Outcome {
         kind: kind.into(),
         text,
-        entry,
         ..v1::Outcome::default()
     };
-    send_final(sender, outcome).await;
+    let _ = sender
+        .send(Ok(v1::Progress {
+            outcome: Some(outcome),
+            ..v1::Progress::default()
+        }))
+        .await;
 }
 
-pub async fn send_refusal(sender: &ProgressSender, why: Refused) {
+/// Ends the stream of an operation.
+pub async fn send_result(
+    sender: &ProgressSender,
+    operation: Option<String>,
+    outcome: Outcome,
+    entry: Option<v1::HistoryEntry>,
+) {
+    let kind = match outcome.kind {
+        OutcomeKind::Done => Kind::Done,
+        OutcomeKind::Refused => Kind::Refused,
+        OutcomeKind::Failed => Kind::Failed,
+    };
     let outcome = v1::Outcome {
-        kind: Kind::Refused.into(),
-        text: why.to_string(),
-        reason: why.code.as_str().to_owned(),
-        ..v1::Outcome::default()
+        kind: kind.into(),
+        text: outcome.text,
+        entry,
+        reason: outcome.reason.unwrap_or_default(),
     };
-    send_final(sender, outcome).await;
+    let _ = sender
+        .send(Ok(v1::Progress {
+            text: String::new(),
+            outcome: Some(outcome),
+            operation,
+        }))
+        .await;
 }
 
-async fn send_final(sender: &ProgressSender, outcome: v1::Outcome) {
-    let last = v1::Progress {
-        text: String::new(),
-        outcome: Some(outcome),
-    };
-    let _ = sender.send(Ok(last)).await;
+/// Drops the message if the client does not read, which must not hold up the work.
+pub fn send_progress(sender: &ProgressSender, text: String) {
+    let _ = sender.try_send(Ok(v1::Progress {
+        text,
+        ..v1::Progress::default()
+    }));
 }
 
-pub async fn send_progress(sender: &ProgressSender, text: String) {
-    let outcome = None;
-    let _ = sender.send(Ok(v1::Progress { text, outcome })).await;
+/// Acknowledges a request, so that a client that does not wait can disconnect.
+pub fn send_accepted(sender: &ProgressSender, operation: Option<String>, text: String) {
+    let _ = sender.try_send(Ok(v1::Progress {
+        text,
+        outcome: None,
+        operation,
+    }));
 }
 
 /// Receives the progress messages of a long operation.

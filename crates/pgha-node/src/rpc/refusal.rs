@@ -1,62 +1,18 @@
 //! Why a request is refused: a reason code for scripts, and a sentence for operators.
 
+use std::error::Error as _;
 use std::fmt;
 
-use tonic::Status;
+use pgha_core::operation::{Obstacle, RefusalCode};
+use pgha_proto::REASON_HEADER;
 use tonic::metadata::MetadataValue;
-
-/// The metadata key for a refusal's reason code. `pgha-ctl` prints it.
-const REASON_HEADER: &str = "pgha-reason";
-
-/// The reason codes that docs/reference/pgha-ctl.md lists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RefusalCode {
-    BeingCopied,
-    ChangedMeanwhile,
-    IsPrimary,
-    LagTooHigh,
-    NoPrimary,
-    NoQuorum,
-    NoReplica,
-    NotEligible,
-    NotPossible,
-    NotStreaming,
-    StandbyCluster,
-    UnknownMember,
-    Unreachable,
-    VersionTooOld,
-    Witness,
-}
-
-impl RefusalCode {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::BeingCopied => "being_copied",
-            Self::ChangedMeanwhile => "changed_meanwhile",
-            Self::IsPrimary => "is_primary",
-            Self::LagTooHigh => "lag_too_high",
-            Self::NoPrimary => "no_primary",
-            Self::NoQuorum => "no_quorum",
-            Self::NoReplica => "no_replica",
-            Self::NotEligible => "not_eligible",
-            Self::NotPossible => "not_possible",
-            Self::NotStreaming => "not_streaming",
-            Self::StandbyCluster => "standby_cluster",
-            Self::UnknownMember => "unknown_member",
-            Self::Unreachable => "unreachable",
-            Self::VersionTooOld => "version_too_old",
-            Self::Witness => "witness",
-        }
-    }
-}
+use tonic::{Code, Status};
 
 /// A refused request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     pub code: RefusalCode,
     pub text: String,
-    /// What the operator could request instead.
-    alternative: Option<&'static str>,
 }
 
 impl Refused {
@@ -64,23 +20,19 @@ impl Refused {
         Self {
             code,
             text: text.into(),
-            alternative: None,
-        }
-    }
-
-    pub fn with_alternative(self, alternative: &'static str) -> Self {
-        Self {
-            alternative: Some(alternative),
-            ..self
         }
     }
 }
 
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)?;
-        self.alternative
-            .map_or(Ok(()), |alternative| write!(f, ", or {alternative}"))
+        f.write_str(&self.text)
+    }
+}
+
+impl From<Obstacle> for Refused {
+    fn from(Obstacle { code, text }: Obstacle) -> Self {
+        Self { code, text }
     }
 }
 
@@ -104,4 +56,40 @@ impl From<Refused> for Status {
         status.metadata_mut().insert(REASON_HEADER, word);
         status
     }
+}
+
+/// The reason code of a refusal.
+pub fn reason_of(status: &Status) -> &str {
+    let given = status
+        .metadata()
+        .get(REASON_HEADER)
+        .and_then(|code| code.to_str().ok());
+    given.unwrap_or_else(|| match status.code() {
+        Code::Unavailable => RefusalCode::Unavailable.as_str(),
+        _ => RefusalCode::NotPossible.as_str(),
+    })
+}
+
+pub fn has_reason(status: &Status, code: RefusalCode) -> bool {
+    reason_of(status) == code.as_str()
+}
+
+/// Whether the request may have taken effect despite this error.
+pub fn is_outcome_unknown(status: &Status) -> bool {
+    status.source().is_some()
+        || matches!(
+            status.code(),
+            Code::Unknown | Code::DeadlineExceeded | Code::Cancelled
+        )
+}
+
+/// Marks the transport error of a forwarded request, which the client would mistake for a refusal.
+pub fn unknown_if_unanswered(status: Status) -> Status {
+    if status.source().is_none() {
+        return status;
+    }
+    Status::unknown(format!(
+        "the member that has to run the command did not respond, but it may still take effect: {}",
+        status.message()
+    ))
 }

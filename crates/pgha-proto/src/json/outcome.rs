@@ -68,6 +68,10 @@ pub struct Event {
     pub kind: Option<String>,
     /// The affected member, if any.
     pub member: Option<String>,
+    /// The id of the operation that the event belongs to.
+    pub operation: Option<String>,
+    /// Set on the event that ends an operation.
+    pub outcome: Option<String>,
     /// The settings that it changed.
     pub changes: Vec<v1::ChangedSetting>,
 }
@@ -82,6 +86,8 @@ impl From<v1::Event> for Event {
             settings,
             kind,
             member,
+            operation,
+            outcome,
         } = event;
         Self {
             at,
@@ -90,6 +96,8 @@ impl From<v1::Event> for Event {
             index,
             kind: Some(kind).filter(|kind| !kind.is_empty()),
             member,
+            operation,
+            outcome,
             changes: settings.unwrap_or_default().changes,
         }
     }

@@ -55,6 +55,7 @@ impl RaftNode {
     /// last primary reported to this member.
     pub async fn recover(
         &self,
+        by: String,
         at: String,
         reported: Option<Lsn>,
     ) -> Result<Recover, RecoverError> {
@@ -68,6 +69,7 @@ impl RaftNode {
             survivor: me.name.clone(),
             reported_flush: reported,
             at: at.clone(),
+            by: by.clone(),
         };
         let tried = begin(&state, store.adopted_epoch());
         state.clone().apply(u64::MAX, &Command::Recover(tried))?;

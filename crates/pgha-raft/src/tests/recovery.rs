@@ -80,7 +80,8 @@ fn revoke(expected: u64) -> Command {
 
 fn recover(cluster: &Cluster, id: u64) -> Result<Recover, RecoverError> {
     cluster.run_on(id, async move |node| {
-        node.recover("2026-11-21T00:00:00Z".to_owned(), None).await
+        node.recover(String::new(), "2026-11-21T00:00:00Z".to_owned(), None)
+            .await
     })
 }
 

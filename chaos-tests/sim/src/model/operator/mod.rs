@@ -2,6 +2,7 @@
 //! bypass pgha.
 
 pub(crate) mod operations;
+mod records;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -145,6 +146,7 @@ impl World {
                 None => return,
             },
         };
+        let command = self.with_record(leader, command);
         self.propose(leader, command);
     }
 

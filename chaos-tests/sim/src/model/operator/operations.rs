@@ -1,8 +1,7 @@
 //! Operations on members and on the cluster: stop, pause, scheduled switchover, restart, re-clone,
 //! removal and readmission.
 
-use pgha_core::decide::Maintenance;
-use pgha_core::operation::{Change, Operation, Scheduled};
+use pgha_core::operation::{Change, Maintenance, Operation, RequestId, Scheduled};
 use pgha_core::{Command, Member, MemberKind, MemberName, Secret, Source, Tags};
 use rand::Rng;
 
@@ -108,7 +107,8 @@ impl World {
         if let Some(leader) = leader
             && self.nodes[leader].disk.state.level >= operation.level()
         {
-            self.propose(leader, operation);
+            let command = self.with_record(leader, operation);
+            self.propose(leader, command);
         }
     }
 
@@ -165,29 +165,35 @@ impl World {
     /// Reverts one operation at a time after the faults have healed. Keeps polling, as an operation
     /// may commit late.
     pub(crate) fn revert_operations(&mut self) {
+        self.cancel_stuck_operation();
         if let Some(change) = self.upgrade_acceptance().or_else(|| self.next_revert()) {
             self.propose_operation(change);
         }
         self.queue.push(self.now + SECOND, Event::RevertOperations);
     }
 
-    /// Sends a local operation to a member, which refuses it if its role does not allow it.
+    /// Requests a restart or re-clone. A member that is asked directly refuses it if its role does not
+    /// allow it.
     fn maintain(&mut self, node: usize) {
         let operation = match self.chance(60) {
             true => Maintenance::Restart,
             false => Maintenance::Reinit,
         };
+        if self.chance(80) && self.start_maintenance(node, operation) {
+            return;
+        }
+        let id = RequestId::unrecorded(&self.fresh_id().to_string());
         let n = &mut self.nodes[node];
         let able = n.kind == MemberKind::Data && n.sidecar_runs() && n.cleanup.is_none();
         let record = n.disk.state.primary();
         let serves = record.is_some_and(|record| record.opened);
         let is_named = record.is_some_and(|record| record.node == n.name);
         let allows = match operation {
-            Maintenance::Restart => !is_named || !(serves || n.disk.state.paused),
+            Maintenance::Restart => !is_named,
             Maintenance::Reinit => !is_named && serves,
         };
         if let Some(sidecar) = n.sidecar.as_mut().filter(|_| able && allows) {
-            sidecar.local.request_maintenance(operation);
+            sidecar.local.request_maintenance(id, operation);
             self.count_fault(Fault::Order);
             self.count(&format!("maintenance {}", operation.kind()));
             self.mark_dirty(node);

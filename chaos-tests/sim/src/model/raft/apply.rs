@@ -2,7 +2,7 @@
 //! that decisions get with it.
 
 use pgha_core::decide::{RaftFacts, RaftView};
-use pgha_core::{ClusterState, Command, Mono, Phase, RaftId};
+use pgha_core::{ClusterState, Mono, Phase, RaftId};
 use rand::Rng;
 
 use super::Entry;
@@ -118,7 +118,7 @@ impl World {
         if let Phase::Primary(record) = &n.disk.state.phase {
             sidecar.grantor.record_named_epoch(record.epoch, now);
         }
-        if matches!(command, Command::Operation(_)) {
+        if command.operation().is_some() {
             self.schedule_leave_if_removed(node);
         }
     }

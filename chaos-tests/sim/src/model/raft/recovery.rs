@@ -91,6 +91,7 @@ impl World {
         }
         let adopted = self.nodes[node].disk.adopted;
         let recover = Recover {
+            by: String::new(),
             generation: self.truth.generation.next(),
             epoch: self.truth.epoch.max(adopted).next(),
             survivor: self.nodes[node].name.clone(),

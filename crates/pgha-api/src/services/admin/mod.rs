@@ -6,11 +6,11 @@ mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::Epoch;
+use pgha_core::{Epoch, Level};
 use pgha_health::doctor;
 use pgha_node::context::Context;
-use pgha_node::operations::explain;
 use pgha_node::operations::primary_change::PrimaryChange;
+use pgha_node::operations::{commit, explain};
 use pgha_node::rpc::progress::ProgressStream;
 use pgha_node::rpc::{RpcResult, with_leader};
 use pgha_node::{access, status};
@@ -56,7 +56,7 @@ impl AdminService {
         }
         let restarts =
             settings::try_on_members(&self.features.health, &state.settings, &changed).await?;
-        let command = settings::command(&state, &changed, &request.by)?;
+        let (command, record) = settings::command(&state, &changed, &request.by)?;
         // The trial takes a while, in which another member may have become the Raft leader.
         let is_leader = joined.raft.role().borrow().is_leader;
         if !is_leader || !settings::propose(&joined.raft, command, !request.no_wait).await? {
@@ -67,7 +67,8 @@ impl AdminService {
         if !request.no_wait {
             settings::wait_for_pending_restarts(joined, &restarts).await;
         }
-        Ok(Response::new(settings::settings(joined)))
+        let recorded = record.as_ref().filter(|_| state.level >= Level::FIFTH);
+        Ok(commit::reply(recorded, settings::settings(joined)))
     }
 }
 
@@ -163,6 +164,9 @@ impl Admin for AdminService {
     ) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
         request.by = sender.audit_name(&request.by);
+        if request.parent.is_some() {
+            sender.require_member()?;
+        }
         PrimaryChange::Switchover(request)
             .request(&self.context.node)
             .await
@@ -189,10 +193,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RecoverQuorumRequest>,
     ) -> RpcResult<v1::RecoverQuorumReply> {
+        let by = access::Sender::of(&request).audit_name(&request.get_ref().by);
         let reply = quorum::recover(
             &self.context,
             self.context.node.require_joined()?,
-            request.into_inner(),
+            v1::RecoverQuorumRequest {
+                by,
+                ..request.into_inner()
+            },
         )
         .await?;
         Ok(Response::new(reply))

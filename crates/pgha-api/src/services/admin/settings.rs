@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::operation::Change;
+use pgha_core::operation::{Change, Record, Update};
 use pgha_core::settings::{KEYS, MEMBER_PREFIX, PARAMETER_PREFIX};
 use pgha_core::{ClusterState, Command, Level, MemberName, Refusal, Settings};
 use pgha_guard::clock;
 use pgha_health::HealthMonitor;
 use pgha_health::doctor::examine;
 use pgha_node::context::{Joined, PROPOSE_TIMEOUT};
-use pgha_node::operations::new_operation;
+use pgha_node::operations::requested;
 use pgha_node::peers::LatestReports;
 use pgha_proto::v1;
 use pgha_raft::{COMMAND_BYTES_MAX, ProposeError, RaftNode};
@@ -56,13 +56,21 @@ pub(super) fn command(
     state: &ClusterState,
     changed: &Settings,
     by: &str,
-) -> Result<Command, Status> {
+) -> Result<(Command, Option<Record>), Status> {
     let command = state.settings.change_to(changed, state.level);
-    let command = match command.map_err(refused)? {
+    let (command, record) = match command.map_err(refused)? {
         Command::ChangeSettings(change) if state.level >= Level::SECOND => {
-            Command::Operation(new_operation(by, Change::Settings(Box::new(change))))
+            let version = change.expected_version + 1;
+            let change = Change::Settings(Box::new(change));
+            // The event has the values. They would count twice against the size of the command.
+            let record = requested(by).record("settings", &format!("settings version {version}"));
+            let command = Update::start(record.clone(), Some(change)).into_command(state.level);
+            (
+                command.ok_or_else(|| Status::internal("the change is empty"))?,
+                Some(record),
+            )
         }
-        older => older,
+        older => (older, None),
     };
     let bytes = serde_json::to_vec(&command).map_or(usize::MAX, |json| json.len());
     if bytes > COMMAND_BYTES_MAX {
@@ -72,7 +80,7 @@ pub(super) fn command(
         );
         return Err(refused(text));
     }
-    Ok(command)
+    Ok((command, record))
 }
 
 /// Asks each data member whether its PostgreSQL would start with the changed settings. A

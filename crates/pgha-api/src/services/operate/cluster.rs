@@ -3,27 +3,74 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pgha_core::operation::{Change, Scheduled};
+use pgha_core::operation::{Change, Record, Scheduled, Update};
 use pgha_core::settings::SyncMode;
-use pgha_core::{ClusterState, Command, Member, MemberName, RaftId, Refusal};
+use pgha_core::{ClusterState, Command, Member, MemberName, RaftId};
 use pgha_major_upgrade::operation;
-use pgha_node::context::{Joined, PROPOSE_TIMEOUT};
+use pgha_node::context::{Joined, Node, PROPOSE_TIMEOUT};
 use pgha_node::membership::hand_over_leadership;
-use pgha_node::operations::{describe, new_operation};
-use pgha_node::rpc::{RefusalCode, Refused};
+use pgha_node::operations::{commit, describe, new_operation, requested};
+use pgha_node::rpc::{RefusalCode, Refused, RpcResult};
 use pgha_proto::v1;
 use pgha_proto::v1::order_request::Change as Wanted;
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::{known_member, standby_cluster};
 
-/// Runs the operation and describes its effect.
-pub(super) async fn execute(joined: &Joined, request: v1::OrderRequest) -> Result<String, Status> {
+/// Starts the operation and describes its effect.
+pub(super) async fn execute(node: &Node, request: v1::OrderRequest) -> RpcResult<v1::OrderReply> {
+    let joined = node.require_joined()?;
+    let wanted = request
+        .change
+        .ok_or_else(|| Status::invalid_argument("no change was specified"))?;
+    if request.dry_run {
+        let (record, _, text) = plan(joined, wanted, &request.by).await?;
+        commit::check_conflict(joined, &record).await?;
+        return Ok(Response::new(v1::OrderReply { text }));
+    }
+    let kind = kind(&wanted);
+    match start(joined, wanted, &request.by).await {
+        Err(status) => {
+            let record = requested(&request.by).record(kind, &kind.replace('_', " "));
+            Err(commit::refuse(node, &record, status).await)
+        }
+        started => started,
+    }
+}
+
+/// The kind of the operation, which is known even if the request is invalid.
+const fn kind(wanted: &Wanted) -> &'static str {
+    match wanted {
+        Wanted::Admit(_) => "member_add",
+        Wanted::Remove(_) => "member_remove",
+        Wanted::Set(_) => "member_set",
+        Wanted::Stop(_) => "stop",
+        Wanted::Start(_) => "start",
+        Wanted::Pause(_) => "pause",
+        Wanted::Resume(_) => "resume",
+        Wanted::Schedule(_) => "switchover_plan",
+        Wanted::Unschedule(_) => "switchover_cancel",
+        Wanted::Drain(_) => "drain",
+        Wanted::Undrain(_) => "undrain",
+        Wanted::RevokeIdentity(_) => "identity_revoke",
+        Wanted::RestoreIdentity(_) => "identity_unrevoke",
+        Wanted::RotateSecret(_) => "secret_rotate",
+        Wanted::DemoteCluster(_) => "demote_cluster",
+        Wanted::PromoteCluster(_) => "promote_cluster",
+        Wanted::UpgradePostgres(_) => "upgrade_postgres",
+    }
+}
+
+/// Validates the request against the newest state.
+async fn plan(
+    joined: &Joined,
+    wanted: Wanted,
+    by: &str,
+) -> Result<(Record, Change, String), Status> {
     let view = joined.raft.confirm_quorum(PROPOSE_TIMEOUT).await;
     let view = view.map_err(|error| Status::unavailable(error.to_string()))?;
-    let wanted = request.change;
-    let wanted = wanted.ok_or_else(|| Status::invalid_argument("no change was specified"))?;
+    let kind = kind(&wanted).to_owned();
     let (change, text) = match wanted {
         Wanted::DemoteCluster(wanted) => {
             let resolved = standby_cluster::demote(joined, &view, wanted).await;
@@ -40,8 +87,23 @@ pub(super) async fn execute(joined: &Joined, request: v1::OrderRequest) -> Resul
         }
     };
     ensure_enough_standbys(&view.state, &change).map_err(Refused::from)?;
-    if request.dry_run {
-        return Ok(text);
+    let record = Record {
+        kind,
+        ..commit::record_of(joined, &view.state, by, &change)
+    };
+    Ok((record, change, text))
+}
+
+async fn start(joined: &Joined, wanted: Wanted, by: &str) -> RpcResult<v1::OrderReply> {
+    let mut planned = plan(joined, wanted.clone(), by).await?;
+    if commit::queue(joined, &planned.0).await {
+        planned = plan(joined, wanted, by).await?;
+    }
+    let (record, change, text) = planned;
+    if let Change::RotateSecret { .. } = change {
+        // This is only the first step of an operation that has its own record.
+        commit::propose_change(joined, new_operation(by, change)).await?;
+        return Ok(Response::new(v1::OrderReply { text }));
     }
     let removed = removed_by(&change);
     if let Some((name, _)) = removed.filter(|(name, _)| *name == joined.peers.me()) {
@@ -52,20 +114,16 @@ pub(super) async fn execute(joined: &Joined, request: v1::OrderRequest) -> Resul
         )));
     }
     let removed = removed.map(|(name, id)| (name.clone(), id));
-    let command = Command::Operation(new_operation(&request.by, change));
-    match joined.raft.propose(command, PROPOSE_TIMEOUT).await {
-        Ok(Ok(())) | Ok(Err(Refusal::Unchanged)) => {
-            if let Some((name, id)) = removed {
-                wait_for_vote_removal(joined, &name, id).await?;
-            }
-            Ok(text)
-        }
-        Ok(Err(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
-        Err(error) if error.is_outcome_unknown() => {
-            Err(Status::deadline_exceeded(error.to_string()))
-        }
-        Err(error) => Err(Status::unavailable(error.to_string())),
+    let recorded = commit::are_recorded(joined).then_some(&record);
+    let started = commit::propose(joined, Update::start(record.clone(), Some(change))).await;
+    started.map_err(|status| match recorded {
+        Some(record) => commit::name_if_unknown(status, record),
+        None => status,
+    })?;
+    if let Some((name, id)) = removed {
+        wait_for_vote_removal(joined, &name, id).await?;
     }
+    Ok(commit::reply(recorded, v1::OrderReply { text }))
 }
 
 /// In strict synchronous mode, refuses a change that would leave too few standbys and so block all
@@ -228,7 +286,10 @@ fn data_member(state: &ClusterState, name: String) -> Result<MemberName, Refused
 }
 
 /// These members, or all that have a PostgreSQL.
-fn data_members(state: &ClusterState, names: Vec<String>) -> Result<BTreeSet<MemberName>, Refused> {
+pub(super) fn data_members(
+    state: &ClusterState,
+    names: Vec<String>,
+) -> Result<BTreeSet<MemberName>, Refused> {
     if names.is_empty() {
         return Ok(state.data_members().map(|(name, _)| name.clone()).collect());
     }

@@ -2,20 +2,23 @@
 //! answers. The Raft leader commits cluster-wide operations, and each member maintains its own
 //! PostgreSQL.
 
+mod cancel;
 mod cluster;
+mod events;
 mod maintain;
 mod preflight;
+mod rolling_restart;
 mod rotate;
 mod standby_cluster;
 
 use std::sync::Arc;
 
 use pgha_core::decide::unsettled_replication;
-use pgha_core::report::MemberReport;
+use pgha_core::operation::Step;
 use pgha_core::{ClusterState, Level, MemberName};
-use pgha_node::access;
+use pgha_node::access::{self, Sender};
 use pgha_node::context::{Context, Joined, Node, PROPOSE_TIMEOUT};
-use pgha_node::operations::describe;
+use pgha_node::operations::{commit, follow};
 use pgha_node::rpc::progress::ProgressStream;
 use pgha_node::rpc::{RefusalCode, Refused, RpcResult, with_leader};
 use pgha_node::status::status;
@@ -36,6 +39,18 @@ pub struct OperateService {
 }
 
 impl OperateService {
+    /// Runs the request on the member that it names.
+    async fn maintain_member(&self, request: v1::MaintainRequest) -> RpcResult<ProgressStream> {
+        let joined = self.context.node.require_joined()?;
+        let name = MemberName(request.name.clone());
+        if name == self.context.node.config.name {
+            return maintain::run_local(&self.context, &self.features.health, joined, &request)
+                .await;
+        }
+        let name = known_member(&joined.raft.state().borrow().state, name.0)?;
+        joined.relay(&name, request).await
+    }
+
     /// Sends the test notification from the current Raft leader, like all other notifications.
     async fn test_notify_on_leader(&self) -> RpcResult<v1::TestNotifyReply> {
         if let Some(leader) = self.context.node.leader().await? {
@@ -65,21 +80,19 @@ pub(crate) async fn execute_on_leader(
         return leader.forward(request).await;
     }
     let joined = node.require_joined()?;
-    check_level(joined)?;
-    let text = cluster::execute(joined, request).await?;
-    Ok(Response::new(v1::OrderReply { text }))
+    check_level(joined, Level::SECOND)?;
+    cluster::execute(node, request).await
 }
 
 /// Refuses operations until all members run a release that understands them.
-fn check_level(joined: &Joined) -> Result<(), Status> {
+fn check_level(joined: &Joined, needed: Level) -> Result<(), Status> {
     let level = joined.raft.state().borrow().state.level;
-    if level >= Level::SECOND {
+    if level >= needed {
         return Ok(());
     }
     let text = format!(
-        "this operation requires feature level {}, but the cluster is at {level}: upgrade pgha on \
-         all members first; see `pgha-ctl upgrade --check`",
-        Level::SECOND
+        "this operation requires feature level {needed}, but the cluster is at {level}: upgrade pgha on \
+         all members first; see `pgha-ctl upgrade --check`"
     );
     Err(Refused::because(RefusalCode::VersionTooOld, text).into())
 }
@@ -96,23 +109,6 @@ fn known_member(state: &ClusterState, name: String) -> Result<MemberName, Refuse
         names.join(", ")
     );
     Err(Refused::because(RefusalCode::UnknownMember, text))
-}
-
-/// The events for the operations on one member's PostgreSQL.
-fn local_operation_events(report: MemberReport) -> impl Iterator<Item = v1::Event> {
-    let name = report.name;
-    report
-        .local_operations
-        .into_iter()
-        .map(move |operation| v1::Event {
-            index: operation.index,
-            at: operation.at,
-            by: operation.by,
-            text: operation.text,
-            settings: None,
-            kind: operation.kind,
-            member: Some(name.to_string()),
-        })
 }
 
 #[tonic::async_trait]
@@ -132,14 +128,7 @@ impl Operate for OperateService {
     async fn maintain(&self, request: Request<v1::MaintainRequest>) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
         request.by = sender.audit_name(&request.by);
-        let joined = self.context.node.require_joined()?;
-        let name = MemberName(request.name.clone());
-        if name == self.context.node.config.name {
-            return maintain::run_local(&self.context, &self.features.health, joined, &request)
-                .await;
-        }
-        let name = known_member(&joined.raft.state().borrow().state, name.0)?;
-        joined.relay(&name, request).await
+        self.maintain_member(request).await
     }
 
     async fn rotate_secret(
@@ -147,7 +136,7 @@ impl Operate for OperateService {
         request: Request<v1::RotateSecretRequest>,
     ) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
-        check_level(self.context.node.require_joined()?)?;
+        check_level(self.context.node.require_joined()?, Level::SECOND)?;
         request.by = sender.audit_name(&request.by);
         rotate::rotate(self, request).await
     }
@@ -167,29 +156,52 @@ impl Operate for OperateService {
 
     async fn events(&self, _request: Request<v1::EventsRequest>) -> RpcResult<v1::EventsReply> {
         let joined = self.context.node.require_joined()?;
-        let view = joined.raft.state().borrow().clone();
-        let events = view.state.events.iter().map(|event| v1::Event {
-            index: event.index,
-            at: event.operation.at.clone(),
-            by: event.operation.by.clone(),
-            text: describe::change(&event.operation.change),
-            settings: describe::settings(&event.operation.change),
-            kind: describe::kind(&event.operation.change).to_owned(),
-            member: describe::member(&event.operation.change).map(ToString::to_string),
+        Ok(Response::new(v1::EventsReply {
+            events: events::all(joined),
+        }))
+    }
+
+    async fn operations(
+        &self,
+        request: Request<v1::OperationsRequest>,
+    ) -> RpcResult<v1::OperationsReply> {
+        let wanted = request.into_inner().id;
+        let operations = self.context.node.require_joined()?.with_view(|view| {
+            let records = view.state.operations.records.iter();
+            let records = records.filter(|it| wanted.as_ref().is_none_or(|id| *id == it.id.0));
+            records
+                .map(|record| follow::describe(view, record))
+                .collect()
         });
-        // Include members that are unreachable now.
-        let received = joined
-            .peers
-            .reports()
-            .into_values()
-            .map(|received| received.report);
-        let reports = received.chain(joined.published.borrow().report.clone());
-        let mut events: Vec<_> = events
-            .chain(reports.flat_map(local_operation_events))
-            .collect();
-        // A local operation has the index of the preceding Raft entry.
-        events.sort_by(|one, other| (one.index, &one.at).cmp(&(other.index, &other.at)));
-        Ok(Response::new(v1::EventsReply { events }))
+        Ok(Response::new(v1::OperationsReply { operations }))
+    }
+
+    async fn rolling_restart(
+        &self,
+        request: Request<v1::RollingRestartRequest>,
+    ) -> RpcResult<v1::OrderReply> {
+        let by = Sender::of(&request).audit_name(&request.get_ref().by);
+        rolling_restart::start(
+            self,
+            v1::RollingRestartRequest {
+                by,
+                ..request.into_inner()
+            },
+        )
+        .await
+    }
+
+    async fn cancel(&self, request: Request<v1::CancelRequest>) -> RpcResult<v1::OrderReply> {
+        let by = Sender::of(&request).audit_name(&request.get_ref().by);
+        cancel::cancel(&self.context.node, &request.into_inner().id.into(), &by).await
+    }
+
+    async fn track(&self, request: Request<v1::TrackRequest>) -> RpcResult<v1::Nothing> {
+        let (_, request) = self.context.node.accept(request)?;
+        let update = serde_json::from_str(&request.update);
+        let update = update.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        commit::propose(self.context.node.require_joined()?, update).await?;
+        Ok(Response::new(v1::Nothing {}))
     }
 }
 
@@ -242,5 +254,32 @@ fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
             text: text.to_owned(),
         })
     });
-    handover.into_iter().chain(leaving).chain(members).collect()
+    // Backups, scrubs and major upgrades take hours, and the cluster is healthy meanwhile.
+    let running = state.operations.running();
+    let running = running
+        .filter(|it| !it.locks.is_empty() && !matches!(it.step(), Some(Step::AwaitUpgrade(_))));
+    let running = running.map(|record| {
+        let name = format!("operation {} ({})", record.id, record.title);
+        // `wait primary` does not wait for the replicas' part.
+        let is_replica = |name: &&MemberName| state.primary().is_none_or(|it| it.node != **name);
+        let changes_primary = matches!(record.step(), Some(Step::ChangePrimary(..)));
+        match record
+            .members
+            .iter()
+            .find(is_replica)
+            .filter(|_| !changes_primary)
+        {
+            Some(member) => v1::Awaited {
+                member: Some(member.to_string()),
+                text: format!("is part of {name}"),
+            },
+            None => of_cluster(format!("{name} is still running")),
+        }
+    });
+    handover
+        .into_iter()
+        .chain(leaving)
+        .chain(running)
+        .chain(members)
+        .collect()
 }

@@ -6,9 +6,12 @@ mod probe;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pgha_core::operation::{Lock, Record};
 use pgha_core::{ClusterState, MemberName};
 use pgha_node::access::SecretFile;
 use pgha_node::context::Joined;
+use pgha_node::operations::requested;
+use pgha_node::operations::task::{Cancelable, Task};
 use pgha_node::rpc::progress::{
     ProgressSender, ProgressStream, progress_response, send_outcome, send_progress,
 };
@@ -77,17 +80,15 @@ pub(super) async fn rotate(
         let names = found.members.iter().map(|(name, _)| name.as_str());
         let names = names.collect::<Vec<_>>().join(", ");
         let text = format!("would rotate the cluster secret on {names}, in three steps");
-        send_outcome(&sender, Kind::Done, text, None).await;
+        send_outcome(&sender, Kind::Done, text).await;
         return Ok(progress_response(receiver));
     }
-    if state.next_secret.as_ref() != Some(&new.fingerprint()) {
-        let operation = v1::OrderRequest {
-            by: request.by,
-            change: Some(Change::RotateSecret(new.fingerprint())),
-            ..v1::OrderRequest::default()
-        };
-        with_leader(|| super::execute_on_leader(node, operation.clone())).await?;
-    }
+    let title = format!("rotation of the cluster secret to {}", new.fingerprint());
+    let record = Record {
+        locks: [Lock::Secret].into(),
+        ..requested(&request.by).record("secret_rotate", &title)
+    };
+    let task = Task::start(node, record, Cancelable::No).await?;
     // If this member has only the new secret, no member needs the old one any more.
     let old = secrets.all().find(|secret| **secret != new);
     let old = old.unwrap_or(&new).clone();
@@ -99,11 +100,7 @@ pub(super) async fn rotate(
         without,
     };
     tokio::spawn(async move {
-        let (kind, text) = match rotation.run(&sender).await {
-            Ok(text) => (Kind::Done, text),
-            Err(text) => (Kind::Failed, text),
-        };
-        send_outcome(&sender, kind, text, None).await;
+        task.run(&sender, rotation.run(request.by, &sender)).await;
         // The connection that carries the progress may have been authenticated with the old secret.
         tokio::time::sleep(OUTCOME_DELIVERY_DELAY).await;
         rotation.reload_secrets();
@@ -140,12 +137,21 @@ impl Rotation {
         });
     }
 
-    async fn run(&self, sender: &ProgressSender) -> Result<String, String> {
+    async fn run(&self, by: String, sender: &ProgressSender) -> Result<String, String> {
         let node = &self.service.context.node;
         let joined = node.require_joined();
         let joined = joined.map_err(|refusal| refusal.message().to_owned())?;
         let me = &self.service.context.node.config.name;
         let mark = self.new.fingerprint();
+        if joined.raft.state().borrow().state.next_secret.as_ref() != Some(&mark) {
+            let operation = v1::OrderRequest {
+                by,
+                change: Some(Change::RotateSecret(mark.clone())),
+                ..v1::OrderRequest::default()
+            };
+            let announced = with_leader(|| super::execute_on_leader(node, operation.clone())).await;
+            announced.map_err(|status| status.message().to_owned())?;
+        }
         for step in RotationStep::ALL {
             let state = joined.raft.state().borrow().state.clone();
             let mut found = probe_secrets(&self.service, joined, &state, &self.without)?;
@@ -167,7 +173,7 @@ impl Rotation {
                     let given = self.send_secrets(joined, &state, &name, &secrets).await;
                     given.map_err(|why| self.manual_hint(step, &name, &why))?;
                 }
-                send_progress(sender, format!("{name} {}", step.describe())).await;
+                send_progress(sender, format!("{name} {}", step.describe()));
             }
         }
         let left_out: Vec<&str> = self.without.iter().map(MemberName::as_str).collect();

@@ -39,13 +39,17 @@ pub(super) fn choose<'a, 'b>(
         (Cause::Switchover, target) => {
             let complete = |c: &&Candidate<'_>| is_complete(input, reports, revoked, c);
             let wanted = |c: &&Candidate<'_>| target.is_none_or(|t| *t == c.report.name);
-            let next = fit().filter(complete).filter(wanted);
+            let previous = revoked.previous.as_ref();
+            let slots = previous.and_then(|it| input.state.operations.required_slots(it.epoch));
+            let has_slots =
+                |c: &&Candidate<'_>| slots.is_none_or(|it| c.report.missing_slot(it).is_none());
+            let next = fit().filter(complete).filter(wanted).filter(has_slots);
             if let Some(next) = next.max_by_key(|c| rank(input, revoked, c))
                 && (target.is_some() || !waiting)
             {
                 return Choice::Elect(next);
             }
-            // No replica has all WAL, so the primary that stopped for the switchover is re-elected.
+            // No replica has all WAL and slots, so the primary that stopped is re-elected.
             if let Some(former) = fit().find(|c| c.wal_position.former_primary)
                 && !waiting
             {

@@ -12,10 +12,10 @@ use crate::Reason;
 use crate::decide::local::{DataCluster, JobKind};
 use crate::decide::maintenance::leave_stopped_while_paused;
 use crate::decide::{
-    Action, Data, Decision, Input, Maintenance, Tree, refuse_data, start_backoff_until,
-    start_standby,
+    Action, Data, Decision, Input, Tree, refuse_data, start_backoff_until, start_standby,
 };
 use crate::lineage::Verdict;
+use crate::operation::Maintenance;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use facts::{
@@ -66,7 +66,7 @@ fn reconcile_with_data(
         // member's.
         return clone(input, record, Reason::DataMissing, decision);
     }
-    let reinit = input.local.maintenance == Some(Maintenance::Reinit);
+    let reinit = input.local.requests.wants(Maintenance::Reinit);
     if reinit && is_end_inspected(input) && is_loss_journaled(input) {
         return clone(input, record, Reason::Cloning, decision);
     }

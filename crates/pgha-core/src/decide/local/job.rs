@@ -1,9 +1,10 @@
 //! Jobs: work that takes longer than a step of the loop.
 
-use super::{Data, DataCluster, Local, Maintenance, SlotCopies, Unreplayed};
+use super::{Data, DataCluster, Local, SlotCopies, Unreplayed};
 use crate::command::Opened;
 use crate::journal::LostRange;
 use crate::lineage::{Position, Verdict};
+use crate::operation::{Maintenance, RequestState};
 use crate::{ClusterState, Epoch, MemberName, Mono, SystemIdentifier, TimelineId};
 
 /// Consecutive failed clones before a requested re-clone is abandoned. The first is from a replica,
@@ -157,7 +158,7 @@ impl Local {
             .is_some_and(|(position, record)| {
                 state.lineage.check(position, record.timeline) == Verdict::OnHistory
             });
-        is_intact && is_untouched && is_on_history && self.maintenance.is_none()
+        is_intact && is_untouched && is_on_history && !self.requests.wants(Maintenance::Reinit)
     }
 
     /// Cancels the running job. A job that replaces the data stays until it has released the
@@ -171,6 +172,8 @@ impl Local {
 
     /// Records the start of a job.
     pub fn begin_job(&mut self, kind: JobKind, now: Mono) {
+        self.requests.is_cloning = matches!(kind, JobKind::Clone { .. })
+            && (self.requests.wants(Maintenance::Reinit) || !matches!(self.data, Data::Cluster(_)));
         if kind.replaces_data() {
             self.slot_copies = SlotCopies::default();
             // PostgreSQL cannot be started on what the job replaces.
@@ -224,8 +227,9 @@ impl Local {
                 self.rewound = rewound;
                 self.settled = None;
                 self.start_failures.count = 0;
-                self.maintenance = None;
-                self.maintenance_error = None;
+                if self.requests.is_cloning {
+                    self.requests.end(Maintenance::Reinit, RequestState::Done);
+                }
                 self.lost = lost.or(self.lost);
             }
             JobDone::Exchanged(wanted) => {
@@ -248,11 +252,10 @@ impl Local {
         let before = self.failed.as_ref().filter(same).map_or(0, |f| f.count);
         let count = before + 1;
         let is_clone = matches!(job.kind, JobKind::Clone { .. });
-        if is_clone && count >= REINIT_FAILURES_MAX && self.maintenance == Some(Maintenance::Reinit)
-        {
+        if is_clone && count >= REINIT_FAILURES_MAX {
             // The member continues with its old data, which the failed clones did not touch.
-            self.maintenance = None;
-            self.maintenance_error = Some(detail.clone());
+            self.requests
+                .end(Maintenance::Reinit, RequestState::Failed(detail.clone()));
         }
         self.failed = Some(JobFailure {
             kind: job.kind,

@@ -5,6 +5,7 @@ mod lease;
 mod observed;
 mod probe;
 mod receiver;
+mod requests;
 mod slot_copies;
 mod synchronized;
 #[cfg(test)]
@@ -24,12 +25,14 @@ use crate::major_upgrade::ShadowReport;
 use crate::operation::SlotMade;
 use crate::profile::Readiness;
 use crate::report::{BackupReport, Fetch, PoolReport, RejectedParameter};
+use crate::steps::BlockedTimes;
 use crate::{Epoch, Lsn, MemberName, Mono, Reason, SourceStatus, SystemIdentifier, TimelineId};
 
 pub use job::{Job, JobDone, JobFailure, JobKind};
 pub use lease::{LeaseView, LocalGrant};
 pub use probe::{Probe, Sender, UserSlot};
 pub use receiver::Receivers;
+pub use requests::Requests;
 pub use slot_copies::{SlotComparison, SlotCopies};
 pub use synchronized::Synchronized;
 
@@ -148,10 +151,12 @@ pub struct Local {
     pub wal_page_bytes: u64,
     /// This process was asked to stop.
     pub shutting_down: bool,
-    /// Pending maintenance that an operator requested for this member.
-    pub maintenance: Option<Maintenance>,
-    /// Why the last maintenance request was abandoned.
-    pub maintenance_error: Option<String>,
+    /// The restarts and re-clones that this member was asked for.
+    pub requests: Requests,
+    /// On the Raft leader: how long planned work has been blocked.
+    pub blocked: BlockedTimes,
+    /// The version of the running PostgreSQL.
+    pub postgres_version: Option<String>,
     /// PostgreSQL last exited without this process asking it to.
     pub left_stopped: bool,
     /// The declared logical slots that the running primary created, by name.
@@ -278,16 +283,6 @@ pub enum StopMode {
     Immediate,
     /// SIGKILL to the whole tree.
     Kill,
-}
-
-/// An operation sent directly to one member. It is lost if the sidecar exits before carrying it
-/// out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Maintenance {
-    /// Restart PostgreSQL, or start it if it was left stopped.
-    Restart,
-    /// Re-clone the data.
-    Reinit,
 }
 
 /// Failures in a row.

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use super::{
-    Data, Failures, Local, Maintenance, ObservedSource, Probe, Receivers, Releasable, StopMode,
-    Synchronized, Tree, Upstream,
+    Data, Failures, Local, ObservedSource, Probe, Receivers, Releasable, StopMode, Synchronized,
+    Tree, Upstream,
 };
 use crate::free_space::FreeSpace;
-use crate::integrity::Corruption;
-use crate::operation::SlotMade;
+use crate::operation::{Maintenance, RequestState, SlotMade};
 use crate::report::Fetch;
 use crate::{Epoch, Lsn, MemberName, Mono, TimelineId};
 
@@ -24,8 +23,14 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(30);
 impl Local {
     /// Records that this process is starting PostgreSQL as `tree`.
     pub fn record_start(&mut self, tree: Tree) {
+        self.requests.end(Maintenance::Restart, RequestState::Done);
+        self.record_tree(tree);
+    }
+
+    fn record_tree(&mut self, tree: Tree) {
         match tree {
             Tree::Primary { epoch, .. } => {
+                self.requests.end_for_promotion();
                 self.served = Some(epoch);
                 self.settled = None;
             }
@@ -35,10 +40,6 @@ impl Local {
             }
             Tree::Standby { .. } | Tree::Unknown | Tree::Empty => {}
         }
-        // The start completes a requested restart. A member that becomes primary has no use for a
-        // request to a replica.
-        let done = |request: &Maintenance| *request == Maintenance::Restart;
-        self.maintenance = self.maintenance.filter(|request| !done(request));
         self.left_stopped = false;
         self.tree = tree;
         self.data_removed = false;
@@ -59,7 +60,7 @@ impl Local {
     /// its receiver is stopped before its end of WAL is reported (P4). Its WAL is unknown too, so
     /// its lineage is checked before it follows a primary (P7).
     pub fn adopt_standby(&mut self, since: Mono) {
-        self.record_start(Tree::Standby {
+        self.record_tree(Tree::Standby {
             since,
             pinned: None,
         });
@@ -76,7 +77,7 @@ impl Local {
     /// The guard treats the running standby as the primary of `epoch` from now on.
     pub fn assume_primary(&mut self, epoch: Epoch, now: Mono) {
         self.served = Some(epoch);
-        self.maintenance = None;
+        self.requests.end_for_promotion();
         self.tree = Tree::Primary { epoch, since: now };
     }
 
@@ -318,22 +319,6 @@ impl Local {
             (self.free_space, self.free_space_since) = (free_space, now);
         }
         self.absent_wal_max = absent_wal_max;
-    }
-
-    /// Records an operator's maintenance request.
-    pub fn request_maintenance(&mut self, request: Maintenance) {
-        self.maintenance = Some(request);
-        self.maintenance_error = None;
-        self.left_stopped = false;
-        // The operator has seen the failures, and may have fixed their cause.
-        self.failed = None;
-        self.start_failures.count = 0;
-    }
-
-    /// Requests a re-clone to repair this corruption.
-    pub fn request_repair(&mut self, corruption: Corruption) {
-        self.repaired = Some(corruption);
-        self.request_maintenance(Maintenance::Reinit);
     }
 
     /// The data directory of the running PostgreSQL is gone.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use super::Reports;
 use crate::decide::{Decision, Input};
-use crate::operation::{Change, Operation};
+use crate::operation::{Change, Operation, Record, Update};
 use crate::report::{MemberReport, RejectedParameter};
 use crate::state::PrimaryRecord;
+use crate::steps::Requested;
 use crate::{Command, Member, MemberName};
 
 /// How long after its time a switchover may still begin, in seconds. Later it would come as a
@@ -26,10 +27,50 @@ pub(super) fn operation(input: &Input<'_>, by: &str, change: Change) -> Command 
 
 /// Starts or cancels scheduled operations. The wall clock may be wrong, so it only triggers an
 /// ordinary operation and decides nothing else.
-pub(super) fn run_schedule(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
-    if let Some(change) = due_change(input, record) {
-        decision.propose(operation(input, "schedule", change));
+pub(super) fn run_schedule(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    record: &PrimaryRecord,
+    decision: &mut Decision,
+) {
+    let command = match due_change(input, record) {
+        Some(change @ Change::BeginScheduled { .. }) => {
+            begin_scheduled(input, reports, record, change)
+        }
+        change => change.map(|change| operation(input, "schedule", change)),
+    };
+    if let Some(command) = command {
+        decision.propose(command);
     }
+}
+
+/// Starts the scheduled switchover, unless it has to wait for another operation or for slot copies.
+fn begin_scheduled(
+    input: &Input<'_>,
+    reports: &Reports<'_>,
+    primary: &PrimaryRecord,
+    change: Change,
+) -> Option<Command> {
+    let (state, view) = (input.state, reports.view());
+    let to = state.scheduled.as_ref()?.to.clone();
+    let attempt = view.handover_attempt(primary, to.as_ref());
+    if !view.needed_slots().is_empty() {
+        view.check_successor(to.as_ref(), false, None).ok()?;
+    }
+    let id = format!("schedule-{}", state.operations.index).into();
+    let request = Requested {
+        id,
+        by: "schedule".to_owned(),
+        at: input.fresh.at.clone(),
+    };
+    let record = Record {
+        attempt: Some(attempt),
+        ..request.switchover(primary, to)
+    };
+    if state.operations.conflict(&record).is_some() {
+        return None;
+    }
+    Update::start(record, Some(change)).into_command(state.level)
 }
 
 fn due_change(input: &Input<'_>, record: &PrimaryRecord) -> Option<Change> {

@@ -3,6 +3,7 @@
 mod automatic;
 mod leadership;
 mod major_upgrade;
+mod operations;
 mod revoke;
 mod silence;
 mod synchronous;
@@ -43,6 +44,7 @@ pub(super) fn plan(input: &Input<'_>, decision: &mut Decision) {
         },
         Phase::Primary(record) => watch::watch(input, &reports, record, decision),
     }
+    operations::advance(input, &reports, decision);
     leadership::raise_level(input, &reports, decision);
     decision.keep_first_proposal(input.state.level);
 }

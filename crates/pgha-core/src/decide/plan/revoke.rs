@@ -17,7 +17,9 @@ pub(super) fn revoke_cause(
     decision: &mut Decision,
 ) -> Option<(Cause, Vec<TimedStep>)> {
     let requested = input.state.handover.is_some();
-    if input.state.paused && !requested {
+    let is_started = input.state.operations.is_starting(&record.node)
+        && reports.released(record.epoch).is_some();
+    if input.state.paused && !requested && !is_started {
         // While paused, only the same member may continue, under a new sidecar.
         let restarted = has_restarted(reports, record);
         if !restarted && reports.released(record.epoch).is_some() {

@@ -7,6 +7,7 @@ use super::leadership::transfer_leadership;
 use super::revoke::revoke_cause;
 use super::{Reports, TRANSFER_DELAY, automatic, major_upgrade, synchronous};
 use crate::command::Revoke;
+use crate::decide::handover::wait_for_slot_copies;
 use crate::decide::{Decision, Input, repair};
 use crate::downtime::LastWritable;
 use crate::report::{MemberReport, MemberState};
@@ -60,13 +61,13 @@ pub(super) fn watch(
     journal_losses(input, reports, decision);
     synchronous::reconcile(input, record, holder, decision);
     journal_downtime(input, holder, decision);
-    manage_handover(input, record, holder, decision);
+    manage_handover(input, reports, record, holder, decision);
     major_upgrade::advance(input, record, decision);
     if let Some(holder) = holder {
         repair::hand_over(input, reports, record, holder, decision);
     }
     transfer_leadership(input, reports, record, decision);
-    automatic::run_schedule(input, record, decision);
+    automatic::run_schedule(input, reports, record, decision);
     automatic::journal_slots(input, holder, decision);
     automatic::revert_failing_parameter(input, reports, decision);
 }
@@ -105,6 +106,7 @@ fn journal_losses(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decis
 /// Begins a handover for a primary that shuts down, and aborts one at its deadline.
 fn manage_handover(
     input: &Input<'_>,
+    reports: &Reports<'_>,
     record: &PrimaryRecord,
     holder: Option<&MemberReport>,
     decision: &mut Decision,
@@ -129,9 +131,14 @@ fn manage_handover(
             }
         }
         None if holder.is_some_and(|report| report.shutting_down) => {
+            let view = reports.view();
+            let keeper = view.slot_keeper();
+            if keeper.is_err() && wait_for_slot_copies(input, record, decision) {
+                return;
+            }
             decision.propose(Command::Handover {
                 epoch: record.epoch,
-                target: None,
+                target: keeper.ok().flatten().cloned(),
                 deadline_ms: SHUTDOWN_HANDOVER_MS,
             });
         }

@@ -235,6 +235,7 @@ fn the_survivor_of_a_lost_quorum_is_taken_whatever_it_lacks() {
         scene.local.data = Data::Missing;
         let (generation, epoch) = (scene.state.generation, scene.state.epoch);
         scene.apply(Command::Recover(Recover {
+            by: String::new(),
             generation: generation.next(),
             epoch: epoch.next(),
             survivor: name(3),

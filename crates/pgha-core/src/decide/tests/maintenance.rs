@@ -5,12 +5,12 @@ use super::fixtures::{at, cluster, expired, followed, name, report_of, serving_p
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::journal::Cause;
-use crate::operation::{Change, Operation, Scheduled};
+use crate::operation::{Change, Maintenance, Operation, RequestId, RequestState, Scheduled};
 use crate::report::{MemberState, ReleaseNote, Role};
 use crate::{Command, Epoch, Level, MemberName, Mono, Nonce, Reason, StartKind};
 
 /// n1 streams from n2.
-fn following() -> Scene {
+pub(super) fn following() -> Scene {
     let mut scene = Scene::new();
     scene.run_detached_standby(at(1, 0x1000, &[]));
     let mut primary = serving_primary();
@@ -44,7 +44,7 @@ fn operation(change: Change) -> Command {
     })
 }
 
-fn proposal(scene: &Scene) -> Option<Command> {
+pub(super) fn proposal(scene: &Scene) -> Option<Command> {
     let actions = scene.decide().actions;
     actions.into_iter().find_map(|action| match action {
         Action::Propose(command) => Some(*command),
@@ -55,7 +55,9 @@ fn proposal(scene: &Scene) -> Option<Command> {
 #[test]
 fn a_restart_stops_a_replica_once() {
     let mut scene = following();
-    scene.local.request_maintenance(Maintenance::Restart);
+    scene
+        .local
+        .request_maintenance(RequestId::unrecorded("a"), Maintenance::Restart);
     let decision = scene.decide();
     assert_eq!(decision.actions, [Action::Stop(StopMode::Fast)]);
     assert_eq!(decision.why.reason, Some(Reason::RestartOrdered));
@@ -65,14 +67,16 @@ fn a_restart_stops_a_replica_once() {
         since: Mono::ZERO,
         pinned: None,
     });
-    assert_eq!(scene.local.maintenance, None);
+    assert_eq!(scene.local.requests.all()[0].state, RequestState::Done);
 }
 
 #[test]
 fn a_streaming_replica_is_recloned_only_on_request() {
     let mut scene = following();
     assert_eq!(scene.decide().why.state, MemberState::Streaming);
-    scene.local.request_maintenance(Maintenance::Reinit);
+    scene
+        .local
+        .request_maintenance(RequestId::unrecorded("a"), Maintenance::Reinit);
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
     scene.local.record_exit();
     scene.local.set_data(Data::Cluster(cluster()));
@@ -89,7 +93,9 @@ fn a_replica_that_accepts_no_sessions_can_be_recloned() {
         pinned: None,
     });
     scene.local.confirm_start();
-    scene.local.request_maintenance(Maintenance::Reinit);
+    scene
+        .local
+        .request_maintenance(RequestId::unrecorded("a"), Maintenance::Reinit);
     assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Fast)]);
     scene.local.request_stop(StopMode::Fast, NOW);
     scene.local.record_exit();
@@ -102,11 +108,13 @@ fn a_replica_that_accepts_no_sessions_can_be_recloned() {
 #[test]
 fn a_replica_keeps_its_data_if_the_reclone_fails() {
     let mut scene = following();
-    scene.local.request_maintenance(Maintenance::Reinit);
+    scene
+        .local
+        .request_maintenance(RequestId::unrecorded("a"), Maintenance::Reinit);
     scene.local.record_exit();
     scene.local.set_data(Data::Cluster(cluster()));
     for _ in 0..2 {
-        assert_eq!(scene.local.maintenance_error, None);
+        assert_eq!(scene.local.requests.all()[0].state, RequestState::Pending);
         let begun = scene.decide().actions.into_iter();
         let mut kinds = begun.filter_map(|action| match action {
             Action::Begin(kind) => Some(kind),
@@ -118,8 +126,8 @@ fn a_replica_keeps_its_data_if_the_reclone_fails() {
         scene.local.set_data(Data::Cluster(cluster()));
     }
     assert_eq!(
-        scene.local.maintenance_error.as_deref(),
-        Some("no space left")
+        scene.local.requests.all()[0].state,
+        RequestState::Failed("no space left".to_owned())
     );
     let starts = scene.decide().actions;
     assert_eq!(starts, [Action::StartStandby { pinned: None }]);
@@ -135,7 +143,9 @@ fn a_former_primary_is_inspected_before_it_is_recloned() {
         adopted: Epoch(1),
         ..Local::default()
     };
-    scene.local.request_maintenance(Maintenance::Reinit);
+    scene
+        .local
+        .request_maintenance(RequestId::unrecorded("a"), Maintenance::Reinit);
     let clones = |actions: &[Action]| {
         let clones = |action: &Action| matches!(action, Action::Begin(JobKind::Clone { .. }));
         actions.iter().any(clones)

@@ -19,6 +19,7 @@ mod level;
 mod lost_wal;
 mod maintenance;
 mod major_upgrade;
+mod operations;
 mod primary;
 mod read;
 mod readiness;

@@ -5,6 +5,7 @@ use super::fixtures::{at, begun_jobs, cluster, expired, held, name, primary, rep
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::journal::LostRange;
+use crate::operation::{Maintenance, RequestId};
 use crate::report::SlotReport;
 use crate::{Epoch, Lsn, Nonce, StartKind};
 
@@ -284,7 +285,11 @@ fn archived_wal_repairs_only_intact_undiverged_data() {
     let doubts: [fn(&mut Scene); 5] = [
         |scene| scene.run_detached_standby(at(7, 0x800, &[])),
         |scene| scene.local.settled = None,
-        |scene| scene.local.request_maintenance(Maintenance::Reinit),
+        |scene| {
+            scene
+                .local
+                .request_maintenance(RequestId::unrecorded("a"), Maintenance::Reinit);
+        },
         |scene| scene.local.rewound = Some(scene.state.epoch),
         |scene| scene.local.record_start_failure(String::new(), NOW),
     ];

@@ -153,6 +153,7 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
             },
         },
         13 => Command::Recover(Recover {
+            by: String::new(),
             generation: Generation(near(state.generation.0, draw.beyond + 1)),
             epoch: Epoch(near(state.epoch.0, i64::from(draw.small))),
             survivor: node,

@@ -15,6 +15,7 @@ use super::{operate, settings, status};
 use crate::cli::{DryRun, FileArgs};
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
+use crate::effects::Effects;
 use crate::error::{CtlError, Result};
 use crate::output::note;
 use crate::session::{Session, change_error, deadline_exceeded};
@@ -49,6 +50,10 @@ pub(crate) async fn run(session: &Session, args: &FileArgs) -> Result {
             if applied.as_ref() != Some(&wanted) {
                 // After a partial failure, even the previous file has to be applied again.
                 applied = None;
+                let session = &Session {
+                    effects: Effects::default(),
+                    ..session.clone()
+                };
                 match apply(session, &wanted, permission, false).await {
                     // Another attempt would only print the same differences.
                     Ok(()) | Err(CtlError::Reported(_)) => applied = Some(wanted),
@@ -157,6 +162,9 @@ async fn reconcile(
         // An open cluster refuses this, before a password travels without TLS.
         apply_objects(session, "{}", true).await?;
         let reply = apply_objects(session, wanted, dry_run).await?;
+        if !dry_run && !reply.changes.is_empty() {
+            session.effects.add("roles or databases were changed");
+        }
         changes.extend(reply.changes);
         differences = reply.differences;
         reply

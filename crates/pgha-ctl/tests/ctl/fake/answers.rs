@@ -165,6 +165,25 @@ impl Operate for Fake {
         Ok(Response::new(v1::EventsReply { events }))
     }
 
+    async fn operations(&self, _: Request<v1::OperationsRequest>) -> Answer<v1::OperationsReply> {
+        Err(Status::unimplemented("an older member"))
+    }
+
+    async fn rolling_restart(
+        &self,
+        _: Request<v1::RollingRestartRequest>,
+    ) -> Answer<v1::OrderReply> {
+        Err(Status::unimplemented("an older member"))
+    }
+
+    async fn cancel(&self, _: Request<v1::CancelRequest>) -> Answer<v1::OrderReply> {
+        Err(Status::unimplemented("an older member"))
+    }
+
+    async fn track(&self, _: Request<v1::TrackRequest>) -> Answer<v1::Nothing> {
+        Err(Status::unimplemented("an older member"))
+    }
+
     async fn settled(&self, _: Request<v1::SettledRequest>) -> Answer<v1::SettledReply> {
         Err(Status::unimplemented("an older member"))
     }

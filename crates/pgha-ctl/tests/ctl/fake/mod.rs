@@ -125,6 +125,7 @@ impl Fake {
 
     async fn progress_stream(&self) -> Answer<Stream> {
         let line = |text: &str| v1::Progress {
+            operation: None,
             text: text.to_owned(),
             outcome: None,
         };
@@ -138,6 +139,7 @@ impl Fake {
                     ..v1::Outcome::default()
                 };
                 let last = v1::Progress {
+                    operation: None,
                     text: String::new(),
                     outcome: Some(outcome),
                 };

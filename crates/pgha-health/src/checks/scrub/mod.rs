@@ -244,6 +244,9 @@ impl Scrubber {
         scrub.prioritize_from_log().await;
         let (mut last_progress, mut owed) = (began, Duration::ZERO);
         loop {
+            if listener.is_some_and(Listener::is_closed) {
+                return Ok("canceled the scrub".to_owned());
+            }
             let step = Instant::now();
             let Some(file_result) = scrub.step().await else {
                 break;

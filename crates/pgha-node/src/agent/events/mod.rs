@@ -128,15 +128,13 @@ impl Agent {
             }
             Event::PoolExited { read_only } => self.local.remove_pool_report(read_only),
             Event::Source(index, answer) => self.handle_source_reply(index, answer),
-            Event::Maintain(operation) => {
-                self.local.request_maintenance(operation);
-                self.operations_accepted += 1;
-            }
+            Event::Maintain(id, kind) => self.local.request_maintenance(id, kind),
+            Event::Withdraw(id) => self.local.requests.withdraw(&id),
             Event::Reload => {
                 self.retry_left_out();
                 self.handled.parameters = 0;
                 self.handled.members = 0;
-                self.operations_accepted += 1;
+                self.reloads += 1;
             }
         }
     }

@@ -67,6 +67,16 @@ impl Agent {
                 self.local.request_repair(*corruption);
                 self.context.node.wake.wake();
             }
+            Action::Maintain(id, kind) => {
+                tracing::info!(operation = %id.operation, "{kind} requested");
+                self.local.request_maintenance(id.clone(), *kind);
+                self.context.node.wake.wake();
+            }
+            Action::Withdraw(id) => {
+                tracing::info!(operation = %id.operation, "giving up a request, because its operation has ended");
+                self.local.requests.withdraw(id);
+                self.context.node.wake.wake();
+            }
             Action::RequestFetch(fetch) => self.local.request_fetch(fetch.clone(), clock::now()),
             Action::PausePools(index) => self.local.pausing = Some((*index, clock::now())),
             Action::Release { epoch, why } => self.release(*epoch, why),

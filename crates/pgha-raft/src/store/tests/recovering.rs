@@ -26,6 +26,7 @@ fn me() -> Peer {
 
 fn recover_command(generation: u64, adopted: Epoch) -> Recover {
     Recover {
+        by: String::new(),
         generation: Generation(generation),
         epoch: adopted.next(),
         survivor: "n1".into(),

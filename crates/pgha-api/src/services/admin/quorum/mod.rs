@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::state::PrimaryRecord;
-use pgha_core::{Fitness, Lsn, MemberName, Phase};
+use pgha_core::{Fitness, Level, Lsn, MemberName, Phase};
 use pgha_node::context::{Context, Joined, wall_clock};
+use pgha_node::operations::sanitize_requester;
 use pgha_node::peers::{HELLO_TIMEOUT, ask_peers};
 use pgha_proto::v1;
 use pgha_raft::{RecoverError, RoleView, StateView};
@@ -114,11 +115,15 @@ pub(super) async fn recover(
     let raft = Arc::clone(&joined.raft);
     // Persist the last primary's flush position, which the next process would not know.
     let last_reported = last_reported_lsn(joined, &view);
+    let by = match state.level >= Level::FIFTH {
+        true => sanitize_requester(&request.by),
+        false => String::new(),
+    };
     // In a task of its own: the client may go away, and half a recovery is useless.
     let work = tokio::spawn(async move {
         // The recovery first shuts down Raft in this process. If a disk hangs, the process must not
         // stay without Raft, so it restarts after the timeout.
-        let recovery = raft.recover(wall_clock(), last_reported);
+        let recovery = raft.recover(by, wall_clock(), last_reported);
         let outcome = tokio::time::timeout(RECOVER_TIMEOUT, recovery).await;
         let outcome = outcome.unwrap_or(Err(RecoverError::TimedOut(RECOVER_TIMEOUT)));
         if !outcome.as_ref().is_err_and(RecoverError::is_refusal) {

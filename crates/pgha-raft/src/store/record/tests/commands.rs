@@ -9,8 +9,9 @@ use pgha_core::command::{
 };
 use pgha_core::journal::{Cause, Evidence, LostRange, TimedStep};
 use pgha_core::notification::{Notification, Topic};
-use pgha_core::operation::{Change, Operation, Scheduled};
+use pgha_core::operation::{Change, Maintenance, Operation, Scheduled, Update};
 use pgha_core::settings::{OnPrimaryCrash, SettingsChange};
+use pgha_core::steps::Requested;
 use pgha_core::sync::{Method, SyncSet};
 use pgha_core::{
     Addresses, Command, Epoch, Generation, Level, Lsn, Member, MemberKind, Nonce, RaftId, Secret,
@@ -134,6 +135,7 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             knows: Level(number as u32),
         },
         Some(Command::PutMember { .. }) => Command::Recover(Recover {
+            by: String::new(),
             generation: Generation(number),
             epoch,
             survivor: text.into(),
@@ -209,7 +211,19 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             target: text.into(),
             upto: number,
         },
-        Some(Command::Notified { .. }) => return None,
+        Some(Command::Notified { .. }) => {
+            let requested = Requested {
+                id: text.into(),
+                by: text.into(),
+                at,
+            };
+            let record = requested.maintenance(&text.into(), Maintenance::Reinit);
+            Command::Track(Box::new(Update::start(
+                record,
+                Some(change(number, text, yes)),
+            )))
+        }
+        Some(Command::Track(_)) => return None,
     })
 }
 

@@ -1,4 +1,8 @@
-//! Cluster-wide operations requested by operators, with who requested them and when.
+//! Operations requested by operators: what they change, who requested them, and how they ended.
+
+mod obstacle;
+mod record;
+mod request;
 
 use std::collections::BTreeSet;
 
@@ -8,9 +12,58 @@ use crate::drill::DrillReport;
 use crate::journal::Revoke;
 use crate::major_upgrade::UpgradeStep;
 use crate::settings::SettingsChange;
-use crate::{Epoch, Lsn, MemberName, RaftId, Source, Tags};
+use crate::{Epoch, Lsn, MemberName, OperationId, RaftId, Source, Tags};
 
-/// An operation requested by an operator.
+pub use obstacle::{Obstacle, RefusalCode};
+pub use record::{
+    Attempt, FinishedStep, Lock, OnPrimary, Operations, Outcome, OutcomeKind, Record, Step,
+    Transition,
+};
+pub use request::{Maintenance, Request, RequestId, RequestState};
+
+/// Advances the record of an operation, together with the change that this causes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Update {
+    /// The operation.
+    pub id: OperationId,
+    /// Wall clock of the proposer, RFC 3339; for display only.
+    pub at: String,
+    /// The [`Record::version`] that the transition was decided from. Absent if any will do.
+    pub version: Option<u64>,
+    /// What happens to the record.
+    pub transition: Transition,
+    /// Applied atomically with the transition. If it is refused, so is the transition.
+    pub change: Option<Operation>,
+}
+
+impl Update {
+    /// The update that adds `record`.
+    pub fn start(record: Record, change: Option<Change>) -> Self {
+        let at = record.at.clone();
+        let transition = Transition::Start(Box::new(record.clone()));
+        Self {
+            version: None,
+            ..Self::of(&record, at, transition, change)
+        }
+    }
+
+    /// An update of `record` as it is now.
+    pub fn of(record: &Record, at: String, transition: Transition, change: Option<Change>) -> Self {
+        Self {
+            id: record.id.clone(),
+            version: Some(record.version),
+            transition,
+            change: change.map(|change| Operation {
+                by: record.by.clone(),
+                at: at.clone(),
+                change,
+            }),
+            at,
+        }
+    }
+}
+
+/// A change of the replicated state, with its requester.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// Who requested it, if known; for display only.
@@ -145,4 +198,8 @@ pub struct Event {
     /// The operation.
     #[serde(rename = "order")]
     pub operation: Operation,
+    /// The operation that it is part of. Absent below [`crate::Level::FIFTH`], and for changes that
+    /// pgha makes itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<OperationId>,
 }

@@ -1,0 +1,22 @@
+//! The Raft leader runs the recorded operations. All that it knows of them is in the replicated
+//! state, so the next leader continues where this one stopped.
+
+use super::Reports;
+use crate::Command;
+use crate::decide::{Decision, Input};
+use crate::operation::Update;
+use crate::steps::{self, Next};
+
+pub(super) fn advance(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
+    for record in input.state.operations.running() {
+        let blocked = input.local.blocked.total(record.version);
+        match steps::next(&reports.view(), record, blocked) {
+            Next::Wait(_) => {}
+            Next::Blocked(_) => decision.blocked.push(record.version),
+            Next::Advance(transition, change) => {
+                let update = Update::of(record, input.fresh.at.clone(), transition, change);
+                decision.propose(Command::Track(Box::new(update)));
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The cluster as an operation sees it.
+
+use crate::operation::{Obstacle, RefusalCode};
+use crate::report::{MemberReport, MemberState, OperationEvidence, Role, state_label};
+use crate::state::PrimaryRecord;
+use crate::{ClusterState, MemberName};
+
+/// The replicated state, and the reports of the members that answer.
+pub struct View<'a> {
+    /// The replicated state.
+    pub state: &'a ClusterState,
+    /// The reports.
+    pub reports: Vec<&'a MemberReport>,
+}
+
+impl View<'_> {
+    /// The report of a member that answers.
+    pub fn report(&self, name: &MemberName) -> Option<&MemberReport> {
+        self.reports
+            .iter()
+            .copied()
+            .find(|report| report.name == *name)
+    }
+
+    /// The named primary, opened or not.
+    pub fn primary(&self) -> Option<&MemberName> {
+        self.state.primary().map(|record| &record.node)
+    }
+
+    /// The primary, if it accepts writes.
+    pub fn serving_primary(&self) -> Result<&PrimaryRecord, Obstacle> {
+        let serves = |record: &&PrimaryRecord| {
+            let report = self.report(&record.node);
+            record.opened && report.is_some_and(|it| it.gate_open == Some(record.epoch))
+        };
+        let text = "no member is accepting writes: see `pgha-ctl status`";
+        self.state
+            .primary()
+            .filter(serves)
+            .ok_or_else(|| Obstacle::new(RefusalCode::NoPrimary, text))
+    }
+
+    /// The member's report, or a hint.
+    pub fn reachable(&self, name: &MemberName) -> Result<&MemberReport, Obstacle> {
+        let Some(member) = self.state.members.get(name) else {
+            let text = format!("{name} is not a member of cluster {}", self.state.cluster);
+            return Err(Obstacle::new(RefusalCode::UnknownMember, text));
+        };
+        self.report(name).ok_or_else(|| {
+            let text = format!(
+                "{name} is unreachable at {}: check that pgha is running there and that the port \
+                 is reachable",
+                member.addresses.raft
+            );
+            Obstacle::new(RefusalCode::Unreachable, text)
+        })
+    }
+
+    /// A report that the member made after it had applied the update at Raft index `version`.
+    pub(super) fn report_since(
+        &self,
+        name: &MemberName,
+        version: u64,
+    ) -> Result<(&MemberReport, &OperationEvidence), Obstacle> {
+        let report = self.reachable(name)?;
+        let evidence = report.evidence.as_ref().filter(|it| it.index >= version);
+        let behind = || {
+            Obstacle::new(
+                RefusalCode::Unavailable,
+                format!("{name} has not responded to the request"),
+            )
+        };
+        Ok((report, evidence.ok_or_else(behind)?))
+    }
+
+    /// Whether the member accepts writes, or streams.
+    pub fn is_serving(&self, report: &MemberReport) -> bool {
+        match report.role {
+            Role::Primary => {
+                report.state == MemberState::Running
+                    && self
+                        .serving_primary()
+                        .is_ok_and(|it| it.node == report.name)
+            }
+            Role::Replica => {
+                report.state == MemberState::Streaming && report.adopted >= self.state.epoch
+            }
+            Role::None | Role::Witness => false,
+        }
+    }
+}
+
+/// A member's state as a sentence.
+pub(super) fn describe(report: &MemberReport) -> String {
+    let state = report.state.to_string();
+    let state = state_label(&report.role.to_string(), &state);
+    match report
+        .detail
+        .as_deref()
+        .or_else(|| Some(report.reason?.sentence()))
+    {
+        Some(why) => format!("{} is {state}: {why}", report.name),
+        None => format!("{} is {state}", report.name),
+    }
+}
