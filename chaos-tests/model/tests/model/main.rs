@@ -4,6 +4,7 @@
 //! catches a naive rule and after how many states.
 
 mod lease;
+mod operations;
 mod rules;
 mod sync;
 
