@@ -10,8 +10,8 @@ use pgha_harness::{Cluster, ClusterOptions, http, plain, wait};
 
 use crate::access::{SECRET_FLAG, new_secret};
 use crate::helpers::{
-    TIMEOUT, assert_prints, kill_primary, path_string, set, skip_if_missing, third, until_logged,
-    until_prints, until_value,
+    TIMEOUT, assert_prints, kill_primary, path_string, primary_first, set, skip_if_missing, third,
+    until_logged, until_prints, until_state, until_value,
 };
 use crate::synchronous::start_receiver;
 
@@ -403,6 +403,44 @@ async fn a_stalled_state_file_does_not_stall_the_sidecar() -> anyhow::Result<()>
     let ctl = cluster.ctl_of(&primary)?;
     ctl.run_ok(&["switchover", "--yes"]).await?;
     std::fs::remove_file(&path)?;
+    cluster.finish();
+    Ok(())
+}
+
+/// With archiving, the second promotion renames the only segment of the first one's timeline.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_follows_after_two_promotions_in_one_segment() -> anyhow::Result<()> {
+    if skip_if_missing("two promotions", PGBACKREST) {
+        return Ok(());
+    }
+    let mut cluster = cluster_with_backup("").await?;
+    let ctl = cluster.ctl();
+    let [mut primary, _, absent] = primary_first(&cluster).await?;
+    let port = cluster.read_write(&absent)?;
+    ctl.run_ok(&["stop", &absent, "--yes"]).await?;
+    port.run("CREATE TABLE missed AS SELECT 1").await?;
+    until_value(
+        &cluster.direct(&third(&cluster, &primary, &absent)?)?,
+        "TABLE missed",
+        &1_i32,
+    )
+    .await?;
+    for _ in 0..2 {
+        let next = kill_primary(&mut cluster, &primary).await?;
+        cluster.restart_stopped()?;
+        port.run("INSERT INTO missed VALUES (1)").await?;
+        until_state(&cluster, &primary, "streaming").await?;
+        primary = next;
+    }
+    let renamed = "SELECT count(*) FROM pg_ls_waldir() WHERE name LIKE '00000002%.partial'";
+    assert_eq!(port.value::<i64>(renamed).await?, 1);
+    ctl.run_ok(&["start", &absent]).await?;
+    until_value(
+        &cluster.direct(&absent)?,
+        "SELECT count(*) FROM missed",
+        &3_i64,
+    )
+    .await?;
     cluster.finish();
     Ok(())
 }

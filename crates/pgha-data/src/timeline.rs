@@ -5,6 +5,7 @@
 //! numbers, and before a promotion pgha blocks all numbers in between with empty files.
 
 mod partial;
+mod short;
 mod switch_points;
 
 use std::fs::{self, OpenOptions};
@@ -16,6 +17,7 @@ use pgha_core::{Lsn, TimelineId};
 use crate::files::{At, FileError, names_in, read_if_present, sync_directory, write_atomically};
 
 pub use partial::remove_partial_segments;
+pub use short::keep_first_segment;
 pub use switch_points::switch_points;
 
 /// The most files that one promotion may write. A larger gap is a mistake of the caller, and must

@@ -188,6 +188,14 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         )
         .await?;
     server.run.lock().recovery_end = promoted.recovery_end;
+    if let Some(parent) = context.state.lineage.forks.get(&own) {
+        let kept = blocking_io(|| {
+            timeline::keep_first_segment(&server.layout.data_dir, own, parent.fork_lsn)
+        });
+        if let Err(error) = kept {
+            tracing::warn!(%error, "a replica that has missed timeline {own} may need `pgha-ctl reinit`");
+        }
+    }
     let fork_row_lsn = session
         .create_fork_row(record.timeline, &fork.fork_id, PROMOTE_TIMEOUT)
         .await?;
