@@ -35,6 +35,7 @@ mod major_upgrade;
 mod manual_failover;
 mod migration;
 mod mix;
+mod operations;
 mod operator_mistakes;
 mod parameters;
 mod patroni_tools;

@@ -146,7 +146,6 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
     let rows = "SELECT coalesce(string_agg(i::text, ' ' ORDER BY i), '') FROM told";
     port.run("INSERT INTO told VALUES (1)").await?;
     until_value(&downstream, rows, "1").await?;
-    wait_for_slot_copies(&cluster, &primary, &BTreeMap::new()).await?;
 
     for (number, arrived) in [(1, "1 10 11 12"), (2, "1 10 11 12 20 21 22")] {
         downstream.run("ALTER SUBSCRIPTION mirror DISABLE").await?;
@@ -176,6 +175,7 @@ async fn a_declared_slot_loses_no_change_with_its_primary() -> anyhow::Result<()
         until_value(&downstream, rows, arrived).await?;
         primary = next;
         if number == 1 {
+            // A crash comes next, which cannot wait for the copies as the switchover did.
             wait_for_slot_copies(&cluster, &primary, &before).await?;
         }
     }
