@@ -74,6 +74,11 @@ fn verdict(input: &Input<'_>) -> Option<Verdict> {
     Some(lineage.check(input.settled_position()?, lineage.head))
 }
 
+/// Whether the upstream keeps disconnecting the receiver, and there is no other one to try.
+fn lacks_required_wal(input: &Input<'_>) -> bool {
+    input.local.receivers.are_rejected() && !has_left_relay(input)
+}
+
 fn reconcile_stopped(input: &Input<'_>, source: &Source, decision: &mut Decision) {
     decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
     let failures = &input.local.start_failures;
@@ -91,6 +96,11 @@ fn reconcile_stopped(input: &Input<'_>, source: &Source, decision: &mut Decision
     match verdict(input) {
         Some(Verdict::Diverged { .. }) => rewind(input, source, decision),
         Some(Verdict::Impostor { .. }) => clone_data(input, source, Reason::Diverged, decision),
+        Some(Verdict::OnHistory)
+            if lacks_required_wal(input) && usable_source(input, source).is_some() =>
+        {
+            clone_data(input, source, Reason::NotStreaming, decision);
+        }
         Some(Verdict::OnHistory) | None => start_standby(input, None, decision),
     }
 }
@@ -108,7 +118,7 @@ fn reconcile_running(input: &Input<'_>, source: &Source, decision: &mut Decision
         return detach_and_read_end(input, decision);
     };
     match verdict {
-        Verdict::OnHistory if input.local.receivers.are_rejected() && !has_left_relay(input) => {
+        Verdict::OnHistory if lacks_required_wal(input) => {
             clone_data(input, source, Reason::NotStreaming, decision);
         }
         Verdict::OnHistory => match upstream {

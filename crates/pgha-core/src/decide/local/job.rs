@@ -1,6 +1,6 @@
 //! Jobs: work that takes longer than a step of the loop.
 
-use super::{Data, DataCluster, Local, SlotCopies, Unreplayed};
+use super::{Data, DataCluster, Local, Receivers, SlotCopies, Unreplayed};
 use crate::command::Opened;
 use crate::journal::LostRange;
 use crate::lineage::{Position, Verdict};
@@ -225,6 +225,7 @@ impl Local {
                 let counted = lost.map(|(epoch, _)| epoch).zip(commits);
                 self.lost_commits = counted.or(self.lost_commits);
                 self.rewound = rewound;
+                self.receivers = Receivers::default();
                 self.settled = None;
                 self.start_failures.count = 0;
                 if self.requests.is_cloning {

@@ -89,7 +89,7 @@ fn a_replica_behind_what_its_slot_keeps_is_cloned_once_following_was_tried() {
 }
 
 /// The primary accepts three receivers, and has no WAL for them.
-fn reject_receivers(local: &mut Local) {
+pub(super) fn reject_receivers(local: &mut Local) {
     let settled = local.settled.clone();
     let upstream = Upstream {
         node: name(3),

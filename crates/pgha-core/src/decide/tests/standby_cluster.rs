@@ -251,3 +251,37 @@ fn members_stream_from_the_first_one_while_it_is_close() {
         "n1 has just failed"
     );
 }
+
+fn clones_once_stopped(scene: &mut Scene) -> bool {
+    assert!(
+        scene
+            .decide()
+            .actions
+            .contains(&Action::Stop(StopMode::Fast))
+    );
+    scene.local.record_exit();
+    scene
+        .local
+        .set_data(Data::Cluster(super::fixtures::cluster()));
+    matches!(begun_jobs(&scene.decide())[..], [JobKind::Clone { .. }])
+}
+
+#[test]
+fn a_member_whose_wal_the_source_has_removed_is_cloned_once() {
+    let mut scene = demoted(IDENTIFIER);
+    adopt_history(&mut scene);
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    let upstream = followed(&scene.decide()).expect("it follows");
+    scene.local.set_upstream(upstream, Mono::ZERO);
+    super::follow::reject_receivers(&mut scene.local);
+    scene.local.upstream = None;
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    assert!(clones_once_stopped(&mut scene));
+    scene.local.finish_job(JobDone::Replaced {
+        lost: None,
+        commits: None,
+        rewound: None,
+    });
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    assert!(followed(&scene.decide()).is_some());
+}
