@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::follow::{is_cycle, may_return_to};
+use super::follow::{is_cycle, may_return_to, never_gets_consistent};
 use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
 use super::maintenance::restart_if_requested;
 use super::maintenance::restart_replaced;
@@ -39,6 +39,9 @@ pub(super) fn follow(input: &Input<'_>, source: &Source, decision: &mut Decision
         Data::Unfinished => clone_data(input, source, Reason::Cloning, decision),
         Data::Cluster(data) if is_retired(input, data) => {
             clone_data(input, source, Reason::Diverged, decision);
+        }
+        Data::Cluster(_) if never_gets_consistent(input) => {
+            clone_data(input, source, Reason::NotStreaming, decision);
         }
         Data::Cluster(_) => match &input.local.tree {
             Tree::Unknown => {}
@@ -111,7 +114,9 @@ fn reconcile_running(input: &Input<'_>, source: &Source, decision: &mut Decision
     }
     let upstream = upstream(input, source);
     let present = input.local.upstream.as_ref();
-    if present.is_some() && (upstream.is_none() || present == upstream.as_ref()) {
+    // Rewound data cannot change its upstream before it is consistent.
+    let must_stay = upstream.is_none() || input.local.rewound.is_some();
+    if present.is_some() && (must_stay || present == upstream.as_ref()) {
         return reconcile_attached(input, decision);
     }
     let Some(verdict) = verdict(input).filter(|_| present.is_none()) else {

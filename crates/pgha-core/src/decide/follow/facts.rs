@@ -129,7 +129,7 @@ pub(super) fn is_stuck_on_dead_timeline(input: &Input<'_>, record: &PrimaryRecor
         && lineage.forks.keys().filter(between).any(is_dead)
 }
 
-pub(super) fn never_gets_consistent(input: &Input<'_>) -> bool {
+pub(in crate::decide) fn never_gets_consistent(input: &Input<'_>) -> bool {
     input.local.rewound.is_some()
         && input.local.failed.as_ref().is_some_and(|failure| {
             failure.kind == JobKind::DetachAndReadEnd && failure.count >= INCONSISTENT_MAX

@@ -19,11 +19,11 @@ use crate::operation::Maintenance;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
 use facts::{
-    check_lineage, is_end_inspected, is_loss_journaled, lacks_required_wal, never_gets_consistent,
-    primary_upstream,
+    check_lineage, is_end_inspected, is_loss_journaled, lacks_required_wal, primary_upstream,
 };
 use replace::{clone, rewind};
 
+pub(super) use facts::never_gets_consistent;
 pub(super) use upstream::{is_cycle, may_return_to};
 
 pub(super) fn follow(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {

@@ -285,3 +285,21 @@ fn a_member_whose_wal_the_source_has_removed_is_cloned_once() {
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert!(followed(&scene.decide()).is_some());
 }
+
+#[test]
+fn rewound_data_that_never_becomes_consistent_is_cloned() {
+    let mut scene = demoted(IDENTIFIER);
+    adopt_history(&mut scene);
+    scene.local.tree = Tree::Standby {
+        since: Mono::ZERO,
+        pinned: None,
+    };
+    scene.local.rewound = Some(scene.state.epoch);
+    for _ in 0..3 {
+        scene.local.begin_job(JobKind::DetachAndReadEnd, Mono::ZERO);
+        scene
+            .local
+            .fail_job("not yet accepting connections".to_owned(), Mono::ZERO);
+    }
+    assert!(clones_once_stopped(&mut scene));
+}
