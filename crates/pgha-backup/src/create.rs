@@ -20,6 +20,7 @@ use crate::{BACKUP_RUNNING, BackupJob, Backups, BoxedProgressFn, now};
 /// A replica that is further behind would first have to catch up.
 const LAG_MAX: u64 = 64 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// pgBackRest itself times out after a minute, but a stalled primary does not answer at all.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -45,6 +46,7 @@ pub(crate) async fn take_backup(
         true => Kind::Full,
         false => kind.or_else(|| Some(due()?.0)).unwrap_or(Kind::Incremental),
     };
+    wait_for_first_checkpoint(node).await;
     let mut result = None;
     if let Some(name) = choose_backup_member(node, backups) {
         on_progress(format!("starting {kind} backup on {name}"));
@@ -86,6 +88,16 @@ pub(crate) async fn take_backup(
     }
     backups.repository_changed.notify_one();
     result
+}
+
+/// pgBackRest rejects a new primary whose control file still names the previous timeline.
+async fn wait_for_first_checkpoint(node: &Node) {
+    let Some(mut published) = node.joined().map(|joined| joined.published.clone()) else {
+        return;
+    };
+    let is_due = |it: &MemberReport| it.checkpointed.is_some() && it.checkpointed != it.timeline;
+    let done = published.wait_for(|now| !now.report.as_ref().is_some_and(is_due));
+    let _ = tokio::time::timeout(CHECKPOINT_TIMEOUT, done).await;
 }
 
 /// Takes a backup on this replica at the primary's request.
