@@ -23,7 +23,7 @@ impl World {
             return;
         };
         let text = match command {
-            Command::Create(_) | Command::Writable { .. } => return,
+            Command::Create(_) | Command::SlotMissing { .. } | Command::Writable { .. } => return,
             // The member has a new Raft id, so the votes and grants of the old id are never used
             // again.
             Command::PutMember {

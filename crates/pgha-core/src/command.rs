@@ -140,6 +140,13 @@ pub enum Command {
         #[serde(rename = "line")]
         history: SourceHistory,
     },
+    /// Records that the primary lacks a logical slot, before it creates the slot again.
+    SlotMissing {
+        /// The primary's epoch.
+        epoch: Epoch,
+        /// The name of the slot.
+        slot: String,
+    },
     /// Queues a notification for operators.
     #[serde(rename = "notice")]
     Notification(Notification),
@@ -376,7 +383,7 @@ impl Command {
             | Self::Notification(_)
             | Self::Notified { .. }
             | Self::Operation(_) => Level::SECOND,
-            Self::Writable { .. } | Self::Track(_) => Level::FIFTH,
+            Self::Writable { .. } | Self::SlotMissing { .. } | Self::Track(_) => Level::FIFTH,
             Self::Create(create) => create.level(),
             Self::PutMember { knows, .. } => *knows,
             Self::Bootstrap { .. }

@@ -213,6 +213,9 @@ pub struct MemberReport {
     /// A primary: the declared logical slots that it created.
     #[serde(default)]
     pub slots_made: Vec<SlotMade>,
+    /// A primary: the logical slots that it creates again once the cluster knows that they are gone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slots_missing: Vec<String>,
     /// The WAL that it found to be lost, and the epoch that lacks it.
     pub lost: Option<(Epoch, LostRange)>,
     /// An epoch, and how many commits this member discarded as the primary before it.
@@ -444,6 +447,7 @@ impl MemberReport {
             declared: Vec::new(),
             logical: BTreeMap::new(),
             slots_made: Vec::new(),
+            slots_missing: Vec::new(),
             lost: None,
             lost_commits: None,
             shutting_down: false,

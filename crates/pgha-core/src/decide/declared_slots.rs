@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Decision, Input, Probe, UserSlot, slot_copies};
-use crate::ClusterState;
+use crate::operation::SlotMade;
 use crate::report::{Finding, MemberReport, SlotReport};
 use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, parse_pg_bool};
+use crate::{ClusterState, Level};
 
 /// How many bytes a replica's copy may lag behind the primary's slot. Advancing it costs a query.
 const SLOT_LAG_MAX: u64 = 16 << 20;
@@ -56,7 +57,9 @@ impl UserSlot {
 /// not, so its lost slot is kept and gives it an error.
 pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut Decision) {
     let (mut keep, mut drop) = (BTreeMap::new(), Vec::new());
-    for (name, declared) in input.state.settings.declared_slots() {
+    let unannounced = unannounced_losses(input);
+    let declared = input.state.settings.declared_slots();
+    for (name, declared) in declared.filter(|(name, _)| !unannounced.contains(name)) {
         if let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) {
             let needs_recreating = match slot.matches(declared) {
                 true => slot.lost && !slot.logical,
@@ -72,6 +75,50 @@ pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut
     if !keep.is_empty() {
         decision.act(Action::KeepDeclared { keep, drop });
     }
+}
+
+/// The logical slots that this primary began without, and of which the cluster does not know that
+/// yet. If it created one and crashed, the consumer would miss changes without any event.
+pub(super) fn unannounced_losses(input: &Input<'_>) -> Vec<String> {
+    let state = input.state;
+    let Some(probe) = primary_probe(input).filter(|_| state.level >= Level::FIFTH) else {
+        return Vec::new();
+    };
+    let is_unannounced = |name: &&String| {
+        state.slots_made.contains_key(*name)
+            && !input.local.slots_made.contains_key(*name)
+            && state.slots_missing.get(*name) != Some(&state.epoch)
+            && probe.user_slots.iter().all(|slot| slot.name != **name)
+    };
+    let logical = state
+        .settings
+        .declared_slots()
+        .filter(|(_, slot)| !slot.is_physical());
+    logical
+        .map(|(name, _)| name)
+        .filter(is_unannounced)
+        .cloned()
+        .collect()
+}
+
+/// The logical slots that this primary has created, or an earlier one that failed to report it.
+pub(super) fn created(input: &Input<'_>) -> Vec<SlotMade> {
+    let (state, own) = (input.state, &input.local.slots_made);
+    let slots = primary_probe(input)
+        .into_iter()
+        .flat_map(|probe| &probe.user_slots);
+    let unreported = slots.filter(|slot| {
+        let missed_in = state.slots_missing.get(&slot.name);
+        missed_in.is_some_and(|epoch| *epoch < state.epoch)
+            && slot.logical
+            && !own.contains_key(&slot.name)
+    });
+    let unreported = unreported.map(|slot| SlotMade {
+        slot: slot.name.clone(),
+        node: input.me.name.clone(),
+        from: slot.restart_lsn.unwrap_or_default(),
+    });
+    own.values().cloned().chain(unreported).collect()
 }
 
 /// Why a declared slot could not be created or dropped.

@@ -65,6 +65,11 @@ impl ClusterState {
             Command::Synchronize(change) => self.synchronize(index, change),
             Command::Unconfirmed { epoch, commits } => self.record_unconfirmed(*epoch, *commits),
             Command::Source { index, history } => self.adopt_history(*index, history),
+            Command::SlotMissing { epoch, slot } => {
+                self.expect_epoch(*epoch)?;
+                self.slots_missing.insert(slot.clone(), *epoch);
+                Ok(())
+            }
             Command::Notification(notification) => self.add_notification(index, notification),
             Command::Notified { target, upto } => self.mark_notified(target, *upto),
         }

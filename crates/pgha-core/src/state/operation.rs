@@ -133,6 +133,8 @@ impl ClusterState {
             Change::SlotMade(made) => {
                 let known = &self.settings.slots;
                 self.slots_made.retain(|slot, _| known.contains_key(slot));
+                self.slots_missing
+                    .retain(|slot, _| known.contains_key(slot) && *slot != made.slot);
                 self.slots_made.insert(made.slot.clone(), made.clone());
                 Ok(())
             }

@@ -40,6 +40,7 @@ fn counts_once(command: &Command) -> bool {
         | Command::Source { .. }
         | Command::Notification(_)
         | Command::Notified { .. }
+        | Command::SlotMissing { .. }
         | Command::Track(_)
         | Command::Operation(_) => false,
     }

@@ -113,6 +113,14 @@ pub(super) fn journal_slots(
     if let Some(made) = news {
         decision.propose(operation(input, "pgha", Change::SlotMade(made.clone())));
     }
+    let epoch = input.state.epoch;
+    let mut missing = holder.into_iter().flat_map(|report| &report.slots_missing);
+    if let Some(slot) = missing.find(|slot| input.state.slots_missing.get(*slot) != Some(&epoch)) {
+        decision.propose(Command::SlotMissing {
+            epoch,
+            slot: slot.clone(),
+        });
+    }
 }
 
 /// Reverts a value with which PostgreSQL does not start on any member.

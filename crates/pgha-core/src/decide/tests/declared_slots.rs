@@ -268,3 +268,35 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
     assert_eq!(kept_then, None);
     assert!(finding.expect("a trouble").hint.contains("stop the client"));
 }
+
+#[test]
+fn a_lost_slot_is_announced_even_if_its_primary_crashes() {
+    let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
+    scene.state.level = Level::FIFTH;
+    declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
+    let made = SlotMade {
+        slot: "changes".to_owned(),
+        node: name(3),
+        from: Lsn(1),
+    };
+    scene
+        .state
+        .slots_made
+        .insert(made.slot.clone(), made.clone());
+    assert_eq!(kept(&scene), None);
+    assert_eq!(scene.own_report().slots_missing, ["changes"]);
+    scene.apply(Command::SlotMissing {
+        epoch: Epoch(1),
+        slot: made.slot,
+    });
+    assert!(kept(&scene).is_some());
+
+    let created = UserSlot {
+        logical: true,
+        ..user_slot("changes", 0x10)
+    };
+    scene.local.probe.as_mut().expect("it answers").user_slots = vec![created];
+    assert_eq!(scene.own_report().slots_made, []);
+    scene.state.epoch = Epoch(2);
+    assert_eq!(scene.own_report().slots_made.len(), 1);
+}

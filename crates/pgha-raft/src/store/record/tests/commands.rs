@@ -223,7 +223,11 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
                 Some(change(number, text, yes)),
             )))
         }
-        Some(Command::Track(_)) => return None,
+        Some(Command::Track(_)) => Command::SlotMissing {
+            epoch,
+            slot: text.into(),
+        },
+        Some(Command::SlotMissing { .. }) => return None,
     })
 }
 
