@@ -8,7 +8,6 @@
 pub mod account;
 pub mod binaries;
 pub mod busy;
-pub mod campaign;
 pub mod cgroup;
 pub mod checker;
 pub mod client_group;
@@ -36,6 +35,7 @@ pub mod round;
 pub mod sampler;
 pub mod scratch;
 pub mod secret_leaks;
+pub mod series;
 pub mod skip;
 pub mod sql;
 pub mod startup_failure;

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pgha_harness::campaign::{self, RoundRunner};
 use pgha_harness::nemesis::{self, Entry, FaultTarget, Intensity, Kind, Schedule};
 use pgha_harness::round::{Outcome, Verdict};
+use pgha_harness::series::{self, RoundRunner};
 use pgha_harness::{Cluster, netns, skip, wait};
 
 /// All schedules derive from this seed, so changing it changes the test.
@@ -54,7 +54,7 @@ async fn run_schedules(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec
         let kind = schedule.kind.name();
         eprintln!("{kind}, {schedule}");
         let outcome = runner.run_round(schedule).await;
-        let summary = campaign::describe(&outcome);
+        let summary = series::describe(&outcome);
         eprintln!("  {summary}");
         let passed = outcome.verdict() == Verdict::Pass;
         anyhow::ensure!(passed, "{kind}: {schedule}: {summary}");

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
-use pgha_harness::campaign::{self, Plan};
 use pgha_harness::nemesis::Schedule;
+use pgha_harness::series::{self, Plan};
 use pgha_harness::wait::unless_interrupted;
 
 /// Breaks a cluster in every way there is, by a seed.
@@ -32,9 +32,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let kept = format!("what was played is kept in {}", plan.results.display());
-    let results = unless_interrupted(campaign::run(&plan))
-        .await
-        .context(kept)?;
+    let results = unless_interrupted(series::run(&plan)).await.context(kept)?;
     println!("{}", results.table());
     println!("kept in {}", results.save(&plan.results)?.display());
     Ok(ExitCode::from(u8::from(!results.all_passed())))

@@ -1,4 +1,4 @@
-//! Campaign results: the table for the terminal and the results file.
+//! The results of a series: the table for the terminal and the results file.
 
 use std::path::{Path, PathBuf};
 
@@ -32,13 +32,13 @@ pub(super) struct Row {
     played: Vec<RoundResult>,
 }
 
-/// The results of a whole campaign.
+/// The results of a whole series.
 #[derive(Debug, Serialize)]
 pub struct Results {
     pub(super) machine: Machine,
     pub(super) begun_at: String,
     pub(super) seed: u64,
-    /// False if the campaign was interrupted before all kinds had run.
+    /// False if the series was interrupted before all kinds had run.
     pub(super) finished: bool,
     pub(super) skipped: Vec<String>,
     pub(super) rows: Vec<Row>,
@@ -115,7 +115,7 @@ impl Results {
         table
     }
 
-    /// Saves the results, replacing this campaign's earlier file, and returns the path.
+    /// Saves the results, replacing the earlier file of this series, and returns the path.
     pub fn save(&self, directory: &Path) -> anyhow::Result<PathBuf> {
         save(directory, &format!("chaos-{}", self.begun_at), self)
     }

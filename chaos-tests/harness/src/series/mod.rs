@@ -1,4 +1,4 @@
-//! A chaos campaign: runs several rounds of every fault and tabulates the results.
+//! A series of chaos rounds: runs several rounds of every fault and tabulates the results.
 
 mod results;
 
@@ -40,7 +40,7 @@ pub struct Plan {
     pub results: PathBuf,
 }
 
-/// Runs all rounds. Results are saved after each kind, because a campaign takes hours and may be
+/// Runs all rounds. Results are saved after each kind, because a series takes hours and may be
 /// interrupted.
 pub async fn run(plan: &Plan) -> anyhow::Result<Results> {
     let mut results = Results {
