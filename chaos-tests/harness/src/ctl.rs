@@ -58,7 +58,8 @@ impl Ctl {
         }
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    /// Builds a command, for callers that supervise the process themselves.
+    pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Namespace::command(self.namespace.as_ref(), &self.binary);
         command
             .arg("--endpoint")

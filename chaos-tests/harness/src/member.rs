@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -34,6 +34,8 @@ pub struct Member {
     pub namespace: Option<Namespace>,
     /// Additional environment variables for the sidecar.
     pub environment: Vec<(String, String)>,
+    /// A directory, and the path at which only this member sees it (needs root and a namespace).
+    pub private_mount: Option<(PathBuf, PathBuf)>,
     /// The stderr of its successive sidecars.
     pub log: PathBuf,
     binary: PathBuf,
@@ -62,6 +64,7 @@ impl Member {
             flags,
             namespace,
             environment: Vec::new(),
+            private_mount: None,
             binary: binary.to_owned(),
             account: account.clone(),
             sidecar: None,
@@ -88,6 +91,9 @@ impl Member {
             command.args(set).arg(&self.binary);
             command
         };
+        if let Some((source, target)) = &self.private_mount {
+            command = with_private_mount(&command, source, target);
+        }
         command.arg("run").args(&self.flags).current_dir("/");
         command
             .stdin(Stdio::null())
@@ -233,6 +239,21 @@ impl Drop for Member {
     fn drop(&mut self) {
         self.destroy();
     }
+}
+
+/// Wraps a command in a mount namespace. Each step execs, so the child's pid stays the daemon's.
+fn with_private_mount(inner: &Command, source: &Path, target: &Path) -> Command {
+    const SCRIPT: &str = r#"mount --bind "$1" "$2" && shift 2 && exec "$@""#;
+    let variables = inner.get_envs();
+    let mut command = Command::new("unshare");
+    command
+        .args(["--mount", "--propagation=slave", "sh", "-c", SCRIPT, "sh"])
+        .args([source, target])
+        .arg(inner.get_program())
+        .args(inner.get_args())
+        .env_clear()
+        .envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    command
 }
 
 /// Gives a flag another value, or adds it.

@@ -102,7 +102,7 @@ fn section<'a>(help: &'a str, title: &'a str) -> impl Iterator<Item = (usize, &'
     lines.map(|line| (line.len() - line.trim_start().len(), line.trim()))
 }
 
-fn commands(help: &str) -> Vec<&str> {
+pub(super) fn commands(help: &str) -> Vec<&str> {
     let is_title = |line: &&str| *line == "Commands:" || line.ends_with(" commands:");
     let entries = help
         .lines()

@@ -169,6 +169,21 @@ impl BinaryRunner {
         Ok(self.run(&words, &[])?.stdout)
     }
 
+    /// Lists the commands at any depth below `parent` that can be run without a subcommand.
+    pub fn runnable_commands(&self, parent: &str) -> anyhow::Result<Vec<String>> {
+        let help = self.help(parent)?;
+        let usage = help.lines().find(|line| line.starts_with("Usage:"));
+        let usage = usage.with_context(|| format!("`{parent} --help` prints no usage"))?;
+        let mut found = Vec::new();
+        if !usage.contains("<COMMAND>") {
+            found.push(parent.to_owned());
+        }
+        for name in help::commands(&help) {
+            found.extend(self.runnable_commands(&format!("{parent} {name}"))?);
+        }
+        Ok(found)
+    }
+
     /// Exit codes, each from its real cause. `closed` is an address without a listener.
     pub fn record_exit_codes(&self, seen: &mut ObservedOutput, closed: &str) -> anyhow::Result<()> {
         let accepted = [
