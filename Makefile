@@ -5,7 +5,7 @@ CARGO ?= cargo
 ONLY ?=
 SEED ?= 1
 SET ?=
-# A directory with pgha, pgha-ctl and pgha-bench, which `make bench` and `make soak` run instead of building them.
+# A directory with pgha, pgha-ctl and pgha-bench, which `make bench`, `make soak` and `make campaign` run instead.
 BIN ?=
 BUILT = $(or $(CARGO_TARGET_DIR),target)/debug
 # The major versions of PostgreSQL that `make test-versions` runs, beside that of `make test`.
@@ -20,7 +20,7 @@ MAJORS ?= 15
 ON ?= debian:bookworm-slim
 
 .DEFAULT_GOAL := help
-.PHONY: help build check fix test-quick test test-full demo demo-failover bench soak chaos upgrade-test test-versions mutants proof members-long model-long deny test-deploy
+.PHONY: help build check fix test-quick test test-full demo demo-failover bench soak chaos campaign upgrade-test test-versions mutants proof members-long model-long deny test-deploy
 .PHONY: release programs deb rpm static images chart recipes components checksums push test-package check-workflow docs screenshots
 .NOTPARALLEL:
 
@@ -45,6 +45,7 @@ help:
 	@echo "make soak MINUTES=60    run pgbench under random brief outages; SEED=1, SET=sync.mode=sync"
 	@echo "                        for both, BIN=DIRECTORY runs prebuilt binaries"
 	@echo "make chaos SEED=1       inject every fault into real members, ROUNDS=3 times; ONLY=a,b, SET=sync.mode=sync"
+	@echo "make campaign SEED=1    overlap operator commands and faults, with many features on; SEED=1-30, JOBS=3, MINUTES=10, ONLY=a,b"
 	@echo "make upgrade-test       upgrade a cluster FROM=$(FROM), a commit or tag, under load; ONLY=a,b selects scenarios"
 	@echo "make test-versions      run the PostgreSQL tests with VERSIONS=\"$(VERSIONS)\""
 	@echo "make test-deploy        test each installation method in containers, for an hour; ONLY=a,b selects scripts in deploy/test"
@@ -149,6 +150,15 @@ chaos:
 	@scripts/install.sh test
 	$(CARGO) build --workspace --bins --locked
 	$(BUILT)/pgha-nemesis --seed $(SEED) --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) $(SET:%=--set %)
+
+# The distribution's pgBackRest may be older than PostgreSQL 18.
+campaign:
+	@scripts/install.sh test
+	$(CARGO) build --workspace --bins --test campaign --locked
+	@postgres=$$(scripts/postgres.sh 18) && tools=$$(scripts/postgres.sh forky) && \
+		$(if $(BIN),PGHA_BIN_DIR=$(abspath $(BIN))) $(BUILT)/pgha-campaign --seed $(SEED) \
+		--newer-postgres "$$postgres" --newer-tools "$${tools%/bin}/tools" \
+		$(MINUTES:%=--minutes %) $(JOBS:%=--jobs %) $(ONLY:%=--only %)
 
 upgrade-test:
 	@scripts/install.sh demo

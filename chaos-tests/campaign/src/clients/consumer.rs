@@ -1,0 +1,88 @@
+//! Consumers of logical slots. Each appends the output of `test_decoding` to a file.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use pgha_harness::netns::Namespace;
+use pgha_harness::sql::Target;
+use tokio::process::Command;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the slot every few seconds.
+pub(super) async fn poll(ports: Vec<Target>, slot: &str, file: PathBuf) {
+    for port in ports.iter().cycle() {
+        let _retried = read_once(port, slot, &file).await;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Confirms changes only after storing them, so that a lost response loses none.
+async fn read_once(port: &Target, slot: &str, file: &Path) -> anyhow::Result<()> {
+    let session = port.connect(POLL_INTERVAL).await?;
+    let peek =
+        format!("SELECT lsn::text, data FROM pg_logical_slot_peek_changes('{slot}', NULL, NULL)");
+    let changes = session.rows(&peek).await?;
+    let text: String = changes.iter().flat_map(|row| [row.get(1), "\n"]).collect();
+    File::options()
+        .create(true)
+        .append(true)
+        .open(file)?
+        .write_all(text.as_bytes())?;
+    if let Some(last) = changes.last() {
+        let lsn: &str = last.get(0);
+        session
+            .run(&format!(
+                "SELECT pg_replication_slot_advance('{slot}', '{lsn}')"
+            ))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Streams the slot with `pg_recvlogical`.
+pub(super) async fn stream(ports: Vec<Target>, slot: &str, file: PathBuf, bin: PathBuf) {
+    for port in ports.iter().cycle() {
+        let server = format!(
+            "host={} port={} user=postgres dbname=postgres connect_timeout=4 tcp_user_timeout=8000",
+            port.address.ip(),
+            port.address.port()
+        );
+        let command = Namespace::command(port.namespace.as_ref(), bin.join("pg_recvlogical"));
+        let _retried = Command::from(command)
+            .args([
+                "--start",
+                "--no-loop",
+                "--fsync-interval=1",
+                "--status-interval=1",
+            ])
+            .args(["--dbname", &server, "--slot", slot, "--file"])
+            .arg(&file)
+            .env("PGPASSWORD", &port.password)
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .status()
+            .await;
+        sleep(RECONNECT_INTERVAL).await;
+    }
+}
+
+/// The keys of the rows in a consumer's file.
+pub(super) fn received(file: &Path) -> BTreeSet<(i32, i64)> {
+    let key = |line: &str| {
+        let (_, values) = line.split_once("pgha_load: INSERT: writer[integer]:")?;
+        let (writer, number) = values.split_once(" number[bigint]:")?;
+        Some((writer.parse().ok()?, number.parse().ok()?))
+    };
+    std::fs::read_to_string(file)
+        .unwrap_or_default()
+        .lines()
+        .filter_map(key)
+        .collect()
+}

@@ -1,0 +1,109 @@
+//! The safety guarantees that hold in every mode.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use pgha_harness::checker;
+use pgha_harness::checker::split_brain::{self, Exemption};
+use pgha_harness::sampler::{Samples, Via, Write};
+
+use super::evidence::Evidence;
+use crate::clients::{Route, Row};
+use crate::journal::FaultKind;
+
+/// How long a thawed guard may take to fence its PostgreSQL.
+const THAW_TIME: Duration = Duration::from_secs(2);
+
+pub(super) fn one_writer(evidence: &Evidence<'_>) -> Result<()> {
+    let write = |row: &Row| {
+        let via = match &row.route {
+            Route::Direct(name) => Via::Direct(name.clone()),
+            route => Via::Port(format!("{route:?}")),
+        };
+        let (sent, ended) = (row.attempt.sent, row.attempt.ended);
+        Some(Write {
+            via,
+            sent,
+            ended,
+            server: row.server.clone()?,
+            epoch: None,
+        })
+    };
+    let writes = evidence.rows.iter().filter_map(write).collect();
+    // The guarantee does not cover direct connections while the guard is frozen too.
+    let mut exemptions = Vec::new();
+    for fault in evidence
+        .journal
+        .faults
+        .borrow()
+        .iter()
+        .filter(|it| it.kind == FaultKind::Freeze)
+    {
+        exemptions.extend(fault.members.iter().map(|member| Exemption {
+            member: member.clone(),
+            from: fault.period.from,
+            until: fault.period.until.saturating_add(THAW_TIME),
+        }));
+    }
+    let (violations, _) = split_brain::check(
+        &Samples {
+            writes,
+            ..Samples::default()
+        },
+        &exemptions,
+    );
+    ensure!(violations.is_empty(), "{}", violations.join("; "));
+    Ok(())
+}
+
+/// No row was invented, kept after a rollback, written twice, or lost from the middle of the WAL.
+pub(super) fn rows_match_responses(evidence: &Evidence<'_>) -> Result<()> {
+    let repeated = evidence
+        .rows
+        .iter()
+        .find(|row| row.error.as_deref() == Some("23505"));
+    ensure!(repeated.is_none(), "a write was repeated: {repeated:?}");
+    let attempts: Vec<_> = evidence.rows.iter().map(|row| row.attempt).collect();
+    checker::compare(&attempts, &evidence.present).map(drop)
+}
+
+pub(super) fn no_session_outlives_a_loss(evidence: &Evidence<'_>) -> Result<()> {
+    for lost in evidence.lost() {
+        let later = evidence.promised().find(|row| {
+            (row.attempt.writer, row.session) == (lost.attempt.writer, lost.session)
+                && row.attempt.timeline > lost.attempt.timeline
+        });
+        ensure!(
+            later.is_none(),
+            "{lost:?} was lost, but its session continued with {later:?}"
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn no_corruption(evidence: &Evidence<'_>) -> Result<()> {
+    let event = evidence
+        .reported
+        .events
+        .iter()
+        .find(|event| event.kind == "damaged_pages");
+    ensure!(event.is_none(), "{event:?}");
+    Ok(())
+}
+
+pub(super) fn history_names_each_primary(evidence: &Evidence<'_>) -> Result<()> {
+    for server in evidence.promised().filter_map(|row| row.server.as_ref()) {
+        let mut entries = evidence
+            .reported
+            .history
+            .values()
+            .map(|change| &change.entry);
+        let is_listed =
+            entries.any(|it| it.timeline == server.timeline && it.primary == server.address);
+        ensure!(
+            is_listed,
+            "{server:?} acknowledged commits, but `history` does not list it"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Checks that the cluster recovers after the last fault, and that every copy has the same rows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use pgha_harness::checker::read_rows;
+use pgha_harness::process::run_ok;
+use pgha_harness::wait;
+
+use crate::operator::RETRY_INTERVAL;
+use crate::reports;
+use crate::world::{TIMEOUT, World};
+
+/// Waits for a healthy cluster. The only help that it gets is to undo what an operator requested.
+pub(crate) async fn wait_recovered(world: &World<'_>) -> anyhow::Result<()> {
+    for line in world.late_undos.take() {
+        world.operator().run(&line).await?;
+    }
+    wait::until("the end of all operations", TIMEOUT, || async {
+        let operations = world.operator().operations().await?;
+        let running = operations.iter().find(|operation| operation.is_running());
+        ensure!(running.is_none(), "{running:?}");
+        Ok(())
+    })
+    .await?;
+    let operator = world.operator();
+    let status = operator.wait_healthy().await?;
+    let mut problems = operator.current_findings().await?;
+    // `wait` covers replication, but not the archive.
+    problems.retain(|it| it.level == "problem" && !it.check.starts_with("backup"));
+    if !problems.is_empty() && operator.wait_healthy().await?["epoch"] == status["epoch"] {
+        let text = format!("`wait` succeeded, but `doctor` then found {problems:?}");
+        world.journal.violation("doctor", text);
+    }
+    Ok(())
+}
+
+/// Waits until `doctor` is clean. Settings and binaries that actions changed need a restart first.
+pub(crate) async fn wait_doctor_clean(world: &World<'_>) -> anyhow::Result<()> {
+    wait::until("a clean `doctor`", TIMEOUT, || async {
+        let operator = world.operator();
+        let status = operator.status().await?;
+        ensure!(
+            reports::members(&status).count() == world.hosts.len(),
+            "a member is missing"
+        );
+        if reports::members(&status).any(|member| !member["restart_pending"][0].is_null()) {
+            operator.run("restart --pending --yes").await?;
+        }
+        let findings = operator.current_findings().await?;
+        if !findings.is_empty() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        ensure!(findings.is_empty(), "{findings:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until PostgreSQL itself shows one primary and equal rows everywhere, and returns the rows.
+pub(crate) async fn wait_converged(world: &World<'_>) -> anyhow::Result<BTreeSet<(i32, i64)>> {
+    let hosts = world.data_hosts().iter();
+    let mut servers: Vec<_> = hosts
+        .map(|host| (&*host.name, host.postgres.clone()))
+        .collect();
+    if let Some(standby) = &world.standby {
+        servers.push(("the standby cluster", standby.direct("n1")?));
+    }
+    wait::until("equal rows on all members", TIMEOUT, || async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let expected = read_rows(&world.hosts[0].port).await?;
+        let mut primaries = Vec::new();
+        for (name, server) in &servers {
+            let rows = read_rows(server).await.with_context(|| name.to_string())?;
+            ensure!(
+                rows == expected,
+                "{name} has {} rows of {}",
+                rows.len(),
+                expected.len()
+            );
+            if server.value("SELECT NOT pg_is_in_recovery()").await? {
+                primaries.push(name);
+            }
+        }
+        ensure!(primaries.len() == 1, "the primaries are {primaries:?}");
+        Ok(expected)
+    })
+    .await
+}
+
+/// Checks that the backups and the archived WAL restore all rows, across every timeline.
+pub(crate) async fn check_restore(world: &World<'_>, rows: usize) -> anyhow::Result<()> {
+    let operator = world.operator();
+    world
+        .execute("SELECT pg_create_restore_point('final')")
+        .await?;
+    operator.insist("backup check").await?;
+    let replica = world.data_hosts().iter().find(|host| host.is_standby());
+    let replica = replica.context("there is no replica")?;
+    operator
+        .insist(&format!("restore --to final --on {}", replica.name))
+        .await?;
+    let mut psql = world
+        .cluster
+        .borrow()
+        .account
+        .command(world.postgres_bin.join("psql"), None);
+    psql.args([
+        "-XAt",
+        "-p",
+        "1",
+        "-U",
+        "postgres",
+        "-c",
+        "SELECT count(*) FROM pgha_load",
+        "-h",
+    ]);
+    psql.arg(replica.data.with_file_name("run"))
+        .current_dir("/");
+    let restored: usize = run_ok(&mut psql)?.trim().parse()?;
+    ensure!(
+        restored == rows,
+        "the restore has {restored} rows of {rows}"
+    );
+    Ok(())
+}
