@@ -27,8 +27,12 @@ pub(crate) async fn wait_recovered(world: &World<'_>) -> anyhow::Result<()> {
     let operator = world.operator();
     let status = operator.wait_healthy().await?;
     let mut problems = operator.current_findings().await?;
-    // `wait` covers replication, but not the archive.
-    problems.retain(|it| it.level == "problem" && !it.check.starts_with("backup"));
+    // `wait` covers replication, but neither the archive nor a probe that a loaded machine delays.
+    problems.retain(|it| {
+        it.level == "problem"
+            && !it.check.starts_with("backup")
+            && !it.text.contains("did not respond within")
+    });
     if !problems.is_empty() && operator.wait_healthy().await?["epoch"] == status["epoch"] {
         let text = format!("`wait` succeeded, but `doctor` then found {problems:?}");
         world.journal.violation("doctor", text);

@@ -19,7 +19,8 @@ impl PrimaryChange {
     /// A switchover that had to continue as a failover has a different report of data loss.
     pub(crate) fn is_completed_switchover(&self) -> bool {
         self.entry.cause == "switchover"
-            && self.loss_text == "none"
+            && self.entry.lost_from_lsn.is_none()
+            && ["none", "none for synchronous commits"].contains(&self.loss_text.as_str())
             && self.entry.previous_primary.as_ref() != Some(&self.entry.primary)
     }
 }
@@ -76,7 +77,8 @@ impl Finding {
         /// These checks rightly remember what the campaign did.
         const OF_THE_PAST: [&str; 4] = ["loss", "hiccups", "rehearsal", "cancelled waits"];
         /// Properties of a loaded test machine, of a seed, and of PostgreSQL before version 17.
-        const OF_THE_SETUP: [&str; 4] = [
+        const OF_THE_SETUP: [&str; 5] = [
+            "slowest Raft store fsync",
             "longest round trip",
             "has no secret",
             "lock its memory",

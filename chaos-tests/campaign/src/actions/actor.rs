@@ -110,7 +110,7 @@ impl<'a> Actor<'a> {
         for host in &self.world.hosts {
             match self.world.operator_at(host).status().await {
                 Ok(status) if has_effect(&status) != invocation.is_done() => {
-                    sleep(RETRY_INTERVAL).await
+                    sleep(RETRY_INTERVAL).await;
                 }
                 _ => return Ok(()),
             }

@@ -59,7 +59,7 @@ async fn hold_outage(world: &World<'_>, host: &Host, time: Duration) {
                     .violation("doctor", format!("clean while {} was down", host.name));
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     };
     tokio::select! {
         () = world.hold(time) => {}

@@ -12,6 +12,8 @@ use crate::world::Host;
 
 /// The cause may be refused, or another action may prevent the state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(12);
+/// Without the directory, this would also match the title of the source's WAL sender.
+const BASE_BACKUP: &str = "bin/pg_basebackup";
 
 /// Runs `cause`, and aims `reaction` at the first host that is in the state.
 async fn when<'a>(
@@ -136,7 +138,7 @@ pub(super) async fn during_suspension(mut actor: Actor<'_>) -> Result<()> {
 }
 
 fn is_cloning(host: &Host) -> bool {
-    !host.processes("pg_basebackup").is_empty()
+    !host.processes(BASE_BACKUP).is_empty()
 }
 
 pub(super) async fn during_clone(mut actor: Actor<'_>) -> Result<()> {
@@ -146,6 +148,20 @@ pub(super) async fn during_clone(mut actor: Actor<'_>) -> Result<()> {
 
 /// Restarts a replica whose `reinit` waits for the clone of another one.
 pub(super) async fn restart_during_reinit<'a>(mut actor: Actor<'a>) -> Result<()> {
+    // A second `reinit` would replace the data that this one may leave in place.
+    let Some(_claim) = actor.world.claim("queued reinit") else {
+        return Ok(());
+    };
+    // The members of a new cluster clone without taking turns.
+    if actor
+        .world
+        .operator()
+        .status()
+        .await
+        .is_ok_and(|status| status["epoch"] == 1)
+    {
+        primary::switchover(actor.fork()).await?;
+    }
     let cause = restarts::reinit(actor.fork());
     when(
         actor,
@@ -158,7 +174,7 @@ pub(super) async fn restart_during_reinit<'a>(mut actor: Actor<'a>) -> Result<()
                 .iter()
                 .filter(|host| host.index != cloning.index);
             let host = others.find(|host| host.is_standby()).unwrap_or(cloning);
-            let stall = faults::stall(world, cloning, "pg_basebackup", Duration::from_secs(3));
+            let stall = faults::stall(world, cloning, BASE_BACKUP, Duration::from_secs(3));
             let reinit = restarts::reinit(actor.aimed_at(host));
             let restart = async {
                 world.hold(actor.millis(300..1_500)).await;

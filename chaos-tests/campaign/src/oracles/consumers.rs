@@ -84,8 +84,10 @@ pub(super) fn switchovers_keep_slots(evidence: &Evidence<'_>) -> Result<()> {
                     && handover.contains(fault.period.from);
                 could_not_wait || hit_target
             });
-            let drill_passed =
-                command.is_some_and(|it| it.line.starts_with("rehearse") && it.is_done());
+            let drill_passed = invocations.iter().any(|it| {
+                let is_own = by == "rehearsal" || it.is_requester(by);
+                is_own && it.line.starts_with("rehearse") && it.is_done() && it.period.contains(at)
+            });
             ensure!(
                 is_allowed || (is_forced && !drill_passed),
                 "the switchover of epoch {} by {by} lost a slot: {}",

@@ -62,6 +62,8 @@ pub(crate) fn prepare<'a>(
     let mut main = options(features.data_members() + usize::from(features.has(Feature::Witness)))
         .in_namespaces()
         .initial("sync.mode", features.sync_mode())
+        // A clone must last long enough for other actions to meet it.
+        .initial("clone.max_rate", "12MiB")
         .initial("rehearse.wait", "5s");
     main.secret = features.has(Feature::Secret);
     main.tls = features.has(Feature::Tls);
@@ -167,10 +169,7 @@ fn configure(world: &World<'_>, host: &Host, member: &mut Member) -> anyhow::Res
 
 fn configure_postgres(world: &World<'_>, label: &str, member: &mut Member) -> anyhow::Result<()> {
     member.set_flag("--pg-bin-dir", &world.postgres_bin.to_string_lossy());
-    // Small segments are cheap to copy and to archive, and a light load still fills some.
-    member
-        .flags
-        .push("--initdb-args=--wal-segsize=2".to_owned());
+
     if world.features.has(Feature::Tablespace) {
         let own = create_dir(world, &format!("{label}.tablespace"))?;
         member.private_mount = Some((own, world.root.join("tablespace")));
