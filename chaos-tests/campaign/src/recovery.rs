@@ -53,6 +53,18 @@ pub(crate) async fn wait_doctor_clean(world: &World<'_>) -> anyhow::Result<()> {
             operator.run("restart --pending --yes").await?;
         }
         let findings = operator.current_findings().await?;
+        // pgha repeats these only after 10 minutes or more, so the operator follows the hint.
+        for (words, line) in [
+            ("last backup failed", "backup now --yes"),
+            ("restore", "backup prove"),
+        ] {
+            if findings
+                .iter()
+                .any(|it| it.check.starts_with("backup") && it.text.contains(words))
+            {
+                operator.run(line).await?;
+            }
+        }
         if !findings.is_empty() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -96,6 +108,9 @@ pub(crate) async fn wait_converged(world: &World<'_>) -> anyhow::Result<BTreeSet
 /// Checks that the backups and the archived WAL restore all rows, across every timeline.
 pub(crate) async fn check_restore(world: &World<'_>, rows: usize) -> anyhow::Result<()> {
     let operator = world.operator();
+    if world.backup_labels().is_empty() {
+        operator.insist("backup now --yes").await?;
+    }
     world
         .execute("SELECT pg_create_restore_point('final')")
         .await?;

@@ -127,6 +127,17 @@ impl World<'_> {
         Ok(path.display().to_string())
     }
 
+    /// The labels of the complete backups in the repository.
+    pub(crate) fn backup_labels(&self) -> BTreeSet<String> {
+        let list = |path| std::fs::read_dir(path).into_iter().flatten().flatten();
+        list(self.root.join("repository/backup"))
+            .flat_map(|stanza| list(stanza.path()))
+            .filter(|backup| backup.path().join("backup.manifest").exists())
+            .filter_map(|backup| backup.file_name().into_string().ok())
+            .filter(|label| label != "latest")
+            .collect()
+    }
+
     /// Polls until `probe` finds something, the time is over, or the recovery begins.
     pub(crate) async fn watch<T>(
         &self,
