@@ -15,7 +15,7 @@ use pgha_sim::shrink::shrink;
 /// has five, two have a witness and one has a single member.
 const SEEDS: u64 = 2000;
 /// The first seed of a range that reaches full coverage.
-const FIRST_SEED: u64 = 2000;
+const FIRST_SEED: u64 = 0;
 /// The minimum number of eventful runs.
 const EVENTFUL_MIN: u64 = 450;
 /// How many of the runs whose faults are harmless to the primary (one in 30) are checked in detail.

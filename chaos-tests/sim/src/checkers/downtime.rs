@@ -9,7 +9,7 @@ use crate::checkers::failure::Failure;
 use crate::faults::fault::PermanentFault;
 use crate::model::World;
 use crate::model::event::Session;
-use crate::time::{MS, Nanos};
+use crate::time::{MS, Nanos, SECOND};
 
 /// A stall of PostgreSQL is noticed only after this long.
 const TOLERANCE_MS: u64 = 2000;
@@ -22,8 +22,8 @@ pub(super) struct WritableTimes {
     /// The last time that it acknowledged one.
     acknowledged: BTreeMap<Epoch, Nanos>,
     last_commit: Nanos,
-    /// The last two commits that followed a probe.
-    probed: [Nanos; 2],
+    /// The start and end of the latest run in which commits and probes alternated.
+    run: (Nanos, Nanos),
 }
 
 impl WritableTimes {
@@ -40,15 +40,14 @@ impl WritableTimes {
         let n = &world.nodes[session.node];
         let probe = n.sidecar.as_ref().and_then(|it| it.local.probe.as_ref());
         let before = std::mem::replace(&mut self.last_commit, world.now);
-        if probe.is_none_or(|it| it.at <= n.now(before))
-            || world.has_permanent_fault(session.node, PermanentFault::Agent)
-        {
+        if probe.is_none_or(|it| it.at <= n.now(before)) {
             return;
         }
-        if world.now < self.probed[0] + TOLERANCE_MS * MS {
+        if world.now > std::mem::replace(&mut self.run.1, world.now) + SECOND {
+            self.run.0 = world.now;
+        } else if world.now > self.run.0 + SECOND {
             self.acknowledged.insert(session.epoch, world.now);
         }
-        self.probed = [self.probed[1], world.now];
     }
 }
 
@@ -63,7 +62,7 @@ impl Checkers {
             acknowledged,
             ..
         } = &self.writable;
-        let began = accepted.get(&epoch).map_or(world.now, |(first, _)| *first);
+        let began = accepted.get(&epoch).map_or(0, |(first, _)| *first);
         let ended = accepted.range(..epoch).next_back();
         let least = ended.map_or(0, |(_, (_, last))| began.saturating_sub(*last)) / MS;
         let last = acknowledged.range(..epoch).next_back();
@@ -72,7 +71,10 @@ impl Checkers {
         let lease = world.truth.settings.start_wait().as_millis() as u64;
         let tolerance = TOLERANCE_MS + lease / 3;
         let is_true = least <= reported + tolerance && reported <= most + tolerance;
-        if !is_true && !world.profile.excessive_drift {
+        // A hung agent observes nothing, while its gate may still pass commits.
+        let is_blind =
+            (0..world.nodes.len()).any(|it| world.has_permanent_fault(it, PermanentFault::Agent));
+        if !is_true && !is_blind && !world.profile.excessive_drift {
             self.fail(
                 world,
                 Failure::FalseDowntime {
