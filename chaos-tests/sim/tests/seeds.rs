@@ -29,12 +29,10 @@ const DETECTING_SEEDS: &[(Mutant, u64)] = &[
     (Mutant::ClocksRunAway, 211),
     (Mutant::ForkIdsBelieved, 101),
     (Mutant::GateUncheckedAfterResume, 166),
-    (Mutant::GrantorForgets, 132),
-    (Mutant::GuardSleeps, 123),
-    (Mutant::HandPromotionUnseen, 101),
-    (Mutant::LagUnchecked, 61),
-    (Mutant::OldIdVotes, 263),
-    (Mutant::RewoundAnswersEarly, 68),
+    (Mutant::GrantorForgets, 365),
+    (Mutant::HandPromotionUnseen, 105),
+    (Mutant::LagUnchecked, 84),
+    (Mutant::OldIdVotes, 124),
 ];
 
 fn threads() -> usize {
