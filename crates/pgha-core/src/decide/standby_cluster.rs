@@ -114,6 +114,14 @@ fn reconcile_running(input: &Input<'_>, source: &Source, decision: &mut Decision
     }
     let upstream = upstream(input, source);
     let present = input.local.upstream.as_ref();
+    if input.local.rewound.is_some()
+        && present.is_none()
+        && source_upstream(input, source).is_some()
+    {
+        // It was started for an election, and needs the source's WAL to become consistent.
+        stop(input, StopMode::Fast, decision);
+        return decision.set_state(Role::None, MemberState::Stopping, Reason::NotStreaming);
+    }
     // Rewound data cannot change its upstream before it is consistent.
     let must_stay = upstream.is_none() || input.local.rewound.is_some();
     if present.is_some() && (must_stay || present == upstream.as_ref()) {

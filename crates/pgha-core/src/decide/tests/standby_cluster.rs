@@ -295,6 +295,11 @@ fn rewound_data_that_never_becomes_consistent_is_cloned() {
         pinned: None,
     };
     scene.local.rewound = Some(scene.state.epoch);
+    assert_eq!(
+        scene.decide().actions,
+        [Action::Stop(StopMode::Fast)],
+        "it has no upstream"
+    );
     for _ in 0..3 {
         scene.local.begin_job(JobKind::DetachAndReadEnd, Mono::ZERO);
         scene
