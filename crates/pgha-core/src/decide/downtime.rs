@@ -24,6 +24,11 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
     {
         // A frozen sidecar passed no acknowledgements, whatever it finds on waking.
         let was_frozen = at.since(own.at) >= STALL_MIN;
+        // Clients that a pooler or proxy holds have waited since the last commit of the drain.
+        let drained = local
+            .draining_since
+            .map(|since| since.max(local.wal_advanced_at));
+        let at = drained.map_or(at, |drained| drained.min(at));
         own.at = if was_frozen { own.at } else { at };
         own.basis = Basis::Stopped;
     }

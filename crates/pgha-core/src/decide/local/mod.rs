@@ -179,6 +179,8 @@ pub struct Local {
     pub has_proxy_sessions: bool,
     /// Since when the proxies are asked to detach those sessions.
     pub draining_since: Option<Mono>,
+    /// When a probe last found more WAL than the one before.
+    pub wal_advanced_at: Mono,
     /// The last answer from the standby cluster's source.
     pub source: Option<ObservedSource>,
     /// Why the source does not answer, if it does not.

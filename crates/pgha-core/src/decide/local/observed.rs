@@ -156,6 +156,13 @@ impl Local {
             self.synchronous
                 .record_probe(&probe, is_interrupted, self.latency);
         }
+        if self
+            .probe
+            .as_ref()
+            .is_none_or(|before| before.received < probe.received)
+        {
+            self.wal_advanced_at = probe.at;
+        }
         self.probe = Some(probe);
     }
 

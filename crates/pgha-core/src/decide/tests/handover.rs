@@ -6,6 +6,7 @@ use super::fixtures::{at, cluster, expired, held, name, primary, report_of};
 use super::scene::{NOW, Scene};
 use crate::command::{Command, Revoke};
 use crate::decide::*;
+use crate::downtime::{Basis, LastWritable};
 use crate::journal::Cause;
 use crate::report::{MemberState, PoolReport};
 use crate::{Epoch, Mono, Nonce, StartKind, TimelineId};
@@ -268,4 +269,25 @@ fn a_pooler_resumes_once_the_next_primary_serves() {
     };
     assert_eq!(paused(None), Some(scene.index));
     assert_eq!(paused(Some(Epoch(2))), None);
+}
+
+#[test]
+fn the_downtime_begins_with_the_last_commit_of_a_drain() {
+    let ago = |seconds| NOW - Duration::from_secs(seconds);
+    let mut scene = Scene::new();
+    scene.state.level = crate::Level::FIFTH;
+    scene.local.last_writable = Some(LastWritable {
+        epoch: Epoch(1),
+        at: NOW,
+        basis: Basis::Serving,
+        downtime_ms: None,
+    });
+    for (drain, commit, expected) in [(None, 3, 0), (Some(5), 3, 3), (Some(5), 60, 5)] {
+        scene.local.draining_since = drain.map(ago);
+        scene.local.wal_advanced_at = ago(commit);
+        assert_eq!(
+            scene.own_report().last_writable.map(|it| it.at),
+            Some(ago(expected))
+        );
+    }
 }

@@ -274,7 +274,9 @@ impl Agent {
                 SYNC_PROBE_INTERVAL
             }
         });
-        prober.set_probe_interval(interval);
+        // The downtime begins with the last commit of a drain.
+        let draining = self.local.draining_since.map(|_| SYNC_PROBE_INTERVAL);
+        prober.set_probe_interval(interval.or(draining));
     }
 
     pub(in crate::agent) fn handle_synchronized(&mut self, applied: StandbysApplied) {
