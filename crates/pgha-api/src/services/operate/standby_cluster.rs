@@ -2,6 +2,7 @@
 //! to prevent split brain between sites, and shows the operator what would be lost.
 
 use pgha_core::operation::Change;
+use pgha_core::report::MemberState;
 use pgha_core::{ClusterState, Level, Lsn, Secret, Source, SystemIdentifier};
 use pgha_node::context::Joined;
 use pgha_node::postgres::probe_source_addresses;
@@ -94,6 +95,18 @@ pub(super) async fn promote(
     let latest = joined.latest_reports();
     let reports = state.members.keys().filter_map(|name| latest.report(name));
     let best = reports.filter_map(|report| report.received).max();
+    let is_rebuilding = |(name, _)| {
+        let state = latest.report(name).map(|report| report.state);
+        matches!(
+            state,
+            Some(MemberState::Cloning | MemberState::Rewinding | MemberState::Starting)
+        )
+    };
+    if best.is_none() && state.data_members().all(is_rebuilding) {
+        return Err(format!(
+            "no member has consistent data yet, and they may need {name} to get there: wait until one accepts connections"
+        ));
+    }
     let answered = answers
         .iter()
         .filter_map(|(_, answer)| Some(answer.as_ref().ok()?.wal_end));
