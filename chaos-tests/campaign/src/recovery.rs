@@ -56,7 +56,7 @@ pub(crate) async fn wait_doctor_clean(world: &World<'_>) -> anyhow::Result<()> {
         // pgha repeats these only after 10 minutes or more, so the operator follows the hint.
         for (words, line) in [
             ("last backup failed", "backup now --yes"),
-            ("restore", "backup prove"),
+            ("test restore", "backup prove"),
         ] {
             if findings
                 .iter()
