@@ -99,9 +99,8 @@ pub(crate) enum OperationsCommand {
     Cancel {
         /// Operation ID, as shown by `operations list`.
         id: String,
-        /// Accepted for consistency; this command never prompts.
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
 }
 

@@ -41,7 +41,7 @@ fn the_manual_names_every_command_and_option() {
 /// Operations that are complete once the cluster has committed them or the member has received
 /// them, so there is nothing to wait for. `drain` and `member remove` switch over first, because
 /// they are refused for a primary.
-const IMMEDIATE_COMMANDS: [&str; 13] = [
+const IMMEDIATE_COMMANDS: [&str; 12] = [
     "apply",
     "demote-cluster",
     "identity revoke",
@@ -51,7 +51,6 @@ const IMMEDIATE_COMMANDS: [&str; 13] = [
     "member set",
     "drain",
     "undrain",
-    "start",
     "pause",
     "resume",
     // Reports its own progress, and each step can be repeated.

@@ -7,7 +7,7 @@ use pgha_core::operation::RefusalCode;
 use pgha_proto::v1;
 
 use super::change::{print, print_done};
-use super::follow::{fetch, result_of, until_ended};
+use super::follow::{fetch, result_of, submitted_only, until_ended};
 use super::operate::MEMBER_TIMEOUT;
 use crate::cli::operate::OperationsCommand;
 use crate::credentials::caller_name;
@@ -35,7 +35,7 @@ pub(crate) async fn run(session: &Session, command: Option<OperationsCommand>) -
             session.print(&fetch(session, None).await?, |all| table(all))
         }
         Some(OperationsCommand::Follow { id }) => follow(session, id).await,
-        Some(OperationsCommand::Cancel { id, .. }) => cancel(session, id).await,
+        Some(OperationsCommand::Cancel { id, wait }) => cancel(session, id, wait.no_wait).await,
     }
 }
 
@@ -52,13 +52,16 @@ async fn follow(session: &Session, id: String) -> Result {
     print(session, result_of(ended)?)
 }
 
-async fn cancel(session: &Session, id: String) -> Result {
+async fn cancel(session: &Session, id: String, no_wait: bool) -> Result {
     let mut client = session.operate_client().await?;
     let request = v1::CancelRequest {
         id: id.clone(),
         by: caller_name(),
     };
     note(&session.send_once(client.cancel(request)).await?.text);
+    if no_wait {
+        return print(session, submitted_only(session));
+    }
     let ended = until_ended(session, &id, session.timeout_or(MEMBER_TIMEOUT)).await?;
     if ended.reason.as_deref() == Some(RefusalCode::Canceled.as_str()) {
         return print_done(session, format!("{}: {}", ended.title, ended.text));

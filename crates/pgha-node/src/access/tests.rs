@@ -83,6 +83,7 @@ fn callers_are_authorized_by_role() {
             "Raft/",
             "Lease/",
             "Backup/Remote",
+            "Operate/Track",
             "Upgrade/Reach",
             "Readiness/NoteRehearsal",
             "Readiness/Survey",

@@ -29,7 +29,7 @@ fn a_command_of_each_kind_is_made() {
         .iter()
         .map(|command| format!("{:?}", discriminant(command)))
         .collect();
-    assert_eq!((made.len(), kinds.len()), (23, 21));
+    assert_eq!((made.len(), kinds.len()), (23, 23));
 }
 
 pub(super) fn any_command() -> impl Strategy<Value = Command> {
