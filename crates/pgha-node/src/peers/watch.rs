@@ -133,11 +133,17 @@ impl Watch {
         require_secret::record_auth_result(&self.target.address, &reports);
         let reports = reports?;
         let mut reports = reports.into_inner();
-        let mut previous = None;
+        let mut sent = None;
         while let Some(report) = tokio::time::timeout(IDLE_TIMEOUT, reports.message()).await?? {
             let by = self.raft.check_identity(report.identity.as_ref())?;
-            let sent = SendTime::new(previous, Mono::from_nanos(report.sent_nanos), clock::now());
-            previous = Some(sent);
+            // The heartbeats of a starting sidecar must not date the last report of its predecessor.
+            if sent.is_some() || !report.report_json.is_empty() {
+                sent = Some(SendTime::new(
+                    sent,
+                    Mono::from_nanos(report.sent_nanos),
+                    clock::now(),
+                ));
+            }
             self.handle_report(&by, &report, sent)?;
             let reporter = Nonce(report.your_nonce);
             self.rollback_detector
@@ -150,7 +156,7 @@ impl Watch {
         &self,
         by: &Parties,
         report: &v1::Report,
-        sent: SendTime,
+        sent: Option<SendTime>,
     ) -> anyhow::Result<()> {
         let now = clock::now();
         let update = self.target.parse_report(&self.name, by, report)?;
@@ -160,7 +166,7 @@ impl Watch {
         let refused = peer.refused_at.is_some();
         peer.since = ReceivedReport::since_after(peer.since, peer.at, refused, now);
         peer.at = now;
-        peer.sent = sent;
+        peer.sent = sent.unwrap_or(peer.sent);
         peer.last_error = None;
         peer.cluster_reason.clone_from(&report.cluster_reason);
         let came_back = peer.refused_at.take().is_some();
