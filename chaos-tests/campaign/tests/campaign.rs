@@ -25,6 +25,7 @@ const NOT_IN_THE_CAMPAIGN: &[(&str, &[&str])] = &[
             "explain",
             "history",
             "member list",
+            "operations",
             "operations list",
             "pool",
             "quorum show",
