@@ -8,7 +8,7 @@ use super::input::step;
 use super::wal_position::{loss_to_report, wal_position};
 use super::{
     Data, Input, Job, JobKind, Rationale, Tree, clones, declared_slots, downtime, elect, health,
-    is_mine, read_status, standby_cluster, synchronous,
+    is_mine, read_status, slot_copies, standby_cluster, synchronous,
 };
 use crate::command::Opened;
 use crate::journal::TimedStep;
@@ -136,6 +136,7 @@ fn evidence(input: &Input<'_>) -> OperationEvidence {
         requests: local.requests.all().to_vec(),
         needed_slots: declared_slots::needed(input),
         usable_slots: declared_slots::usable(input),
+        expects_restart: slot_copies::expects_restart(input),
     }
 }
 

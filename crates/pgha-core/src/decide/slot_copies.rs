@@ -7,14 +7,18 @@
 use std::time::Duration;
 
 use super::local::{StopMode, UserSlot};
-use super::{Action, Decision, Input, Probe, stop};
-use crate::report::{MemberReport, MemberState, Role};
+use super::{Action, Decision, Input, Probe, Tree, stop};
+use crate::report::{MemberReport, MemberState, Role, SlotReport};
 use crate::settings::{DeclaredSlot, parse_pg_bool};
 use crate::{MemberName, Reason};
 
 /// The delay before retrying a copy that a restart failed to install. Each attempt disconnects
 /// readers.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
+/// An active consumer's slot advances within this time: PostgreSQL logs a point from which decoding
+/// can restart every 15 seconds.
+const CONSUMER_TIMEOUT: Duration = Duration::from_secs(35);
+
 /// Whether this replica should keep slot copies: it streams from the primary, and may be promoted.
 /// Without `hot_standby_feedback`, the primary would remove rows that the copies need.
 pub(super) fn should_keep(input: &Input<'_>, primary: &MemberName, probe: &Probe) -> bool {
@@ -63,6 +67,37 @@ pub(super) fn sync(
             load,
         });
     }
+}
+
+/// Whether this replica is about to restart for a new copy. A consumer that does not read holds the
+/// copy back indefinitely, so that wait counts only just after a start.
+pub(super) fn expects_restart(input: &Input<'_>) -> bool {
+    let (local, state) = (input.local, input.state);
+    let primary = state
+        .primary()
+        .and_then(|record| input.live_report(&record.node));
+    let (Some(primary), Some(probe), Tree::Standby { since, .. }) =
+        (primary, &local.probe, &local.tree)
+    else {
+        return false;
+    };
+    let is_coming = |slot: &SlotReport| {
+        let own = probe.user_slots.iter().find(|own| own.name == slot.name);
+        let tried = local.slot_copies.restarted.as_ref();
+        let has_wal = own
+            .and_then(|own| own.restart_lsn)
+            .is_some_and(|lsn| Some(lsn) <= slot.restart_lsn);
+        matches!(
+            state.settings.slots.get(&slot.name),
+            Some(Some(DeclaredSlot::Logical { .. }))
+        ) && !slot.lost
+            && own.is_none_or(|own| !own.logical)
+            && tried.is_none_or(|(_, names)| !names.contains(&slot.name))
+            && (has_wal || input.now < *since + CONSUMER_TIMEOUT)
+    };
+    !state.paused
+        && should_keep(input, &primary.name, probe)
+        && primary.declared.iter().any(is_coming)
 }
 
 /// Restarts PostgreSQL if that installs new slot copies. Returns true while it stops. The primary

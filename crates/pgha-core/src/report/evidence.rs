@@ -24,6 +24,8 @@ pub struct OperationEvidence {
     /// The declared slots from whose copies a consumer can resume after a promotion.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub usable_slots: BTreeSet<String>,
+    /// A replica: it is about to restart in order to install the copy of a slot.
+    pub expects_restart: bool,
 }
 
 /// See [`OperationEvidence::processes`].

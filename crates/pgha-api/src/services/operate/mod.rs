@@ -247,6 +247,14 @@ fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
         let text = match report.applied_index < last_operation_index {
             true => "has not received the latest command yet",
             false if report.is_busy => "is still running a requested operation",
+            false
+                if report
+                    .evidence
+                    .as_ref()
+                    .is_some_and(|it| it.expects_restart) =>
+            {
+                "has yet to restart for the copy of a logical slot"
+            }
             false => unsettled_replication(state, primary?, report)?,
         };
         Some(v1::Awaited {
