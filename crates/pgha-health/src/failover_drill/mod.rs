@@ -1,6 +1,7 @@
 //! Serves `Readiness`: failover drills, and the primary's prewarm snapshot.
 
 mod obstacle;
+mod operation;
 mod policy;
 mod report;
 mod runner;
@@ -59,7 +60,7 @@ impl Readiness for ReadinessService {
             }
             return joined.relay(&primary, request).await;
         }
-        let drill = runner::start(&self.0, &request.by, request.allow_slot_loss).await?;
+        let drill = operation::start(&self.0, &request.by, request.allow_slot_loss).await?;
         let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
         let monitor = Arc::clone(&self.0);
         tokio::spawn(async move {

@@ -7,21 +7,18 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::StreamExt as _;
 use pgha_core::drill::{Application, DrillReport, SessionCounts, Switchover};
-use pgha_core::operation::{Lock, Obstacle, Outcome, Record};
+use pgha_core::operation::{Obstacle, Outcome};
 use pgha_core::profile::differences;
-use pgha_core::steps::BLOCKED_TIMEOUT;
 use pgha_core::text::single_line;
 use pgha_core::{Epoch, Level, MemberName};
 use pgha_guard::clock;
 use pgha_node::context::Joined;
 use pgha_node::operations::primary_change::PrimaryChange;
-use pgha_node::operations::task::{Cancelable, Task};
-use pgha_node::operations::{commit, requested};
+use pgha_node::operations::task::Task;
+use pgha_node::rpc::RefusalCode;
 use pgha_node::rpc::progress::ProgressFn;
-use pgha_node::rpc::{RefusalCode, Refused};
 use pgha_proto::v1;
 use pgha_proto::v1::outcome::Kind;
-use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -30,7 +27,7 @@ use super::{obstacle, report};
 use crate::doctor::examine;
 use crate::{HealthMonitor, drift, probe};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than a switchover waits for slot copies and for the election together.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -44,133 +41,38 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
 const MISSING_MAX: usize = 20;
 const REASON_CHARS_MAX: usize = 500;
 
-static DRILL_LOCK: Mutex<()> = Mutex::const_new(());
-
 /// Seconds since 1970.
 pub(super) fn now() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default()
 }
 
-/// A drill that has been accepted.
-pub(super) struct Drill {
-    pub(super) task: Task,
-    by: String,
-    allow_slot_loss: bool,
-    /// Below feature level 10, nothing else keeps a second drill out.
-    _lock: MutexGuard<'static, ()>,
+fn truncate(text: &str) -> String {
+    let text = single_line(text);
+    text.chars().take(REASON_CHARS_MAX).collect()
 }
 
-/// Accepts a drill on the primary. An error means that nothing was changed.
-pub(super) async fn start(
-    monitor: &HealthMonitor,
-    by: &str,
-    allow_slot_loss: bool,
-) -> Result<Drill, Status> {
-    let (node, joined) = (&monitor.node, monitor.node.require_joined()?);
-    let record = Record {
-        locks: [Lock::Primary].into(),
-        ..requested(by).record("rehearsal", "failover drill")
-    };
-    let checked = async {
-        commit::check_conflict(joined, &record).await?;
-        let lock = DRILL_LOCK
-            .try_lock()
-            .map_err(|_| "a failover drill is already running: wait for it to finish")?;
-        Ok::<_, Refused>((lock, obstacle::candidates(joined)?))
-    };
-    let (lock, candidates) = match checked.await {
-        Ok(checked) => checked,
-        Err(why) => return Err(commit::refuse(node, &record, why.into()).await),
-    };
-    let record = record
-        .locking(candidates)
-        .locking([node.config.name.clone()]);
-    Ok(Drill {
-        task: Task::start(node, record, Cancelable::Yes).await?,
-        by: by.to_owned(),
-        allow_slot_loss,
-        _lock: lock,
-    })
+pub(super) struct DrillRun<'a> {
+    pub(super) task: &'a Task,
+    pub(super) allow_slot_loss: bool,
+    pub(super) monitor: &'a HealthMonitor,
+    pub(super) joined: &'a Joined,
+    pub(super) on_progress: &'a ProgressFn<'a>,
+    /// The expected epoch. After a change of primary that it did not request, the drill requests no
+    /// more.
+    pub(super) epoch: u64,
+    pub(super) report: DrillReport,
 }
 
-impl Drill {
-    /// Runs the drill, and records its outcome. An error means that the primary was not changed.
+impl DrillRun<'_> {
+    /// Tests the candidates and saves the report. Also returns the reason code in case it has faults.
     pub(super) async fn run(
-        self,
-        monitor: &HealthMonitor,
-        on_progress: &ProgressFn<'_>,
-    ) -> Result<DrillReport, Status> {
-        let joined = monitor.node.require_joined()?;
-        let result = self.test_cluster(monitor, joined, on_progress).await;
-        let outcome = match &result {
-            Ok((report, _)) if report.faults().is_empty() => Outcome::done(report.summary()),
-            Ok((report, code)) => Outcome::failed(*code, report.summary()),
-            Err(status) => commit::as_refusal(status),
-        };
-        self.task.finish(outcome).await;
-        result.map(|(report, _)| report)
-    }
-
-    fn stop_reason(&self, joined: &Joined) -> Option<Outcome> {
-        self.task.stop_reason(&joined.raft.state().borrow().state)
-    }
-
-    /// Returns the members to test, once they have copies of the declared slots.
-    async fn wait_for_slots(
-        &self,
-        joined: &Joined,
-        on_progress: &ProgressFn<'_>,
-    ) -> Result<Vec<MemberName>, Refused> {
-        let (until, mut is_first) = (Instant::now() + BLOCKED_TIMEOUT, true);
-        loop {
-            let candidates = obstacle::candidates(joined)?;
-            let waits = !self.allow_slot_loss && self.stop_reason(joined).is_none();
-            match obstacle::check_slots(joined, &candidates)
-                .err()
-                .filter(|_| waits)
-            {
-                None => return Ok(candidates),
-                Some(why) if Instant::now() >= until => return Err(why),
-                Some(why) if std::mem::take(&mut is_first) => {
-                    on_progress(format!("waiting: {why}"));
-                }
-                Some(_) => sleep(POLL_INTERVAL).await,
-            }
-        }
-    }
-
-    /// Returns the report, and the reason code in case it has faults.
-    async fn test_cluster(
-        &self,
-        monitor: &HealthMonitor,
-        joined: &Joined,
-        on_progress: &ProgressFn<'_>,
-    ) -> Result<(DrillReport, RefusalCode), Status> {
-        let candidates = self.wait_for_slots(joined, on_progress).await?;
-        let epoch = joined.raft.state().borrow().state.epoch.0;
-        if obstacle::primary(joined)? != monitor.node.config.name {
-            return Err(Refused::because(
-                RefusalCode::ChangedMeanwhile,
-                "the primary has just changed: try again",
-            )
-            .into());
-        }
-        let mut run = DrillRun {
-            drill: self,
-            monitor,
-            joined,
-            on_progress,
-            epoch,
-            report: DrillReport {
-                at: now(),
-                primary: monitor.node.config.name.clone(),
-                runs_in: Some(monitor.node.nonce),
-                ..DrillReport::default()
-            },
-        };
+        mut self,
+        by: &str,
+        candidates: Vec<MemberName>,
+    ) -> (DrillReport, RefusalCode) {
         // Record the start first, so that a drill that crashes a sidecar does not start again at once.
-        let stopped = match report::record(monitor, &self.by, &run.report).await {
-            Ok(()) => run.test_candidates(candidates).await.err(),
+        let stopped = match report::record(self.monitor, by, &self.report).await {
+            Ok(()) => self.test_candidates(candidates).await.err(),
             Err(status) => Some(anyhow!("could not record the start: {}", status.message())),
         };
         let obstacle = stopped
@@ -180,35 +82,17 @@ impl Drill {
         let report = DrillReport {
             runs_in: None,
             stopped: stopped.map(|error| truncate(&format!("{error:#}"))),
-            ..run.report
+            ..self.report
         };
         tracing::info!("{}", report.summary());
         // Until the report is saved, the drill seems to run, and no other member can start one.
-        while let Err(status) = report::record(monitor, &self.by, &report).await {
-            on_progress(format!("waiting to save the report: {}", status.message()));
+        while let Err(status) = report::record(self.monitor, by, &report).await {
+            (self.on_progress)(format!("waiting to save the report: {}", status.message()));
             sleep(SAVE_INTERVAL).await;
         }
-        Ok((report, code))
+        (report, code)
     }
-}
 
-fn truncate(text: &str) -> String {
-    let text = single_line(text);
-    text.chars().take(REASON_CHARS_MAX).collect()
-}
-
-struct DrillRun<'a> {
-    drill: &'a Drill,
-    monitor: &'a HealthMonitor,
-    joined: &'a Joined,
-    on_progress: &'a ProgressFn<'a>,
-    /// The expected epoch. After a change of primary that it did not request, the drill requests no
-    /// more.
-    epoch: u64,
-    report: DrillReport,
-}
-
-impl DrillRun<'_> {
     async fn test_candidates(&mut self, candidates: Vec<MemberName>) -> anyhow::Result<()> {
         self.report.unfit = self.find_unfit(&candidates).await;
         let original = self.report.primary.clone();
@@ -216,7 +100,7 @@ impl DrillRun<'_> {
             if self.report.unfit.contains_key(&name) {
                 continue;
             }
-            if let Some(Outcome { text, .. }) = self.drill.stop_reason(self.joined) {
+            if let Some(Outcome { text, .. }) = self.task.stop_reason() {
                 bail!(Obstacle::new(
                     RefusalCode::Canceled,
                     format!("{text} before testing {name}")
@@ -360,8 +244,8 @@ impl DrillRun<'_> {
             to: Some(to.to_string()),
             seen_epoch: Some(self.epoch),
             by: "rehearsal".to_owned(),
-            parent: self.drill.task.id(),
-            allow_slot_loss: self.drill.allow_slot_loss,
+            parent: self.task.id(),
+            allow_slot_loss: self.allow_slot_loss,
             timeout_ms: SWITCHOVER_TIMEOUT.as_secs() * 1000,
             ..Default::default()
         };

@@ -10,7 +10,7 @@ use pgha_postgres::Session;
 use tokio::time::{Instant, sleep};
 
 use super::policy::{OVERDUE_AFTER, QUIET_PERIOD, check_quiet, is_due};
-use super::{obstacle, runner};
+use super::{obstacle, operation, runner};
 use crate::{HealthMonitor, drift, sql};
 
 const NAME: &str = "rehearsal";
@@ -80,7 +80,7 @@ async fn drill_if_quiet(monitor: &HealthMonitor, writes_max: u64) -> anyhow::Res
         obstacle::check_now(monitor.node.require_joined()?)
             .map_err(|why| anyhow::anyhow!("{why}"))?;
         let ran = async {
-            runner::start(monitor, "pgha", false)
+            operation::start(monitor, "pgha", false)
                 .await?
                 .run(monitor, &|_| {})
                 .await

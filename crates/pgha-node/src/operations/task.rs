@@ -74,7 +74,11 @@ impl Task {
     }
 
     /// Why the work should stop: it was canceled, or the cluster has given up on it.
-    pub fn stop_reason(&self, state: &ClusterState) -> Option<Outcome> {
+    pub fn stop_reason(&self) -> Option<Outcome> {
+        self.stop_reason_in(&self.node.joined()?.raft.state().borrow().state)
+    }
+
+    fn stop_reason_in(&self, state: &ClusterState) -> Option<Outcome> {
         let record = state.operations.get(&self.record.id)?;
         let canceled = |by| Outcome::failed(RefusalCode::Canceled, format!("canceled by {by}"));
         record
@@ -95,10 +99,10 @@ impl Task {
         }
         let mut state = self.node.joined()?.raft.state();
         let view = state
-            .wait_for(|view| self.stop_reason(&view.state).is_some())
+            .wait_for(|view| self.stop_reason_in(&view.state).is_some())
             .await
             .ok()?;
-        self.stop_reason(&view.state)
+        self.stop_reason_in(&view.state)
     }
 
     /// Records the outcome.
