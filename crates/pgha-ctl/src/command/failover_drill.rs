@@ -45,7 +45,7 @@ async fn watch(
         let reply = match next_message(session, &mut replies).await? {
             Received::Message(reply) => reply,
             Received::Ended(operation) => {
-                result_of(*operation)?;
+                session.effects.add(&result_of(*operation)?.text);
                 return print_last(session).await;
             }
         };
