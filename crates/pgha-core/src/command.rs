@@ -10,8 +10,8 @@ use crate::operation::{Change, Operation, Update};
 use crate::settings::{SettingError, SettingsChange};
 use crate::sync::SyncSet;
 use crate::{
-    ClusterId, Epoch, ForkId, Generation, Level, Lsn, Member, MemberName, Nonce, RaftId, Secret,
-    Settings, SourceHistory, StartKind, SystemIdentifier, TimelineId,
+    ClusterId, Epoch, ForkId, Generation, Level, Lsn, Member, MemberName, Nonce, OperationId,
+    RaftId, Secret, Settings, SourceHistory, StartKind, SystemIdentifier, TimelineId,
 };
 
 pub use crate::journal::Revoke;
@@ -315,6 +315,13 @@ pub struct Recover {
     /// Who requested it, if known; for display only.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub by: String,
+}
+
+impl Recover {
+    /// The id of the recovery that begins this generation.
+    pub fn operation_id(generation: Generation) -> OperationId {
+        format!("recovery-{generation}").into()
+    }
 }
 
 /// See [`Command::Opened`].

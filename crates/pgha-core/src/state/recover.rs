@@ -73,7 +73,7 @@ impl ClusterState {
             )
         };
         let mut updates: Vec<_> = self.operations.running().map(interrupt).collect();
-        let id = format!("recovery-{}", recover.generation).into();
+        let id = Recover::operation_id(recover.generation);
         let title = format!("quorum recovery on {}", recover.survivor);
         let record = Record {
             members: [recover.survivor.clone()].into(),

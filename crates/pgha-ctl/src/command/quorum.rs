@@ -5,6 +5,8 @@ mod text;
 
 use std::time::Duration;
 
+use pgha_core::Generation;
+use pgha_core::command::Recover;
 use pgha_proto::json::outcome::Recovery;
 use pgha_proto::json::status::Quorum;
 use pgha_proto::v1;
@@ -56,6 +58,10 @@ pub(crate) async fn recover(session: &Session, args: RecoverArgs) -> Result {
     let deadline = Instant::now() + session.timeout;
     let submitted = contact.client.recover_quorum(request);
     let reply = session.send_once(submitted).await?;
+    let id = Recover::operation_id(Generation(reply.generation));
+    session
+        .effects
+        .set_operation(contact.records_operations().then_some(id.0));
     let text = format!(
         "{} is restarting as the only member, in generation {}, epoch {}",
         quorum.name, reply.generation, reply.epoch
