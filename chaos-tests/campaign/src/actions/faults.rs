@@ -153,10 +153,10 @@ pub(super) async fn crash(
 ) -> Result<()> {
     let crash = async {
         // No process may react to the death of another.
-        let frozen = Freezer::freeze(|| all_processes(world, host))?;
-        process::signal_all(&all_processes(world, host), Signal::SIGKILL);
+        let processes = all_processes(world, host);
+        process::signal_all(&processes, Signal::SIGSTOP);
+        process::signal_all(&processes, Signal::SIGKILL);
         host.namespace.kill_all();
-        drop(frozen);
         restart_after(world, host, outage).await
     };
     if is_silent {
