@@ -154,7 +154,7 @@ chaos:
 # The distribution's pgBackRest may be older than PostgreSQL 18.
 campaign:
 	@scripts/install.sh test
-	$(CARGO) build --workspace --bins --test campaign --locked
+	$(CARGO) build --workspace --bin pgha --bin pgha-ctl --bin pgha-campaign --test campaign --locked
 	@postgres=$$(scripts/postgres.sh 18) && tools=$$(scripts/postgres.sh forky) && \
 		$(if $(BIN),PGHA_BIN_DIR=$(abspath $(BIN))) $(BUILT)/pgha-campaign --seed $(SEED) \
 		--newer-postgres "$$postgres" --newer-tools "$${tools%/bin}/tools" \
