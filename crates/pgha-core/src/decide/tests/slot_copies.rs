@@ -8,7 +8,7 @@ use super::primary::serving_with;
 use super::scene::{NOW, Scene};
 use crate::decide::*;
 use crate::report::{MemberReport, MemberState, SlotReport};
-use crate::{Lsn, Reason, TimelineId};
+use crate::{Lsn, Mono, Reason, TimelineId};
 
 const PRIMARY_SLOT_LSN: u64 = 1 << 30;
 
@@ -63,6 +63,22 @@ fn a_physical_slot_keeps_the_wal_until_the_copy_is_there() {
     assert_eq!(compared(&began_too_late), None);
     let there = scene(Some(copy(0x10)), false);
     assert_eq!((kept(&there), compared(&there)), (None, Some((1, 0))));
+}
+
+#[test]
+fn a_replica_reports_the_restart_that_a_copy_needs() {
+    let expects_restart = |own| {
+        let mut scene = scene(Some(own), false);
+        scene.local.tree = Tree::Standby {
+            since: Mono::from_millis(0),
+            pinned: None,
+        };
+        scene.own_report().evidence.unwrap().expects_restart
+    };
+    assert!(expects_restart(user_slot("changes", PRIMARY_SLOT_LSN)));
+    assert!(!expects_restart(copy(PRIMARY_SLOT_LSN)));
+    // The consumer may never read far enough.
+    assert!(!expects_restart(user_slot("changes", PRIMARY_SLOT_LSN + 1)));
 }
 
 /// `ALTER DATABASE shop RENAME TO stock`: the setting still names the shop.
