@@ -1,7 +1,7 @@
 //! What the running command has changed so far. `refused` promises that nothing was, so a later
 //! refusal has to become a failure.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use pgha_proto::OPERATION_HEADER;
@@ -14,6 +14,8 @@ use crate::error::CtlError;
 pub(crate) struct Effects {
     operation: Rc<RefCell<Option<String>>>,
     done: Rc<RefCell<Vec<String>>>,
+    /// Whether the latest operation has succeeded, so that a later error is not its outcome.
+    has_succeeded: Rc<Cell<bool>>,
 }
 
 impl Effects {
@@ -25,6 +27,7 @@ impl Effects {
     /// Notes the id of an operation. `None` before a request whose id is not known yet.
     pub(crate) fn set_operation(&self, id: Option<String>) {
         self.operation.replace(id);
+        self.set_succeeded(false);
     }
 
     /// Notes the operation that a reply or refusal names.
@@ -40,10 +43,18 @@ impl Effects {
     /// Notes a change that was made.
     pub(crate) fn add(&self, text: &str) {
         self.done.borrow_mut().push(text.to_owned());
+        self.set_succeeded(true);
+    }
+
+    pub(crate) fn set_succeeded(&self, has_succeeded: bool) {
+        self.has_succeeded.set(has_succeeded);
     }
 
     /// Completes the error that ends the command.
     pub(crate) fn explain(&self, error: CtlError) -> CtlError {
+        if self.has_succeeded.get() {
+            self.set_operation(None);
+        }
         let done = self.done.borrow().join("; ");
         match (error, self.operation()) {
             (CtlError::OutcomeUnknown(why), Some(id)) => CtlError::StoppedWaiting { why, id },
@@ -65,6 +76,20 @@ impl Effects {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_does_not_name_an_operation_that_succeeded() {
+        let effects = Effects::default();
+        let named = || {
+            let _ = effects.explain(CtlError::Refused("no primary".to_owned()));
+            effects.operation()
+        };
+        effects.set_operation(Some("first".to_owned()));
+        effects.add("the roles were changed");
+        assert_eq!(named(), None);
+        effects.set_operation(Some("second".to_owned()));
+        assert_eq!(named().as_deref(), Some("second"));
+    }
 
     #[test]
     fn a_refusal_after_a_change_is_a_failure() {

@@ -165,10 +165,13 @@ pub(super) async fn until_ended(
 
 /// Follows the operation that the last request has started. `None` if the cluster records none.
 pub(super) async fn follow_recorded(session: &Session, limit: Duration) -> Result<Option<Change>> {
-    match session.effects.operation() {
-        Some(id) => result_of(until_ended(session, &id, limit).await?).map(Some),
-        None => Ok(None),
-    }
+    let Some(id) = session.effects.operation() else {
+        return Ok(None);
+    };
+    session.effects.set_succeeded(false);
+    let done = result_of(until_ended(session, &id, limit).await?)?;
+    session.effects.set_succeeded(true);
+    Ok(Some(done))
 }
 
 /// The command's result for an operation that has ended.

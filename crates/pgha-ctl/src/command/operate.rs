@@ -243,6 +243,7 @@ pub(crate) async fn run_maintenance(session: &Session, command: MaintenanceComma
     }
     let (mut messages, mut failed) = (Vec::new(), None);
     for name in &names {
+        session.effects.set_operation(None);
         match maintain(session, name, what, DryRun::default(), &wait).await {
             Ok(done) => messages.push(done.text),
             Err(error) if matches!(&error, CtlError::FailedWithReason { reason, .. } if reason == "canceled") =>

@@ -94,6 +94,9 @@ async fn apply(
         differences = read_back(session, wanted).await?;
     }
     let has_failed = !dry_run && !differences.is_empty();
+    if has_failed {
+        session.effects.set_operation(None);
+    }
     let outcome = match (dry_run, has_failed) {
         (true, _) => "tried",
         (false, true) => "failed",
@@ -165,6 +168,7 @@ async fn reconcile(
         if !dry_run && !reply.changes.is_empty() {
             session.effects.add("roles or databases were changed");
         }
+        session.effects.set_succeeded(reply.failure.is_none());
         changes.extend(reply.changes);
         differences = reply.differences;
         reply
@@ -174,7 +178,11 @@ async fn reconcile(
     for (name, wanted) in &wanted.tags {
         changes.extend(apply_tags(session, name, wanted, dry_run).await?);
     }
-    changes.extend(settings::merge(session, &wanted.settings, dry_run).await?);
+    let settings = settings::merge(session, &wanted.settings, dry_run).await?;
+    if !dry_run && !settings.is_empty() {
+        session.effects.add("settings were changed");
+    }
+    changes.extend(settings);
     Ok(differences)
 }
 
@@ -192,7 +200,10 @@ async fn apply_objects(
     let mut client = session.contact().await?.objects_client().await?;
     let reply = tokio::time::timeout(session.timeout, client.apply(request)).await;
     match reply.unwrap_or_else(|_| Err(deadline_exceeded())) {
-        Ok(reply) => Ok(reply.into_inner()),
+        Ok(reply) => {
+            session.effects.read_operation(reply.metadata());
+            Ok(reply.into_inner())
+        }
         Err(status) if status.code() == Code::Unimplemented => Err(CtlError::Refused(
             "a member's pgha version is too old to apply roles and databases: upgrade pgha first, \
              see `pgha-ctl upgrade --check`"
