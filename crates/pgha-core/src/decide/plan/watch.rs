@@ -43,6 +43,8 @@ pub(super) fn watch(
         if let Some(opened) = opened {
             return decision.propose(Command::Opened(opened));
         }
+        // The previous primary forgets its measurement once this one serves.
+        journal_downtime(input, reports, decision);
         if let Some(holder) = holder.filter(|report| report.integrity.forbids_writes()) {
             let why = holder.promotion_blocker().unwrap_or_default();
             let text = format!("{}: {why}", record.node);
@@ -60,7 +62,7 @@ pub(super) fn watch(
     }
     journal_losses(input, reports, decision);
     synchronous::reconcile(input, record, holder, decision);
-    journal_downtime(input, holder, decision);
+    journal_downtime(input, reports, decision);
     manage_handover(input, reports, record, holder, decision);
     major_upgrade::advance(input, record, decision);
     if let Some(holder) = holder {
@@ -72,13 +74,16 @@ pub(super) fn watch(
     automatic::revert_failing_parameter(input, reports, decision);
 }
 
-/// Journals the downtime that the new primary has measured.
-fn journal_downtime(input: &Input<'_>, holder: Option<&MemberReport>, decision: &mut Decision) {
+/// Journals the downtime that a primary has measured, even if it has stepped down since.
+fn journal_downtime(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
+    let is_awaited = |last: &LastWritable| {
+        let mut entries = input.state.journal.iter().rev();
+        last.is_firsthand() && entries.any(|it| it.epoch == last.epoch && it.awaits_writes)
+    };
+    let mut reported = reports.all_fresh().filter_map(|it| it.last_writable);
     if let Some(LastWritable {
         epoch, downtime_ms, ..
-    }) = holder.and_then(|it| it.last_writable)
-        && epoch == input.state.epoch
-        && input.state.awaits_writes()
+    }) = reported.find(is_awaited)
     {
         decision.propose(Command::Writable { epoch, downtime_ms });
     }

@@ -291,3 +291,24 @@ fn the_downtime_begins_with_the_last_commit_of_a_drain() {
         );
     }
 }
+
+#[test]
+fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
+    let (epoch, downtime_ms) = (Epoch(1), Some(2000));
+    let mut scene = Scene::new();
+    scene.state.level = crate::Level::FIFTH;
+    scene.state.journal[0].awaits_writes = true;
+    scene.promote_n3(false);
+    let expected = Action::Propose(Box::new(Command::Writable { epoch, downtime_ms }));
+    for (basis, is_journaled) in [(Basis::LastContact, false), (Basis::Stopped, true)] {
+        let mut former = report_of(2);
+        former.last_writable = Some(LastWritable {
+            epoch,
+            at: NOW,
+            basis,
+            downtime_ms,
+        });
+        scene.receive(former);
+        assert_eq!(scene.decide().actions.contains(&expected), is_journaled);
+    }
+}
