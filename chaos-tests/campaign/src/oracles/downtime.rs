@@ -57,7 +57,10 @@ fn check_gap(
     for (change, at) in changes {
         let (epoch, is_planned) = (change.entry.epoch, change.is_completed_switchover());
         let Some(reported) = change.downtime_ms.map(Duration::from_millis) else {
-            let is_known = is_planned && !journal.has_fault(|fault| fault.period.overlaps(gap));
+            // Only the new primary has the measurement until its next report has arrived.
+            let unreported = Period::new(gap.from, gap.until + TOLERANCE);
+            let is_known =
+                is_planned && !journal.has_fault(|fault| fault.period.overlaps(unreported));
             ensure!(
                 !(is_known && evidence.has_operations),
                 "the switchover of epoch {epoch} has no downtime"
