@@ -299,6 +299,7 @@ fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
     scene.state.level = crate::Level::FIFTH;
     scene.state.journal[0].awaits_writes = true;
     scene.promote_n3(false);
+    scene.since.phase = NOW;
     let expected = Action::Propose(Box::new(Command::Writable { epoch, downtime_ms }));
     for (basis, is_journaled) in [(Basis::LastContact, false), (Basis::Stopped, true)] {
         let mut former = report_of(2);
