@@ -57,7 +57,10 @@ pub(super) async fn read(monitor: &HealthMonitor, server: ServerInfo) -> anyhow:
     // A hung disk blocks only this thread.
     let with_files = tokio::task::spawn_blocking(move || {
         add_files(&mut profile, &local.layout.data_dir, &server.inventory);
-        add_certificate(&mut profile, &local, &view.state);
+        // Until its PostgreSQL has served, a new member may have neither the settings nor the data.
+        if profile.postgres.is_some() {
+            add_certificate(&mut profile, &local, &view.state);
+        }
         profile
     });
     Ok(with_files.await?)
