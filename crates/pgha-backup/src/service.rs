@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::operation::{Outcome, OutcomeKind, Record};
-use pgha_core::{MemberName, TimelineId};
+use pgha_core::{MemberKind, MemberName, TimelineId};
 use pgha_node::access;
 use pgha_node::context::Node;
 use pgha_node::operations::requested;
@@ -14,6 +14,7 @@ use pgha_node::rpc::RpcResult;
 use pgha_node::rpc::progress::{ProgressStream, progress_response, send_progress, send_result};
 use pgha_node::rpc::tunnel::RemoteStream;
 use pgha_proto::v1;
+use pgha_proto::v1::backup_client::BackupClient;
 use pgha_proto::v1::backup_server::Backup;
 use pgha_proto::v1::run_backup_request::What;
 use pgha_tls::Role;
@@ -47,6 +48,23 @@ impl BackupService {
                 "{name} has no backup repository: set backup.repository on every member"
             ))
         })
+    }
+
+    /// A witness needs no access to the repository.
+    async fn list_on_data_member(&self) -> RpcResult<v1::ListBackupsReply> {
+        let joined = self.node.require_joined()?;
+        let view = joined.raft.state().borrow().clone();
+        let reports = joined.latest_reports();
+        let found = view.state.members.iter().find(|(name, member)| {
+            member.kind == MemberKind::Data && reports.report(name).is_some()
+        });
+        let none = "no data member is reachable: see `pgha-ctl status`";
+        let (name, _) = found.ok_or_else(|| Status::failed_precondition(none))?;
+        let peer = joined.connect_to_member(name).await?;
+        let reply = BackupClient::new(peer.channel)
+            .list(v1::ListBackupsRequest {})
+            .await?;
+        Ok(Response::new(reply.into_inner()))
     }
 
     /// The member that has to run the request, unless that is this one.
@@ -178,6 +196,9 @@ impl Backup for BackupService {
         &self,
         _request: Request<v1::ListBackupsRequest>,
     ) -> RpcResult<v1::ListBackupsReply> {
+        if self.backups.is_none() && self.node.server.is_none() {
+            return self.list_on_data_member().await;
+        }
         let listed = list::list(self.backups()?, self.node.require_joined()?).await;
         Ok(Response::new(listed.map_err(Status::failed_precondition)?))
     }

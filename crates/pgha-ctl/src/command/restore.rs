@@ -76,7 +76,8 @@ async fn run_on(session: &Session, member: &str, what: What) -> Result<Done> {
 
 async fn pending_restore(session: &Session) -> Result<Restored> {
     let restored = list(session).await?.restored;
-    let none = "no restore is pending: run `pgha-ctl restore --to TIME` first";
+    let none =
+        "no restore is pending on a reachable member: run `pgha-ctl restore --to TIME` first";
     restored.ok_or_else(|| CtlError::Refused(none.to_owned()))
 }
 
