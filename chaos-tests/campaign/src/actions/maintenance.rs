@@ -13,8 +13,12 @@ pub(super) async fn reload(mut actor: Actor<'_>) -> Result<()> {
     };
     let before = reloads();
     let reload = actor.command(&format!("reload {}", host.name)).await?;
+    // For a stopped PostgreSQL, the command promises only that the next start loads the files.
+    let is_deferred = reload.result["text"]
+        .as_str()
+        .is_some_and(|text| text.ends_with("when it starts"));
     ensure!(
-        !reload.is_done() || reloads() != before,
+        !reload.is_done() || is_deferred || reloads() != before,
         "{reload} is done, but PostgreSQL logged no reload"
     );
     Ok(())
