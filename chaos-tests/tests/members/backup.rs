@@ -71,6 +71,32 @@ async fn write(port: &Target, text: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_witness_without_a_repository_lists_backups() -> anyhow::Result<()> {
+    if skip_if_missing("a_witness_without_a_repository_lists_backups", PGBACKREST) {
+        return Ok(());
+    }
+    let mut cluster = Cluster::prepare(ClusterOptions::new(2).initial("lease_ms", 4_000))?;
+    let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
+    let repository = cluster.scratch.path().join("repository");
+    cluster.account.create_dir(&repository, 0o700)?;
+    enable_backups(&mut cluster.members[0], &path_string(&repository));
+    cluster.members[1].flags.push("--witness".to_owned());
+    for member in &mut cluster.members {
+        member.set_flag(SECRET_FLAG, &path_string(&secret));
+        member.start()?;
+    }
+    let witness = cluster.ctl_of("n2")?;
+    wait::until("the first backup", TIMEOUT, || async {
+        let listed: serde_json::Value = witness.json(&["backup", "list"]).await?;
+        ensure!(listed["restorable_from"].is_string(), "{listed}");
+        Ok(())
+    })
+    .await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
     if skip_if_missing("data_is_restored_after_losing_all_members", PGBACKREST) {
         return Ok(());
