@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{Local, Probe};
-use crate::Mono;
+use crate::{Lsn, Mono};
 
 /// After a receiver that exited sooner than this, the next counts as streaming only once it has
 /// lasted this long.
@@ -20,6 +20,8 @@ pub struct Receivers {
     last: Option<(u64, Mono, Mono)>,
     /// How many receivers exited early since the last stable one.
     early_exits: u32,
+    /// Where the upstream last ended the stream of that receiver, and how often it did so there.
+    stream_ends: (Lsn, u32),
 }
 
 impl Receivers {
@@ -35,13 +37,18 @@ impl Receivers {
         let ended = self.last.filter(|(id, ..)| Some(*id) != probe.receiver);
         if let Some((_, since, until)) = ended {
             self.last = None;
+            self.stream_ends.1 = 0;
             // Its state between two probes, which may be a second apart, is unknown.
             if until < since + STABLE_AFTER {
                 self.early_exits += 1;
                 detached.get_or_insert(since);
             }
         }
+        if self.stream_ends.0 != probe.received {
+            self.stream_ends = (probe.received, 0);
+        }
         let Some(id) = probe.receiver.filter(|_| probe.streaming) else {
+            self.stream_ends.1 += u32::from(self.last.is_some() && detached.is_none());
             return false;
         };
         let (_, since, until) = self.last.get_or_insert((id, probe.at, probe.at));
@@ -49,7 +56,8 @@ impl Receivers {
         if probe.at >= *since + STABLE_AFTER {
             self.early_exits = 0;
         }
-        self.early_exits == 0
+        // On a timeline that the upstream left earlier, one receiver starts again and again.
+        self.early_exits == 0 && self.stream_ends.1 < REJECTIONS_MIN
     }
 }
 
@@ -112,6 +120,22 @@ mod tests {
         };
         local.record_probe(waits);
         local.record_probe(probe_at(30, Some(1)));
+        assert_eq!(local.detached_since, None);
+    }
+
+    #[test]
+    fn a_receiver_that_restarts_without_progress_does_not_count_as_streaming() {
+        let mut local = attached_standby();
+        for second in 1..=20 {
+            let mut probe = probe_at(second * 1000, Some(1));
+            probe.streaming = second % 2 == 0;
+            local.update_receiver(&probe);
+        }
+        assert_eq!(local.detached_since, Some(Mono::from_millis(7000)));
+        assert!(!local.receivers.are_rejected());
+        let mut probe = probe_at(21_000, Some(1));
+        probe.received = Lsn(probe.received.0 + 1);
+        local.update_receiver(&probe);
         assert_eq!(local.detached_since, None);
     }
 
