@@ -159,6 +159,8 @@ async fn maintenance_under_load() -> anyhow::Result<()> {
         let runs = !member.postgres_processes().is_empty();
         anyhow::ensure!(!runs, "PostgreSQL of {} still runs", member.name);
     }
+    let rolling = ctl.run(&["restart", "--rolling", "--yes"]).await?;
+    rolling.assert_refused(1, &[])?;
     ctl.run_ok(&["start", "--all"]).await?;
     cluster.wait_healthy(TIMEOUT).await?;
     let off = "automatic failover is paused";

@@ -15,7 +15,7 @@ use crate::cli::operate::RestartArgs;
 use crate::cli::{DryRun, SlotLoss, WaitArgs};
 use crate::confirm::Permission;
 use crate::credentials::caller_name;
-use crate::error::Result;
+use crate::error::{CtlError, Result};
 use crate::output::note;
 use crate::session::{Contact, Session};
 
@@ -63,11 +63,17 @@ pub(super) async fn rolling(
     version: Option<&str>,
 ) -> Result<Option<String>> {
     let waits = |member: &&v1::MemberStatus| !args.pending || !member.restart_pending.is_empty();
+
+    let names = data_members(&contact).filter(|member| waits(member) && !is_stopped(member));
+    let names: Vec<String> = names.map(|member| member.name.clone()).collect();
+    if names.is_empty() && !args.pending {
+        return Err(CtlError::Refused(
+            "every data member is stopped: run `pgha-ctl start --all`".to_owned(),
+        ));
+    }
     for member in data_members(&contact).filter(is_stopped) {
         note(&format!("skipping {}: it is stopped", member.name));
     }
-    let names = data_members(&contact).filter(|member| waits(member) && !is_stopped(member));
-    let names: Vec<String> = names.map(|member| member.name.clone()).collect();
     if names.is_empty() {
         return Ok(None);
     }
