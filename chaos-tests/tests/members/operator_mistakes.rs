@@ -187,7 +187,8 @@ async fn tablespaces_survive_missing_directories_clone_and_rewind() -> anyhow::R
         session.run(&create).await?;
         session.run("DROP TABLESPACE fast").await?;
         fs::remove_dir_all(&place)?;
-        ctl.run_ok(&["start", &one, &other]).await?;
+        // Without the directory, PostgreSQL exits before or just after it accepts connections.
+        ctl.run_ok(&["start", &one, &other, "--no-wait"]).await?;
         if parent == &shut {
             for name in [&one, &other] {
                 until_detail(&cluster, name, &[&path_string(&place), "create it"]).await?;
