@@ -8,9 +8,10 @@ use pgha_harness::member::Component;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use serde_json::Value;
 
+use crate::access::{SECRET_FLAG, new_secret};
 use crate::helpers::{
-    TIMEOUT, assert_prints, finish_converged, primary_first, set, until_no_quorum, until_prints,
-    until_state,
+    TIMEOUT, assert_prints, finish_converged, path_string, primary_first, set, until_no_quorum,
+    until_prints, until_state,
 };
 
 /// Runs a command line, and checks its outcome and reason, such as `refused conflict`.
@@ -182,4 +183,31 @@ async fn a_slot_without_copies_holds_back_a_switchover_and_fails_a_drill() -> an
     let drained = expect(&ctl, &format!("drain {primary} --allow-slot-loss"), "done").await?;
     assert_eq!(drained["entry"]["previous_primary"], *primary);
     finish_converged(cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operation_is_followed_across_a_secret_rotation() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::new(2))?;
+    let secret = new_secret(cluster.scratch.path(), "secret", &cluster.account)?;
+    for member in &mut cluster.members {
+        member.set_flag(SECRET_FLAG, &path_string(&secret));
+        member.start()?;
+    }
+    cluster.wait_healthy(TIMEOUT).await?;
+    let ctl = Ctl {
+        secret: Some(secret),
+        ..cluster.ctl()
+    };
+    let [_, replica] = primary_first(&cluster).await?;
+    set(&cluster, &["clone.max_rate=256KiB"]).await?;
+    let id = submit(&ctl, &format!("reinit {replica}")).await?;
+    let rotate_and_cancel = async {
+        until_state(&cluster, &replica, "cloning").await?;
+        expect(&ctl, "secret rotate --yes", "done").await?;
+        expect(&ctl, &format!("operations cancel {id}"), "done").await
+    };
+    let follow = format!("operations follow {id}");
+    tokio::try_join!(expect(&ctl, &follow, "failed canceled"), rotate_and_cancel)?;
+    cluster.finish();
+    Ok(())
 }

@@ -44,6 +44,7 @@ async fn main() -> ExitCode {
         given_timeout: cli.timeout,
         output: cli.output,
         effects: effects::Effects::default(),
+        credentials: cli.proof.clone(),
     };
     let (hint_command, is_operation) = (command.hint_command(), command.is_operation());
     let is_check = matches!(command, Command::Check(_));

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use crate::cli::CredentialArgs;
 use crate::effects::Effects;
 use crate::endpoint::Endpoint;
 use crate::error::{CtlError, Result};
@@ -46,6 +47,7 @@ pub(crate) struct Session {
     pub(crate) given_timeout: Option<Duration>,
     pub(crate) output: Output,
     pub(crate) effects: Effects,
+    pub(crate) credentials: CredentialArgs,
 }
 
 /// A connection to a live member, with its view of the cluster.

@@ -5,12 +5,13 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{CertificateError, ClientConfig};
@@ -153,11 +154,11 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A process acts as one member or person on all its connections.
-static DEFAULT_DIALER: OnceLock<Dialer> = OnceLock::new();
+static DEFAULT_DIALER: RwLock<Dialer> = RwLock::new(Dialer::Open);
 
-/// Makes this process authenticate with `dialer`. Only the first call has an effect.
+/// Makes this process authenticate with `dialer` on new connections.
 pub fn set_default_dialer(dialer: Dialer) {
-    let _ = DEFAULT_DIALER.set(dialer);
+    *DEFAULT_DIALER.write() = dialer;
 }
 
 /// Calls [`Dialer::open`] on this process's default dialer.
@@ -170,8 +171,8 @@ pub fn open_lazy(endpoint: &Endpoint) -> Channel {
     default_dialer().open_lazy(endpoint)
 }
 
-fn default_dialer() -> &'static Dialer {
-    DEFAULT_DIALER.get().unwrap_or(&Dialer::Open)
+fn default_dialer() -> Dialer {
+    DEFAULT_DIALER.read().clone()
 }
 
 /// Certificate, key, and the authority by which members are recognised.

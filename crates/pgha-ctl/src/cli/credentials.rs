@@ -8,7 +8,7 @@ use pgha_tls::Role;
 use super::{DryRun, WaitArgs};
 
 /// Credentials. On a member's host, root and the account that runs pgha need none.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct CredentialArgs {
     /// Identity file from `identity new`, for a cluster that has a secret.
     #[arg(long, value_name = "FILE", env = "PGHA_IDENTITY", global = true)]

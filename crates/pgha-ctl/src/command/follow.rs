@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Response, Status, Streaming};
 
 use crate::cli::WaitArgs;
+use crate::credentials;
 use crate::error::{CtlError, Result};
 use crate::output::{note, on_one_line};
 use crate::session::{Session, change_error};
@@ -153,7 +154,11 @@ pub(super) async fn until_ended(
                 }
             }
             Ok(Ok(None)) => "the member that answers has no record of it".clone_into(&mut state),
-            Ok(Err(error)) => state = error.to_string(),
+            Ok(Err(error)) => {
+                state = error.to_string();
+                // `secret rotate` may have rewritten the file. If it is unreadable, the old secret stays.
+                let _ = credentials::install(&session.credentials);
+            }
             Err(_) => {}
         }
         sleep(POLL_INTERVAL).await;
