@@ -169,6 +169,13 @@ pub(super) fn await_running(view: &View<'_>, record: &Record, name: &MemberName)
     if report.replayed.is_none() || is_leaving {
         return unfinished(report);
     }
+    // A standby accepts connections first, and only then meets WAL that it cannot replay.
+    if report.catches_up && view.serving_primary().is_ok() {
+        return Err(Obstacle::new(
+            RefusalCode::NotStreaming,
+            format!("{name} has not replayed the primary's WAL yet"),
+        ));
+    }
     Ok(finish(format!("PostgreSQL on {name} is running")))
 }
 

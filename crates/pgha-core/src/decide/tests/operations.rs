@@ -272,6 +272,18 @@ fn a_stop_needs_a_later_report_without_processes() {
 }
 
 #[test]
+fn a_start_fails_if_the_replica_exits_while_it_catches_up() {
+    let mut scene = cluster();
+    start_change(&mut scene, Change::Start([name(3)].into()));
+    scene.evidence(3).index = scene.index;
+    (scene.peer(3).replayed, scene.peer(3).catches_up) = (Some(crate::Lsn(1)), true);
+    assert_eq!(scene.settle().outcome, None);
+    scene.peer(3).state = MemberState::Failed;
+    scene.stay_blocked(45);
+    scene.assert_ends(OutcomeKind::Failed, "not_streaming");
+}
+
+#[test]
 fn starting_the_primary_of_a_paused_cluster_begins_an_election() {
     let mut scene = cluster();
     scene.state.paused = true;
