@@ -13,7 +13,9 @@ use super::follow::follow;
 use super::switchover::{fail_over, switch_over};
 use super::{commit, requested, timeout_or_default_ms};
 use crate::context::{Node, PeerConnection};
-use crate::rpc::progress::{ProgressSender, ProgressStream, progress_response, send_result};
+use crate::rpc::progress::{
+    ProgressSender, ProgressStream, progress_response, send_final, send_result,
+};
 use crate::rpc::{RpcResult, is_outcome_unknown, unknown_if_unanswered};
 
 /// The Raft leadership moves once after a change of primary. If it keeps moving, an operator has to
@@ -156,12 +158,6 @@ impl PrimaryChange {
             text: status.message().to_owned(),
             ..v1::Outcome::default()
         };
-        let _ = sender
-            .send(Ok(v1::Progress {
-                text: String::new(),
-                outcome: Some(outcome),
-                operation,
-            }))
-            .await;
+        send_final(sender, operation, outcome).await;
     }
 }

@@ -25,12 +25,7 @@ pub async fn send_outcome(sender: &ProgressSender, kind: Kind, text: String) {
         text,
         ..v1::Outcome::default()
     };
-    let _ = sender
-        .send(Ok(v1::Progress {
-            outcome: Some(outcome),
-            ..v1::Progress::default()
-        }))
-        .await;
+    send_final(sender, None, outcome).await;
 }
 
 /// Ends the stream of an operation.
@@ -51,6 +46,14 @@ pub async fn send_result(
         entry,
         reason: outcome.reason.unwrap_or_default(),
     };
+    send_final(sender, operation, outcome).await;
+}
+
+pub(crate) async fn send_final(
+    sender: &ProgressSender,
+    operation: Option<String>,
+    outcome: v1::Outcome,
+) {
     let _ = sender
         .send(Ok(v1::Progress {
             text: String::new(),
