@@ -345,6 +345,9 @@ async fn a_second_backup_waits_and_replicas_archive_after_a_switchover() -> anyh
             "{log}"
         );
     }
+    // The backup has to wait for the new primary's first checkpoint.
+    ctl.run_ok(&["switchover", "--yes"]).await?;
+    ctl.run_ok(&now).await?;
     cluster.finish();
     Ok(())
 }
