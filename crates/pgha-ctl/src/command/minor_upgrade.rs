@@ -35,7 +35,8 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
             "{name} has not reported its PostgreSQL version: it must be up and running pgha 0.4.0 or later"
         ))
     };
-    let status = wait::until(session, session.timeout, unknown).await?;
+    let contact = wait::contact_when(session, session.timeout, unknown).await?;
+    let status = Status::from(contact.status.clone());
     let versions = data_members(&status).filter_map(|it| Some((it.name.as_str(), installed(it)?)));
     let version = common_version(&versions.collect::<Vec<_>>())?;
     let options = RestartArgs {
@@ -48,15 +49,7 @@ pub(super) async fn run(session: &Session, args: &PostgresArgs) -> Result {
         },
         ..restart::PENDING_ARGS
     };
-    match restart::rolling(
-        session,
-        session.contact().await?,
-        permission,
-        &options,
-        Some(version),
-    )
-    .await?
-    {
+    match restart::rolling(session, contact, permission, &options, Some(version)).await? {
         None => print_done(
             session,
             format!("every member already runs the installed PostgreSQL {version}"),

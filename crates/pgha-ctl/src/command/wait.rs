@@ -9,11 +9,10 @@ use pgha_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-use super::status;
 use crate::cli::{Goal, WaitForArgs};
 use crate::error::{CtlError, Result};
 use crate::output::note;
-use crate::session::{Session, change_error, deadline_exceeded};
+use crate::session::{Contact, Session, change_error, deadline_exceeded};
 
 /// Time between two requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -100,13 +99,22 @@ fn joining(status: &Status, goal: Goal) -> Option<String> {
 pub(super) async fn until(
     session: &Session,
     within: Duration,
-    mut missing: impl FnMut(&Status) -> Option<String>,
+    missing: impl FnMut(&Status) -> Option<String>,
 ) -> Result<Status> {
+    Ok(contact_when(session, within, missing).await?.status.into())
+}
+
+/// Like [`until`], for a command that acts on the status: a second one could lack what was awaited.
+pub(super) async fn contact_when(
+    session: &Session,
+    within: Duration,
+    mut missing: impl FnMut(&Status) -> Option<String>,
+) -> Result<Contact> {
     let deadline = Instant::now() + within;
     loop {
-        let status = status::fetch(session).await?;
-        let Some(missing) = missing(&status) else {
-            return Ok(status);
+        let contact = session.contact().await?;
+        let Some(missing) = missing(&contact.status.clone().into()) else {
+            return Ok(contact);
         };
         if Instant::now() >= deadline {
             return Err(CtlError::TimedOut(missing));
