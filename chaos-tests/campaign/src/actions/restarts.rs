@@ -50,8 +50,11 @@ async fn restart_all(mut actor: Actor<'_>, line: &str, due: Postmasters<'_>) -> 
                     .period
                     .overlaps(restart.period.starting_earlier(LONGEST_FAULT))
         });
+        let unchecked = format!("{} is unreachable and was not checked", host.name);
         ensure!(
-            !postmaster.is_running() || may_be_skipped,
+            !postmaster.is_running()
+                || may_be_skipped
+                || restart.result.to_string().contains(&unchecked),
             "{restart} is done, but {} has its old postmaster",
             host.name
         );

@@ -44,12 +44,24 @@ pub(crate) async fn run(session: &Session, args: RestartArgs) -> Result {
             (false, false) => print_done(session, format!("{name} was restarted")),
         };
     }
+    // An unreachable member shows no pending restart, whether it has one or not.
+    let is_unchecked = |member: &&v1::MemberStatus| {
+        args.pending && member.reason.as_deref() == Some(Reason::Unreachable.code())
+    };
+    let unchecked: Vec<_> = data_members(&contact)
+        .filter(is_unchecked)
+        .map(|member| format!("; {} is unreachable and was not checked", member.name))
+        .collect();
+    let unchecked = unchecked.concat();
     let outcome = rolling(session, contact, permission, &args, None).await?;
     match (outcome, dry.dry_run) {
-        (None, _) => print_done(session, "no member has a pending restart".to_owned()),
+        (None, _) => print_done(
+            session,
+            format!("no member has a pending restart{unchecked}"),
+        ),
         (Some(text), true) => print_dry_run(session, &text),
         (Some(_), false) if args.wait.no_wait => change::print(session, submitted_only(session)),
-        (Some(text), false) => print_done(session, text),
+        (Some(text), false) => print_done(session, text + &unchecked),
     }
 }
 
