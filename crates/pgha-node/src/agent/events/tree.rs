@@ -165,10 +165,12 @@ impl Agent {
         }
     }
 
-    /// Inspects unusable data again from time to time, so that an operator who moves a foreign
-    /// directory away need not restart the sidecar as well.
+    /// Inspects missing or unusable data again from time to time: its disk may be mounted late, or an
+    /// operator may move a foreign directory away.
     pub(in crate::agent) fn inspect_unusable(&mut self, now: Mono) {
-        if matches!(self.local.data, Data::Unusable(_)) && now >= self.next_data_check {
+        if matches!(self.local.data, Data::Missing | Data::Unusable(_))
+            && now >= self.next_data_check
+        {
             self.spawn_inspection();
         }
     }
