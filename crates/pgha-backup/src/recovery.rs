@@ -112,6 +112,16 @@ pub(crate) const PORT: u16 = 1;
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const TAIL_BYTES: i64 = 4096;
+/// The settings of the sessions that read restored data, each with the first version that has it.
+const SESSION_OPTIONS: [(u32, &str); 7] = [
+    (13, "default_transaction_read_only=off"),
+    (13, "session_replication_role=replica"),
+    (13, "statement_timeout=0"),
+    (13, "lock_timeout=0"),
+    (13, "idle_in_transaction_session_timeout=0"),
+    (14, "idle_session_timeout=0"),
+    (17, "transaction_timeout=0"),
+];
 
 /// A PostgreSQL instance running on the recovered data.
 pub(crate) struct RecoveryInstance {
@@ -160,12 +170,13 @@ impl RecoveryInstance {
             .arg(&self.recovery.socket_dir);
         let user = self.recovery.find_superuser().await;
         command.args(["--port", &PORT.to_string(), "--username", &user]);
+        // Restrictive session defaults set by users must not make a good backup appear broken.
+        let options = SESSION_OPTIONS
+            .iter()
+            .filter(|(since, _)| self.recovery.installation.version.major >= *since);
+        let options: String = options.map(|(_, option)| format!("-c {option} ")).collect();
         command
-            // Restrictive session defaults set by users must not make a good backup appear broken.
-            .env(
-                "PGOPTIONS",
-                "-c default_transaction_read_only=off -c session_replication_role=replica",
-            )
+            .env("PGOPTIONS", options)
             .env("LC_ALL", "C")
             .stdin(Stdio::null())
             .kill_on_drop(true);

@@ -59,6 +59,8 @@ impl Session {
         sql.push_str(&format!(
             "{verb} ROLE {role} {UNRESTRICTED} SUPERUSER PASSWORD NULL;\nALTER ROLE {role} RESET ALL;\n"
         ));
+        // pgBackRest logs in as this role.
+        sql.push_str(&self.exemptions(&role));
         self.execute_without_logging(&sql, limit).await
     }
 
@@ -108,13 +110,11 @@ impl Session {
         let role = quote_identifier(name)?;
         let verb = self.create_or_alter(name, limit).await?;
         let verifier = quote_literal(&verifier_of_random(password))?;
-        let each = self.restrictive_settings();
-        let each = each.map(|limit| format!("ALTER ROLE {role} SET {limit} FROM CURRENT;\n"));
         let sql = format!(
             "{verb} ROLE {role} {UNRESTRICTED} REPLICATION NOSUPERUSER NOCREATEDB NOCREATEROLE \
              PASSWORD {verifier};\nALTER ROLE {role} RESET ALL;\n{}\
              ALTER ROLE {role} SET session_preload_libraries TO {HARMLESS_LIBRARY};\n",
-            each.collect::<String>()
+            self.exemptions(&role)
         );
         self.execute_without_logging(&sql, limit).await?;
         self.grant_rewind(&role, limit).await?;
@@ -148,9 +148,9 @@ impl Session {
         self.execute_without_logging(&sql, limit).await
     }
 
-    /// Settings whose global defaults could prevent or abort streaming or a rewind. They are all
-    /// off in this session.
-    fn restrictive_settings(&self) -> impl Iterator<Item = &'static str> {
+    /// The SQL that exempts a quoted role from the settings whose global defaults could abort
+    /// streaming, a rewind or a backup. They are all off in this session.
+    fn exemptions(&self, role: &str) -> String {
         let limits = [
             (13, "default_transaction_isolation"),
             (13, "default_transaction_read_only"),
@@ -164,7 +164,9 @@ impl Session {
         let known = limits
             .into_iter()
             .filter(|(since, _)| self.version.major >= *since);
-        known.map(|(_, name)| name)
+        known
+            .map(|(_, name)| format!("ALTER ROLE {role} SET {name} FROM CURRENT;\n"))
+            .collect()
     }
 
     /// A fingerprint of the catalog entries for these roles. It changes whenever one of them is
