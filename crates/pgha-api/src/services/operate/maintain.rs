@@ -279,7 +279,11 @@ impl LocalMember {
             return Some(format!("{}: {text}; {hint}", self.name()));
         }
         // HBA rules and certificates are checked by a trial start.
-        preflight::start_obstacle(&self.server, &self.server.parameters(state)).await
+        let why = preflight::refusal(&self.server, &self.server.parameters(state)).await?;
+        Some(format!(
+            "PostgreSQL on {} rejects part of its configuration, and would fail to restart with it: {why}",
+            self.name()
+        ))
     }
 
     async fn checkpoint(self) -> Result<String, String> {

@@ -36,21 +36,22 @@ pub(super) async fn obstacle(
     }
 }
 
-pub(super) async fn start_obstacle(
-    server: &LocalPostgres,
-    wanted: &UserParameters,
-) -> Option<String> {
-    let refusal = async |parameters: &UserParameters| {
-        let tried = server.try_start(parameters, Trial::Concurrent { memory: false });
-        match tried.await {
-            Err(CheckError::Refused(why)) => Some(why),
-            Err(CheckError::CannotRun { .. }) | Ok(()) => None,
-        }
-    };
-    let why = refusal(wanted).await?;
+/// Why PostgreSQL refuses these parameters, or the files that they name.
+pub(super) async fn refusal(server: &LocalPostgres, parameters: &UserParameters) -> Option<String> {
+    match server
+        .try_start(parameters, Trial::Concurrent { memory: false })
+        .await
+    {
+        Err(CheckError::Refused(why)) => Some(why),
+        Err(CheckError::CannotRun { .. }) | Ok(()) => None,
+    }
+}
+
+async fn start_obstacle(server: &LocalPostgres, wanted: &UserParameters) -> Option<String> {
+    let why = refusal(server, wanted).await?;
     // A real start leaves out the other parameters if they prevent it.
     let (kept, _) = wanted.split_code();
-    refusal(&kept).await?;
+    refusal(server, &kept).await?;
     Some(format!(
         "PostgreSQL on {} would fail to restart, so it was left as it is: {why}",
         server.config.name
