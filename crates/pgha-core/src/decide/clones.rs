@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::synchronous::is_waiting_for_standbys;
-use super::{Decision, Input};
+use super::{Decision, Input, JobKind};
 use crate::report::{MemberReport, MemberState};
 use crate::state::PrimaryRecord;
 use crate::{Level, Lsn, MemberName, StartKind};
@@ -87,4 +87,24 @@ pub(super) fn request_turn(
     let now = primary.clone_turn.as_ref();
     decision.why.detail = now.map(|name| format!("waiting for {name} to finish cloning"));
     false
+}
+
+/// A clone needs the WAL since its source's replay position, which the upstream may not have kept.
+const REPLAY_LAG_MAX: u64 = 64 << 20;
+
+/// Whether to clone this replica instead of its upstream, whose WAL ends at `end`. After a clone
+/// that failed or never streamed, no replica is tried again.
+pub(super) fn is_clone_source(input: &Input<'_>, report: &MemberReport, end: Option<Lsn>) -> bool {
+    let failure = input.local.failed.as_ref();
+    let has_failed = input.local.is_clone_unproven
+        || failure.is_some_and(|it| matches!(it.kind, JobKind::Clone { .. }));
+    let member = input.state.members.get(&report.name);
+    let lag = report
+        .replayed
+        .unwrap_or_default()
+        .bytes_behind(end.unwrap_or_default());
+    !has_failed
+        && report.state == MemberState::Streaming
+        && member.is_some_and(|it| it.tags.apply_delay_ms == 0)
+        && lag <= REPLAY_LAG_MAX
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::clones::is_clone_source;
 use super::follow::{is_cycle, may_return_to, never_gets_consistent};
 use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
 use super::maintenance::restart_if_requested;
@@ -310,14 +311,14 @@ fn clone_data(input: &Input<'_>, source: &Source, why: Reason, decision: &mut De
         stop(input, StopMode::Fast, decision);
         return decision.set_state(Role::None, MemberState::Stopping, why);
     }
-    let failed = input.local.failed.as_ref();
-    let failed = failed.is_some_and(|failure| matches!(failure.kind, JobKind::Clone { .. }));
-    let near = input
+    let end = observed.map(|it| it.status.end);
+    let is_source = |name: &&MemberName| {
+        streaming_report(input, name).is_some_and(|it| is_clone_source(input, it, end))
+    };
+    let from = input
         .peers
         .keys()
-        .find(|name| streaming_report(input, name).is_some());
-    let from = near
-        .filter(|_| !failed)
+        .find(is_source)
         .cloned()
         .or_else(|| observed.map(source_name));
     let Some(from) = from else {

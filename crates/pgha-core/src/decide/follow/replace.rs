@@ -1,7 +1,7 @@
 //! Replaces the data with `pg_rewind`, or else with a base backup.
 
 use super::facts::{may_rewind, primary_report};
-use crate::decide::clones::request_turn;
+use crate::decide::clones::{is_clone_source, request_turn};
 use crate::decide::local::{JobKind, StopMode};
 use crate::decide::{Decision, Input, ReceivedReport, Tree, begin_job, stop, wait_for_job_backoff};
 use crate::report::{MemberReport, MemberState, Role};
@@ -71,27 +71,19 @@ pub(super) fn clone(
     }
 }
 
-/// Chooses a streaming replica to clone from, to spare the primary. After a failed clone, chooses
-/// the primary.
+/// Chooses a streaming replica to clone from, to spare the primary. Otherwise chooses the primary.
 fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
     let member = input.state.members.get(&input.me.name);
     let wanted = member.and_then(|member| member.tags.clone_from.as_ref());
-    let failed = input
-        .local
-        .failed
-        .as_ref()
-        .is_some_and(|failure| matches!(failure.kind, JobKind::Clone { .. }));
+    let end = primary_report(input, record).and_then(|primary| primary.received);
     let good = |report: &MemberReport| {
         let is_clean = match input.local.integrity.corruption {
             Some(corruption) => report.integrity.is_clean_after(corruption),
             None => report.integrity.corruption.is_none(),
         };
-        is_clean
-            && report.state == MemberState::Streaming
-            && report.timeline == Some(record.timeline)
+        is_clean && is_clone_source(input, report, end) && report.timeline == Some(record.timeline)
     };
-    let may_give =
-        |peer: &&ReceivedReport| !failed && peer.refused_at.is_none() && good(&peer.report);
+    let may_give = |peer: &&ReceivedReport| peer.refused_at.is_none() && good(&peer.report);
     let named = wanted.and_then(|name| input.peers.get(name));
     let source = named.filter(may_give);
     // Where the operator named the primary, no replica is asked.

@@ -225,6 +225,7 @@ impl Local {
                 let counted = lost.map(|(epoch, _)| epoch).zip(commits);
                 self.lost_commits = counted.or(self.lost_commits);
                 self.rewound = rewound;
+                self.is_clone_unproven = rewound.is_none();
                 self.receivers = Receivers::default();
                 self.settled = None;
                 self.start_failures.count = 0;

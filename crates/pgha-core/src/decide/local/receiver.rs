@@ -72,6 +72,12 @@ impl Local {
             true => None,
             false => detached.or(Some(probe.at)),
         };
+        // A receiver that is refused also streams briefly, but not for two probes.
+        let has_lasted = self
+            .probe
+            .as_ref()
+            .is_some_and(|before| before.streaming && before.receiver == probe.receiver);
+        self.is_clone_unproven &= !(streams && has_lasted);
     }
 }
 
