@@ -107,6 +107,8 @@ reasons! {
     WaitingForPrimary => "waiting_for_primary", "waiting for the primary";
     /// Lineage differs.
     Diverged => "diverged", "the data has diverged from the primary: pgha will rewind or re-clone it";
+    /// A delayed replica has not reached the end of its own WAL.
+    ApplyDelay => "apply_delay", "this delayed replica is waiting to replay the WAL that it has, and resumes streaming after that";
     /// Not attached.
     NotStreaming => "not_streaming", "the replica is not streaming from the primary: check run/postgres.log under data_dir";
     /// The settings of the replica are lower than those that the primary runs with.
@@ -193,6 +195,7 @@ impl Reason {
             | Self::RestartOrdered
             | Self::TakesSlots
             | Self::StandbyCluster
+            | Self::ApplyDelay
             | Self::ShuttingDown => Severity::Normal,
             Self::Forming
             | Self::PeerMissing
@@ -249,6 +252,7 @@ impl Reason {
             | Self::SortsDifferently
             | Self::DamagedPages
             | Self::Suspended
+            | Self::ApplyDelay
             | Self::Paused => Level::SECOND,
             Self::VersionChanges => Level::THIRD,
             _ => Level::FIRST,

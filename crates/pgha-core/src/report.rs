@@ -365,6 +365,11 @@ impl MemberReport {
         self.wants_clone || self.reason == Some(Reason::DataMissing)
     }
 
+    /// Whether a replica does its job: it streams, or waits for its `apply_delay`.
+    pub fn is_following(&self) -> bool {
+        self.state == MemberState::Streaming || self.reason == Some(Reason::ApplyDelay)
+    }
+
     /// Returns true if a disk of its PostgreSQL hangs. It answers no election then, so none should
     /// wait for it.
     pub fn disk_hangs(&self) -> bool {

@@ -8,6 +8,7 @@ mod action;
 mod clean_stop;
 mod clones;
 mod declared_slots;
+mod delay;
 mod downtime;
 mod drain;
 mod elect;
@@ -83,6 +84,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         decision.set_state(Role::Witness, MemberState::Running, None);
     } else if !fencing::fence(input, &mut decision) {
         reconcile(input, &mut decision);
+        delay::describe(input, &mut decision);
         let is_standby = matches!(input.local.tree, Tree::Standby { .. });
         if input.local.hung && is_standby && decision.why.role == Role::Replica {
             // The last probe result is stale.

@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::elect::{self, TARGET_TIMEOUT};
 use super::local::{JobKind, StopMode};
 use super::wal_position::served_record;
-use super::{Action, Data, Decision, Input, Tree, begin_job, refuse_data, start_standby, stop};
+use super::{
+    Action, Data, Decision, Input, Tree, begin_job, delay, refuse_data, start_standby, stop,
+};
 use crate::Reason;
 use crate::report::{MemberState, Role};
 use crate::state::{Fitness, Revoked};
@@ -76,6 +78,10 @@ pub(super) fn detach_and_read_end(input: &Input<'_>, decision: &mut Decision) {
     if input.settled_position().is_none() || input.local.upstream.is_some() {
         if input.local.probe.is_none() {
             return decision.set_state(Role::None, MemberState::Starting, Reason::Starting);
+        }
+        // After a start, only replay finds the end of the WAL.
+        if !input.local.lineage_checked && delay::is_waiting(input) {
+            return;
         }
         if restart_with_higher_settings(input, decision)
             || restart_to_detach(input, decision)

@@ -5,7 +5,7 @@ use super::view::{View, describe};
 use crate::operation::{
     Attempt, Change, Maintenance, Obstacle, Record, RefusalCode, RequestState, Transition,
 };
-use crate::report::{MemberReport, MemberState, Processes};
+use crate::report::{MemberReport, MemberState, Processes, state_label};
 use crate::{MemberName, Nonce, Reason, Tags};
 
 impl View<'_> {
@@ -155,7 +155,8 @@ pub(super) fn await_serving(view: &View<'_>, record: &Record, name: &MemberName)
     }
     Ok(finish(format!(
         "{name} is ready ({}, {})",
-        report.role, report.state
+        report.role,
+        state_label(&report.role.to_string(), &report.state.to_string())
     )))
 }
 

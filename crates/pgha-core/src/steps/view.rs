@@ -73,7 +73,7 @@ impl View<'_> {
         Ok((report, evidence.ok_or_else(behind)?))
     }
 
-    /// Whether the member accepts writes, or streams.
+    /// Whether the member accepts writes, or follows its upstream.
     pub fn is_serving(&self, report: &MemberReport) -> bool {
         match report.role {
             Role::Primary => {
@@ -82,9 +82,7 @@ impl View<'_> {
                         .serving_primary()
                         .is_ok_and(|it| it.node == report.name)
             }
-            Role::Replica => {
-                report.state == MemberState::Streaming && report.adopted >= self.state.epoch
-            }
+            Role::Replica => report.is_following() && report.adopted >= self.state.epoch,
             Role::None | Role::Witness => false,
         }
     }

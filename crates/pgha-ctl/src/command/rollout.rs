@@ -93,7 +93,7 @@ fn obstacles(status: &Status) -> Vec<String> {
     }
     for member in &status.members {
         let (name, state) = (&member.name, member.state_label());
-        let is_healthy = matches!(state, "running" | "streaming");
+        let is_healthy = state == "running" || member.is_following();
         let is_voter = status.raft.voters.contains(name);
         if !is_healthy {
             obstacles.push(format!("{name} is {state}"));

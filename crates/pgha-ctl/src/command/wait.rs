@@ -139,9 +139,7 @@ pub(super) async fn for_primary(session: &Session) -> Result<String> {
 /// Waits until this member streams from the primary.
 pub(super) async fn for_replica(session: &Session, name: &str, within: Duration) -> Result {
     let missing = |status: &Status| {
-        let streams = status
-            .member(name)
-            .is_some_and(|member| member.state == "streaming");
+        let streams = status.member(name).is_some_and(Member::is_following);
         (!streams).then(|| format!("{name} is not streaming yet"))
     };
     until(session, within, missing).await.map(drop)
@@ -226,7 +224,11 @@ pub(super) fn pending_voter(status: &Status) -> Option<&String> {
 
 fn is_healthy(member: &Member, primary: &str) -> bool {
     let serves = member.name == primary || member.kind == "witness";
-    member.state == if serves { "running" } else { "streaming" }
+    if serves {
+        member.state == "running"
+    } else {
+        member.is_following()
+    }
 }
 
 fn format_result(status: &Status) -> String {

@@ -334,7 +334,9 @@ fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findin
 fn check_report(report: &MemberReport, findings: &mut Findings) {
     let check = format!("member {}", report.name);
     let good = matches!(report.state, MemberState::Running | MemberState::Streaming);
-    if good || report.role == Role::Witness {
+    if report.reason == Some(Reason::ApplyDelay) {
+        findings.add(CheckStatus::Ok, &check, Reason::ApplyDelay.summary(), "");
+    } else if good || report.role == Role::Witness {
         let text = format!("{} {}", report.role, report.state);
         findings.add(CheckStatus::Ok, &check, &text, "");
         if let Some(detail) = &report.detail {
@@ -399,7 +401,8 @@ mod tests {
     fn a_member_that_does_not_serve_is_a_problem_unless_that_is_transient() {
         assert_eq!(found(MemberState::Streaming, None), "ok");
         assert_eq!(found(MemberState::Stopped, None), "problem");
-        for reason in Reason::ALL {
+        assert_eq!(found(MemberState::Fenced, Some(Reason::ApplyDelay)), "ok");
+        for reason in Reason::ALL.iter().filter(|it| **it != Reason::ApplyDelay) {
             let is_step = reason.severity() == Severity::Normal;
             let wanted = if is_step { "warning" } else { "problem" };
             let level = found(MemberState::Stopped, Some(*reason));

@@ -9,6 +9,8 @@ use pgha_guard::clock;
 use pgha_postgres::Session;
 use pgha_postgres::session::{self, SessionFilter};
 
+/// The startup process's wait event during `recovery_min_apply_delay`.
+pub(super) const APPLY_DELAY_WAIT: &str = "RecoveryApplyDelay";
 /// One slow response is not a hang; the next probe is sent immediately.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -123,6 +125,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         awaits_flush: probe.awaits_flush,
         history_ahead: None,
         paused: probe.replay_paused && !settings_too_low,
+        is_delayed: probe.startup_wait.as_deref() == Some(APPLY_DELAY_WAIT),
     }
 }
 

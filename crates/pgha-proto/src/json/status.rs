@@ -138,6 +138,12 @@ pub struct Member {
 }
 
 impl Member {
+    /// Whether a replica does its job: it streams, or waits for its `apply_delay`.
+    pub fn is_following(&self) -> bool {
+        self.state == "streaming"
+            || self.reason.as_deref() == Some(pgha_core::Reason::ApplyDelay.code())
+    }
+
     /// The state as shown to humans.
     pub fn state_label(&self) -> &str {
         state_label(&self.role, &self.state)

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use pgha_core::ClusterState;
 use pgha_core::drill::DrillReport;
 use pgha_core::journal::{Cause, JournalEntry};
-use pgha_core::report::{MemberReport, MemberState, Role};
+use pgha_core::report::{MemberReport, Role};
 use pgha_node::context::Joined;
 use pgha_node::lag::{lag_of, primary_wal_end};
 use prometheus::proto::{MetricFamily, MetricType};
@@ -66,7 +66,7 @@ fn replication(state: &ClusterState, members: &Members<'_>) -> Vec<MetricFamily>
         Some(lag.min(replayed(report).unwrap_or(lag)))
     };
     let streaming = replicas.iter().map(|(name, report)| {
-        let streams = report.is_some_and(|report| report.state == MemberState::Streaming);
+        let streams = report.is_some_and(MemberReport::is_following);
         sample(name, u64::from(streams))
     });
     let waiting = members.iter().filter_map(|(name, report)| {
@@ -185,6 +185,7 @@ fn last_change(journal: &[JournalEntry]) -> Vec<MetricFamily> {
 #[cfg(test)]
 mod tests {
     use pgha_core::journal::{LostRange, TimedStep};
+    use pgha_core::report::MemberState;
     use pgha_core::{Epoch, Lsn};
     use prometheus::TextEncoder;
 

@@ -52,7 +52,7 @@ export function members({ status, reasons }) {
     const name = isHere || !member.http ? element("span", {}, member.name) : pageOf(member);
     const why = member.reason && (reasons[member.reason] ?? member.reason);
     const state = member.role === "replica" && member.state === "fenced" ? "waiting" : member.state;
-    const good = ["running", "streaming"].includes(member.state);
+    const good = ["running", "streaming"].includes(member.state) || member.reason === "apply_delay";
     return element("tr", { class: member.role === "primary" ? "primary" : null }, [
       element("th", { scope: "row" }, [name]),
       cell(member.role === "none" ? "–" : member.role),

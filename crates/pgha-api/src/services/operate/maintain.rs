@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgha_core::operation::{Maintenance, Record, Step};
 use pgha_core::report::{Finding, MemberState, Role};
-use pgha_core::{ClusterState, MemberName};
+use pgha_core::{ClusterState, MemberName, Reason};
 use pgha_health::state::ScrubUpdate;
 use pgha_health::{HealthMonitor, checks, tasks};
 use pgha_node::context::{Context, Event, Joined, Node, Published};
@@ -253,15 +253,17 @@ impl LocalMember {
         self.context.node.send(Event::Reload);
         let is_read = |now: &Arc<Published>| now.reloads > before && !now.is_reloading;
         let read = timeout(RELOAD_TIMEOUT, self.published.wait_for(is_read)).await;
-        let state_now = read.ok().and_then(|now| Some(now.ok()?.why.state));
+        let state_now = read
+            .ok()
+            .and_then(|now| now.ok().map(|it| (it.why.state, it.why.reason)));
         let postgres = format!("PostgreSQL on {}", self.name());
         match state_now {
-            Some(MemberState::Running | MemberState::Streaming) => {
-                match self.config_errors(&state).await {
-                    Some(why) => Err(why),
-                    None => Ok(format!("{postgres} reloaded its configuration")),
-                }
-            }
+            Some(
+                (MemberState::Running | MemberState::Streaming, _) | (_, Some(Reason::ApplyDelay)),
+            ) => match self.config_errors(&state).await {
+                Some(why) => Err(why),
+                None => Ok(format!("{postgres} reloaded its configuration")),
+            },
             Some(_) => Ok(format!(
                 "{postgres} is not serving clients: it will load its configuration when it starts"
             )),

@@ -115,6 +115,8 @@ pub struct Local {
     pub lost_wal_end: Option<(TimelineId, Lsn)>,
     /// The epoch to whose primary the data was rewound, until the data is consistent.
     pub rewound: Option<Epoch>,
+    /// When a probe last found replay waiting for `apply_delay`.
+    pub delayed_at: Option<Mono>,
     /// The data is a clone that has not streamed yet.
     pub is_clone_unproven: bool,
     /// The lease that this process collects or holds.

@@ -142,6 +142,9 @@ impl Local {
             self.update_receiver(&probe);
         }
         self.update_health(&probe);
+        if probe.is_delayed {
+            self.delayed_at = Some(probe.at);
+        }
         self.start_failures = Failures::default();
         // PostgreSQL answers only once its data is consistent.
         self.rewound = None;

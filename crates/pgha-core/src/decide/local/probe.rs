@@ -44,6 +44,8 @@ pub struct Probe {
     pub history_ahead: Option<TimelineId>,
     /// On a standby: an operator has paused replay.
     pub paused: bool,
+    /// On a standby: replay is waiting for `recovery_min_apply_delay`.
+    pub is_delayed: bool,
 }
 
 /// A slot that is not for a member.

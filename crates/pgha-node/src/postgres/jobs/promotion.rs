@@ -19,6 +19,7 @@ use pgha_postgres::{Session, SessionError};
 use pgha_runtime::scripts::ScriptHook;
 
 use super::JobContext;
+use crate::postgres::probe_results::APPLY_DELAY_WAIT;
 use crate::postgres::worker::slot_specs;
 use crate::postgres::{ExclusiveSession, STATEMENT_TIMEOUT, declared_slots};
 
@@ -90,6 +91,12 @@ async fn read_position(
     let received = loop {
         match session.end_of_wal(STATEMENT_TIMEOUT).await? {
             EndOfWal::Known(end) => break end,
+            EndOfWal::Replaying {
+                waits_for: Some(event),
+                ..
+            } if event == APPLY_DELAY_WAIT => {
+                bail!("WAL replay is waiting for apply_delay")
+            }
             EndOfWal::Replaying { at, .. } if Some(at) > furthest => {
                 (furthest, deadline) = (Some(at), clock::now() + REPLAY_STALL_TIMEOUT);
                 tokio::time::sleep(POLL_INTERVAL * 5).await;
