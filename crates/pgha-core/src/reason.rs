@@ -73,6 +73,8 @@ reasons! {
     StandbysMissing => "standbys_missing", "failover is blocked because only unreachable members may have the last acknowledged commits: start the old primary or the missing standbys, or accept the loss with `pgha-ctl failover --allow-data-loss --to MEMBER`";
     /// The cluster follows another one.
     StandbyCluster => "standby_cluster", "this is a standby cluster and has no primary: `pgha-ctl promote-cluster` makes it accept writes";
+    /// A standby cluster gets no WAL.
+    SourceUnavailable => "source_unavailable", "cannot replicate from the source: check that it is running and reachable; if its address, role or password has changed, run `pgha-ctl demote-cluster` again with the new one";
     /// Replicas lag too far.
     LagTooHigh => "lag_too_high", "failover is blocked because no replica is known to be within max_lag_on_failover: start the old primary, or accept the loss with `pgha-ctl failover --allow-data-loss --to MEMBER`";
     /// No member can be promoted.
@@ -206,6 +208,7 @@ impl Reason {
             | Self::Paused
             | Self::AwaitsStandbys
             | Self::Suspended
+            | Self::SourceUnavailable
             | Self::Unreachable => Severity::Notice,
             Self::PeerListsDiffer
             | Self::SystemIdentifiersDiffer
@@ -253,6 +256,7 @@ impl Reason {
             | Self::DamagedPages
             | Self::Suspended
             | Self::ApplyDelay
+            | Self::SourceUnavailable
             | Self::Paused => Level::SECOND,
             Self::VersionChanges => Level::THIRD,
             _ => Level::FIRST,

@@ -158,7 +158,19 @@ fn wait_for_source(input: &Input<'_>, source: &Source, decision: &mut Decision) 
         Tree::Standby { .. } => Role::Replica,
         Tree::Unknown | Tree::Empty | Tree::Primary { .. } => Role::None,
     };
-    decision.set_state(role, MemberState::Fenced, Reason::StandbyCluster);
+    // A failover there, or a planned switch of sites, is over within seconds.
+    let since = input
+        .local
+        .source
+        .as_ref()
+        .map_or(input.since.phase, |it| it.at);
+    let is_overdue = input.now >= since + SOURCE_TIMEOUT && input.local.source_error.is_some();
+    let reason = if is_overdue {
+        Reason::SourceUnavailable
+    } else {
+        Reason::StandbyCluster
+    };
+    decision.set_state(role, MemberState::Fenced, reason);
     let why = input.local.source_error.as_deref();
     let why = why.unwrap_or("no response yet");
     decision.why.detail = Some(format!("waiting for {}: {why}", source.name()));

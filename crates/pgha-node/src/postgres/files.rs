@@ -169,11 +169,19 @@ impl LocalPostgres {
     /// Why no member can clone this PostgreSQL, found by logging in as they do. Reports nothing if
     /// the server is down or its own host cannot reach its advertised address.
     pub async fn replication_login_problem(&self, state: &ClusterState) -> Option<String> {
+        // The data of a standby cluster has the roles of its source.
+        let (user, password) = match &state.source {
+            Some(source) => (&source.user, &source.password),
+            None => (
+                &self.config.postgres.replication_user,
+                &state.replication_secret,
+            ),
+        };
         let source = SourceOptions {
             host: self.config.advertised.postgres.host().to_owned(),
             port: self.config.advertised.postgres.port(),
-            user: self.config.postgres.replication_user.clone(),
-            password: state.replication_secret.clone(),
+            user: user.clone(),
+            password: password.clone(),
             require_tls: self.requires_tls(state),
             slot: None,
         };
