@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::clones::is_clone_source;
-use super::follow::{is_cycle, may_return_to, never_gets_consistent};
+use super::follow::{is_cycle, is_end_inspected, may_return_to, never_gets_consistent};
 use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
 use super::maintenance::restart_if_requested;
 use super::maintenance::restart_replaced;
@@ -15,6 +15,7 @@ use super::{
     wait_for_job_backoff,
 };
 use crate::lineage::Verdict;
+use crate::operation::Maintenance;
 use crate::report::{MemberReport, MemberState, Role};
 use crate::{MemberName, Reason, Source};
 
@@ -40,6 +41,11 @@ pub(super) fn follow(input: &Input<'_>, source: &Source, decision: &mut Decision
         Data::Unfinished => clone_data(input, source, Reason::Cloning, decision),
         Data::Cluster(data) if is_retired(input, data) => {
             clone_data(input, source, Reason::Diverged, decision);
+        }
+        Data::Cluster(_)
+            if input.local.requests.wants(Maintenance::Reinit) && is_end_inspected(input) =>
+        {
+            clone_data(input, source, Reason::Cloning, decision);
         }
         Data::Cluster(_) if never_gets_consistent(input) => {
             clone_data(input, source, Reason::NotStreaming, decision);

@@ -99,8 +99,7 @@ fn request(view: &View<'_>, record: &Record, name: &MemberName, kind: Maintenanc
     }
     let state = view.state;
     // The election or the handover may need this replica.
-    let has_upstream =
-        state.primary().is_some() || (state.source.is_some() && kind == Maintenance::Restart);
+    let has_upstream = state.primary().is_some() || state.source.is_some();
     if !has_upstream || state.handover.is_some() || evidence.processes == Processes::Primary {
         let text = "the primary is changing: wait for the new one; see `pgha-ctl status`";
         return Err(Obstacle::new(RefusalCode::NoPrimary, text));

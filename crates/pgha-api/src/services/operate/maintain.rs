@@ -136,7 +136,7 @@ async fn check<'a>(
     let state = &joined.raft.state().borrow().clone().state;
     if what == What::Reinit {
         joined.with_view(|view| view.check_maintenance(name, Maintenance::Reinit))?;
-        if !state.primary().is_some_and(|record| record.opened) {
+        if state.source.is_none() && !state.primary().is_some_and(|record| record.opened) {
             return Err("there is no primary to clone from".into());
         }
     }

@@ -33,7 +33,7 @@ pub(super) fn is_loss_journaled(input: &Input<'_>) -> bool {
 /// Whether this member knows what WAL it has beyond the cluster's history, or cannot find out in
 /// time. An operator may request a re-clone before a returning former primary has read its data,
 /// and its loss would then never be reported (P3).
-pub(super) fn is_end_inspected(input: &Input<'_>) -> bool {
+pub(in crate::decide) fn is_end_inspected(input: &Input<'_>) -> bool {
     let local = input.local;
     let failure = local.failed.as_ref().map(|failure| &failure.kind);
     let fails = local.start_failures.count > 0 || failure == Some(&JobKind::DetachAndReadEnd);

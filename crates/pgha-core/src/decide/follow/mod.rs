@@ -18,12 +18,10 @@ use crate::lineage::Verdict;
 use crate::operation::Maintenance;
 use crate::report::{MemberState, Role};
 use crate::state::PrimaryRecord;
-use facts::{
-    check_lineage, is_end_inspected, is_loss_journaled, lacks_required_wal, primary_upstream,
-};
+use facts::{check_lineage, is_loss_journaled, lacks_required_wal, primary_upstream};
 use replace::{clone, rewind};
 
-pub(super) use facts::never_gets_consistent;
+pub(super) use facts::{is_end_inspected, never_gets_consistent};
 pub(super) use upstream::{is_cycle, may_return_to};
 
 pub(super) fn follow(input: &Input<'_>, record: &PrimaryRecord, decision: &mut Decision) {
