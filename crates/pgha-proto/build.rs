@@ -17,8 +17,9 @@ const FILES: [&str; 9] = [
 
 /// Messages that are serialized directly as JSON output, so the names and order of their fields are
 /// a contract.
-const JSON: [&str; 24] = [
+const JSON: [&str; 25] = [
     "ChangedSetting",
+    "DiscardedWal",
     "Finding",
     "Following",
     "HistoryEntry",

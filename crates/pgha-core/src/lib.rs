@@ -6,6 +6,7 @@ pub mod alias_address;
 pub mod command;
 pub mod continuity;
 pub mod decide;
+pub mod discarded;
 pub mod downtime;
 pub mod drill;
 pub mod duration;

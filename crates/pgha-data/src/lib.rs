@@ -5,6 +5,7 @@ pub mod compatibility;
 pub mod config;
 pub mod control;
 pub mod data_directory;
+pub mod discarded_wal;
 pub mod existing;
 pub mod files;
 pub mod flush_test;

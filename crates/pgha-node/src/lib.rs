@@ -10,6 +10,7 @@ pub mod access;
 pub mod adopt;
 pub mod agent;
 pub mod context;
+pub mod discarded_wal;
 pub mod facts;
 pub mod findings;
 #[cfg(test)]

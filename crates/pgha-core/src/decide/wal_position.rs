@@ -1,8 +1,6 @@
 //! This member's WAL position for an election, and the WAL that it discards to rejoin the cluster's
 //! timeline history.
 
-use std::collections::BTreeMap;
-
 use super::fencing::may_resume;
 use super::shadows::is_outdated;
 use super::{Data, Input, JobKind, Tree, clean_stop, is_mine};
@@ -11,7 +9,7 @@ use crate::journal::LostRange;
 use crate::lineage::Position;
 use crate::report::WalPosition;
 use crate::state::{PrimaryRecord, Revoked};
-use crate::{Epoch, Lsn, Phase, StartKind, TimelineId};
+use crate::{Epoch, Lsn, Phase, StartKind};
 
 /// The first loss known here that the journal does not have yet.
 pub(super) fn loss_to_report(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
@@ -51,7 +49,7 @@ fn pending_loss(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
 fn lost_with_data(input: &Input<'_>) -> Option<(Epoch, LostRange)> {
     let record = input.state.primary().filter(|record| record.opened)?;
     let (timeline, end) = input.local.lost_wal_end?;
-    let position = position_on_history(input, timeline, end);
+    let position = input.state.lineage.position_at(timeline, end);
     input
         .state
         .lineage
@@ -123,7 +121,7 @@ pub fn wal_position(input: &Input<'_>) -> Option<WalPosition> {
                 .or(local.grant.flush_lsn)
                 .unwrap_or(Lsn::ZERO);
             answer(
-                position_on_history(input, previous.timeline, end),
+                input.state.lineage.position_at(previous.timeline, end),
                 true,
                 false,
             )
@@ -135,7 +133,7 @@ pub fn wal_position(input: &Input<'_>) -> Option<WalPosition> {
                 .as_ref()
                 .map_or(Lsn::ZERO, |probe| probe.received);
             Some(answer(
-                position_on_history(input, previous.timeline, end),
+                input.state.lineage.position_at(previous.timeline, end),
                 true,
                 true,
             ))
@@ -157,17 +155,4 @@ pub(super) fn served_record<'a>(
             && (previous.opened || previous.kind != StartKind::Promotion);
         has_served || clean_stop::is_data_of(input, previous)
     })
-}
-
-/// Builds a position on the cluster's own timeline with this id.
-fn position_on_history(input: &Input<'_>, timeline: TimelineId, end: Lsn) -> Position {
-    let lineage = &input.state.lineage;
-    let path = lineage.path_to(timeline).unwrap_or_default();
-    let fork_id = |t| Some((t, lineage.forks.get(&t)?.fork_id.clone()));
-    Position {
-        timeline,
-        end,
-        fork_ids: path.iter().filter_map(|(t, _)| fork_id(*t)).collect(),
-        left: BTreeMap::new(),
-    }
 }

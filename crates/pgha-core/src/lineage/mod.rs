@@ -7,6 +7,7 @@
 //! the database, and both are compared before a receiver attaches (P7).
 
 mod check;
+mod divergence;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use crate::journal::LostRange;
 use crate::{Epoch, ForkId, Lsn, MemberName, TimelineId};
 
 pub use check::{Position, Verdict};
+pub use divergence::WalRange;
 
 /// One assigned timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +79,18 @@ impl Lineage {
         }
         path.reverse();
         Some(path)
+    }
+
+    /// Builds a position on the cluster's own timeline with this id.
+    pub fn position_at(&self, timeline: TimelineId, end: Lsn) -> Position {
+        let path = self.path_to(timeline).unwrap_or_default();
+        let fork_id = |t| Some((t, self.forks.get(&t)?.fork_id.clone()));
+        Position {
+            timeline,
+            end,
+            fork_ids: path.iter().filter_map(|(t, _)| fork_id(*t)).collect(),
+            left: BTreeMap::new(),
+        }
     }
 
     /// The next timeline to assign: one more than any that was assigned, or seen on a member, which

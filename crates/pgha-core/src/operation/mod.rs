@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::discarded::DiscardedWal;
 use crate::drill::DrillReport;
 use crate::journal::Revoke;
 use crate::major_upgrade::UpgradeStep;
@@ -157,6 +158,8 @@ pub enum Change {
     /// A failover drill begins or has finished.
     #[serde(rename = "rehearsal")]
     Drill(Box<DrillReport>),
+    /// A member has dropped WAL that the cluster lacks.
+    WalDiscarded(Box<DiscardedWal>),
 }
 
 /// A scheduled switchover.

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Adopted;
+use crate::discarded::DiscardedWal;
 use crate::journal::{Cause, JournalEntry};
 use crate::lineage::{Lineage, Position, Verdict};
 use crate::major_upgrade::{LostRollback, Upgrade};
@@ -73,6 +74,9 @@ pub struct ClusterState {
     pub replication_secret: Secret,
     /// Changes of primary, oldest first.
     pub journal: Vec<JournalEntry>,
+    /// WAL that rewinds and re-clones have dropped, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub discarded: Vec<DiscardedWal>,
     /// Names under which a new member may join.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub admitted: BTreeSet<MemberName>,

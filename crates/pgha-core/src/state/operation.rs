@@ -13,6 +13,8 @@ const EVENTS_MAX: usize = 100;
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
 /// How many removed members are remembered. A forgotten one is unknown, and may not join either.
 const REMOVED_MAX: usize = 50;
+/// How many records of discarded WAL are kept.
+const DISCARDED_MAX: usize = 50;
 /// The maximum number of revoked identity names. Every snapshot contains them.
 const REVOKED_MAX: usize = 1000;
 
@@ -161,6 +163,14 @@ impl ClusterState {
             Change::DemoteCluster(source) => self.demote(index, source, &operation.by),
             Change::PromoteCluster => self.promote(index, operation),
             Change::Upgrade(step) => self.upgrade_step(index, operation, step),
+            Change::WalDiscarded(wal) => {
+                if !self.discarded.contains(wal) {
+                    self.discarded.push(*wal.clone());
+                    self.discarded
+                        .drain(..self.discarded.len().saturating_sub(DISCARDED_MAX));
+                }
+                Ok(())
+            }
             Change::Drill(report) => {
                 self.drill = Some(*report.clone());
                 Ok(())

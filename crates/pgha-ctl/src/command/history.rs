@@ -46,7 +46,15 @@ fn text(entries: &[HistoryEntry]) -> String {
             format_cause(entry),
         ]
     };
-    output::format_table(&headings, entries.iter().map(row))
+    let mut text = output::format_table(&headings, entries.iter().map(row));
+    for entry in entries {
+        let with_commits = entry
+            .discarded_wal
+            .iter()
+            .filter(|it| it.commits != Some(0));
+        text.extend(with_commits.map(|it| format!("epoch {}: {}\n", entry.epoch, it.text)));
+    }
+    text
 }
 
 /// Without a measurement, the duration is a lower bound. Members before 0.4 send only its steps.

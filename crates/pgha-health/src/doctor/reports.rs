@@ -107,7 +107,9 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     let good = "no known loss of commits from primary changes in the last 24 hours";
     let now = Timestamp::now();
     let lost = recent_loss(&state.journal, state.settings.sync_mode, now);
-    findings.check("loss", Some(good), lost);
+    let discarded = recent_discard(state, now);
+    findings.check("loss", discarded.is_none().then_some(good), lost);
+    findings.check("loss", None, discarded);
     let reports = state.members.keys().filter_map(|name| latest.report(name));
     let recent = reports.flat_map(|report| &report.facts.hiccups);
     hiccups::check(recent, state.settings.lease(), now, findings);
@@ -284,13 +286,9 @@ fn recent_loss(
     mode: SyncMode,
     now: Timestamp,
 ) -> Option<(CheckStatus, String, &'static str)> {
-    let is_new = |entry: &&JournalEntry| {
-        let at = entry.at.parse::<Timestamp>().ok();
-        at.is_none_or(|at| now.duration_since(at) < LOSS_WARNING_WINDOW)
-    };
     let costly = journal
         .iter()
-        .filter(is_new)
+        .filter(|entry| is_recent(&entry.at, now))
         .filter(|entry| entry.lost_commits != Some(0));
     let lost = costly.filter_map(|entry| Some((entry.lost?, entry.lost_commits)));
     let lost: Vec<_> = lost.collect();
@@ -313,6 +311,33 @@ fn recent_loss(
         SyncMode::Sync | SyncMode::Strict => "see `pgha-ctl history` for the lost WAL ranges",
     };
     (bytes > 0).then_some((CheckStatus::Warning, text, hint))
+}
+
+/// Commits dropped in the last day that no change of primary accounts for, or that were not saved.
+fn recent_discard(
+    state: &ClusterState,
+    now: Timestamp,
+) -> Option<(CheckStatus, String, &'static str)> {
+    let wal = state.discarded.iter().rfind(|wal| {
+        let is_journaled = state
+            .journal
+            .iter()
+            .any(|it| it.epoch == wal.epoch && it.lost.is_some());
+        is_recent(&wal.at, now)
+            && wal.commits != Some(0)
+            && (!is_journaled || wal.problem.is_some())
+    })?;
+    Some((
+        CheckStatus::Warning,
+        wal.to_string(),
+        "see docs/lost-commits.md for what can be recovered",
+    ))
+}
+
+fn is_recent(at: &str, now: Timestamp) -> bool {
+    at.parse()
+        .ok()
+        .is_none_or(|at| now.duration_since(at) < LOSS_WARNING_WINDOW)
 }
 
 fn check_member(latest: &LatestReports, name: &MemberName, findings: &mut Findings) {

@@ -90,6 +90,19 @@ pub async fn commit(node: &Node, update: &Update) -> Result<(), Status> {
     }
 }
 
+/// Commits a change that pgha makes itself, from any member.
+pub async fn commit_own(node: &Node, change: Change) -> Result<(), Status> {
+    let joined = node.require_joined()?;
+    if !are_recorded(joined) {
+        return Err(Status::unavailable(
+            "not all members run pgha 0.5.0 or later",
+        ));
+    }
+    let view = joined.raft.state().borrow().clone();
+    let record = record_of(joined, &view.state, "pgha", &change);
+    commit(node, &Update::start(record, Some(change))).await
+}
+
 /// Waits for a brief operation that is in the way. Returns true if there was one.
 pub async fn queue(joined: &Joined, record: &Record) -> bool {
     let is_behind = |state: &ClusterState| {

@@ -71,6 +71,7 @@ pub fn change(change: &Change) -> String {
         Change::PromoteCluster => "the cluster is promoted and is no longer a standby".to_owned(),
         Change::Upgrade(step) => upgrade(step),
         Change::Drill(report) => report.summary(),
+        Change::WalDiscarded(wal) => wal.to_string(),
         Change::RevokeIdentity(name) => format!("identity {name} is revoked"),
         Change::RestoreIdentity(name) => format!("identity {name} is valid again"),
         Change::SlotMade(made) => format!(
@@ -153,6 +154,7 @@ pub fn kind(change: &Change) -> &'static str {
         Change::PromoteCluster => "promote_cluster",
         Change::Upgrade(_) => "upgrade_postgres",
         Change::Drill(_) => "rehearsal",
+        Change::WalDiscarded(_) => "wal_discarded",
         Change::RevokeIdentity(_) => "identity_revoke",
         Change::RestoreIdentity(_) => "identity_unrevoke",
         Change::SlotMade(_) => "slot_made",
@@ -172,6 +174,7 @@ pub fn member(change: &Change) -> Option<&MemberName> {
             _ => None,
         },
         Change::SlotMade(made) => Some(&made.node),
+        Change::WalDiscarded(wal) => Some(&wal.member),
         _ => None,
     }
 }

@@ -10,8 +10,13 @@ use super::summary::{Summary, cause};
 use crate::peers::LatestReports;
 
 /// One change of primary for the wire. Epochs that ended without a primary are part of the next.
-pub(super) fn entry(entry: &JournalEntry, summary: &Summary<'_>) -> v1::HistoryEntry {
+pub(super) fn entry(
+    state: &ClusterState,
+    entry: &JournalEntry,
+    summary: &Summary<'_>,
+) -> v1::HistoryEntry {
     v1::HistoryEntry {
+        discarded_wal: discarded_wal(state, entry),
         event_text: summary.event(),
         cause_text: summary.cause(),
         loss_text: summary.data_loss(),
@@ -39,6 +44,26 @@ pub(super) fn entry(entry: &JournalEntry, summary: &Summary<'_>) -> v1::HistoryE
     }
 }
 
+/// A standby cluster's epoch has no entry in the history, so its WAL goes with the one before.
+fn discarded_wal(state: &ClusterState, entry: &JournalEntry) -> Vec<v1::DiscardedWal> {
+    let next = state
+        .journal
+        .iter()
+        .find(|it| it.epoch > entry.epoch && it.primary.is_some());
+    let own = state
+        .discarded
+        .iter()
+        .filter(|wal| wal.epoch >= entry.epoch && next.is_none_or(|next| wal.epoch < next.epoch));
+    own.map(|wal| v1::DiscardedWal {
+        member: wal.member.to_string(),
+        path: wal.path.clone(),
+        problem: wal.problem.clone(),
+        commits: wal.commits,
+        text: wal.to_string(),
+    })
+    .collect()
+}
+
 fn step(step: &TimedStep) -> v1::Step {
     v1::Step {
         name: step.name.clone(),
@@ -50,7 +75,7 @@ fn step(step: &TimedStep) -> v1::Step {
 pub fn history(state: &ClusterState, reports: &LatestReports) -> Vec<v1::HistoryEntry> {
     let changes = state.journal.iter().filter(|entry| entry.primary.is_some());
     changes
-        .map(|it| entry(it, &summarize(state, it, reports)))
+        .map(|it| entry(state, it, &summarize(state, it, reports)))
         .collect()
 }
 
@@ -81,6 +106,13 @@ pub fn explain(
     for (title, section) in [
         ("Election:", election(change)),
         ("Timing:", timing.collect()),
+        (
+            "Discarded WAL:",
+            discarded_wal(state, change)
+                .into_iter()
+                .map(|it| it.text)
+                .collect(),
+        ),
     ] {
         if !section.is_empty() {
             lines.extend([String::new(), title.to_owned()]);
@@ -88,7 +120,7 @@ pub fn explain(
         }
     }
     v1::ExplainReply {
-        entry: Some(entry(change, &summary)),
+        entry: Some(entry(state, change, &summary)),
         lines,
     }
 }

@@ -56,7 +56,11 @@ fn activity(next: &Next) -> Option<String> {
 pub(super) fn history_entry(state: &ClusterState, record: &Record) -> Option<v1::HistoryEntry> {
     let epoch = record.finished.iter().rev().find_map(|step| step.epoch)?;
     let entry = state.journal.iter().find(|entry| entry.epoch == epoch)?;
-    Some(explain::entry(entry, &Summary::new(&state.journal, entry)))
+    Some(explain::entry(
+        state,
+        entry,
+        &Summary::new(&state.journal, entry),
+    ))
 }
 
 /// Sends a client what an operation is doing, until the client's time limit.

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use pgha_config::{Config, PostgresConfig};
 use pgha_core::Mono;
+use pgha_core::discarded::DiscardedWal;
 use pgha_data::config::{
     CheckError, LocalNetworks, PortRules, UserParameters, WalBounds, check_parameters,
     has_archiver_in_files,
@@ -20,6 +21,7 @@ use pgha_postgres::session::collation::CollationComparison;
 use pgha_postgres::session::{IdentifyCache, SessionOptions};
 use pgha_runtime::scripts::ScriptHook;
 use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use super::{CurrentRun, STATEMENT_TIMEOUT};
 
@@ -38,6 +40,8 @@ pub struct LocalPostgres {
     pub(super) unusable: Mutex<BTreeMap<String, String>>,
     pub(super) cache: CachedState,
     pub run: Mutex<CurrentRun>,
+    /// Discarded WAL that the cluster has yet to hear of.
+    pub(crate) discarded: watch::Sender<Vec<DiscardedWal>>,
 }
 
 /// Finds the binaries for the data's major version, or else the configured or newest ones. A major
@@ -74,6 +78,7 @@ impl LocalPostgres {
             unusable: Mutex::default(),
             cache: CachedState::default(),
             run: Mutex::default(),
+            discarded: watch::Sender::default(),
         }
     }
 

@@ -36,7 +36,9 @@ pub(crate) use clients_first::wait_for_promotion;
 pub use current_run::CurrentRun;
 pub use data::{Inspection, PrimaryRun};
 pub use disk_monitor::DiskMonitor;
-pub use jobs::{CatchUp, JobContext, check_clone_source, local_clone_options, run_job};
+pub use jobs::{
+    CatchUp, JobContext, check_clone_source, local_clone_options, read_summary, run_job,
+};
 pub use local::{LocalPostgres, find_binaries};
 pub use prober::{ProbeReport, Prober};
 pub use scoped_parameters::{check_own_parameters, check_scoped};

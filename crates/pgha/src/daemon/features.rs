@@ -42,6 +42,10 @@ pub(super) fn start(
             "authentication rules",
             hba_reload::watch_hba_reload(Arc::clone(node)),
         );
+        node.supervise(
+            "discarded WAL",
+            pgha_node::discarded_wal::run(Arc::clone(node)),
+        );
         node.supervise("prewarm", prewarm::run(Arc::clone(context)));
     }
     pgha_health::tasks::start(health, context.client_sessions.get().cloned());

@@ -3,7 +3,7 @@
 use super::{Data, DataCluster, Local, Receivers, SlotCopies, Unreplayed};
 use crate::command::Opened;
 use crate::journal::LostRange;
-use crate::lineage::{Position, Verdict};
+use crate::lineage::{Position, Verdict, WalRange};
 use crate::operation::{Maintenance, RequestState};
 use crate::{ClusterState, Epoch, MemberName, Mono, SystemIdentifier, TimelineId};
 
@@ -159,6 +159,21 @@ impl Local {
                 state.lineage.check(position, record.timeline) == Verdict::OnHistory
             });
         is_intact && is_untouched && is_on_history && !self.requests.wants(Maintenance::Reinit)
+    }
+
+    /// The WAL that a rewind or re-clone would drop, as far as it is known.
+    pub fn diverged_wal(&self, state: &ClusterState) -> Vec<WalRange> {
+        if !matches!(&self.data, Data::Cluster(data) if Some(data.system_identifier) == state.system_identifier)
+        {
+            return Vec::new();
+        }
+        // Of data that does not start, only the WAL files were read.
+        let unstarted = self.lost_wal_end.filter(|_| self.start_failures.count > 0);
+        let unstarted = unstarted.map(|(timeline, end)| state.lineage.position_at(timeline, end));
+        let position = self.settled.as_ref().or(unstarted.as_ref());
+        position
+            .map(|it| state.lineage.diverged_wal(it))
+            .unwrap_or_default()
     }
 
     /// Cancels the running job. A job that replaces the data stays until it has released the

@@ -48,6 +48,7 @@ impl Agent {
                 .settled
                 .clone()
                 .filter(|_| self.local.unreplayed.is_none()),
+            diverged: self.local.diverged_wal(&self.state.borrow().state),
             copies: self.local.slot_copies.clone(),
             restored: match &kind {
                 // A backup may have the same corruption.

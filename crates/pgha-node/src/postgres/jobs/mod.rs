@@ -1,6 +1,7 @@
 //! Jobs: work that takes longer than one iteration of the agent's loop. Each can be restarted after
 //! an interruption at any point.
 
+mod discard;
 mod promotion;
 mod replace;
 
@@ -12,7 +13,7 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use pgha_config::InitdbConfig;
 use pgha_core::decide::{JobDone, JobKind, SlotCopies};
-use pgha_core::lineage::Position;
+use pgha_core::lineage::{Position, WalRange};
 use pgha_core::{ClusterState, Secret};
 use pgha_postgres::job::RestoredCopy;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, InitdbOptions, PostInit, initdb};
@@ -23,6 +24,7 @@ use super::Worker;
 use super::clients_first::wait_for_opening;
 use crate::lease::HolderShared;
 
+pub use discard::read_summary;
 pub use replace::{check_clone_source, local_clone_options};
 
 /// A job without progress for this long is given up.
@@ -40,6 +42,8 @@ pub struct JobContext {
     pub holder: Arc<HolderShared>,
     /// The data's position before the job, if known.
     pub settled: Option<Position>,
+    /// The WAL that the data has beyond the cluster's timeline history.
+    pub diverged: Vec<WalRange>,
     /// The state of the local logical slot copies.
     pub copies: SlotCopies,
     /// How a clone can get the data without reading it from its source.

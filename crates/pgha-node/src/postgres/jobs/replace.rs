@@ -9,17 +9,15 @@ use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
 use pgha_data::files::blocking_io;
-use pgha_data::{ControlData, commits_between, shadow_directory};
+use pgha_data::{ControlData, shadow_directory};
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
 use pgha_postgres::shadow_processes::kill_processes;
 use tokio::time::timeout;
 
-use super::{JobContext, STALL_TIMEOUT};
+use super::{JobContext, STALL_TIMEOUT, discard};
 use crate::postgres::{LocalPostgres, host_and_port};
 
-/// Timeout for counting the commits in WAL that is about to be discarded.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A login with TLS and a query take about ten round trips.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,7 +51,7 @@ pub(super) async fn clone(
         wal_location_of: None,
     };
     let lost = lost_range(context, None);
-    let commits = count_lost_commits(context, lost).await;
+    let commits = discard::save(context).await;
     if let Some(major) = context.state.major {
         server.use_major(major)?;
     } else if shadow_directory::major_version(&server.layout.data_dir).is_none() {
@@ -97,7 +95,7 @@ pub(super) async fn rewind(
             .map(|position| position.timeline)
             .filter(|timeline| context.state.lineage.path_to(*timeline).is_none()),
     };
-    let commits = count_lost_commits(context, lost_range(context, None)).await;
+    let commits = discard::save(context).await;
     let running = job::rewind(server.installation(), server.layout.clone(), options);
     match wait_with_progress(running, from, "rewound", context).await? {
         JobOutcome::RewindNotNeeded => {
@@ -228,26 +226,6 @@ fn lost_range(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, Los
             is_final: true,
         },
     ))
-}
-
-/// Counts the commits in the lost range, excluding what pgha writes before it admits clients.
-async fn count_lost_commits(context: &JobContext, lost: Option<(Epoch, LostRange)>) -> Option<u64> {
-    let (_, range) = lost?;
-    let timeline = context.settled.as_ref()?.timeline;
-    let own = context.state.lineage.forks.get(&timeline);
-    let opened = own.and_then(|fork| fork.fork_row_lsn);
-    let from = opened.map_or(range.from, |opened| range.from.max(opened));
-    let server = context.worker.server();
-    let data_dir = &server.layout.data_dir;
-    let installation = &server.installation();
-    commits_between(
-        installation,
-        data_dir,
-        timeline,
-        (from, range.to),
-        COUNT_TIMEOUT,
-    )
-    .await
 }
 
 async fn wait_with_progress(
