@@ -109,6 +109,8 @@ reasons! {
     WaitingForPrimary => "waiting_for_primary", "waiting for the primary";
     /// Lineage differs.
     Diverged => "diverged", "the data has diverged from the primary: pgha will rewind or re-clone it";
+    /// Diverged data is kept for an operator.
+    DivergedWaiting => "diverged_waiting", "this member may have the only copy of commits, so it waits instead of rewinding: copy out what you need, then discard them with `pgha-ctl reinit NAME` or `pgha-ctl settings set on_divergence=rewind`";
     /// A delayed replica has not reached the end of its own WAL.
     ApplyDelay => "apply_delay", "this delayed replica is waiting to replay the WAL that it has, and resumes streaming after that";
     /// Not attached.
@@ -235,6 +237,7 @@ impl Reason {
             | Self::JobFailed
             | Self::StartFailed
             | Self::Removed
+            | Self::DivergedWaiting
             | Self::Hung => Severity::Problem,
         }
     }
@@ -259,6 +262,7 @@ impl Reason {
             | Self::SourceUnavailable
             | Self::Paused => Level::SECOND,
             Self::VersionChanges => Level::THIRD,
+            Self::DivergedWaiting => Level::FIFTH,
             _ => Level::FIRST,
         }
     }

@@ -1,10 +1,10 @@
 //! What a standby cluster follows: another cluster, or a plain server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::lineage::{Fork, Lineage};
+use crate::lineage::{Fork, Lineage, WalRange};
 use crate::{Epoch, ForkId, Lsn, MemberName, Secret, SystemIdentifier, TimelineId};
 
 const SLOT_LENGTH_MAX: usize = 63;
@@ -29,6 +29,30 @@ pub struct Source {
     /// Raft index of the operation that set the source.
     #[serde(default)]
     pub index: u64,
+    /// What the operator agreed to discard. Written from [`crate::Level::FIFTH`] on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consent: Option<Consent>,
+}
+
+/// A confirmed `demote-cluster` covers the divergence that existed then, but no later one.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Consent {
+    /// The timelines that this cluster had written itself.
+    pub own_timelines: BTreeSet<TimelineId>,
+    /// The timeline that the source was on, and where that began. A restored source may reuse the number.
+    pub source_timeline: Option<(TimelineId, Lsn)>,
+}
+
+impl Consent {
+    /// Whether this WAL may be dropped. `lineage` is the source's history.
+    pub fn covers(&self, range: &WalRange, lineage: &Lineage) -> bool {
+        let began = lineage
+            .forks
+            .get(&lineage.head)
+            .map_or(Lsn::ZERO, |fork| fork.fork_lsn);
+        self.own_timelines.contains(&range.timeline)
+            || Some((lineage.head, began)) == self.source_timeline
+    }
 }
 
 impl Source {
@@ -145,6 +169,7 @@ mod tests {
             require_tls: false,
             system_identifier: SystemIdentifier(7),
             index: 0,
+            consent: None,
         };
         let slot = |cluster: &str, member: &str| source.slot(cluster, &member.into());
         assert_eq!(

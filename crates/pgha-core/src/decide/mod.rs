@@ -9,6 +9,7 @@ mod clean_stop;
 mod clones;
 mod declared_slots;
 mod delay;
+mod divergence;
 mod downtime;
 mod drain;
 mod elect;
@@ -150,6 +151,7 @@ fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool
         JobKind::Exchange => (MemberState::Starting, Reason::VersionChanges),
         JobKind::Initialize
         | JobKind::DetachAndReadEnd
+        | JobKind::CountCommits
         | JobKind::Promote { .. }
         | JobKind::Checkpoint { .. } => (MemberState::Starting, Reason::Initializing),
     };

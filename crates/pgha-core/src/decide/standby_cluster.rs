@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::clones::is_clone_source;
+use super::divergence::wait_for_operator;
 use super::follow::{is_cycle, is_end_inspected, may_return_to, never_gets_consistent};
 use super::local::{DataCluster, JobKind, ObservedSource, StopMode};
 use super::maintenance::restart_if_requested;
@@ -32,7 +33,7 @@ const RELAY_LAG_MAX: u64 = 64 << 20;
 
 pub(super) fn follow(input: &Input<'_>, source: &Source, decision: &mut Decision) {
     decision.set_state(Role::None, MemberState::Stopped, Reason::StandbyCluster);
-    if refuse_data(input, decision) {
+    if refuse_data(input, decision) || wait_for_operator(input, decision) {
         return;
     }
     match &input.local.data {

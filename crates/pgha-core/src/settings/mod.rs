@@ -47,6 +47,27 @@ impl OnPrimaryCrash {
     ];
 }
 
+/// What a member does if it has commits that the cluster's timeline history lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnDivergence {
+    /// Wait in a standby cluster, and otherwise rewind.
+    #[default]
+    Auto,
+    /// Save their WAL, and rejoin.
+    Rewind,
+    /// Keep the data until an operator decides.
+    Wait,
+}
+
+impl OnDivergence {
+    const WORDS: &[(&str, Self)] = &[
+        ("auto", Self::Auto),
+        ("rewind", Self::Rewind),
+        ("wait", Self::Wait),
+    ];
+}
+
 /// The first tie-breaker among replicas with the same WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -11,8 +11,8 @@ use super::kind::{
     Switch, Word,
 };
 use super::{
-    DeclaredSlot, DrillInterval, HolderKind, OnPrimaryCrash, Preferred, ReadMode, Sizes, SyncMode,
-    SyncSite, kind,
+    DeclaredSlot, DrillInterval, HolderKind, OnDivergence, OnPrimaryCrash, Preferred, ReadMode,
+    Sizes, SyncMode, SyncSite, kind,
 };
 use crate::Level;
 use crate::lease::FAILOVER_DELAY_MS_MAX;
@@ -265,4 +265,8 @@ settings! {
     failover_delay_ms: u64 = 0,
         "failover_delay_ms", Milliseconds(FAILOVER_DELAY_MS_MAX), Level::FOURTH,
         "How long the other members wait for an unreachable primary before failing over; they always wait at least 3/4 of `lease_ms`. A longer delay does not increase data loss";
+    #[serde(skip_serializing_if = "is_default")]
+    on_divergence: OnDivergence = OnDivergence::Auto,
+        "on_divergence", Word(OnDivergence::WORDS), Level::FIFTH,
+        "What a member does with commits that the primary lacks: `rewind` (save their WAL and rejoin), `wait` (keep its data for an operator) or `auto` (`wait` in a standby cluster, otherwise `rewind`)";
 }

@@ -5,13 +5,39 @@ use super::{ClusterState, Handover, Phase, Revoked};
 use crate::command::Command;
 use crate::journal::{Cause, JournalEntry};
 use crate::operation::Operation;
-use crate::{Source, SourceHistory};
+use crate::{Consent, Level, Source, SourceHistory};
 
 /// How long a demoted primary may take to checkpoint and stop. After that it stops without the
 /// checkpoint.
 const STEP_DOWN_TIMEOUT_MS: u64 = 60_000;
 
 impl ClusterState {
+    /// What an operator agrees to by demoting the cluster now. `history` is absent if the source has not been promoted yet.
+    pub fn consent_to_follow(&self, history: Option<&SourceHistory>) -> Option<Consent> {
+        let mut consent = Consent::default();
+        if history.is_none_or(|it| Some(it.system_identifier) == self.system_identifier) {
+            let promoted = self
+                .lineage
+                .forks
+                .iter()
+                .filter(|(_, fork)| fork.node.is_some());
+            consent.own_timelines = match &self.source {
+                Some(source) => source.consent.clone().unwrap_or_default().own_timelines,
+                None => promoted
+                    .map(|(timeline, _)| *timeline)
+                    .chain([self.lineage.head])
+                    .collect(),
+            };
+            consent.source_timeline = history.map(|it| {
+                (
+                    it.timeline,
+                    it.left.values().next_back().copied().unwrap_or_default(),
+                )
+            });
+        }
+        (self.level >= Level::FIFTH).then_some(consent)
+    }
+
     /// The cluster follows `source` from now on. Its primary stops as for a switchover, so that the
     /// source gets all that was written.
     pub(super) fn demote(&mut self, index: u64, source: &Source, by: &str) -> Applied {

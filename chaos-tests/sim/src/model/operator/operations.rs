@@ -50,6 +50,7 @@ impl World {
                 require_tls: false,
                 system_identifier: self.truth.system_identifier.unwrap_or_default(),
                 index: 0,
+                consent: None,
             })),
             0 | 1 => Change::Stop([name].into()),
             2 => Change::Stop(self.data_members()),

@@ -32,6 +32,7 @@ pub(super) async fn demote(
     let name = source.name();
     let answers = probe_source_addresses(&source).await;
     let found = best_answer(&answers);
+    source.consent = state.consent_to_follow(found.map(|(_, answer)| &answer.history));
     let own = state.system_identifier.unwrap_or_default();
     let text = match found {
         Some((address, answer)) => {
@@ -165,6 +166,7 @@ fn validate_source(wanted: v1::DemoteCluster) -> Result<Source, String> {
         require_tls,
         system_identifier: SystemIdentifier::default(),
         index: 0,
+        consent: None,
     })
 }
 
@@ -221,7 +223,9 @@ fn describe_loss(joined: &Joined, view: &StateView, name: &str, answer: &SourceP
         .primary()
         .and_then(|record| latest.report(&record.node));
     let Some(end) = primary.and_then(|primary| primary.received) else {
-        return format!("it is unknown how much of this cluster's data is missing on {name}");
+        return format!(
+            "any WAL that {name} does not have will be discarded; its amount is unknown"
+        );
     };
     let timeline = state.lineage.head;
     if answer.history.timeline == timeline {

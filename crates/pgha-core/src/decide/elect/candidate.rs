@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 
 use super::{Input, Reports};
+use crate::journal::Cause;
 use crate::profile::Readiness;
 use crate::report::{MemberReport, WalPosition};
 use crate::settings::Preferred;
 use crate::state::{Fitness, Revoked};
-use crate::{ClusterState, Level, MemberName};
+use crate::{ClusterState, Epoch, Level, MemberName};
 
 /// A report, and whether its member may be promoted.
 pub(super) struct Candidate<'a> {
@@ -116,11 +117,23 @@ fn rejection_reason(
     }
     match input.state.fitness(&report.name, &position.position) {
         Fitness::OnHistory => None,
+        // A standby cluster that has kept commits which its source lost is promoted with them.
+        Fitness::Diverged { .. } if is_leaving_source(input.state) => None,
         Fitness::Diverged { at } => Some(format!(
             "it diverged from the cluster's timeline history at {at}"
         )),
         Fitness::Unfit { why } => Some(why),
     }
+}
+
+/// Whether the newest timeline is still that of the former source.
+fn is_leaving_source(state: &ClusterState) -> bool {
+    let head = state.lineage.forks.get(&state.lineage.head);
+    head.is_some_and(|fork| fork.epoch == Epoch::NONE)
+        && state
+            .journal
+            .last()
+            .is_some_and(|it| it.cause == Cause::ClusterPromoted)
 }
 
 fn is_same_site(state: &ClusterState, name: &MemberName) -> bool {

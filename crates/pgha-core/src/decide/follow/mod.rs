@@ -9,6 +9,7 @@ mod upstream;
 use std::time::Duration;
 
 use crate::Reason;
+use crate::decide::divergence::wait_for_operator;
 use crate::decide::local::{DataCluster, JobKind};
 use crate::decide::maintenance::leave_stopped_while_paused;
 use crate::decide::{
@@ -32,7 +33,7 @@ pub(super) fn follow(input: &Input<'_>, record: &PrimaryRecord, decision: &mut D
     if is_promoting(input) {
         decision.act(Action::CancelJob);
     }
-    if refuse_data(input, decision) {
+    if refuse_data(input, decision) || (record.opened && wait_for_operator(input, decision)) {
         return;
     }
     match &input.local.data {

@@ -18,6 +18,8 @@ pub enum JobKind {
     Initialize,
     /// Stop the WAL receiver and read the data's position.
     DetachAndReadEnd,
+    /// Count the commits in [`Local::diverged_wal`].
+    CountCommits,
     /// Promote for an epoch to its timeline.
     Promote {
         /// The epoch.
@@ -52,7 +54,10 @@ impl JobKind {
     pub fn replaces_data(&self) -> bool {
         match self {
             Self::Initialize | Self::Clone { .. } | Self::Rewind { .. } | Self::Exchange => true,
-            Self::DetachAndReadEnd | Self::Promote { .. } | Self::Checkpoint { .. } => false,
+            Self::CountCommits
+            | Self::DetachAndReadEnd
+            | Self::Promote { .. }
+            | Self::Checkpoint { .. } => false,
         }
     }
 
@@ -120,6 +125,8 @@ pub enum JobDone {
         /// When the position was read, if replay had not finished.
         unreplayed: Option<Mono>,
     },
+    /// This WAL has so many commits, if it could be read.
+    Counted(Vec<WalRange>, Option<u64>),
     /// Promoted, at this time.
     Promoted(Opened, Mono),
     /// The data was replaced.
@@ -211,6 +218,7 @@ impl Local {
         self.failed = None;
         match done {
             JobDone::Initialized => self.settled = None,
+            JobDone::Counted(ranges, commits) => self.diverged_commits = Some((ranges, commits)),
             JobDone::Settled {
                 position,
                 newest_history,

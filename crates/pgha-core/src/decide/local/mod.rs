@@ -20,7 +20,7 @@ use crate::free_space::FreeSpace;
 use crate::health::Health;
 use crate::integrity::{Corruption, Integrity};
 use crate::journal::LostRange;
-use crate::lineage::Position;
+use crate::lineage::{Position, WalRange};
 use crate::major_upgrade::ShadowReport;
 use crate::operation::SlotMade;
 use crate::profile::Readiness;
@@ -151,6 +151,8 @@ pub struct Local {
     pub lost: Option<(Epoch, LostRange)>,
     /// The number of commits in the discarded WAL.
     pub lost_commits: Option<(Epoch, u64)>,
+    /// The last result of [`JobKind::CountCommits`].
+    pub diverged_commits: Option<(Vec<WalRange>, Option<u64>)>,
     /// The page size of PostgreSQL's WAL. 0 if positions are not rounded to pages.
     pub wal_page_bytes: u64,
     /// This process was asked to stop.

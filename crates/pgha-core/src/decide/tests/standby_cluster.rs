@@ -31,6 +31,7 @@ fn source(system_identifier: SystemIdentifier) -> Change {
         require_tls: false,
         system_identifier,
         index: 0,
+        consent: None,
     }))
 }
 

@@ -299,6 +299,7 @@ pub(super) fn source(identifier: u64) -> Source {
         require_tls: false,
         system_identifier: SystemIdentifier(identifier),
         index: 0,
+        consent: None,
     }
 }
 

@@ -176,6 +176,11 @@ fn log_phrases(kind: &JobKind) -> [String; 2] {
             "switched",
             "to the data directory of the other major version".to_owned(),
         ),
+        JobKind::CountCommits => (
+            "counting",
+            "counted",
+            "the commits that the primary lacks".to_owned(),
+        ),
         JobKind::Checkpoint { .. } => ("running", "completed", "a checkpoint".to_owned()),
     };
     [does, did].map(|verb| format!("{verb} {what}"))

@@ -71,6 +71,10 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
     match kind {
         JobKind::Initialize => initialize(&context).await,
         JobKind::DetachAndReadEnd => promotion::detach_and_read_end(&context).await,
+        JobKind::CountCommits => Ok(JobDone::Counted(
+            context.diverged.clone(),
+            discard::count_commits(&context).await,
+        )),
         JobKind::Promote { epoch } => promotion::promote(&context, epoch).await,
         JobKind::Clone { from, epoch } => replace::clone(&context, &from, epoch).await,
         JobKind::Rewind { from, epoch } => replace::rewind(&context, &from, epoch).await,

@@ -243,6 +243,7 @@ fn change(number: u64, text: &str, yes: bool) -> Change {
             require_tls: yes,
             system_identifier: SystemIdentifier(number),
             index: number,
+            consent: None,
         })),
         0 => Change::Admit(name),
         1 => Change::Remove {

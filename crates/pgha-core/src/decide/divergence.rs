@@ -1,0 +1,58 @@
+//! Keeps diverged data, instead of rewinding it, until an operator has decided (P18).
+
+use super::maintenance::{leave_stopped_while_paused, restart_if_requested};
+use super::revoked::drop_slots;
+use super::{Decision, Input, JobKind, Tree, begin_job, start_standby};
+use crate::discarded::describe;
+use crate::lineage::WalRange;
+use crate::operation::Maintenance;
+use crate::report::{MemberState, Role};
+use crate::settings::OnDivergence;
+use crate::{Level, Reason};
+
+/// Returns true while the data must not be replaced. PostgreSQL runs without an upstream, so that
+/// the data can be inspected.
+pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> bool {
+    let (local, state) = (input.local, input.state);
+    let waits = match state.settings.on_divergence {
+        OnDivergence::Auto => state.source.is_some() && state.level >= Level::FIFTH,
+        OnDivergence::Rewind => false,
+        OnDivergence::Wait => true,
+    };
+    if !waits || input.settled_position().is_none() {
+        return false;
+    }
+    let ranges = local.diverged_wal(state);
+    let counted = local
+        .diverged_commits
+        .as_ref()
+        .filter(|(of, _)| *of == ranges);
+    let commits = counted.and_then(|(_, commits)| *commits);
+    if commits == Some(0) || ranges.last().is_none_or(|last| has_consent(input, last)) {
+        return false;
+    }
+    decision.set_state(Role::Replica, MemberState::Fenced, Reason::Revoking);
+    if counted.is_none() {
+        begin_job(input, JobKind::CountCommits, decision);
+        return true;
+    }
+    decision.why.reason = Some(Reason::DivergedWaiting);
+    decision.why.detail = Some(format!("the primary lacks {}", describe(&ranges, commits)));
+    match local.tree {
+        Tree::Empty if !leave_stopped_while_paused(input, decision) => {
+            start_standby(input, None, decision);
+        }
+        Tree::Standby { .. } if !restart_if_requested(input, decision) => {
+            drop_slots(input, decision);
+        }
+        _ => {}
+    }
+    true
+}
+
+fn has_consent(input: &Input<'_>, range: &WalRange) -> bool {
+    let state = input.state;
+    let demotion = state.source.as_ref().and_then(|it| it.consent.as_ref());
+    input.local.requests.wants(Maintenance::Reinit)
+        || demotion.is_some_and(|it| it.covers(range, &state.lineage))
+}
