@@ -65,6 +65,23 @@ pub enum Cause {
         /// The version after.
         to: u32,
     },
+    /// An operator accepted a point-in-time recovery. Written from [`crate::Level::FIFTH`] on.
+    Restore(Box<Restore>),
+}
+
+/// Restored data that is to replace the cluster's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// The member that has it.
+    pub member: MemberName,
+    /// The recovery target, as the operator gave it.
+    pub target: String,
+    /// The timeline on which the data ends.
+    pub timeline: TimelineId,
+    /// Where it ends.
+    pub lsn: Lsn,
+    /// The cluster's timeline when the restore was accepted.
+    pub abandons: TimelineId,
 }
 
 impl Cause {
@@ -82,6 +99,7 @@ impl Cause {
             Self::ClusterDemoted => "cluster_demoted",
             Self::ClusterPromoted => "cluster_promoted",
             Self::VersionChanged { .. } => "version_changed",
+            Self::Restore(_) => "restore",
         }
     }
 
@@ -94,18 +112,20 @@ impl Cause {
                 | Self::QuorumRecovered { .. }
                 | Self::ClusterDemoted
                 | Self::ClusterPromoted
+                | Self::Restore(_)
                 | Self::VersionChanged { .. }
         )
     }
 
     /// The member for which an operator accepted any loss of data.
-    pub const fn accepts_loss_for(&self) -> Option<&MemberName> {
+    pub fn accepts_loss_for(&self) -> Option<&MemberName> {
         match self {
             Self::OperatorFailover {
                 target,
                 allow_data_loss: true,
             } => Some(target),
             Self::QuorumRecovered { survivor, .. } => Some(survivor),
+            Self::Restore(restore) => Some(&restore.member),
             Self::Formation
             | Self::Released { .. }
             | Self::Expired { .. }
@@ -129,6 +149,7 @@ impl fmt::Display for Cause {
                 write!(f, "the primary stopped renewing its lease: {why}")
             }
             Self::Expired { .. } => f.write_str("the primary stopped responding"),
+            Self::Restore(restore) => write!(f, "restore to {}", restore.target),
             Self::HolderRestarted => f.write_str("pgha restarted on the primary"),
             Self::Switchover => f.write_str("a switchover was requested"),
             Self::OperatorFailover {
@@ -351,6 +372,15 @@ impl JournalEntry {
         let is_eligible = |report: &Evidence| report.former_primary && report.refused.is_none();
         let planned = self.cause == Cause::Switchover && self.evidence.iter().any(is_eligible);
         in_place || planned || self.is_synchronous
+    }
+
+    /// The restore that this change has completed. After a failed one, another primary is elected.
+    pub fn completed_restore(&self) -> Option<&Restore> {
+        let Cause::Restore(restore) = &self.cause else {
+            return None;
+        };
+        (self.primary.as_ref() == Some(&restore.member) && self.fork_lsn == Some(restore.lsn))
+            .then_some(restore)
     }
 
     /// Whether the entry only records an in-place restart that never came to serve.

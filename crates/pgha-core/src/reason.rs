@@ -99,6 +99,8 @@ reasons! {
     WaitingToClone => "waiting_to_clone", "waiting to clone, because only one base backup runs at a time";
     /// Rewind in progress.
     Rewinding => "rewinding", "pg_rewind is removing changes that the primary does not have";
+    /// Restored data is being installed or removed.
+    Restoring => "restoring", "switching between the live and the restored data";
     /// Promotion in progress.
     Promoting => "promoting", "PostgreSQL is being promoted";
     /// The WAL receiver is being stopped.
@@ -190,6 +192,7 @@ impl Reason {
             | Self::Cloning
             | Self::WaitingToClone
             | Self::Rewinding
+            | Self::Restoring
             | Self::Promoting
             | Self::Revoking
             | Self::WaitingForCheckpoint
@@ -262,7 +265,7 @@ impl Reason {
             | Self::SourceUnavailable
             | Self::Paused => Level::SECOND,
             Self::VersionChanges => Level::THIRD,
-            Self::DivergedWaiting => Level::FIFTH,
+            Self::Restoring | Self::DivergedWaiting => Level::FIFTH,
             _ => Level::FIRST,
         }
     }

@@ -370,6 +370,13 @@ impl MemberReport {
         self.state == MemberState::Streaming || self.reason == Some(Reason::ApplyDelay)
     }
 
+    /// See [`OperationEvidence::has_restored_data`].
+    pub fn has_restored_data(&self) -> bool {
+        self.evidence
+            .as_ref()
+            .is_some_and(|it| it.has_restored_data)
+    }
+
     /// Returns true if a disk of its PostgreSQL hangs. It answers no election then, so none should
     /// wait for it.
     pub fn disk_hangs(&self) -> bool {

@@ -6,13 +6,21 @@ use std::path::{Path, PathBuf};
 
 use pgha_core::{Lsn, TimelineId};
 
-use crate::files::{At, FileError, names_in, sibling, sync_directory, sync_parent};
+use crate::files::{
+    At, FileError, names_in, read_if_present, remove_durably, sibling, sync_directory, sync_parent,
+    write_atomically,
+};
 use crate::prepare_standby;
 use crate::segment::segment_name;
 
 /// Timeline and position in hexadecimal.
 const SEGMENT_CHARS: usize = 24;
 const TIMELINE_CHARS: usize = 8;
+
+/// In restored data that has not been promoted: the path of the data that it replaced.
+const MARKER: &str = "pgha.restored";
+/// A restore replaces a member's data, but not its configuration.
+const KEPT_FILES: [&str; 3] = ["postgresql.conf", "postgresql.auto.conf", "pgha.cluster"];
 
 /// The directory that holds restored data until it is swapped in.
 pub fn restored_dir(data_dir: &Path) -> PathBuf {
@@ -38,7 +46,10 @@ pub fn truncate_wal_at(
         fs::remove_file(&path).at("remove", &path)?;
     }
     let path = wal.join(last);
-    zero_from(&path, end.0 % segment_bytes, segment_bytes).at("shorten", &path)?;
+    // After a segment switch, the data has nothing in the next file.
+    if path.exists() || !end.0.is_multiple_of(segment_bytes) {
+        zero_from(&path, end.0 % segment_bytes, segment_bytes).at("shorten", &path)?;
+    }
     sync_directory(&wal)?;
     prepare_standby(data_dir)
 }
@@ -83,12 +94,56 @@ fn zero_from(path: &Path, offset: u64, length: u64) -> io::Result<()> {
 /// Moves the restored data into place and returns where the previous data is kept. Safe to retry
 /// after a crash.
 pub fn swap_in_restored(data_dir: &Path) -> Result<PathBuf, FileError> {
-    let mut names = (1_u32..).map(|number| sibling(data_dir, &format!("before-restore-{number}")));
-    let aside = names
-        .find(|name| !name.exists())
-        .unwrap_or_else(|| sibling(data_dir, "before-restore"));
+    let aside = unused_aside(data_dir);
     swap_directories(data_dir, &restored_dir(data_dir), &aside)?;
     Ok(aside)
+}
+
+fn unused_aside(data_dir: &Path) -> PathBuf {
+    let mut names = (1_u32..).map(|number| sibling(data_dir, &format!("before-restore-{number}")));
+    names
+        .find(|name| !name.exists())
+        .unwrap_or_else(|| sibling(data_dir, "before-restore"))
+}
+
+/// Marks the restored data, and moves it into place. Safe to retry after a crash.
+pub fn install(data_dir: &Path) -> Result<PathBuf, FileError> {
+    let restored = restored_dir(data_dir);
+    let moved = former_data(&restored)?.filter(|_| !data_dir.exists());
+    let aside = moved.unwrap_or_else(|| unused_aside(data_dir));
+    for name in KEPT_FILES {
+        if let Ok(content) = fs::read(data_dir.join(name)) {
+            write_atomically(&restored.join(name), &content)?;
+        }
+    }
+    write_atomically(&restored.join(MARKER), aside.to_string_lossy().as_bytes())?;
+    swap_directories(data_dir, &restored, &aside)?;
+    Ok(aside)
+}
+
+/// Whether this is data that [`install`] has moved into place, and that has not been promoted.
+pub fn is_installed(data_dir: &Path) -> bool {
+    data_dir.join(MARKER).exists()
+}
+
+/// Undoes [`install`].
+pub fn revert(data_dir: &Path) -> Result<(), FileError> {
+    let Some(former) = former_data(data_dir)? else {
+        return Ok(());
+    };
+    // The member may have had no data.
+    fs::create_dir_all(&former).at("create", &former)?;
+    roll_back_restore(data_dir, &former)?;
+    keep(&restored_dir(data_dir))
+}
+
+/// Removes the mark of [`install`], if there is one.
+pub fn keep(data_dir: &Path) -> Result<(), FileError> {
+    remove_durably(&data_dir.join(MARKER)).map(drop)
+}
+
+fn former_data(restored: &Path) -> Result<Option<PathBuf>, FileError> {
+    Ok(read_if_present(&restored.join(MARKER))?.map(PathBuf::from))
 }
 
 /// Moves the data from before the restore back into place.

@@ -53,6 +53,11 @@ pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> b
 fn has_consent(input: &Input<'_>, range: &WalRange) -> bool {
     let state = input.state;
     let demotion = state.source.as_ref().and_then(|it| it.consent.as_ref());
+    let mut restores = state
+        .journal
+        .iter()
+        .filter(|it| it.completed_restore().is_some());
     input.local.requests.wants(Maintenance::Reinit)
+        || (state.source.is_none() && restores.any(|it| it.timeline > Some(range.timeline)))
         || demotion.is_some_and(|it| it.covers(range, &state.lineage))
 }

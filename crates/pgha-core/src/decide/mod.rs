@@ -29,6 +29,7 @@ mod read;
 mod repair;
 mod report;
 mod reports;
+mod restore;
 mod revoked;
 mod shadows;
 mod slot_copies;
@@ -109,6 +110,7 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
         || health::wait_for_disk(input, decision)
         || shadows::swap_data_directories(input, decision)
         || maintenance::keep_stopped(input, decision)
+        || restore::reconcile(input, decision)
         || clean_stop::wait_for_election(input, decision)
     {
         return;
@@ -148,6 +150,9 @@ fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool
     let (state, reason) = match &job.kind {
         JobKind::Rewind { .. } => (MemberState::Rewinding, Reason::Rewinding),
         JobKind::Clone { .. } => (MemberState::Cloning, Reason::Cloning),
+        JobKind::InstallRestore | JobKind::RevertRestore => {
+            (MemberState::Starting, Reason::Restoring)
+        }
         JobKind::Exchange => (MemberState::Starting, Reason::VersionChanges),
         JobKind::Initialize
         | JobKind::DetachAndReadEnd

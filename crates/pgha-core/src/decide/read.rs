@@ -15,7 +15,8 @@ pub const STALE_READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether this replica is current, behind, or must not be read.
 pub fn read_status(input: &Input<'_>) -> ReadStatus {
-    let has_diverged = !is_on_history(input) || shadows::is_outdated(input);
+    let has_diverged =
+        !is_on_history(input) || input.local.has_restored_data() || shadows::is_outdated(input);
     if !is_usable_standby(input.local) || has_diverged || may_have_unreplicated_wal(input) {
         return ReadStatus::Refused;
     }

@@ -137,6 +137,11 @@ fn evidence(input: &Input<'_>) -> OperationEvidence {
         needed_slots: declared_slots::needed(input),
         usable_slots: declared_slots::usable(input),
         expects_restart: slot_copies::expects_restart(input),
+        has_restored_data: local.has_restored_data(),
+        restored: input
+            .settled_position()
+            .filter(|_| local.has_restored_data() && local.probe.is_some())
+            .cloned(),
     }
 }
 

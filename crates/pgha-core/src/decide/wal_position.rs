@@ -26,7 +26,7 @@ pub(super) fn unjournaled_loss(input: &Input<'_>) -> Option<(Epoch, LostRange)> 
         .into_iter()
         .flatten()
         // LSNs of the pre-upgrade data do not belong to the cluster's history.
-        .filter(|_| !is_outdated(input) && !is_swapping)
+        .filter(|_| !is_outdated(input) && !is_swapping && !input.local.has_restored_data())
         .map(|lost| round_up_to_page(input, lost));
     all.find(|lost| !is_journaled(input, lost))
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::obstacle::{Obstacle, RefusalCode};
 use super::request::{Maintenance, RequestId};
+use crate::journal::Restore;
 use crate::text::single_line;
 use crate::{Epoch, Lsn, MemberName, Nonce, OperationId};
 
@@ -63,6 +64,15 @@ impl Operations {
     pub fn is_starting(&self, name: &MemberName) -> bool {
         let mut steps = self.running().flat_map(Record::remaining_steps);
         steps.any(|step| matches!(step, Step::AwaitRunning(member) if member == name))
+    }
+
+    /// The restore that is being accepted, and whether its data is installed already.
+    pub fn restore(&self) -> Option<(&Restore, bool)> {
+        self.running().find_map(|record| match record.step()? {
+            Step::InstallRestore(restore) => Some((restore, false)),
+            Step::PromoteRestore(restore) => Some((restore, true)),
+            _ => None,
+        })
     }
 
     /// The slots of which the successor of this epoch's primary must have usable copies.
@@ -143,6 +153,10 @@ pub enum Step {
     Reinit(MemberName),
     /// Replaces the primary of this epoch with the member, or else with the best replica.
     ChangePrimary(Epoch, Option<MemberName>),
+    /// Starts the restored data in place of the member's, without an upstream.
+    InstallRestore(Restore),
+    /// Promotes the restored data.
+    PromoteRestore(Restore),
     /// Marks the member as drained.
     Drain(MemberName),
     /// Waits until the member streams, or accepts writes.

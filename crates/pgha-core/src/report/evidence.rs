@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::lineage::Position;
 use crate::operation::Request;
 
 /// The facts by which the steps of operations begin and end.
@@ -26,6 +27,11 @@ pub struct OperationEvidence {
     pub usable_slots: BTreeSet<String>,
     /// A replica: it is about to restart in order to install the copy of a slot.
     pub expects_restart: bool,
+    /// Its data directory holds restored data that has not been promoted.
+    pub has_restored_data: bool,
+    /// Where that data ends, once PostgreSQL runs on it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored: Option<Position>,
 }
 
 /// See [`OperationEvidence::processes`].

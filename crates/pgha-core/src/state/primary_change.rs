@@ -38,9 +38,12 @@ impl ClusterState {
             Phase::Empty | Phase::Bootstrap { .. } => {
                 return Err(self.out_of_phase("start a failover"));
             }
-            // Only a manual failover counts here. Any other Revoke would just discard the reports.
+            // Only a manual failover or a restore counts here. Any other Revoke would just discard the reports.
             Phase::Revoked(revoked) => {
-                if !matches!(revoke.cause, Cause::OperatorFailover { .. }) {
+                if !matches!(
+                    revoke.cause,
+                    Cause::OperatorFailover { .. } | Cause::Restore(_)
+                ) {
                     return Err(self.out_of_phase("start a failover"));
                 }
                 revoked.previous.clone()
@@ -50,6 +53,13 @@ impl ClusterState {
             Cause::OperatorFailover { target, .. } => {
                 self.expect_data_member(target)?;
                 Some(target.clone())
+            }
+            Cause::Restore(_) => {
+                // The operator may have stopped the members to prevent further writes.
+                self.members
+                    .values_mut()
+                    .for_each(|it| it.tags.stopped = false);
+                None
             }
             Cause::Formation
             | Cause::Released { .. }

@@ -109,7 +109,7 @@ fn request(view: &View<'_>, record: &Record, name: &MemberName, kind: Maintenanc
 
 /// The state of a member that is not where it should be yet. Copying and recovery take as long as
 /// the data requires; anything else counts as blocked.
-fn unfinished(report: &MemberReport) -> Checked {
+pub(super) fn unfinished(report: &MemberReport) -> Checked {
     let is_working = matches!(
         report.reason,
         Some(

@@ -5,6 +5,7 @@ mod member;
 mod plan;
 mod primary;
 mod progress;
+mod restore;
 mod target;
 mod view;
 
@@ -118,6 +119,8 @@ fn check(view: &View<'_>, record: &Record, step: &Step) -> Checked {
         }
         Step::Reinit(name) => member::maintain(view, record, name, Maintenance::Reinit),
         Step::ChangePrimary(from, to) => primary::change(view, record, *from, to.as_ref()),
+        Step::InstallRestore(it) => restore::install(view, record, it),
+        Step::PromoteRestore(it) => restore::promote(view, record, it),
         Step::Drain(name) => Ok(member::drain(view, name)),
         Step::AwaitServing(name) => member::await_serving(view, record, name),
         Step::AwaitRunning(name) => member::await_running(view, record, name),
@@ -160,6 +163,8 @@ fn timeout(record: &Record, step: &Step, why: &Obstacle) -> Duration {
         Step::AwaitRunning(_) | Step::AwaitStopped(_) if why.code == RefusalCode::Unreachable => {
             BRIEF_TIMEOUT
         }
+        // The cluster still serves, and the restored data may have WAL to replay.
+        Step::InstallRestore(_) => LONG_BLOCKED_TIMEOUT,
         _ if record.parent.is_some() || record.steps.iter().any(is_costly) => LONG_BLOCKED_TIMEOUT,
         _ => BLOCKED_TIMEOUT,
     }
@@ -168,6 +173,9 @@ fn timeout(record: &Record, step: &Step, why: &Obstacle) -> Duration {
 /// What remains of a step that is abandoned, as the end of a sentence.
 fn left_behind(record: &Record, step: &Step) -> String {
     match (step, &record.attempt) {
+        (Step::InstallRestore(it) | Step::PromoteRestore(it), _) => {
+            restore::left_behind(&it.member)
+        }
         (_, Some(Attempt::Handover { .. } | Attempt::Failover(_))) => {
             "; the change of primary has begun and continues".to_owned()
         }

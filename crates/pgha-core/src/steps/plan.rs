@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::view::View;
-use crate::journal::Cause;
+use crate::journal::{Cause, Restore};
 use crate::major_upgrade::UpgradeStep;
 use crate::operation::{Attempt, Change, Lock, Maintenance, OnPrimary, Record, Step};
 use crate::state::PrimaryRecord;
@@ -76,6 +76,22 @@ impl Requested {
             title: format!("drain of {}", primary.node),
             ..record
         }
+    }
+
+    /// The replacement of the cluster's data with restored data.
+    pub fn restore(self, restore: &Restore) -> Record {
+        let record = Record {
+            locks: [Lock::Primary].into(),
+            steps: vec![
+                Step::InstallRestore(restore.clone()),
+                Step::PromoteRestore(restore.clone()),
+            ],
+            ..self.record(
+                "restore_accept",
+                &format!("restore of the cluster to {}", restore.target),
+            )
+        };
+        record.locking([restore.member.clone()])
     }
 
     /// A rolling restart, or a minor upgrade to `version`.

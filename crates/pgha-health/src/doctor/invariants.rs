@@ -72,9 +72,10 @@ fn should_check(entry: &JournalEntry) -> bool {
 }
 
 /// The member that an operator chose, regardless of the others' WAL positions.
-const fn manual_target(entry: &JournalEntry) -> Option<&MemberName> {
+fn manual_target(entry: &JournalEntry) -> Option<&MemberName> {
     match &entry.cause {
         Cause::OperatorFailover { target, .. } => Some(target),
+        Cause::Restore(restore) => Some(&restore.member),
         Cause::QuorumRecovered { survivor, .. } => Some(survivor),
         _ => None,
     }

@@ -289,7 +289,7 @@ fn recent_loss(
     let costly = journal
         .iter()
         .filter(|entry| is_recent(&entry.at, now))
-        .filter(|entry| entry.lost_commits != Some(0));
+        .filter(|entry| entry.lost_commits != Some(0) && entry.completed_restore().is_none());
     let lost = costly.filter_map(|entry| Some((entry.lost?, entry.lost_commits)));
     let lost: Vec<_> = lost.collect();
     let bytes: u64 = lost.iter().map(|(range, _)| range.bytes()).sum();

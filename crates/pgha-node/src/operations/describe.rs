@@ -148,6 +148,7 @@ pub fn kind(change: &Change) -> &'static str {
         Change::Schedule(_) => "switchover_plan",
         Change::Unschedule { .. } => "switchover_cancel",
         Change::BeginScheduled { .. } | Change::Switchover { .. } => "switchover",
+        Change::Failover(revoke) if matches!(revoke.cause, Cause::Restore(_)) => "restore_accept",
         Change::Failover(_) => "failover",
         Change::RotateSecret { .. } => "secret_rotate",
         Change::DemoteCluster(_) => "demote_cluster",
@@ -171,6 +172,7 @@ pub fn member(change: &Change) -> Option<&MemberName> {
         Change::Switchover { to, .. } => to.as_ref(),
         Change::Failover(revoke) => match &revoke.cause {
             Cause::OperatorFailover { target, .. } => Some(target),
+            Cause::Restore(restore) => Some(&restore.member),
             _ => None,
         },
         Change::SlotMade(made) => Some(&made.node),

@@ -203,6 +203,9 @@ fn election(entry: &JournalEntry) -> Vec<String> {
         .map(|(primary, kind)| {
             let why = match kind {
                 StartKind::Initial => "it has the initial data directory",
+                StartKind::Promotion if entry.completed_restore().is_some() => {
+                    "it had the restored data"
+                }
                 StartKind::Promotion if entry.cause.is_manual() => {
                     "it was the requested or best eligible replica"
                 }

@@ -107,6 +107,7 @@ impl<'a> Summary<'a> {
             (Some(old), Some(new)) => (old, new),
         };
         let event = match self.first().cause {
+            _ if self.last.completed_restore().is_some() => format!("{} on {new}", self.last.cause),
             _ if old == new && self.last.kind == Some(StartKind::Reinstatement) => {
                 format!("{new} resumed as primary")
             }
@@ -202,6 +203,9 @@ pub fn cause(entry: &JournalEntry) -> String {
             "ordered" | "other" => format!("pgha stopped PostgreSQL on {old}"),
             why => format!("{old} stepped down ({why})"),
         },
+        (Cause::Restore(_), _) if entry.opened && entry.completed_restore().is_none() => {
+            format!("failed {}", entry.cause)
+        }
         (Cause::HolderRestarted, _) => format!("pgha restarted on {old}"),
         (Cause::Switchover, Some(by)) => format!("requested by {by}"),
         (Cause::Switchover, None) => format!("planned shutdown of {old}"),

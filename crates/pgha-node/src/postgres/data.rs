@@ -10,7 +10,7 @@ use pgha_core::lineage::Fork;
 use pgha_core::{ClusterState, Epoch, Lsn, Reason, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState as ControlState;
 use pgha_data::shadow_directory::major_version;
-use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, rewound_to, timeline};
+use pgha_data::{DataDirectory, Marker, WalTail, end_of_wal, restored, rewound_to, timeline};
 
 use super::LocalPostgres;
 
@@ -221,6 +221,7 @@ impl LocalPostgres {
             ),
             never_served: self.is_fresh(),
             never_replayed: cluster.backup_label,
+            is_restored: restored::is_installed(&self.layout.data_dir),
             rewound: self.rewound(),
         }
     }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{Input, Reports};
-use crate::journal::Cause;
+use crate::journal::{Cause, Restore};
 use crate::profile::Readiness;
 use crate::report::{MemberReport, WalPosition};
 use crate::settings::Preferred;
@@ -50,6 +50,13 @@ pub(super) fn candidates<'a>(
     candidates
 }
 
+/// The restore that this election is for, unless its operation has ended.
+pub(super) fn restore_in_progress<'a>(input: &Input<'a>, revoked: &Revoked) -> Option<&'a Restore> {
+    let (restore, is_installed) = input.state.operations.restore()?;
+    (is_installed && matches!(&revoked.cause, Cause::Restore(it) if **it == *restore))
+        .then_some(restore)
+}
+
 /// The members that have answered the current Revoke.
 pub(super) fn current_answers<'a>(
     input: &Input<'_>,
@@ -57,7 +64,12 @@ pub(super) fn current_answers<'a>(
     revoked: &Revoked,
 ) -> impl Iterator<Item = (&'a MemberReport, &'a WalPosition)> {
     let (epoch, index) = (input.state.epoch, revoked.index);
-    reports.all_fresh().filter_map(move |report| {
+    // Restored data lacks commits on purpose, so it takes part only in its own election (P2).
+    let is_restore = restore_in_progress(input, revoked).is_some();
+    let reports = reports
+        .all_fresh()
+        .filter(move |it| is_restore || !it.has_restored_data());
+    reports.filter_map(move |report| {
         let position = report.wal_position.as_ref()?;
         (position.epoch == epoch && position.index == index).then_some((report, position))
     })

@@ -149,7 +149,7 @@ pub(super) fn known_end(reports: &Reports<'_>, revoked: &Revoked) -> KnownEnd {
         .and_then(|note| note.shutdown_lsn);
     let read = reports
         .all_fresh()
-        .filter(|report| report.name == previous.node)
+        .filter(|report| report.name == previous.node && !report.has_restored_data())
         .filter_map(|report| report.wal_position.as_ref())
         .find(|position| is_end_of_wal_known(previous, position))
         .map(|position| position.position.end);

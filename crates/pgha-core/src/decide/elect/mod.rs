@@ -44,6 +44,28 @@ pub(super) fn elect(
     decision: &mut Decision,
 ) {
     let mut candidates = candidate::candidates(input, reports, revoked);
+    if let Some(restore) = candidate::restore_in_progress(input, revoked) {
+        let is_restored = |it: &&Candidate<'_>| {
+            let position = &it.wal_position.position;
+            it.report.has_restored_data()
+                && (&it.report.name, position.timeline, position.end)
+                    == (&restore.member, restore.timeline, restore.lsn)
+        };
+        if let Some(restored) = candidates.iter().find(is_restored) {
+            decision.propose(Command::Primary(entry::entry(
+                input,
+                reports,
+                revoked,
+                &candidates,
+                restored,
+            )));
+        }
+        decision.why.cluster = Some((
+            Reason::Restoring,
+            format!("waiting for the restored data on {}", restore.member),
+        ));
+        return;
+    }
     impaired::reject(input, reports, revoked, &mut candidates);
     reject_failing(input, reports, revoked, &mut candidates);
     let epoch = input.state.epoch;

@@ -41,6 +41,10 @@ pub enum JobKind {
     },
     /// Swap the shadow with the data directory, if the shadow is now the cluster's data.
     Exchange,
+    /// Move the member's data aside, and put the restored data in its place.
+    InstallRestore,
+    /// Undo [`Self::InstallRestore`].
+    RevertRestore,
     /// A checkpoint on the primary: for a handover, by its Raft index, or after a promotion.
     Checkpoint {
         /// The handover.
@@ -53,7 +57,12 @@ impl JobKind {
     /// nor the new.
     pub fn replaces_data(&self) -> bool {
         match self {
-            Self::Initialize | Self::Clone { .. } | Self::Rewind { .. } | Self::Exchange => true,
+            Self::Initialize
+            | Self::Clone { .. }
+            | Self::Rewind { .. }
+            | Self::InstallRestore
+            | Self::RevertRestore
+            | Self::Exchange => true,
             Self::CountCommits
             | Self::DetachAndReadEnd
             | Self::Promote { .. }
@@ -138,7 +147,8 @@ pub enum JobDone {
         /// It was rewound to the primary of this epoch.
         rewound: Option<Epoch>,
     },
-    /// The shadow with this system identifier, if there was one, has replaced the data.
+    /// Another directory has replaced the data: the shadow with this system identifier if there was
+    /// one, or else restored or former data.
     Exchanged(Option<SystemIdentifier>),
     /// A checkpoint completed, with the Raft index of its handover, if any.
     Checkpointed(Option<u64>),
@@ -166,6 +176,11 @@ impl Local {
                 state.lineage.check(position, record.timeline) == Verdict::OnHistory
             });
         is_intact && is_untouched && is_on_history && !self.requests.wants(Maintenance::Reinit)
+    }
+
+    /// See [`DataCluster::is_restored`].
+    pub fn has_restored_data(&self) -> bool {
+        matches!(&self.data, Data::Cluster(data) if data.is_restored)
     }
 
     /// The WAL that a rewind or re-clone would drop, as far as it is known.
@@ -237,6 +252,9 @@ impl Local {
                 self.settled = Some(position);
             }
             JobDone::Promoted(opened, at) => {
+                if let Data::Cluster(data) = &mut self.data {
+                    data.is_restored = false;
+                }
                 self.promoted = Some((opened, at));
                 self.settled = None;
             }

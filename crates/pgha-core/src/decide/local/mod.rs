@@ -254,6 +254,8 @@ pub struct DataCluster {
     pub never_served: bool,
     /// It is a clone that PostgreSQL has not begun to replay, so it has no local writes.
     pub never_replayed: bool,
+    /// It was restored to an earlier time, and the member's own data is kept aside.
+    pub is_restored: bool,
     /// It was rewound to the primary of this epoch, and has not been consistent since.
     pub rewound: Option<Epoch>,
 }

@@ -4,7 +4,7 @@
 use super::Reports;
 use crate::Command;
 use crate::decide::{Decision, Input};
-use crate::operation::Update;
+use crate::operation::{Change, Update};
 use crate::steps::{self, Next};
 
 pub(super) fn advance(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Decision) {
@@ -13,7 +13,10 @@ pub(super) fn advance(input: &Input<'_>, reports: &Reports<'_>, decision: &mut D
         match steps::next(&reports.view(), record, blocked) {
             Next::Wait(_) => {}
             Next::Blocked(_) => decision.blocked.push(record.version),
-            Next::Advance(transition, change) => {
+            Next::Advance(transition, mut change) => {
+                if let Some(Change::Failover(revoke)) = &mut change {
+                    (revoke.leader, revoke.at) = (input.me.name.clone(), input.fresh.at.clone());
+                }
                 let update = Update::of(record, input.fresh.at.clone(), transition, change);
                 decision.propose(Command::Track(Box::new(update)));
             }

@@ -176,6 +176,12 @@ fn log_phrases(kind: &JobKind) -> [String; 2] {
             "switched",
             "to the data directory of the other major version".to_owned(),
         ),
+        JobKind::InstallRestore => ("switching", "switched", "to the restored data".to_owned()),
+        JobKind::RevertRestore => (
+            "switching",
+            "switched",
+            "back to the data from before the restore".to_owned(),
+        ),
         JobKind::CountCommits => (
             "counting",
             "counted",

@@ -15,6 +15,7 @@ use pgha_config::InitdbConfig;
 use pgha_core::decide::{JobDone, JobKind, SlotCopies};
 use pgha_core::lineage::{Position, WalRange};
 use pgha_core::{ClusterState, Secret};
+use pgha_data::files::blocking_io;
 use pgha_postgres::job::RestoredCopy;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, InitdbOptions, PostInit, initdb};
 use pgha_runtime::scripts::ScriptHook;
@@ -78,6 +79,8 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
         JobKind::Promote { epoch } => promotion::promote(&context, epoch).await,
         JobKind::Clone { from, epoch } => replace::clone(&context, &from, epoch).await,
         JobKind::Rewind { from, epoch } => replace::rewind(&context, &from, epoch).await,
+        JobKind::InstallRestore => blocking_io(|| replace::install_restore(&context)),
+        JobKind::RevertRestore => blocking_io(|| replace::revert_restore(&context)),
         JobKind::Exchange => replace::swap_data_directories(&context).await,
         JobKind::Checkpoint { handover } => {
             if handover.is_some() {

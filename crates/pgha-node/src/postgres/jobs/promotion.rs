@@ -12,7 +12,7 @@ use pgha_core::decide::{JobDone, slot_name};
 use pgha_core::lineage::Position;
 use pgha_core::{Epoch, Mono, StartKind};
 use pgha_data::files::blocking_io;
-use pgha_data::{replayed_segment, timeline};
+use pgha_data::{replayed_segment, restored, timeline};
 use pgha_guard::clock;
 use pgha_postgres::session::EndOfWal;
 use pgha_postgres::{Session, SessionError};
@@ -195,6 +195,8 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         )
         .await?;
     server.run.lock().recovery_end = promoted.recovery_end;
+    // Before any client can write: marked data may still be replaced by the former data (P19).
+    blocking_io(|| restored::keep(&server.layout.data_dir))?;
     if let Some(parent) = context.state.lineage.forks.get(&own) {
         let kept = blocking_io(|| {
             timeline::keep_first_segment(&server.layout.data_dir, own, parent.fork_lsn)

@@ -1,5 +1,5 @@
-//! Replaces this member's data: by `pg_rewind`, by a base backup of another member, or with its
-//! shadow instance at cutover.
+//! Replaces this member's data: by `pg_rewind`, by a base backup of another member, with restored
+//! data, or with its shadow instance at cutover.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
 use pgha_data::files::blocking_io;
-use pgha_data::{ControlData, shadow_directory};
+use pgha_data::{ControlData, restored, shadow_directory};
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
 use pgha_postgres::shadow_processes::kill_processes;
@@ -133,6 +133,18 @@ pub(super) async fn swap_data_directories(context: &JobContext) -> anyhow::Resul
         blocking_io(|| shadow_directory::exchange(data_dir))?;
     }
     Ok(JobDone::Exchanged(wanted))
+}
+
+pub(super) fn install_restore(context: &JobContext) -> anyhow::Result<JobDone> {
+    let server = context.worker.server();
+    let former = restored::install(&server.layout.data_dir)?;
+    tracing::warn!(path = %former.display(), "moved the previous data directory aside");
+    Ok(JobDone::Exchanged(None))
+}
+
+pub(super) fn revert_restore(context: &JobContext) -> anyhow::Result<JobDone> {
+    restored::revert(&context.worker.server().layout.data_dir)?;
+    Ok(JobDone::Exchanged(None))
 }
 
 /// Options for cloning this member's own PostgreSQL.
