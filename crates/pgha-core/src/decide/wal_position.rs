@@ -153,6 +153,14 @@ pub(super) fn served_record<'a>(
             && input.local.served == Some(previous.epoch)
             && input.local.planned_stop != Some(previous.epoch)
             && (previous.opened || previous.kind != StartKind::Promotion);
-        has_served || clean_stop::is_data_of(input, previous)
+        (has_served && !must_be_promoted(input, previous))
+            || clean_stop::is_data_of(input, previous)
     })
+}
+
+/// Whether the former primary answers as a standby, so that it gets a new timeline.
+fn must_be_promoted(input: &Input<'_>, previous: &PrimaryRecord) -> bool {
+    let member = input.state.members.get(&previous.node);
+    input.state.is_timeline_taken(previous.timeline)
+        && member.is_some_and(|it| it.no_failover_reason().is_none())
 }

@@ -13,7 +13,7 @@ use crate::drill::DrillReport;
 use crate::journal::Revoke;
 use crate::major_upgrade::UpgradeStep;
 use crate::settings::SettingsChange;
-use crate::{Epoch, Lsn, MemberName, OperationId, RaftId, Source, Tags};
+use crate::{Epoch, Lsn, MemberName, OperationId, RaftId, Source, Tags, TimelineId};
 
 pub use obstacle::{Obstacle, RefusalCode};
 pub use record::{
@@ -160,6 +160,8 @@ pub enum Change {
     Drill(Box<DrillReport>),
     /// A member has dropped WAL that the cluster lacks.
     WalDiscarded(Box<DiscardedWal>),
+    /// The backup repository has another history on the timelines before this one.
+    SkipToTimeline(TimelineId),
 }
 
 /// A scheduled switchover.

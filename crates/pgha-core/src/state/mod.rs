@@ -64,6 +64,9 @@ pub struct ClusterState {
     pub last_primary: Option<LastPrimary>,
     /// Timelines.
     pub lineage: Lineage,
+    /// The first timeline that is free in the backup repository, if that was found to be ahead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeline_min: Option<TimelineId>,
     /// A planned change of primary.
     pub handover: Option<Handover>,
     /// Whether automatic changes of primary are off.
@@ -277,6 +280,11 @@ impl ClusterState {
             }
         }
         first
+    }
+
+    /// Whether a primary has to leave this timeline. It is then promoted instead of restarted.
+    pub fn is_timeline_taken(&self, timeline: TimelineId) -> bool {
+        Some(timeline) < self.timeline_min
     }
 
     /// Whether the cluster exists.

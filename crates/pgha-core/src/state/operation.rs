@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::refusal::{Applied, Refusal};
 use super::{ClusterState, Phase};
 use crate::operation::{Change, Event, Operation, Removed};
-use crate::{MemberName, OperationId, RaftId, Tags};
+use crate::{MemberName, OperationId, RaftId, Tags, TimelineId};
 
 /// How many recent operations are kept, and separately how many changes of settings.
 const EVENTS_MAX: usize = 100;
@@ -169,6 +169,14 @@ impl ClusterState {
                     self.discarded
                         .drain(..self.discarded.len().saturating_sub(DISCARDED_MAX));
                 }
+                Ok(())
+            }
+            Change::SkipToTimeline(first) => {
+                self.timeline_min = self.timeline_min.max(Some(*first));
+                self.lineage.highest = self
+                    .lineage
+                    .highest
+                    .max(TimelineId(first.0.saturating_sub(1)));
                 Ok(())
             }
             Change::Drill(report) => {

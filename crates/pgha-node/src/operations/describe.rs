@@ -71,6 +71,10 @@ pub fn change(change: &Change) -> String {
         Change::PromoteCluster => "the cluster is promoted and is no longer a standby".to_owned(),
         Change::Upgrade(step) => upgrade(step),
         Change::Drill(report) => report.summary(),
+        Change::SkipToTimeline(timeline) => format!(
+            "the backup repository is ahead of the cluster, as after a revert to snapshots: \
+             archiving continues on timeline {timeline}, with a full backup"
+        ),
         Change::WalDiscarded(wal) => wal.to_string(),
         Change::RevokeIdentity(name) => format!("identity {name} is revoked"),
         Change::RestoreIdentity(name) => format!("identity {name} is valid again"),
@@ -155,6 +159,7 @@ pub fn kind(change: &Change) -> &'static str {
         Change::PromoteCluster => "promote_cluster",
         Change::Upgrade(_) => "upgrade_postgres",
         Change::Drill(_) => "rehearsal",
+        Change::SkipToTimeline(_) => "repository_ahead",
         Change::WalDiscarded(_) => "wal_discarded",
         Change::RevokeIdentity(_) => "identity_revoke",
         Change::RestoreIdentity(_) => "identity_unrevoke",

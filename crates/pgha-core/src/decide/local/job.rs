@@ -174,6 +174,7 @@ impl Local {
             .zip(state.primary())
             .is_some_and(|(position, record)| {
                 state.lineage.check(position, record.timeline) == Verdict::OnHistory
+                    && !state.is_timeline_taken(position.timeline)
             });
         is_intact && is_untouched && is_on_history && !self.requests.wants(Maintenance::Reinit)
     }

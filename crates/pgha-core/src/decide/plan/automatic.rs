@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Reports;
 use crate::decide::{Decision, Input};
-use crate::operation::{Change, Operation, Record, Update};
+use crate::operation::{Change, Lock, Operation, Record, Update};
 use crate::report::{MemberReport, RejectedParameter};
 use crate::state::PrimaryRecord;
 use crate::steps::Requested;
@@ -100,6 +100,33 @@ fn due_change(input: &Input<'_>, record: &PrimaryRecord) -> Option<Change> {
         epoch: record.epoch,
         deadline_ms: DEADLINE_MS,
     })
+}
+
+/// Moves the primary to a timeline that is free in the backup repository, by a switchover to itself.
+pub(super) fn leave_taken_timeline(
+    input: &Input<'_>,
+    primary: &PrimaryRecord,
+    decision: &mut Decision,
+) {
+    let state = input.state;
+    let is_eligible = state
+        .members
+        .get(&primary.node)
+        .is_some_and(|it| it.no_failover_reason().is_none());
+    let is_busy = state.paused
+        || state.handover.is_some()
+        || state
+            .operations
+            .running()
+            .any(|it| it.locks.contains(&Lock::Primary));
+    if state.is_timeline_taken(primary.timeline) && is_eligible && !is_busy {
+        let change = Change::Switchover {
+            epoch: primary.epoch,
+            to: Some(primary.node.clone()),
+            deadline_ms: DEADLINE_MS,
+        };
+        decision.propose(operation(input, "pgha", change));
+    }
 }
 
 /// Journals where the logical slots of the users begin: their consumers get no changes from before.

@@ -70,6 +70,7 @@ pub(super) fn watch(
     }
     transfer_leadership(input, reports, record, decision);
     automatic::run_schedule(input, reports, record, decision);
+    automatic::leave_taken_timeline(input, record, decision);
     automatic::journal_slots(input, holder, decision);
     automatic::revert_failing_parameter(input, reports, decision);
 }
