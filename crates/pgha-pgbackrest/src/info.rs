@@ -81,6 +81,16 @@ pub struct Backup {
     pub has_errors: bool,
 }
 
+/// How far the clocks of two hosts may differ before a date counts as wrong.
+pub const CLOCK_SKEW_SECONDS: i64 = 300;
+
+impl Backup {
+    /// Whether a clock that was ahead has dated it.
+    pub const fn is_future(&self, now: i64) -> bool {
+        self.started > now + CLOCK_SKEW_SECONDS
+    }
+}
+
 /// The backups of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stanza {

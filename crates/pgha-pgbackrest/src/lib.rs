@@ -10,9 +10,9 @@ mod repository;
 mod schedule;
 mod target;
 
-pub use command::{Failure, Pgbackrest, ToolOutput, find_binary};
+pub use command::{Entry, Failure, Pgbackrest, ToolOutput, find_binary};
 pub use conf::{Conf, Retention, Server};
-pub use info::{Backup, Kind, Stanza};
+pub use info::{Backup, CLOCK_SKEW_SECONDS, Kind, Stanza};
 pub use options::{Options, add as add_option, parse as parse_option, read_file};
 pub use repository::Repository;
 pub use schedule::{CronSchedule, Schedule};

@@ -81,10 +81,23 @@ impl Schedule {
         if !backups.iter().any(|backup| backup.kind == Kind::Full) {
             return Some((Kind::Full, now));
         }
-        Kind::ALL.into_iter().find_map(|kind| {
-            let counts = backups.iter().filter(|backup| backup.kind <= kind);
-            let last = counts.map(|backup| backup.started).max()?;
-            let next = self.times(kind).next_after(last)?;
+        // pgBackRest refuses a full backup whose label sorts before an existing one.
+        let is_full_blocked = backups
+            .iter()
+            .any(|it| it.kind == Kind::Full && it.is_future(now));
+        Kind::ALL.into_iter().find_map(|scheduled| {
+            let kind = if is_full_blocked {
+                scheduled.max(Kind::Differential)
+            } else {
+                scheduled
+            };
+            let counts = backups
+                .iter()
+                .filter(|backup| backup.kind <= kind && !backup.is_future(now));
+            let Some(last) = counts.map(|backup| backup.started).max() else {
+                return Some((kind, now));
+            };
+            let next = self.times(scheduled).next_after(last)?;
             (next <= now).then_some((kind, next))
         })
     }
@@ -103,6 +116,32 @@ mod tests {
     use super::*;
 
     const HOUR: i64 = 3600;
+
+    #[test]
+    fn a_backup_dated_in_the_future_does_not_stop_the_schedule() {
+        let every = |text: &str| text.parse().expect("valid");
+        let schedule = Schedule {
+            full: every("0 1 * * *"),
+            differential: every("none"),
+            incremental: every("* * * * *"),
+        };
+        let at = |kind, started| Backup {
+            kind,
+            started,
+            ..Backup::default()
+        };
+        let due = |backups: &[Backup]| schedule.due(1_000_000, backups).map(|(kind, _)| kind);
+        let future = at(Kind::Full, 9_000_000);
+        assert_eq!(
+            due(&[at(Kind::Full, 0), future.clone()]),
+            Some(Kind::Differential)
+        );
+        assert_eq!(
+            due(&[future.clone(), at(Kind::Differential, 999_950)]),
+            Some(Kind::Incremental)
+        );
+        assert_eq!(due(&[future, at(Kind::Differential, 999_999)]), None);
+    }
 
     #[test]
     fn larger_backup_is_due_first_and_missed_ones_run_once() {
