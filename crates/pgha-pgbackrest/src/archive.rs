@@ -23,6 +23,8 @@ const GAP: &str = "gap";
 const FAILING: &str = "failing";
 const REPOSITORY: &str = "repository";
 const TIMELINE: &str = "timeline";
+const FIRST_TIMELINE: &str = "first_timeline";
+const CONFLICT: &str = "conflict";
 const FREE_SPACE: &str = "room";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PUSH_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -133,13 +135,24 @@ impl ArchiveCommand {
     }
 
     fn send(&self, name: &str) -> Outcome {
+        // The repository has another history on the earlier timelines. An empty history file only
+        // blocks a timeline's number, and would replace the real one.
+        let first = fs::read_to_string(self.directory.join(FIRST_TIMELINE)).unwrap_or_default();
+        if *name < *first
+            || fs::metadata(self.data_dir.join(&self.file)).is_ok_and(|it| it.len() == 0)
+        {
+            return Outcome::Done;
+        }
         match self.push() {
             Ok(None) => return Outcome::Stopping,
             Ok(Some(())) => {}
             // Both the former primary and this one wrote the file. The version in this timeline's
             // history is the one that counts.
             Err((EXIT_CONTENT_DIFFERS, _)) if self.has_newer_history(name) => {}
-            Err((_, why)) => {
+            Err((code, why)) => {
+                if code == EXIT_CONTENT_DIFFERS {
+                    write_state(&self.directory.join(CONFLICT), name);
+                }
                 eprintln!("could not archive {name}: {why}");
                 let since = failing_since(&self.directory).map_or_else(now, |(since, _)| since);
                 write_state(&self.directory.join(FAILING), &format!("{since}\n{why}"));
@@ -148,6 +161,7 @@ impl ArchiveCommand {
         }
         let _ = fs::remove_file(self.directory.join(FAILING));
         if name.len() == SEGMENT_CHARS {
+            let _ = fs::remove_file(self.directory.join(CONFLICT));
             record_archived(&self.directory, name);
         }
         Outcome::Done
@@ -275,11 +289,21 @@ pub fn record_archived(directory: &Path, name: &str) {
 
 /// The number of WAL files waiting to be archived.
 pub fn waiting_files(data_dir: &Path) -> u64 {
+    waiting_names(data_dir).count() as u64
+}
+
+/// The names of the WAL files waiting to be archived.
+pub fn waiting_names(data_dir: &Path) -> impl Iterator<Item = String> + use<> {
     let status = fs::read_dir(data_dir.join("pg_wal/archive_status"));
     let files = status.into_iter().flatten().flatten();
-    let is_ready =
-        |file: &fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "ready");
-    files.filter(is_ready).count() as u64
+    files.filter_map(|file| {
+        Some(
+            file.file_name()
+                .to_str()?
+                .strip_suffix(".ready")?
+                .to_owned(),
+        )
+    })
 }
 
 /// Records how many bytes of unarchived WAL fit on the disk. `None` means no limit.
@@ -291,6 +315,25 @@ pub fn record_free_space(directory: &Path, bytes: Option<u64>) {
 /// Records that this member is the primary on `timeline`.
 pub fn record_timeline(directory: &Path, timeline: TimelineId) {
     write_state_if_changed(&directory.join(TIMELINE), &format!("{:08X}", timeline.0));
+}
+
+/// Keeps this member from archiving until the next [`record_timeline`].
+pub fn suspend(directory: &Path) {
+    let _ = fs::remove_file(directory.join(TIMELINE));
+}
+
+/// Records that the WAL of earlier timelines is dropped instead of archived.
+pub fn record_first_timeline(directory: &Path, timeline: TimelineId) {
+    write_state_if_changed(
+        &directory.join(FIRST_TIMELINE),
+        &format!("{:08X}", timeline.0),
+    );
+}
+
+/// Whether archiving is stuck at a file of this timeline that the repository has with other content.
+pub fn has_conflict(directory: &Path, timeline: TimelineId) -> bool {
+    fs::read_to_string(directory.join(CONFLICT))
+        .is_ok_and(|name| name.starts_with(&format!("{:08X}", timeline.0)))
 }
 
 /// Records that this repository, as named in the configuration, holds the cluster's files.
