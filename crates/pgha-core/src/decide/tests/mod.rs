@@ -23,6 +23,7 @@ mod operations;
 mod primary;
 mod read;
 mod readiness;
+mod recovery;
 mod replacing;
 mod reverted_settings;
 mod revoke;

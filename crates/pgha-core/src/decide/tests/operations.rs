@@ -19,7 +19,7 @@ const STANDBY: Tree = Tree::Standby {
     pinned: None,
 };
 
-fn requested(id: &str) -> Requested {
+pub(super) fn requested(id: &str) -> Requested {
     Requested {
         id: id.into(),
         by: "ann".to_owned(),
@@ -27,12 +27,12 @@ fn requested(id: &str) -> Requested {
     }
 }
 
-fn start(record: Record, change: Option<Change>) -> Command {
+pub(super) fn start(record: Record, change: Option<Change>) -> Command {
     Command::Track(Box::new(Update::start(record, change)))
 }
 
 /// n2 is the primary, and n1 and n3 stream from it. Their reports are always up to date.
-fn cluster() -> Scene {
+pub(super) fn cluster() -> Scene {
     let mut scene = following();
     scene.state.level = Level::FIFTH;
     let evidence = |processes| {
@@ -62,12 +62,12 @@ impl Scene {
         &mut self.peers.get_mut(&name(who)).expect("a peer").report
     }
 
-    fn evidence(&mut self, who: u64) -> &mut OperationEvidence {
+    pub(super) fn evidence(&mut self, who: u64) -> &mut OperationEvidence {
         self.peer(who).evidence.get_or_insert_default()
     }
 
     /// Commits updates and takes requests until none is left. Returns operation `a`.
-    fn settle(&mut self) -> Record {
+    pub(super) fn settle(&mut self) -> Record {
         for _ in 0..10 {
             for action in self.decide().actions {
                 match action {
@@ -96,7 +96,7 @@ impl Scene {
         }
     }
 
-    fn assert_ends(&mut self, kind: OutcomeKind, reason: &str) -> String {
+    pub(super) fn assert_ends(&mut self, kind: OutcomeKind, reason: &str) -> String {
         let outcome = self.settle().outcome.expect("it has ended");
         assert_eq!(
             (outcome.kind, outcome.reason.as_deref()),

@@ -1,0 +1,126 @@
+//! Discarded commits (P18), restores (P19), and a backup repository that is ahead (P20).
+
+use super::fixtures::{self, at, begun_jobs, expired, followed, name};
+use super::follow::diverged;
+use super::operations::{cluster, requested, start};
+use super::scene::Scene;
+use crate::decide::*;
+use crate::journal::Restore;
+use crate::lineage::WalRange;
+use crate::operation::{Change, OutcomeKind};
+use crate::settings::OnDivergence;
+use crate::{Command, Lsn, StartKind};
+
+#[test]
+fn diverged_data_waits_unless_it_has_no_commits() {
+    let mut scene = diverged();
+    let (epoch, range) = scene.own_report().lost.expect("a loss");
+    scene.apply(Command::Lost {
+        epoch,
+        range,
+        by: name(1),
+    });
+    scene.state.settings.on_divergence = OnDivergence::Wait;
+    assert_eq!(begun_jobs(&scene.decide()), [JobKind::CountCommits]);
+    let ranges = vec![WalRange {
+        timeline: TimelineId(1),
+        from: Lsn(0x1000),
+        to: Lsn(0x1200),
+    }];
+    for (commits, waits) in [(Some(1), true), (None, true), (Some(0), false)] {
+        scene.local.diverged_commits = Some((ranges.clone(), commits));
+        let decision = scene.decide();
+        assert_eq!(decision.why.reason == Some(Reason::DivergedWaiting), waits);
+        assert_eq!(
+            decision.actions.contains(&Action::Stop(StopMode::Fast)),
+            !waits
+        );
+    }
+}
+
+/// This member has the data as of 0/800.
+fn accepting(who: u64) -> Scene {
+    let mut scene = cluster();
+    let restore = Restore {
+        member: name(who),
+        target: "noon".to_owned(),
+        timeline: TimelineId(1),
+        lsn: Lsn(0x800),
+        abandons: TimelineId(1),
+    };
+    scene.apply(start(requested("a").restore(&restore), None));
+    scene
+}
+
+#[test]
+fn restored_data_follows_nobody_and_is_put_back_after_a_failure() {
+    let mut scene = accepting(1);
+    scene.local.data = Data::Cluster(DataCluster {
+        is_restored: true,
+        ..fixtures::cluster()
+    });
+    scene.local.upstream = None;
+    scene.run_detached_standby(at(1, 0x900, &[]));
+    assert_eq!(followed(&scene.decide()), None);
+    assert!(
+        scene
+            .assert_ends(OutcomeKind::Failed, "failed")
+            .contains("ends at 0/900")
+    );
+    assert!(scene.state.primary().is_some());
+    scene.local.tree = Tree::Empty;
+    assert_eq!(begun_jobs(&scene.decide()), [JobKind::RevertRestore]);
+}
+
+#[test]
+fn a_restore_is_done_only_after_a_fork_at_its_target() {
+    for (fork, is_done) in [(0x800, true), (0x900, false)] {
+        let mut scene = accepting(3);
+        scene.settle();
+        assert!(
+            scene.state.primary().is_some(),
+            "the data is not installed yet"
+        );
+        scene.evidence(3).restored = Some(at(1, 0x800, &[]));
+        scene.settle();
+        scene.receive_position(3, at(1, 0x800, &[]), false);
+        scene.evidence(3).has_restored_data = true;
+        assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
+        scene.apply(fixtures::primary(2, 3, StartKind::Promotion, 2, 1, 0x800));
+        assert_eq!(scene.settle().outcome, None);
+        scene.apply(fixtures::opened(2, 2, Some(fork)));
+        assert_eq!(
+            scene
+                .settle()
+                .outcome
+                .is_some_and(|it| it.kind == OutcomeKind::Done),
+            is_done
+        );
+    }
+}
+
+#[test]
+fn a_failover_uses_neither_restored_data_nor_a_taken_timeline() {
+    let mut scene = cluster();
+    scene.apply(start(
+        requested("a").record("skip", ""),
+        Some(Change::SkipToTimeline(TimelineId(7))),
+    ));
+    scene.revoke(expired());
+    scene.peers.clear();
+    scene.set_reported_flush(1, 0x1000);
+    scene.local.data = Data::Missing;
+    scene.local.settled = None;
+    scene.receive_position(3, at(1, 0x1000, &[]), false);
+    let grant = &mut scene.peers.get_mut(&name(3)).expect("a peer").report.grant;
+    grant.remembers = true;
+    (grant.epoch, grant.flush_lsn) = (crate::Epoch(1), Some(Lsn(0x1000)));
+    assert_eq!(
+        scene.proposed_primary().map(|it| it.timeline),
+        Some(TimelineId(7)),
+        "{:?}",
+        scene.decide().why
+    );
+    scene.evidence(3).has_restored_data = true;
+    assert_eq!(scene.elected(), None);
+}
