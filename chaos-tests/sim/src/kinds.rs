@@ -37,7 +37,7 @@ kinds! {
         Stop Follow Begin CancelJob Abandon KeepSlots AdvanceSlots KeepDeclared CompareCopies GiveTurn Repair RequestFetch PausePools
         Release Propose TransferLeadership Synchronize ReconnectStandbys Maintain Withdraw
     }
-    JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Exchange Checkpoint }
+    JobKind { Initialize DetachAndReadEnd Promote Clone Rewind Exchange Checkpoint CountCommits InstallRestore RevertRestore }
     StopMode { Fast Immediate Kill }
     Refusal {
         Epoch Phase Exists NoSuchMember Timeline Level SettingsVersion Setting Member Unchanged Recovery NoSuchEpoch Revoked Conflict
@@ -45,11 +45,11 @@ kinds! {
     RenewalRefusal { OldEpoch Dead Promised StartWait CatchingUp Membership Unbelievable }
     Cause {
         Formation Released Expired HolderRestarted Switchover OperatorFailover PromotionFailed QuorumRecovered
-        ClusterDemoted ClusterPromoted VersionChanged
+        ClusterDemoted ClusterPromoted VersionChanged Restore
     }
     Change {
         Admit Remove Tag Stop Start Pause Resume Schedule Unschedule Switchover Failover BeginScheduled SlotMade Settings
-        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster Upgrade Drill
+        RotateSecret RevokeIdentity RestoreIdentity DemoteCluster PromoteCluster Upgrade Drill WalDiscarded SkipToTimeline
     }
     Maintenance { Restart Reinit }
     StartKind { Initial Promotion Restart Reinstatement }

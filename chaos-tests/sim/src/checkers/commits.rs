@@ -37,13 +37,17 @@ impl Checkers {
                 }
                 self.check_election(world, primary, before);
                 self.check_pause(world, primary, before);
+                self.check_timeline_free(world, primary);
                 self.flush_positions.note_promotion(primary);
             }
             Command::Track(update) => self.check_update(world, update, before),
             Command::Writable { epoch, downtime_ms } => {
                 self.check_downtime(world, *epoch, *downtime_ms);
             }
-            Command::Opened(_) => self.openings.note_committed(),
+            Command::Opened(opened) => {
+                self.openings.note_committed();
+                self.check_restore_opening(world, opened.epoch);
+            }
             _ => {}
         }
         if let Some(operation) = command.operation() {
@@ -58,7 +62,9 @@ impl Checkers {
     /// Checks P4 when a primary is named.
     fn check_election(&mut self, world: &World, primary: &Primary, before: &ClusterState) {
         let target = match &before.phase {
-            Phase::Revoked(revoked) => revoked.requested_target(),
+            Phase::Revoked(revoked) => revoked
+                .requested_target()
+                .or_else(|| Some(&before.operations.restore()?.0.member)),
             Phase::Empty | Phase::Bootstrap { .. } | Phase::Primary(_) => None,
         };
         if let Some(entry) = journal_entry(world, primary.epoch) {

@@ -30,7 +30,8 @@ pub const EVENTFUL: &str = "run with three changes of primary";
 
 /// Outcomes that the model cannot reach, with the reason; each has its own tests next to the code.
 /// Every table lists them, and reaching one fails the check.
-const NEVER: [(&str, &str); 14] = [
+const NEVER: [(&str, &str); 15] = [
+    ("job failed CountCommits", "an unknown count is a result"),
     ("operation Drill", "it is a report, and decides nothing"),
     ("operation RestoreIdentity", "callers prove nothing here"),
     ("operation RevokeIdentity", "callers prove nothing here"),
@@ -71,7 +72,10 @@ const RARE_OUTCOMES: [(&str, u64); 3] = [
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const REQUIRED_OUTCOMES: [&str; 95] = [
+const REQUIRED_OUTCOMES: [&str; 98] = [
+    "commits discarded",
+    "outcome of restore_accept: done",
+    "outcome of restore_accept: failed",
     "PostgreSQL resumed",
     "PostgreSQL suspended",
     "answer held at the gate",

@@ -114,6 +114,14 @@ pub enum Failure {
         /// What it does.
         does: &'static str,
     },
+    /// A member breaks a rule for restores or discarded WAL (P18 to P20).
+    #[error("{member} {does}")]
+    Recovery {
+        /// The offending member.
+        member: String,
+        /// What it does.
+        does: &'static str,
+    },
     /// A logical slot silently skips changes that its consumer never received.
     #[error("the slot on {member} skips changes that its consumer has not read")]
     ChangesSkipped {

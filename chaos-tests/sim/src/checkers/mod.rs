@@ -21,6 +21,7 @@ mod promotion_choice;
 mod promotions;
 mod reads;
 mod recovery;
+mod restores;
 pub mod simulation;
 mod writes;
 

@@ -107,6 +107,7 @@ impl Checkers {
         self.check_quiet(world, node, action);
         self.check_fencing(world, node, action);
         self.check_integrity(world, node, action);
+        self.check_data_use(world, node, action);
         let broken = world.broken_member.as_ref().is_some_and(|m| m.node == node);
         let is_clone = matches!(
             action,

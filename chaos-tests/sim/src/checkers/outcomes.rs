@@ -37,6 +37,7 @@ impl Checkers {
         if let Some(outcome) = &record.outcome {
             self.count(&format!("outcome of {}: {}", record.kind, outcome.kind));
         }
+        self.check_restore_outcome(world, record);
         let Transition::Finish(_, epoch) = update.transition else {
             return;
         };

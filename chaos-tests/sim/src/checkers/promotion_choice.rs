@@ -26,7 +26,14 @@ impl Checkers {
         let (Phase::Revoked(revoked), Some(sidecar)) = (&n.disk.state.phase, &n.sidecar) else {
             return;
         };
-        if revoked.requested_target().is_some() || matches!(revoked.cause, Cause::Switchover) {
+        if revoked.requested_target().is_some()
+            || n.disk
+                .state
+                .operations
+                .restore()
+                .is_some_and(|(it, _)| it.member == primary.node)
+            || matches!(revoked.cause, Cause::Switchover)
+        {
             return;
         }
         // A leader that was frozen proposes too late: another leader has named a primary, and

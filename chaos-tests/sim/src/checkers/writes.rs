@@ -2,6 +2,7 @@
 //! write confirmed by synchronous standbys is lost (P2).
 
 use pgha_core::invariant::MissingWrite;
+use pgha_core::journal::Cause;
 use pgha_core::lineage::Lineage;
 use pgha_core::{Epoch, Lsn, MemberKind, StartKind, TimelineId, invariant};
 
@@ -262,7 +263,16 @@ impl Checkers {
     /// that every member had.
     pub(super) fn check_synchronous(&mut self, world: &World, node: usize) {
         let n = &world.nodes[node];
-        let Some(data) = &n.disk.data else {
+        // A restore loses writes on purpose.
+        let is_restoring = world.truth.journal.iter().any(|it| {
+            matches!(it.cause, Cause::Restore(_)) && it.epoch > world.history.newest_opened()
+        });
+        let Some(data) = n
+            .disk
+            .data
+            .as_ref()
+            .filter(|it| !it.is_restored && !is_restoring)
+        else {
             return;
         };
         let has = |index: usize, chain: u64| data.wal.get(index).is_some_and(|r| r.chain == chain);

@@ -93,6 +93,8 @@ pub enum Fault {
     RevokeLate,
     /// An operator starts, cancels, rolls back or accepts a major upgrade.
     Upgrade,
+    /// An operator accepts a restore or makes diverged members wait, or the backup repository is ahead.
+    Recovery,
 }
 
 impl Fault {
@@ -111,7 +113,8 @@ impl Fault {
     /// Faults that must not terminate any session (P15).
     pub const HICCUPS: [Self; 3] = [Self::NetworkDown, Self::AllFreeze, Self::RevokeLate];
     /// Faults that occur in few runs and are planned separately.
-    pub const RARE: [Self; 6] = [
+    pub const RARE: [Self; 7] = [
+        Self::Recovery,
         Self::DataDiskHangs,
         Self::QuorumLost,
         Self::RecoveryStalls,
@@ -121,7 +124,7 @@ impl Fault {
     ];
 
     /// All faults.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::SidecarDies,
         Self::SidecarDiesDeciding,
         Self::NodeDiesDeciding,
@@ -157,6 +160,7 @@ impl Fault {
         Self::ReplicaLost,
         Self::Order,
         Self::Upgrade,
+        Self::Recovery,
         Self::NetworkDown,
         Self::AllFreeze,
         Self::RevokeLate,
@@ -176,6 +180,7 @@ impl Fault {
                 | Self::Settings
                 | Self::Order
                 | Self::Upgrade
+                | Self::Recovery
         )
     }
 
@@ -188,6 +193,7 @@ impl Fault {
                 let operation = command.operation()?;
                 match operation.change {
                     Change::Settings(_) => Some(Self::Settings),
+                    Change::SkipToTimeline(_) => Some(Self::Recovery),
                     Change::Switchover { .. } => Some(Self::Switchover),
                     Change::Failover(_) => Some(Self::OperatorFailover),
                     Change::Upgrade(_) => (operation.by == OPERATOR).then_some(Self::Upgrade),

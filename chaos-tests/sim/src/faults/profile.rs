@@ -62,6 +62,8 @@ pub struct Profile {
     pub integrity_problems: bool,
     /// Operators change the major version of PostgreSQL.
     pub upgrades: bool,
+    /// Includes [`Fault::Recovery`].
+    pub recoveries: bool,
     /// The proxies that delay planned stops.
     pub session_proxies: SessionProxies,
 }
@@ -93,6 +95,7 @@ impl Profile {
             full_disks: false,
             integrity_problems: false,
             upgrades: false,
+            recoveries: false,
             session_proxies: SessionProxies::Absent,
         }
     }
@@ -133,6 +136,7 @@ impl Profile {
             && !self.full_disks
             && !self.integrity_problems
             && !self.upgrades
+            && !self.recoveries
             && !self.excessive_drift
     }
 
@@ -174,6 +178,7 @@ impl Profile {
                     integrity_problems,
                     // The model of a shadow instance has neither user slots nor pages.
                     upgrades: seed % 7 == 3 && !user_workloads && !integrity_problems,
+                    recoveries: seed % 7 == 5 && !user_workloads && !integrity_problems,
                     session_proxies: SessionProxies::for_seed(seed),
                     ..drawn
                 }
@@ -259,6 +264,7 @@ impl Profile {
             full_disks: false,
             integrity_problems: false,
             upgrades: false,
+            recoveries: false,
             session_proxies: SessionProxies::Absent,
         }
     }
@@ -300,6 +306,13 @@ pub fn draw(seed: u64, profile: &Profile) -> Vec<PlannedFault> {
         plan.extend(operations(
             seed ^ 0x000D_E2ED,
             Fault::Order,
+            profile.chaos_duration,
+        ));
+    }
+    if profile.recoveries {
+        plan.extend(operations(
+            seed ^ 0x000B_AC09,
+            Fault::Recovery,
             profile.chaos_duration,
         ));
     }

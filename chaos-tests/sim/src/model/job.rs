@@ -33,8 +33,10 @@ impl World {
             JobKind::Rewind { from, .. } if self.is_reachable_primary(node, from) => {
                 self.set_marker(node);
             }
-            JobKind::Clone { .. } | JobKind::Rewind { .. } | JobKind::Exchange => {}
-            JobKind::Promote { .. } | JobKind::DetachAndReadEnd | JobKind::Checkpoint { .. } => {}
+            _ => {}
+        }
+        if matches!(kind, JobKind::Clone { .. } | JobKind::Rewind { .. }) {
+            self.report_discarded_wal(node);
         }
     }
 
@@ -82,6 +84,9 @@ impl World {
             (JobKind::Promote { .. }, _) => self.job_failed(node, "it is not on its timeline"),
             (JobKind::Clone { from, .. }, _) => self.clone_from(node, &from),
             (JobKind::Rewind { from, epoch }, _) => self.rewind_to(node, &from, epoch, unassigned),
+            (JobKind::CountCommits, _) => self.count_commits(node),
+            (JobKind::InstallRestore, _) => self.swap_restored(node, true),
+            (JobKind::RevertRestore, _) => self.swap_restored(node, false),
             (JobKind::Exchange, _) => self.swap_data_directories(node),
             (JobKind::Checkpoint { handover }, _) => self.checkpoint(node, handover),
         }
@@ -157,6 +162,10 @@ impl World {
             .map(|record| record.end);
         let row = RecordKind::ForkRow(Arc::new(fork.fork_id.clone()));
         data.append(192, *timeline, row, origin);
+        if std::mem::take(&mut data.is_restored) {
+            // pgha never reads the previous data again.
+            (n.destroyed_at, n.wal_held_open) = (Some(self.now), false);
+        }
         let opened = Opened {
             epoch,
             timeline: *timeline,
@@ -232,7 +241,10 @@ impl World {
             JobKind::Promote { .. } | JobKind::Exchange => self.random_delay(1, 5),
             JobKind::Clone { .. } => self.random_delay(300, 3000),
             JobKind::Rewind { .. } => self.random_delay(100, 1500),
-            JobKind::Checkpoint { .. } => self.random_delay(20, 400),
+            JobKind::CountCommits
+            | JobKind::InstallRestore
+            | JobKind::RevertRestore
+            | JobKind::Checkpoint { .. } => self.random_delay(20, 400),
         }
     }
 

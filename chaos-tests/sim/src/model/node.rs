@@ -114,6 +114,8 @@ pub struct Disk {
     pub standby_names: StandbyNames,
     /// The shadow instance of a major upgrade.
     pub shadow: Option<Shadow>,
+    /// Restored data, or the data that it has replaced.
+    pub aside: Option<DataDirectory>,
     /// A step that changes the data was begun and not completed.
     pub marker: bool,
     /// The marked step is a clone next to complete data, which survives if the clone fails.

@@ -72,7 +72,12 @@ impl World {
         let sidecar = self.nodes[node].sidecar.as_ref();
         let broken = matches!(
             sidecar.and_then(|s| s.job.as_ref()).map(|job| &job.kind),
-            Some(JobKind::DetachAndReadEnd | JobKind::Promote { .. } | JobKind::Checkpoint { .. })
+            Some(
+                JobKind::DetachAndReadEnd
+                    | JobKind::CountCommits
+                    | JobKind::Promote { .. }
+                    | JobKind::Checkpoint { .. }
+            )
         );
         if broken {
             self.job_failed(node, "PostgreSQL ended");
@@ -148,6 +153,7 @@ impl World {
                 never_served: n.disk.initialized && data.never_served(),
                 never_replayed: data.never_replayed,
                 rewound: data.rewound,
+                is_restored: data.is_restored,
             }),
         };
         sidecar.local.set_data(found);
@@ -231,6 +237,7 @@ impl World {
             history_ahead: Some(data.newest_history)
                 .filter(|newest| receiver.is_none() && *newest > data.timeline()),
             paused: false,
+            is_delayed: false,
         };
         let local = &mut sidecar.local;
         let same = local.probe.as_ref().is_some_and(|old| {

@@ -249,13 +249,15 @@ impl World {
         job.is_some_and(|job| match job.kind {
             JobKind::Initialize
             | JobKind::Exchange
+            | JobKind::InstallRestore
+            | JobKind::RevertRestore
             | JobKind::Clone { .. }
             | JobKind::Rewind { .. }
             | JobKind::Checkpoint { .. } => true,
             // Only the fork id row waits for the disk; the wait for the promotion has its own
             // timeout.
             JobKind::Promote { .. } => step == 2,
-            JobKind::DetachAndReadEnd => false,
+            JobKind::CountCommits | JobKind::DetachAndReadEnd => false,
         })
     }
 

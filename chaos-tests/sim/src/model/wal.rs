@@ -87,6 +87,8 @@ pub struct DataDirectory {
     /// It was rewound to the primary of this epoch, and PostgreSQL has not admitted a session
     /// since.
     pub rewound: Option<Epoch>,
+    /// It was restored from a backup, and has not been promoted.
+    pub is_restored: bool,
 }
 
 impl DataDirectory {
@@ -108,6 +110,7 @@ impl DataDirectory {
             consistent_at: Lsn::ZERO,
             never_replayed: false,
             rewound: None,
+            is_restored: false,
         };
         fresh.append(0x100_0000, timeline, RecordKind::Background, origin);
         fresh.redo = fresh.end();
@@ -121,6 +124,7 @@ impl DataDirectory {
             declared: BTreeMap::new(),
             clean: false,
             never_replayed: true,
+            is_restored: false,
             ..self.clone()
         };
         // WAL is sent once it is flushed, and no page is on the disk before its WAL.

@@ -155,7 +155,7 @@ impl ScriptRunner {
             JobKind::Rewind { .. } => work == ScriptJob::Rewind,
             JobKind::Promote { .. } => work == ScriptJob::Promotion,
             JobKind::Checkpoint { .. } => work == ScriptJob::Checkpoint,
-            JobKind::Initialize | JobKind::DetachAndReadEnd | JobKind::Exchange => false,
+            _ => false,
         })
     }
 

@@ -132,6 +132,7 @@ impl World {
             Fault::Restart => self.request_shutdown(node),
             Fault::Order => self.request_random_operation(node),
             Fault::Upgrade => self.request_upgrade_step(node),
+            Fault::Recovery => self.request_restore_step(node),
             Fault::OthersDie => self.crash_other_sidecars(),
             Fault::GuardFreezes => self.freeze_guard(node),
             Fault::DiskStalls => {

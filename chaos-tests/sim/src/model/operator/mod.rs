@@ -3,6 +3,7 @@
 
 pub(crate) mod operations;
 mod records;
+mod recovery;
 mod upgrade;
 
 use std::collections::BTreeMap;

@@ -2,6 +2,7 @@
 //! removal and readmission.
 
 use pgha_core::operation::{Change, Maintenance, Operation, RequestId, Scheduled};
+use pgha_core::settings::OnDivergence;
 use pgha_core::{Command, Member, MemberKind, MemberName, Secret, Source, Tags};
 use rand::Rng;
 
@@ -118,6 +119,9 @@ impl World {
         let state = &self.truth;
         if state.source.is_some() {
             return Some(Change::PromoteCluster);
+        }
+        if state.settings.on_divergence == OnDivergence::Wait {
+            return self.divergence_setting("auto");
         }
         if state.paused {
             return Some(Change::Resume);

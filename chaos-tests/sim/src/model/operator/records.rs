@@ -13,12 +13,12 @@ use crate::time::{Nanos, SECOND};
 /// as a switchover to a broken member.
 const CANCEL_AFTER: Nanos = 20 * SECOND;
 
-fn track(update: Update) -> Command {
+pub(super) fn track(update: Update) -> Command {
     Command::Track(Box::new(update))
 }
 
 impl World {
-    fn requested(&mut self) -> Requested {
+    pub(super) fn requested(&mut self) -> Requested {
         Requested {
             id: self.fresh_id().to_string().into(),
             by: OPERATOR.to_owned(),
@@ -26,7 +26,7 @@ impl World {
         }
     }
 
-    fn recording_leader(&self) -> Option<usize> {
+    pub(super) fn recording_leader(&self) -> Option<usize> {
         let leader = self.raft.leader.filter(|leader| self.has_quorum(*leader));
         leader.filter(|leader| self.nodes[*leader].disk.state.level >= Level::FIFTH)
     }
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    fn cancel_operation(&mut self, leader: usize) {
+    pub(super) fn cancel_operation(&mut self, leader: usize) {
         let running = self
             .truth
             .operations
