@@ -1,6 +1,8 @@
 //! A restart and a re-clone of one replica, with the shipped rules of the Raft leader and of the
 //! member. The member applies the log late, and the leader reads old reports (P17).
 
+mod restore;
+
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
@@ -47,6 +49,9 @@ impl Hash for State {
             &self.local.requests,
             &self.local.tree,
             &self.local.job,
+            &self.local.data,
+            &self.local.settled,
+            &self.local.upstream,
         );
         let log = (&self.committed.operations, &self.applied.operations);
         format!("{:?}", (log, member, report, &self.effects, self.budget)).hash(hasher);
@@ -88,6 +93,18 @@ impl State {
             .ok()
     }
 
+    fn lead(&mut self, blocked: Duration) -> Option<()> {
+        let record = self.committed.operations.running().next()?;
+        let view = View {
+            state: &self.committed,
+            reports: self.report.iter().collect(),
+        };
+        let Next::Advance(transition, change) = steps::next(&view, record, blocked) else {
+            return None;
+        };
+        self.commit(Update::of(record, String::new(), transition, change))
+    }
+
     fn with_input<T>(&self, read: impl FnOnce(&Input<'_>) -> T) -> T {
         read(&Input {
             me: &Me {
@@ -99,7 +116,10 @@ impl State {
             now: Mono::ZERO,
             state: &self.applied,
             since: AppliedTimes::default(),
-            raft: &RaftView::default(),
+            raft: &RaftView {
+                quorum: true,
+                ..RaftView::default()
+            },
             local: &self.local,
             peers: &BTreeMap::new(),
             fresh: &ExternalValues {
@@ -207,17 +227,7 @@ impl Model for OperationModel {
                 record.steps.truncate(1);
                 state.commit(Update::start(record, None))?;
             }
-            Event::Lead(blocked) => {
-                let record = before.committed.operations.running().next()?;
-                let view = View {
-                    state: &before.committed,
-                    reports: before.report.iter().collect(),
-                };
-                let Next::Advance(transition, change) = steps::next(&view, record, blocked) else {
-                    return None;
-                };
-                state.commit(Update::of(record, String::new(), transition, change))?;
-            }
+            Event::Lead(blocked) => state.lead(blocked)?,
             Event::Decide => {
                 state.applied = state.committed.clone();
                 for action in state.with_input(decide::decide).actions {
