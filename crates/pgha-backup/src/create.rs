@@ -15,7 +15,10 @@ use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{BACKUP_RUNNING, BackupJob, Backups, BoxedProgressFn, now};
+use crate::archive::Archive;
+use crate::ownership::record::{FILE, OwnerRecord};
+use crate::ownership::{update_record, wait_until_archiving};
+use crate::{BACKUP_RUNNING, BackupJob, Backups, BoxedProgressFn, now, windows};
 
 /// A replica that is further behind would first have to catch up.
 const LAG_MAX: u64 = 64 << 20;
@@ -40,7 +43,10 @@ pub(crate) async fn take_backup(
     on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
     let directory = &backups.config.directory;
-    let has_gap = gap(directory).is_some();
+    wait_until_archiving(node, backups, true).await?;
+    // The scheduler's scans report a failure.
+    let _ = windows::scan(node, backups).await;
+    let has_gap = needs_full_backup(backups);
     let due = || backups.config.schedule.due(now(), &backups.backups()?);
     let kind = match has_gap {
         true => Kind::Full,
@@ -71,10 +77,15 @@ pub(crate) async fn take_backup(
         Some(result) => result,
         None => run_local_backup(node, backups, kind, None, &job, &on_progress).await,
     };
+    let result = match result {
+        Ok(text) => verify(node, backups)
+            .await
+            .map_err(|why| format!("{text}, but {why}"))
+            .map(|()| text),
+        failed => failed,
+    };
     match &result {
         Ok(text) => {
-            // Refresh the list before the job finishes, or the same backup would be due again.
-            let _ = backups.query_repository(REPOSITORY_TIMEOUT).await;
             tracing::info!("{text}");
             backups.state().last_failure = None;
             if has_gap {
@@ -88,6 +99,28 @@ pub(crate) async fn take_backup(
     }
     backups.repository_changed.notify_one();
     result
+}
+
+/// Whether only a full backup makes the present restorable.
+pub(crate) fn needs_full_backup(backups: &Backups) -> bool {
+    let has_problem = backups
+        .state()
+        .coverage
+        .as_ref()
+        .is_some_and(|it| it.problem.is_some());
+    has_problem || gap(&backups.config.directory).is_some()
+}
+
+/// Reads back that the repository can restore the present. This comes before the job finishes, or
+/// the same backup would be due again.
+async fn verify(node: &Node, backups: &Backups) -> Result<(), String> {
+    let unread = |why| format!("the repository could not be checked afterwards: {why}");
+    let mut coverage = windows::scan(node, backups).await.map_err(unread)?;
+    if coverage.problem.is_some() {
+        update_record(node, backups, |record| record.closed_gaps = coverage.gaps).await?;
+        coverage = windows::scan(node, backups).await.map_err(unread)?;
+    }
+    coverage.problem.map_or(Ok(()), Err)
 }
 
 /// pgBackRest rejects a new primary whose control file still names the previous timeline.
@@ -123,6 +156,11 @@ async fn run_local_backup(
     let name = &node.config.name;
     let began = Instant::now();
     let mut arguments = vec![format!("--type={}", kind.as_str())];
+    let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await?;
+    let owner: Option<OwnerRecord> = Archive::new(&backups.tool, &stanza)?.load(FILE).await?;
+    if owner.is_some_and(|it| it.keeps_other_history) {
+        arguments.push("--no-expire-auto".to_owned());
+    }
     if let Some(RemotePrimary { primary, data_dir }) = remote {
         // The repository host may be a witness or broken, so it reads the data from the primary.
         let is_repository_host = hosts_repository(backups, name);

@@ -19,6 +19,7 @@ use pgha_postgres::job::RestoredCopy;
 use tokio::time::Instant;
 
 use crate::Backups;
+use crate::archived_wal::ArchivedWal;
 use crate::create::archive_all;
 use crate::history::RestoreStart;
 use crate::pitr_target::{self, ResolvedTarget};
@@ -61,12 +62,20 @@ impl Recovery {
         }
     }
 
-    /// Restores the backup's files into the data directory.
+    /// Restores the backup's files into the data directory, unless this recovery has done that.
     pub(crate) async fn restore(
         &self,
         start: &RestoreStart,
         on_progress: &ProgressFn<'_>,
     ) -> Result<(), String> {
+        let label = &start.backup.label;
+        let copied = self.copied.lock().replace(label.clone());
+        if copied.as_ref() == Some(label) {
+            return Ok(());
+        }
+        if copied.is_some() || matches!(self.purpose, Purpose::Preview | Purpose::RestoreTest) {
+            self.remove().await?;
+        }
         let made = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -91,6 +100,10 @@ impl Recovery {
             arguments.push(format!("--recovery-option=restore_command={command}"));
         }
         arguments.push(format!("--set={}", start.backup.label));
+        on_progress(format!(
+            "restoring {} MiB from backup {label}",
+            start.backup.bytes >> 20
+        ));
         let mut last_progress = Instant::now();
         let ran = self.tool.run("restore", &arguments, |output| match output {
             ToolOutput::Copied(percent) if last_progress.elapsed() > PROGRESS_INTERVAL => {
@@ -104,49 +117,68 @@ impl Recovery {
         self.refuse_shared_tablespaces()
     }
 
-    /// Restores the last backup before the target, and finds where replay has to stop.
-    pub(crate) async fn fetch(
+    /// Finds where replay has to stop, and the last backup before that. An unreachable target is
+    /// refused before any data is copied.
+    pub(crate) async fn resolve(
         &self,
         target: &Target,
         start: RestoreStart,
         on_progress: &ProgressFn<'_>,
     ) -> Result<(RestoreStart, ResolvedTarget), String> {
-        if let Target::Name(name) = target {
-            return self.fetch_for_restore_point(name, start, on_progress).await;
-        }
-        self.restore(&start, on_progress).await?;
         let point = match target {
-            Target::Time(time) => pitr_target::find(self, &start, Some(*time)).await?,
             Target::Backup(_) => ResolvedTarget::at(StopPoint::Consistent),
-            Target::Lsn(lsn) => ResolvedTarget::at(StopPoint::After(*lsn)),
-            Target::Latest | Target::Name(_) => pitr_target::find(self, &start, None).await?,
+            Target::Time(time) => {
+                pitr_target::find(
+                    &mut self.open_wal(&start, on_progress).await?,
+                    &start,
+                    Some(*time),
+                )
+                .await?
+            }
+            Target::Latest => {
+                pitr_target::find(&mut self.open_wal(&start, on_progress).await?, &start, None)
+                    .await?
+            }
+            Target::Lsn(lsn) => {
+                pitr_target::check_continuous(
+                    &mut self.open_wal(&start, on_progress).await?,
+                    &start,
+                    *lsn,
+                )
+                .await?;
+                ResolvedTarget::at(StopPoint::After(*lsn))
+            }
+            Target::Name(name) => {
+                let mut wal = self.open_wal(&start, on_progress).await?;
+                let at =
+                    pitr_target::find_restore_point(&mut wal, &start, name, on_progress).await?;
+                let (timeline, more) = (start.history.timeline, self.more_wal.as_deref());
+                let start =
+                    RestoreStart::find(&self.tool, &Target::Lsn(at), Some(timeline), more).await?;
+                pitr_target::check_continuous(&mut wal, &start, at).await?;
+                return Ok((start, ResolvedTarget::at(StopPoint::After(at))));
+            }
         };
         Ok((start, point))
     }
 
-    /// Only the WAL shows where a restore point is, and so which backup precedes it. pgBackRest
-    /// serves WAL only for an existing data directory, so a new host has to restore the last backup
-    /// first.
-    async fn fetch_for_restore_point(
+    async fn open_wal(
         &self,
-        name: &str,
-        last: RestoreStart,
+        start: &RestoreStart,
         on_progress: &ProgressFn<'_>,
-    ) -> Result<(RestoreStart, ResolvedTarget), String> {
-        let is_copied = self.beside.is_none();
-        if is_copied {
-            self.restore(&last, on_progress).await?;
+    ) -> Result<ArchivedWal, String> {
+        let open = |data_dir| {
+            ArchivedWal::open(&start.archive, &start.history, &self.installation, data_dir)
+        };
+        let mut wal = open(self.beside.as_ref().unwrap_or(&self.data_dir)).await?;
+        if wal.is_none() {
+            // Releases before 0.5.0 stored the control file only in backups.
+            self.restore(start, on_progress).await?;
+            wal = open(&self.data_dir).await?;
         }
-        let at = pitr_target::find_restore_point(self, &last, name, on_progress).await?;
-        let point = ResolvedTarget::at(StopPoint::After(at));
-        if is_copied && last.backup.end <= at {
-            return Ok((last, point));
-        }
-        let (timeline, more) = (last.history.timeline, self.more_wal.as_deref());
-        let start = RestoreStart::find(&self.tool, &Target::Lsn(at), Some(timeline), more).await?;
-        self.remove().await?;
-        self.restore(&start, on_progress).await?;
-        Ok((start, point))
+        let mut wal = wal.ok_or("the backup's control file is unreadable")?;
+        wal.more_wal.clone_from(&self.more_wal);
+        Ok(wal)
     }
 
     /// The `restore_command` that reads from the repository.
@@ -243,7 +275,8 @@ async fn restore(
     let end = wal_end_of(joined, from).ok_or("the primary's WAL position is unknown")?;
     archive_all(node, from).await?;
     let target = Target::Lsn(end);
-    let start = RestoreStart::find(&backups.tool, &target, None, None).await?;
+    let timeline = joined.raft.state().borrow().state.lineage.head;
+    let start = RestoreStart::find(&backups.tool, &target, Some(timeline), None).await?;
     let job = backups.begin_job("cloning from the backup repository")?;
     let recovery = Recovery::beside(server, backups, directory, Purpose::Clone);
     let on_progress =
@@ -257,6 +290,6 @@ async fn restore(
     Ok(())
 }
 
-fn wal_end_of(joined: &Joined, name: &MemberName) -> Option<Lsn> {
+pub(crate) fn wal_end_of(joined: &Joined, name: &MemberName) -> Option<Lsn> {
     joined.latest_reports().report(name)?.received
 }

@@ -1,36 +1,36 @@
 //! Selects the backup that a restore starts from, and the timeline history that it follows.
-//!
-//! A failover or restore forks a new timeline from an earlier point. Anything that the repository
-//! has of the old timeline beyond that point is unusable, however recent: PostgreSQL refuses to
-//! recover a backup taken there.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use pgha_core::{Lsn, TimelineId};
-use pgha_data::timeline::{Ancestor, history_name, parse_history, timeline_of};
-use pgha_pgbackrest::{Backup, Pgbackrest, Stanza, Target};
+use pgha_data::timeline::{history_name, parse_history, timeline_of};
+use pgha_pgbackrest::{Backup, Pgbackrest, Target};
+
+use crate::archive::{Archive, Listing};
+use crate::ownership::record::{FILE, OwnerRecord};
+use crate::time;
+use crate::timeline::TimelineHistory;
 
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A timeline and its ancestors.
-#[derive(Clone, Debug)]
-pub(crate) struct TimelineHistory {
-    pub(crate) timeline: TimelineId,
-    ancestors: Vec<Ancestor>,
-    /// The highest timeline in the repository. A new timeline has to be higher.
-    pub(crate) highest: TimelineId,
-}
+/// How many of the highest timelines are searched for the most recent WAL.
+const RECENT_TIMELINES: usize = 8;
+/// A former primary may finish archiving a file this long after a failover.
+const LATE_PUSH_SECONDS: i64 = 5;
 
 /// The backup to restore, and the timeline history to replay from it.
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreStart {
+    pub(crate) archive: Archive,
     pub(crate) backup: Backup,
     pub(crate) history: TimelineHistory,
+    /// The highest timeline in the repository. A new timeline has to be higher.
+    pub(crate) highest: TimelineId,
     /// The end of the oldest backup in this history.
     pub(crate) oldest_backup_end: Lsn,
-    /// The newest archived WAL file. `None` if that file is on another timeline.
+    /// The newest archived WAL file of the history's last timeline.
     pub(crate) newest_wal_file: Option<String>,
 }
 
@@ -70,27 +70,150 @@ impl RestoreStart {
             }
             _ => timeline,
         };
-        let history = TimelineHistory::find(tool, &stanza, timeline, more_wal).await?;
+
+        let archive = Archive::new(tool, &stanza)?;
+        let listing = archive.list().await?;
+        let owner: OwnerRecord = archive.load(FILE).await?.unwrap_or_default();
+        let more = more_wal.and_then(|directory| fs::read_dir(directory).ok());
+        let mut known = listing.timelines();
+        known.extend(
+            more.into_iter()
+                .flatten()
+                .flatten()
+                .filter_map(|file| timeline_of(file.file_name().to_str()?)),
+        );
+        known.extend(stanza.backups.iter().map(|backup| backup.timeline));
+        let highest = known.last().copied().unwrap_or_default();
+        let wanted = timeline.unwrap_or(highest);
+        if !known.contains(&wanted) {
+            return Err(format!(
+                "the repository has no timeline {wanted}: list the timelines with `pgha-ctl history`"
+            ));
+        }
+        let history = match more_wal
+            .and_then(|more| fs::read_to_string(more.join(history_name(wanted))).ok())
+        {
+            Some(text) => TimelineHistory::new(
+                wanted,
+                parse_history(wanted, &text).map_err(|error| error.to_string())?,
+            ),
+            None => archive.history(wanted).await?,
+        };
+        let history = history.separated(&owner.starts);
         let in_history = || {
             stanza
                 .backups
                 .iter()
                 .filter(|backup| history.contains_backup(backup))
         };
-        let backup = match last_before(in_history(), target) {
-            Some(backup) => backup.clone(),
-            None => return Err(target_too_early_error(in_history().next(), &history)),
-        };
-        let oldest = in_history().map(|backup| backup.end).min();
-        let timeline = format!("{:08X}", history.timeline.0);
-        let newest = stanza.archived.clone();
+        let backup = last_before(in_history(), target);
+        if timeline.is_none() {
+            let written = last_written(&archive, &listing, &owner).await?;
+            let candidates = candidates(&owner, &written, highest, target, backup.is_some());
+            if !candidates.is_empty() {
+                return Err(ambiguity_error(&candidates, &written));
+            }
+        }
+        let backup = backup
+            .ok_or_else(|| target_too_early_error(in_history().next(), &history))?
+            .clone();
         Ok(Self {
-            oldest_backup_end: oldest.unwrap_or(backup.end),
+            oldest_backup_end: in_history()
+                .map(|backup| backup.end)
+                .min()
+                .unwrap_or(backup.end),
+            newest_wal_file: archive
+                .last_segment(&listing, wanted)
+                .await?
+                .map(|(name, _)| name),
+            highest: highest.max(owner.start()).max(owner.timeline),
+            archive,
             backup,
-            newest_wal_file: newest.filter(|name| name.starts_with(&timeline)),
             history,
         })
     }
+}
+
+/// When the timelines that may end a history were last written to.
+async fn last_written(
+    archive: &Archive,
+    listing: &Listing,
+    owner: &OwnerRecord,
+) -> Result<BTreeMap<TimelineId, i64>, String> {
+    let (all, mut written) = (listing.timelines(), BTreeMap::new());
+    let ends = owner
+        .starts
+        .iter()
+        .filter_map(|start| all.range(..start).next_back());
+    let timelines: BTreeSet<_> = all
+        .iter()
+        .rev()
+        .take(RECENT_TIMELINES)
+        .chain(ends)
+        .copied()
+        .collect();
+    for timeline in timelines {
+        let segment = archive
+            .last_segment(listing, timeline)
+            .await?
+            .map(|(_, at)| at);
+        written.extend(
+            segment
+                .or_else(|| listing.histories.get(&timeline).copied())
+                .map(|at| (timeline, at)),
+        );
+    }
+    Ok(written)
+}
+
+/// The timelines between which an operator has to choose. Empty if the target can only mean `highest`.
+fn candidates(
+    owner: &OwnerRecord,
+    written: &BTreeMap<TimelineId, i64>,
+    highest: TimelineId,
+    target: &Target,
+    has_backup: bool,
+) -> BTreeSet<TimelineId> {
+    let mut found = BTreeSet::new();
+    // Each history reuses the positions of the one before, but not its times, unless both are live.
+    let overlaps =
+        owner.keeps_other_history && (owner.answer.is_some() || matches!(target, Target::Lsn(_)));
+    if overlaps || !has_backup || highest < owner.start() {
+        found.extend(
+            owner
+                .starts
+                .iter()
+                .filter_map(|start| Some(*written.range(..start).next_back()?.0)),
+        );
+    }
+    // A server that was restored for a test may have left a higher timeline behind.
+    if let Some(last) = written.get(&highest).filter(|_| owner.timeline < highest) {
+        found.extend(
+            written
+                .iter()
+                .filter(|(_, at)| **at > last + LATE_PUSH_SECONDS)
+                .map(|(timeline, _)| *timeline),
+        );
+    }
+    if !found.is_empty() {
+        found.insert(highest.max(owner.start()));
+    }
+    found
+}
+
+fn ambiguity_error(
+    candidates: &BTreeSet<TimelineId>,
+    written: &BTreeMap<TimelineId, i64>,
+) -> String {
+    let describe = |timeline| match written.get(timeline) {
+        Some(at) => format!("timeline {timeline} (last written at {})", time(*at)),
+        None => format!("timeline {timeline} (nothing archived yet)"),
+    };
+    let candidates: Vec<_> = candidates.iter().map(describe).collect();
+    format!(
+        "the repository has more than one history of this cluster: {}. Choose one with --timeline",
+        candidates.join(", ")
+    )
 }
 
 pub(crate) fn last_before<'a>(
@@ -121,93 +244,10 @@ fn target_too_early_error(oldest: Option<&Backup>, history: &TimelineHistory) ->
     }
 }
 
-impl TimelineHistory {
-    async fn find(
-        tool: &Pgbackrest,
-        stanza: &Stanza,
-        wanted: Option<TimelineId>,
-        more_wal: Option<&Path>,
-    ) -> Result<Self, String> {
-        let archive = stanza.archive.as_deref().unwrap_or_default();
-        let directory = format!("archive/{}/{archive}", tool.stanza);
-        let names = tool.list(&directory, REPOSITORY_TIMEOUT).await;
-        let names = names.map_err(|failure| failure.text)?;
-        let more = more_wal.and_then(|directory| fs::read_dir(directory).ok());
-        let more = more.into_iter().flatten().flatten();
-        let more = more.filter_map(|file| file.file_name().into_string().ok());
-        let names = names.into_iter().chain(more);
-        let with_history: Vec<_> = names.filter_map(|name| timeline_of(&name)).collect();
-        let others = stanza.backups.iter().map(|backup| backup.timeline);
-        let known = || with_history.iter().copied().chain(others.clone());
-        let highest = known().max().unwrap_or(TimelineId(1));
-        let timeline = wanted.unwrap_or(highest);
-        if !known().any(|known| known == timeline) {
-            return Err(format!(
-                "the repository has no timeline {timeline}: list the timelines with `pgha-ctl history`"
-            ));
-        }
-        // The first timeline has no history file.
-        let ancestors = match with_history.contains(&timeline) {
-            false => Vec::new(),
-            true => {
-                let name = history_name(timeline);
-                let beside = more_wal.and_then(|more| fs::read_to_string(more.join(&name)).ok());
-                let text = match beside {
-                    Some(text) => Ok(text),
-                    None => {
-                        tool.read(&format!("{directory}/{name}"), REPOSITORY_TIMEOUT)
-                            .await
-                    }
-                };
-                let text = text.map_err(|failure| failure.text)?;
-                parse_history(timeline, &text).map_err(|error| error.to_string())?
-            }
-        };
-        Ok(Self {
-            timeline,
-            ancestors,
-            highest,
-        })
-    }
-
-    /// The timeline of data replayed up to `end`. PostgreSQL itself reports the timeline of its
-    /// last checkpoint.
-    pub(crate) fn timeline_at(&self, end: Lsn) -> TimelineId {
-        let left = self
-            .ancestors
-            .iter()
-            .find(|ancestor| end <= ancestor.switch);
-        left.map_or(self.timeline, |ancestor| ancestor.timeline)
-    }
-
-    /// The timelines that have WAL between two positions, newest first.
-    pub(crate) fn timelines_between(&self, begin: Lsn, end: Lsn) -> Vec<TimelineId> {
-        let mut found = Vec::new();
-        let mut began = Lsn::default();
-        let last = (self.timeline, Lsn(u64::MAX));
-        let former = self.ancestors.iter();
-        let each = former.map(|ancestor| (ancestor.timeline, ancestor.switch));
-        for (timeline, left) in each.chain([last]) {
-            if began < end && begin <= left {
-                found.push(timeline);
-            }
-            began = left;
-        }
-        found.reverse();
-        found
-    }
-
-    /// Whether recovery can reach this timeline from the backup.
-    fn contains_backup(&self, backup: &Backup) -> bool {
-        let left = |ancestor: &Ancestor| {
-            ancestor.timeline == backup.timeline && backup.end <= ancestor.switch
-        };
-        backup.timeline == self.timeline || self.ancestors.iter().any(left)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use pgha_data::timeline::Ancestor;
+
     use super::*;
 
     fn backup(label: &str, timeline: u32, end: u64) -> Backup {
@@ -221,14 +261,54 @@ mod tests {
         }
     }
 
+    fn choice(
+        owner: &OwnerRecord,
+        written: &[(u32, i64)],
+        target: &Target,
+        has_backup: bool,
+    ) -> Vec<u32> {
+        let written: BTreeMap<_, _> = written
+            .iter()
+            .map(|(it, at)| (TimelineId(*it), *at))
+            .collect();
+        let highest = *written.keys().next_back().expect("a timeline");
+        candidates(owner, &written, highest, target, has_backup)
+            .iter()
+            .map(|it| it.0)
+            .collect()
+    }
+
+    #[test]
+    fn a_stray_timeline_requires_a_choice() {
+        let none = OwnerRecord::default();
+        assert_eq!(
+            choice(&none, &[(1, 900), (2, 100)], &Target::Latest, true),
+            [1, 2]
+        );
+        assert!(choice(&none, &[(1, 102), (2, 100)], &Target::Latest, true).is_empty());
+    }
+
+    #[test]
+    fn after_a_revert_only_the_new_history_needs_no_choice() {
+        let mut owner = OwnerRecord {
+            timeline: TimelineId(4),
+            starts: [TimelineId(4)].into(),
+            keeps_other_history: true,
+            ..OwnerRecord::default()
+        };
+        let written = [(1, 10), (3, 20), (4, 30)];
+        assert!(choice(&owner, &written, &Target::Latest, true).is_empty());
+        assert_eq!(choice(&owner, &written[..2], &Target::Latest, true), [3, 4]);
+        assert_eq!(choice(&owner, &written, &Target::Latest, false), [3, 4]);
+        assert_eq!(choice(&owner, &written, &Target::Lsn(Lsn(8)), true), [3, 4]);
+        owner.answer = Some(7);
+        assert_eq!(choice(&owner, &written, &Target::Latest, true), [3, 4]);
+    }
+
     /// Timeline 3 forked from timeline 1 at LSN 20.
     #[test]
     fn a_backup_beyond_the_fork_is_skipped() {
-        let history = |timeline, ancestors| TimelineHistory {
-            timeline: TimelineId(timeline),
-            ancestors,
-            highest: TimelineId(3),
-        };
+        let history = |timeline, ancestors| TimelineHistory::new(TimelineId(timeline), ancestors);
         let left = Ancestor {
             timeline: TimelineId(1),
             switch: Lsn(20),
@@ -258,6 +338,10 @@ mod tests {
         assert_eq!(between(10, 20), [TimelineId(1)]);
         assert_eq!(between(16, 24), [TimelineId(3), TimelineId(1)]);
         assert_eq!(between(24, 32), [TimelineId(3)]);
+        assert_eq!(
+            last(&new.separated(&[TimelineId(3)].into()), &Target::Latest),
+            None
+        );
         let position = Target::Lsn(Lsn(30));
         assert_eq!(last(&old, &position).as_deref(), Some("lost"));
     }

@@ -1,7 +1,7 @@
 //! In-place point-in-time recovery (PITR). The data is first restored next to the member's data
-//! directory for inspection, and replaces it once an operator accepts. A manual failover then
-//! promotes that member, and the others discard later changes.
+//! directory for inspection, and replaces it once an operator accepts.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,35 +9,44 @@ use std::time::Duration;
 
 use pgha_core::lineage::Lineage;
 use pgha_core::report::{MemberState, Restored};
-use pgha_core::{Lsn, Reason, TimelineId};
+use pgha_core::{ForkId, Lsn, Reason, TimelineId};
+use pgha_data::restored::is_installed;
 use pgha_data::{
     ControlData, is_mount_point, restored_dir, roll_back_restore, swap_in_restored,
     truncate_wal_at, write_atomically,
 };
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
+use pgha_node::rundir::kill_stray_process;
 use pgha_pgbackrest::Target;
 use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
 use crate::create::archive_all;
-use crate::history::{RestoreStart, TimelineHistory};
-use crate::list::REPOSITORY_TIMEOUT;
-use crate::recovery::{PORT, Purpose, Recovery, StopPoint};
-use crate::{Backups, BoxedProgressFn};
+use crate::history::RestoreStart;
+use crate::recovery::{PORT, Purpose, QUERY_TIMEOUT, Recovery, StopPoint};
+use crate::timeline::TimelineHistory;
+use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now};
 
 const FILE: &str = "restored.json";
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Lets the reply be sent before this process is replaced.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 /// The state of a restore, persisted across sidecar restarts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RestoreRecord {
-    until: String,
-    end: Lsn,
-    timeline: TimelineId,
-    /// Where the member's former data is, once it was replaced.
-    former: Option<PathBuf>,
+    pub(crate) until: String,
+    /// As the operator gave it. Absent before release 0.5.0.
+    pub(crate) target: Option<String>,
+    #[serde(default)]
+    at: u64,
+    pub(crate) end: Lsn,
+    pub(crate) timeline: TimelineId,
+    /// Absent before release 0.5.0.
+    pub(crate) fork_ids: Option<BTreeMap<TimelineId, ForkId>>,
+    /// Where the member's former data is, once [`place_restore`] has replaced it.
+    pub(crate) former: Option<PathBuf>,
 }
 
 impl RestoreRecord {
@@ -45,6 +54,7 @@ impl RestoreRecord {
         Restored {
             until: self.until.clone(),
             is_placed: self.former.is_some(),
+            at: self.at,
         }
     }
 
@@ -75,12 +85,18 @@ impl Backups {
     }
 }
 
+/// Excludes other work on the restored data.
+pub(crate) async fn lock(backups: &Backups) -> Result<tokio::sync::MutexGuard<'_, ()>, String> {
+    let locked = tokio::time::timeout(LOCK_TIMEOUT, backups.restoring.lock()).await;
+    locked.map_err(|_| "a restore is running on this member: wait for it to finish".to_owned())
+}
+
 fn recovery(server: &LocalPostgres, backups: &Backups) -> Recovery {
     let directory = restored_dir(&server.layout.data_dir);
     Recovery::beside(server, backups, directory, Purpose::Preview)
 }
 
-fn server(node: &Node) -> Result<&Arc<LocalPostgres>, String> {
+pub(crate) fn server(node: &Node) -> Result<&Arc<LocalPostgres>, String> {
     let server = node.server.as_ref();
     server.ok_or_else(|| "a witness has no data".to_owned())
 }
@@ -125,15 +141,14 @@ pub(crate) async fn stage_restore(
             server.layout.data_dir.display()
         ));
     }
+    let _alone = lock(backups).await?;
     let job = backups.begin_job("a restore is running")?;
     let report_progress = |text: String| {
         job.set_progress(format!("a restore is running: {text}"));
         on_progress(text);
     };
-    backups.preview.lock().await.take();
-    clear_record(backups);
+    ensure_not_accepted(node)?;
     let recovery = recovery(server, backups);
-    recovery.remove().await?;
     if let Some(record) = state.primary()
         && let Err(why) = archive_all(node, &record.node).await
     {
@@ -144,10 +159,15 @@ pub(crate) async fn stage_restore(
     // Fails if the backups belong to another cluster.
     backups.query_repository(REPOSITORY_TIMEOUT).await?;
     let start = RestoreStart::find(&backups.tool, &target, timeline, None).await?;
-    let (mib, label) = (start.backup.bytes >> 20, &start.backup.label);
-    report_progress(format!("restoring {mib} MiB from backup {label}"));
+    let resolved = recovery.resolve(&target, start, &report_progress).await;
+    // An earlier restore stays if the target is wrong.
+    if resolved.is_ok() || recovery.copied.lock().is_some() {
+        backups.preview.lock().await.take();
+        clear_record(backups);
+    }
+    let (start, point) = resolved?;
     let preview = async {
-        let (start, point) = recovery.fetch(&target, start, &report_progress).await?;
+        recovery.restore(&start, &report_progress).await?;
         let mut running = recovery
             .recover(&start.history, &point.stop, &report_progress)
             .await?;
@@ -172,8 +192,17 @@ pub(crate) async fn stage_restore(
             return Err(why);
         }
     };
+    let fork_ids = running
+        .connect()
+        .await?
+        .fork_rows(QUERY_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
     let restore_record = RestoreRecord {
         until,
+        target: Some(target.to_string()),
+        at: now().try_into().unwrap_or_default(),
+        fork_ids: Some(fork_ids.into_iter().collect()),
         end,
         timeline,
         former: None,
@@ -191,9 +220,83 @@ pub(crate) async fn stage_restore(
     ))
 }
 
-/// Replaces the data directory with the restored data. An operator must have stopped this member's
-/// PostgreSQL.
-pub(crate) async fn accept_restore(
+/// Stops the preview, and cuts off the WAL after the target.
+pub(crate) async fn finalize(
+    server: &LocalPostgres,
+    backups: &Backups,
+    record: &RestoreRecord,
+) -> Result<(), String> {
+    if let Some(mut running) = backups.preview.lock().await.take() {
+        running.shut_down().await;
+    }
+    let restored = restored_dir(&server.layout.data_dir);
+    // An earlier sidecar may have started the preview.
+    kill_stray_process(&restored.join("postmaster.pid"), &restored)
+        .await
+        .map_err(|error| error.to_string())?;
+    let control =
+        ControlData::read(&server.installation(), &restored).map_err(|error| error.to_string())?;
+    truncate_wal_at(
+        &restored,
+        record.timeline,
+        record.end,
+        control.wal_segment_bytes,
+    )
+    .map_err(|error| error.to_string())
+}
+
+/// Fails while the cluster is switching to the restored data, or back.
+pub(crate) fn ensure_not_accepted(node: &Node) -> Result<(), String> {
+    let is_running = node.joined().is_some_and(|it| {
+        it.raft
+            .state()
+            .borrow()
+            .state
+            .operations
+            .restore()
+            .is_some()
+    });
+    match is_running || is_installed(&server(node)?.layout.data_dir) {
+        true => Err("a restore is being accepted: see `pgha-ctl operations list`".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// Forgets a restore that has become the cluster's data, and removes what an interrupted one has left.
+pub(crate) fn tidy(node: &Node, backups: &Arc<Backups>) {
+    let (Some(server), Ok(alone)) = (
+        &node.server,
+        Arc::clone(&backups.restoring).try_lock_owned(),
+    ) else {
+        return;
+    };
+    let (data_dir, record) = (&server.layout.data_dir, backups.state().restored.clone());
+    let is_staged = || restored_dir(data_dir).exists();
+    // The data may move between two of these checks, and its disk may not be mounted.
+    let is_gone = || {
+        data_dir.join("PG_VERSION").exists()
+            && !is_staged()
+            && !is_installed(data_dir)
+            && !is_staged()
+    };
+    match record {
+        Some(record) if !record.is_placed && is_gone() => clear_record(backups),
+        None if is_staged() => {
+            let recovery = recovery(server, backups);
+            tokio::spawn(async move {
+                if let Err(why) = recovery.remove().await {
+                    tracing::debug!(why, "could not remove an unfinished restore");
+                }
+                drop(alone);
+            });
+        }
+        _ => {}
+    }
+}
+
+/// Replaces the data directory with the restored data, for a `pgha-ctl` that runs the steps itself.
+/// It must have stopped this member's PostgreSQL.
+pub(crate) async fn place_restore(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
 ) -> Result<String, String> {
@@ -204,24 +307,9 @@ pub(crate) async fn accept_restore(
         return Ok(format!("the restored data is already in place on {name}"));
     }
     ensure_stopped(node)?;
-    let _job = backups.begin_job("a restore is running")?;
-    if let Some(running) = backups.preview.lock().await.take() {
-        running.stop().await?;
-    }
-    let data_dir = server.layout.data_dir.clone();
-    let restored = restored_dir(&data_dir);
-    let control = ControlData::read(&server.installation(), &restored);
-    let segment_bytes = control
-        .map_err(|error| error.to_string())?
-        .wal_segment_bytes;
-    let ended = truncate_wal_at(
-        &restored,
-        restore_record.timeline,
-        restore_record.end,
-        segment_bytes,
-    );
-    ended.map_err(|error| error.to_string())?;
-    let former = swap_in_restored(&data_dir).map_err(|error| error.to_string())?;
+    let _alone = lock(backups).await?;
+    finalize(server, backups, &restore_record).await?;
+    let former = swap_in_restored(&server.layout.data_dir).map_err(|error| error.to_string())?;
     tracing::warn!(until = restore_record.until, former = %former.display(), "switched to the restored data directory and kept the previous one");
     let text = format!(
         "{name} now has the data as of {}; its previous data is kept in {}",
@@ -241,6 +329,8 @@ pub(crate) async fn cancel_restore(
     let (name, server) = (&node.config.name, server(node)?);
     let restore_record =
         load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;
+    let _alone = lock(backups).await?;
+    ensure_not_accepted(node)?;
     backups.preview.lock().await.take();
     if let Some(former) = &restore_record.former {
         ensure_stopped(node)?;
@@ -252,7 +342,7 @@ pub(crate) async fn cancel_restore(
     Ok(format!("restore cancelled: {name} has its original data"))
 }
 
-fn no_restore_error(name: &str) -> String {
+pub(crate) fn no_restore_error(name: &str) -> String {
     format!("{name} has no restored data: run `pgha-ctl restore --to TIME` first")
 }
 

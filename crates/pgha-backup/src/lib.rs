@@ -9,12 +9,19 @@
     reason = "only the sidecar uses this crate, and most names explain themselves"
 )]
 
+mod accept;
+mod archive;
+mod archived_wal;
 mod catch_up;
+mod cluster_file;
+mod continuity;
 mod create;
 mod fetch;
+mod findings;
 mod history;
 mod in_place;
 mod list;
+mod ownership;
 mod pitr_target;
 mod receive;
 mod recovery;
@@ -26,8 +33,11 @@ mod restore_test;
 mod scheduler;
 mod service;
 mod sql;
+mod stored_settings;
+mod timeline;
+mod windows;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -46,11 +56,15 @@ use pgha_node::rpc::progress::ProgressFn;
 use pgha_pgbackrest::archive::ArchiveCommand;
 use pgha_pgbackrest::{Backup, Conf, Options, Pgbackrest, Server, Stanza, find_binary, read_file};
 use pgha_postgres::session::SIDECAR_ROLE;
+use pgha_raft::StateView;
 use pgha_runtime::environment::own_binary;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use archive::Archive;
+use ownership::{Archiving, Owner};
 use recovery::RecoveryInstance;
+use windows::{Coverage, ScanCache};
 
 pub use catch_up::catch_up;
 pub use fetch::repository_cloner;
@@ -60,6 +74,9 @@ pub use restore::{RestoreArgs, main as restore};
 pub use service::BackupService;
 
 const BACKUP_RUNNING: &str = "a backup is running";
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(30);
+/// More tokens than the members can report at once.
+const TOKENS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub type BoxedProgressFn = Box<ProgressFn<'static>>;
@@ -88,6 +105,14 @@ pub struct Backups {
     report_changed: Notify,
     /// Notified when the repository has changed.
     repository_changed: Notify,
+    /// Wakes the task that claims the repository.
+    claim_due: Notify,
+    /// Wakes the task that scans it.
+    scan_due: Notify,
+    owner: tokio::sync::Mutex<Owner>,
+    /// Locked while restored data is created, accepted or removed.
+    restoring: Arc<tokio::sync::Mutex<()>>,
+    scan_cache: tokio::sync::Mutex<ScanCache>,
     /// A PostgreSQL instance running on restored data, for operators to inspect.
     preview: tokio::sync::Mutex<Option<RecoveryInstance>>,
 }
@@ -120,6 +145,20 @@ struct BackupState {
     is_primary: bool,
     /// The last timeline on which this member was the primary.
     timeline: Option<TimelineId>,
+    archiving: Archiving,
+    /// Since when this primary has been waiting to archive.
+    pending_since: Option<Instant>,
+    /// The tokens that this cluster has written to the repository, oldest first.
+    tokens: VecDeque<u64>,
+    keeps_other_history: bool,
+    /// The last scan since this primary began to archive.
+    coverage: Option<Coverage>,
+    /// Since when scans have been failing, and why.
+    scan_error: Option<(i64, String)>,
+    /// The last problem that a scan found, and when it first did.
+    last_gap: Option<(String, Instant)>,
+    /// The version of the settings at the last poll.
+    settings_version: u64,
 }
 
 /// Marks a job as running until dropped. Only one runs at a time, because a second would only
@@ -162,6 +201,11 @@ impl Backups {
             state: Mutex::new(backup_state),
             report_changed: Notify::new(),
             repository_changed: Notify::new(),
+            claim_due: Notify::new(),
+            restoring: Arc::default(),
+            scan_due: Notify::new(),
+            owner: tokio::sync::Mutex::default(),
+            scan_cache: tokio::sync::Mutex::default(),
             preview: tokio::sync::Mutex::default(),
         }))
     }
@@ -206,6 +250,61 @@ impl Backups {
             backup_state.former_systems.clone_from(&state.given_up);
             backup_state.stanza = None;
             self.repository_changed.notify_one();
+        }
+    }
+
+    fn set_archiving(&self, archiving: Archiving) {
+        let mut state = self.state();
+        if state.archiving != archiving {
+            tracing::debug!(?archiving, "the state of WAL archiving has changed");
+            state.pending_since = matches!(archiving, Archiving::Pending(_))
+                .then(|| state.pending_since.unwrap_or_else(Instant::now));
+            (state.archiving, state.coverage, state.scan_error) = (archiving, None, None);
+            self.scan_due.notify_one();
+            self.report_changed.notify_one();
+        }
+    }
+
+    fn set_coverage(&self, timeline: TimelineId, coverage: Coverage) {
+        let mut state = self.state();
+        if state.archiving != Archiving::On(timeline) {
+            return;
+        }
+        if let Some(problem) = &coverage.problem
+            && state
+                .coverage
+                .as_ref()
+                .is_none_or(|it| it.problem.is_none())
+        {
+            state.last_gap = Some((problem.clone(), Instant::now()));
+        }
+        state.coverage = Some(coverage);
+        self.report_changed.notify_one();
+    }
+
+    /// Remembers a token that a member of this cluster has written.
+    fn add_token(&self, token: u64) {
+        let tokens = &mut self.state().tokens;
+        if !tokens.contains(&token) {
+            tokens.push_back(token);
+            tokens.drain(..tokens.len().saturating_sub(TOKENS_MAX));
+            self.report_changed.notify_one();
+        }
+    }
+
+    /// The cluster's WAL archive.
+    async fn archive(&self) -> Result<Archive, String> {
+        let known = self
+            .state()
+            .stanza
+            .as_ref()
+            .and_then(|it| Archive::new(&self.tool, it).ok());
+        match known {
+            Some(archive) => Ok(archive),
+            None => Archive::new(
+                &self.tool,
+                &self.query_repository(REPOSITORY_TIMEOUT).await?,
+            ),
         }
     }
 
@@ -260,7 +359,7 @@ impl Backups {
     /// archiving.
     fn report(&self, is_primary: bool) -> BackupReport {
         let sent = pgha_pgbackrest::archive::last_archived(&self.config.directory);
-        let findings = list::findings(self, is_primary);
+        let findings = findings::all(self, is_primary);
         let backup_state = self.state();
         let kept = backup_state.stanza.as_ref().filter(|_| is_primary);
         BackupReport {
@@ -268,6 +367,20 @@ impl Backups {
             archived_at: sent.map(|(_, at)| at),
             kept: kept.map(|stanza| summary(&stanza.backups)),
             runs: backup_state.running_job.clone(),
+            is_unclaimed: is_primary && !matches!(backup_state.archiving, Archiving::On(_)),
+            // The newest token may not have reached the repository.
+            tokens: backup_state
+                .tokens
+                .iter()
+                .rev()
+                .take(2)
+                .rev()
+                .copied()
+                .collect(),
+            restorable_at: backup_state
+                .coverage
+                .as_ref()
+                .and_then(|it| it.restorable_at?.try_into().ok()),
             restore_test: backup_state.restore_test.clone(),
             restored: backup_state.restored.clone(),
             findings,
@@ -277,7 +390,7 @@ impl Backups {
 
 fn summary(backups: &[Backup]) -> BackupSummary {
     let seconds = |at: i64| u64::try_from(at).unwrap_or_default();
-    let newest = backups.last();
+    let newest = backups.iter().rfind(|backup| !backup.is_future(now()));
     BackupSummary {
         count: backups.len() as u64,
         oldest: backups.first().map_or(0, |backup| seconds(backup.ended)),
@@ -291,6 +404,18 @@ fn summary(backups: &[Backup]) -> BackupSummary {
             .rfind(|it| !it.has_errors)
             .map(|it| it.label.clone()),
     }
+}
+
+/// The replicated state, if this member is the primary and accepts writes.
+fn primary_state(node: &Node) -> Option<Arc<StateView>> {
+    let joined = node.joined()?;
+    let view = joined.raft.state().borrow().clone();
+    let is_open = view.state.primary().is_some_and(|it| it.opened);
+    (is_open && joined.latest_reports().primary(&view)? == node.config.name).then_some(view)
+}
+
+fn time(seconds: i64) -> jiff::Timestamp {
+    jiff::Timestamp::from_second(seconds).unwrap_or_default()
 }
 
 /// Seconds since 1970.
@@ -365,6 +490,16 @@ pub fn start(node: &Arc<Node>, backups: &Arc<Backups>) -> anyhow::Result<()> {
     })?;
     remote::listen(node)?;
     if node.server.is_some() {
+        // This disk may be a snapshot of a primary that was archiving.
+        pgha_pgbackrest::archive::suspend(&backups.config.directory);
+        node.supervise(
+            "backup owner",
+            ownership::run(Arc::clone(node), Arc::clone(backups)),
+        );
+        node.supervise(
+            "recovery windows",
+            windows::watch(Arc::clone(node), Arc::clone(backups)),
+        );
         node.supervise(
             "backup repository",
             repository::watch(Arc::clone(node), Arc::clone(backups)),

@@ -1,33 +1,43 @@
-//! Lists backups for `pgha-ctl backup`, and reports backup problems with hints for
-//! `pgha-ctl doctor`, alerts and notifications.
+//! `pgha-ctl backup list` and `backup check`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::report::{BackupReport, Finding, Restored};
 use pgha_data::files::blocking_io;
 use pgha_node::context::{Joined, Node};
-use pgha_pgbackrest::Backup;
-use pgha_pgbackrest::archive::{failing_since, gap};
+use pgha_pgbackrest::archive::failing_since;
+use pgha_pgbackrest::{Backup, Stanza};
 use pgha_proto::v1;
+use tokio::time::{Instant, sleep};
 
-use crate::{Backups, now, repository};
+use crate::ownership::wait_until_archiving;
+use crate::windows::{self, ScanCache, Window};
+use crate::{Backups, BoxedProgressFn, POLL_INTERVAL, REPOSITORY_TIMEOUT, repository};
 
-pub(crate) const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a check waits for the backup that follows a gap.
+const GAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Queries the repository and adds the members' reports.
 pub(crate) async fn list(
+    node: &Node,
     backups: &Backups,
     joined: &Joined,
+    request: v1::ListBackupsRequest,
 ) -> Result<v1::ListBackupsReply, String> {
     backups.set_cluster(&joined.raft.state().borrow().state);
-    let stanza = backups.query_repository(REPOSITORY_TIMEOUT).await;
+    let stanza = match request.skip_repository {
+        true => Ok(Stanza::default()),
+        false => backups.query_repository(REPOSITORY_TIMEOUT).await,
+    };
     let stanza = stanza.map_err(|why| {
         format!(
             "cannot use backup repository {}: {why}",
             backups.config.repository
         )
     })?;
+    let scanned = match stanza.backups.is_empty() {
+        true => Ok(Vec::new()),
+        false => windows::scan(node, backups).await.map(|it| it.windows),
+    };
     let latest = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
     let primary = latest.primary(&view);
@@ -51,7 +61,8 @@ pub(crate) async fn list(
     });
     let restored = known
         .iter()
-        .find_map(|(name, backup)| Some((name, backup.restored.clone()?)));
+        .filter_map(|(name, backup)| Some((name, backup.restored.clone()?)))
+        .max_by_key(|(_, restored)| restored.at);
     let running = known
         .iter()
         .filter_map(|(name, backup)| Some(format!("{name}: {}", backup.runs.as_ref()?)));
@@ -67,7 +78,29 @@ pub(crate) async fn list(
         timeline: backup.timeline.0,
         has_errors: backup.has_errors,
     };
+    let unknown = scanned
+        .as_ref()
+        .err()
+        .map(|why| format!("could not determine the recovery windows: {why}"));
+    // The primary reports this until it knows that the archived WAL is its own.
+    let is_foreign = known.iter().any(|(_, backup)| backup.is_unclaimed);
+    let window = |it: Window| v1::RecoveryWindow {
+        backup: it.backup,
+        from: seconds(it.from),
+        until: (it.until >= it.from).then(|| seconds(it.until)),
+        next_wal_file: it.end,
+    };
+    let windows = scanned
+        .into_iter()
+        .flatten()
+        .filter(|_| !is_foreign)
+        .map(window)
+        .collect();
     Ok(v1::ListBackupsReply {
+        recovery: Some(v1::RecoveryWindows {
+            timeline: view.state.lineage.head.0,
+            windows,
+        }),
         repository: backups.config.repository.to_string(),
         backups: stanza.backups.into_iter().map(set).collect(),
         archived_at: archived_at.and_then(|(_, backup)| backup.archived_at),
@@ -78,7 +111,7 @@ pub(crate) async fn list(
             failed: restore_test.failed.clone(),
         }),
         running: running.collect(),
-        troubles: findings.collect(),
+        troubles: findings.chain(unknown).collect(),
         restored: restored.map(|(name, restored)| v1::Restored {
             member: name.to_string(),
             until: restored.until,
@@ -88,13 +121,18 @@ pub(crate) async fn list(
 }
 
 /// Writes a WAL file and waits until the repository has it.
-pub(crate) async fn check(backups: &Backups) -> Result<String, String> {
+pub(crate) async fn check(
+    node: &Node,
+    backups: &Backups,
+    is_operator: bool,
+) -> Result<String, String> {
     // A repository that was just repaired may lack the cluster's stanza.
     if !backups.query_repository(REPOSITORY_TIMEOUT).await?.exists {
         repository::lost_repository_error(backups).map_or(Ok(()), Err)?;
         repository::create_stanza(backups).await?;
     }
     backups.repository_changed.notify_one();
+    wait_until_archiving(node, backups, is_operator).await?;
     let checked = backups.tool.run("check", &[], |_| {}).await;
     checked.map_err(
         |failure| match blocking_io(|| failing_since(&backups.config.directory)) {
@@ -108,134 +146,31 @@ pub(crate) async fn check(backups: &Backups) -> Result<String, String> {
     ))
 }
 
-/// Grace period for archiving failures: PostgreSQL tries three times within seconds, and a
-/// repository may restart.
-const FAILING_SECONDS: i64 = 180;
-const OVERDUE_SECONDS: i64 = 6 * 3600;
-
-/// The current backup findings as text and hint, keyed by stable names.
-pub(crate) fn findings(backups: &Backups, is_primary: bool) -> BTreeMap<String, (String, String)> {
-    let directory = &backups.config.directory;
-    let repository = &backups.config.repository;
-    let mut found = BTreeMap::new();
-    let mut add = |name: &str, text: String, hint: &str| {
-        found.insert(name.to_owned(), (text, hint.to_owned()));
-    };
-    // Before taking the lock, for which other tasks would wait as long as the disk stalls.
-    let files = is_primary.then(|| blocking_io(|| (failing_since(directory), gap(directory))));
-    let known = backups.state();
-    if let Some(why) = known
-        .read_error
-        .as_ref()
-        .or(known.stanza_create_error.as_ref())
-    {
-        let text = format!("cannot use backup repository {repository}: {why}");
-        let hint =
-            "fix the repository or change backup.repository, then run `pgha-ctl backup check`";
-        add("place", text, hint);
-    }
-    if !known.ignored_options.is_empty() {
-        add(
-            "options",
-            format!(
-                "pgBackRest ignores part of its configuration: {}",
-                known.ignored_options.join(", ")
-            ),
-            "fix backup.options or the file set in backup.credentials_file; `pgbackrest help \
-             backup` lists the valid options",
-        );
-    }
-    if let Some(Restored { until, .. }) = &known.restored {
-        let text = format!("the restore to {until} is waiting to be accepted or cancelled");
-        add(
-            "restore",
-            text,
-            "run `pgha-ctl restore accept` to use it and discard all later changes, or `pgha-ctl \
-             restore cancel` to discard the restore",
-        );
-    }
-    if let Some(restore_test) = &known.restore_test
-        && let Some(why) = &restore_test.failed
-    {
-        let text = format!("test restore of the last backup failed: {why}");
-        let hint = "run `pgha-ctl backup now --kind full`, then `pgha-ctl backup prove`";
-        add("proof", text, hint);
-    }
-    let Some((failing, gap)) = files else {
-        return found;
-    };
-    let newest = known
-        .stanza
-        .as_ref()
-        .and_then(|stanza| stanza.backups.last());
-    if let Some(Backup { label, .. }) = newest.filter(|backup| backup.has_errors) {
-        let hint =
-            "once `pgha-ctl verify` finds no corruption, run `pgha-ctl backup now --kind full`";
-        add(
-            "pages",
-            format!("backup {label} contains corrupt pages"),
-            hint,
-        );
-    }
-    let is_persistent = |(since, _): &(i64, _)| now() - since > FAILING_SECONDS;
-    if let Some((since, why)) = failing.filter(is_persistent) {
-        let text = format!(
-            "WAL archiving to {repository} has been failing since {}: {why}",
-            time(since)
-        );
-        add(
-            "archive",
-            text,
-            "fix archiving: unarchived WAL is kept up to the limit of backup.wal_max or disk space, and then discarded",
-        );
-    }
-    if let Some(file) = gap {
-        let text = format!(
-            "the WAL archive has a gap: unarchived WAL up to {file} was discarded because it \
-             exceeded backup.wal_max or the available disk space"
-        );
-        add(
-            "gap",
-            text,
-            "you can restore only to a time before the gap or after the next full backup, which starts automatically",
-        );
-    }
-    if let Some((why, _)) = &known.last_failure {
-        let text = format!("the last backup failed: {why}");
-        let hint = "pgha retries every 10 minutes; run `pgha-ctl backup now` to retry immediately";
-        add("backup", text, hint);
-    }
-    let stanza = known.stanza.as_ref();
-    let due = stanza.and_then(|stanza| backups.config.schedule.due(now(), &stanza.backups));
-    if let Some((kind, since)) = due.filter(|(_, since)| now() - since > OVERDUE_SECONDS) {
-        let text = format!(
-            "the scheduled {kind} backup is overdue: it was due at {}",
-            time(since)
-        );
-        let hint = "check `pgha-ctl backup list` and the primary's log for the cause";
-        add("overdue", text, hint);
-    }
-    found
-}
-
-fn time(seconds: i64) -> jiff::Timestamp {
-    jiff::Timestamp::from_second(seconds).unwrap_or_default()
-}
-
-/// Publishes the findings for `status` and the other members, and clears resolved ones.
-pub(crate) fn publish_findings(
+/// Lists the whole archive, and fails unless the repository can restore the present.
+pub(crate) async fn check_continuity(
     node: &Node,
-    before: Option<&BackupReport>,
-    now: &BTreeMap<String, (String, String)>,
-) {
-    for (name, (text, hint)) in now {
-        let (text, hint) = (text.clone(), hint.clone());
-        let finding = Finding { text, hint };
-        let name = format!("backup {name}");
-        node.findings.set(&name, Some(finding));
+    backups: &Backups,
+    on_progress: &BoxedProgressFn,
+) -> Result<(), String> {
+    *backups.scan_cache.lock().await = ScanCache::default();
+    let Some(problem) = windows::scan(node, backups).await?.problem else {
+        return Ok(());
+    };
+    on_progress(format!("{problem}: waiting for a full backup"));
+    backups.state().last_failure = None;
+    let until = Instant::now() + GAP_TIMEOUT;
+    while Instant::now() < until {
+        if backups
+            .state()
+            .coverage
+            .as_ref()
+            .is_some_and(|it| it.problem.is_none())
+        {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
     }
-    let before = before.iter().flat_map(|report| report.findings.keys());
-    for name in before.filter(|name| !now.contains_key(*name)) {
-        node.findings.set(&format!("backup {name}"), None);
-    }
+    Err(format!(
+        "{problem}; `pgha-ctl backup list` shows the full backup that follows it"
+    ))
 }

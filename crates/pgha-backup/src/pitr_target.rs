@@ -5,20 +5,16 @@
 //! therefore stops after the last transaction that ended by the target time. Only a later record
 //! proves that the time was passed and that nothing before it is missing.
 
-use std::fs::{self, File};
-use std::path::Path;
-use std::time::Duration;
-
 use jiff::Timestamp;
 use pgha_core::Lsn;
-use pgha_data::{ControlData, TimedRecord, WalFiles, segment_name, segment_number};
+use pgha_data::{TimedRecord, segment_number};
 use pgha_node::rpc::progress::ProgressFn;
 use tokio::time::Instant;
 
+use crate::archived_wal::{ArchivedWal, SegmentTimes, Wal};
+use crate::continuity::SegmentIndex;
 use crate::history::RestoreStart;
-use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
-
-const WAL_FETCH_TIMEOUT: Duration = Duration::from_secs(600);
+use crate::recovery::{PROGRESS_INTERVAL, StopPoint};
 
 /// Where the replay of a restore stops.
 #[derive(Debug)]
@@ -34,8 +30,11 @@ impl ResolvedTarget {
     /// A target that is known without reading the WAL.
     pub(crate) const fn at(stop: StopPoint) -> Self {
         Self {
+            must_reach: match stop {
+                StopPoint::After(lsn) => Some(lsn),
+                _ => None,
+            },
             stop,
-            must_reach: None,
             until: None,
         }
     }
@@ -43,12 +42,11 @@ impl ResolvedTarget {
 
 /// Finds the LSN of the last restore point with this name.
 pub(crate) async fn find_restore_point(
-    recovery: &Recovery,
+    files: &mut ArchivedWal,
     start: &RestoreStart,
     name: &str,
     on_progress: &ProgressFn<'_>,
 ) -> Result<Lsn, String> {
-    let mut files = ArchivedWal::new(recovery, start)?;
     let newest = start.newest_wal_file.as_deref();
     let newest = newest.and_then(|name| segment_number(name, files.segment_bytes));
     let mut last = newest.unwrap_or(start.backup.end.0 / files.segment_bytes);
@@ -74,20 +72,20 @@ pub(crate) async fn find_restore_point(
         }
     }
     Err(format!(
-        "restore point {name} not found in the repository: it may predate the oldest backup or not be archived yet"
+        "restore point {name} not found in the repository: it may predate the oldest backup or \
+         not be archived yet. To give a time, write it as 2026-12-24 18:00"
     ))
 }
 
 /// Resolves a target time, or the end of the archive if `time` is `None`.
 pub(crate) async fn find(
-    recovery: &Recovery,
+    files: &mut ArchivedWal,
     start: &RestoreStart,
     time: Option<Timestamp>,
 ) -> Result<ResolvedTarget, String> {
-    let mut files = ArchivedWal::new(recovery, start)?;
     let first = start.backup.end.0 / files.segment_bytes;
     let micros = time.map_or(i64::MAX, Timestamp::as_microsecond);
-    let found = search(&mut files, first, micros).await?;
+    let found = search(files, first, micros).await?;
     let last = found.last.filter(|last| last.at >= start.backup.end);
     let until = last.and_then(|last| Timestamp::from_microsecond(last.micros).ok());
     if !found.has_later_record {
@@ -95,34 +93,23 @@ pub(crate) async fn find(
             Some(last) => last.at.to_string(),
             None => start.backup.label.clone(),
         };
-        files.check_wal_end(found.end, time, &target)?;
+        check_wal_end(start, (found.end, files.segment_bytes), time, &target)?;
+    }
+    if let Some(last) = last {
+        check_continuous(files, start, last.at).await?;
     }
     let stop = match (time, last) {
-        (None, _) => StopPoint::Never,
+        // Beyond a fork, the old timeline has changes that this history discarded.
+        (None, _) if files.fork.is_none() => StopPoint::Never,
         (Some(time), _) if !found.is_complete => StopPoint::Time(time),
-        (Some(_), Some(last)) => StopPoint::After(last.at),
-        (Some(_), None) => StopPoint::Consistent,
+        (_, Some(last)) => StopPoint::After(last.at),
+        (_, None) => StopPoint::Consistent,
     };
     Ok(ResolvedTarget {
         stop,
         must_reach: last.map(|last| last.at),
         until,
     })
-}
-
-/// The timestamped records of a WAL segment.
-struct SegmentTimes {
-    times: Vec<TimedRecord>,
-    /// Whether the whole segment was read.
-    is_complete: bool,
-}
-
-trait Wal {
-    /// Reads a segment's timestamps. Returns `None` if the segment is missing.
-    fn read_segment(
-        &mut self,
-        number: u64,
-    ) -> impl Future<Output = Result<Option<SegmentTimes>, String>> + Send;
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -181,106 +168,58 @@ async fn search(wal: &mut impl Wal, first: u64, micros: i64) -> Result<SearchRes
     Ok(found)
 }
 
-/// The WAL that follows a backup.
-struct ArchivedWal<'a> {
-    recovery: &'a Recovery,
-    /// A data directory of the same PostgreSQL cluster.
-    data_dir: &'a Path,
-    start: &'a RestoreStart,
-    segment_bytes: u64,
-    open: WalFiles,
+/// Fails unless the archive has every segment from the backup up to `lsn`. The search for a time
+/// can jump over a gap.
+pub(crate) async fn check_continuous(
+    files: &mut ArchivedWal,
+    start: &RestoreStart,
+    lsn: Lsn,
+) -> Result<(), String> {
+    let (bytes, mut index) = (files.segment_bytes, SegmentIndex::default());
+    let missing = index
+        .first_missing(
+            &start.archive,
+            &start.history,
+            start.backup.start.0 / bytes,
+            bytes,
+        )
+        .await?;
+    // A second repository or the additional WAL directory may have it.
+    if missing > lsn.0 / bytes || files.read_segment(missing).await?.is_some() {
+        return Ok(());
+    }
+    Err(format!(
+        "WAL file {} is missing from the repository, so recovery cannot reach {lsn}: choose a target \
+        in one of the recovery windows that `pgha-ctl backup list` shows",
+        start.history.segment_name(missing, bytes)
+    ))
 }
 
-impl Wal for ArchivedWal<'_> {
-    async fn read_segment(&mut self, number: u64) -> Result<Option<SegmentTimes>, String> {
-        // The last record of a file may end in the next one.
-        self.open.retain(number..=number + 1);
-        let Some(file) = self.fetch(number).await? else {
-            return Ok(None);
-        };
-        self.open.add(number, file);
-        let (times, is_complete) = self.open.timed_records(number);
-        Ok(Some(SegmentTimes { times, is_complete }))
+/// Fails if the archive continues after the missing segment `end`, or ends before `time`. `target` is
+/// the last reachable recovery target.
+fn check_wal_end(
+    start: &RestoreStart,
+    (end, bytes): (u64, u64),
+    time: Option<Timestamp>,
+    target: &str,
+) -> Result<(), String> {
+    let newest = start
+        .newest_wal_file
+        .as_deref()
+        .and_then(|name| segment_number(name, bytes));
+    if newest.is_some_and(|newest| newest > end) {
+        let missing = start.history.segment_name(end, bytes);
+        return Err(format!(
+            "WAL file {missing} is missing from the repository, so recovery past it requires \
+             a later backup: use `--to {target}` to stop before the gap"
+        ));
     }
-}
-
-impl<'a> ArchivedWal<'a> {
-    fn new(recovery: &'a Recovery, start: &'a RestoreStart) -> Result<Self, String> {
-        let copied = &recovery.data_dir;
-        let data_dir = match copied.join("PG_VERSION").exists() {
-            true => copied,
-            false => recovery.beside.as_ref().unwrap_or(copied),
-        };
-        let control = ControlData::read(&recovery.installation, data_dir);
-        let control = control.map_err(|error| error.to_string())?;
-        let segment_bytes = control.wal_segment_bytes;
-        Ok(Self {
-            recovery,
-            data_dir,
-            start,
-            segment_bytes,
-            open: WalFiles::new(segment_bytes),
-        })
-    }
-
-    async fn fetch(&self, number: u64) -> Result<Option<File>, String> {
-        let tool = &self.recovery.tool;
-        let fetched = tool.directory.join("moment.wal");
-        for name in self.names(number) {
-            let found = tool
-                .fetch_wal(&name, self.data_dir, &fetched, WAL_FETCH_TIMEOUT)
-                .await;
-            if found.map_err(|failure| failure.text)? {
-                let file = File::open(&fetched);
-                let _ = fs::remove_file(&fetched);
-                let file = file.map_err(|error| format!("{}: {error}", fetched.display()));
-                return file.map(Some);
-            }
-            let more = self.recovery.more_wal.iter();
-            let mut more =
-                more.flat_map(|more| [more.join(&name), more.join(format!("{name}.partial"))]);
-            if let Some(file) = more.find_map(|path| File::open(path).ok()) {
-                return Ok(Some(file));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The possible file names of a segment. The newest timeline takes precedence.
-    fn names(&self, number: u64) -> impl Iterator<Item = String> {
-        let begin = Lsn(number * self.segment_bytes);
-        let end = Lsn(begin.0 + self.segment_bytes);
-        let timelines = self.start.history.timelines_between(begin, end).into_iter();
-        let bytes = self.segment_bytes;
-        timelines.map(move |timeline| segment_name(timeline, begin, bytes))
-    }
-
-    /// Fails if the archive continues after a missing segment, or ends before `time`. `target` is
-    /// the last reachable recovery target.
-    fn check_wal_end(&self, end: u64, time: Option<Timestamp>, target: &str) -> Result<(), String> {
-        let newest = self.start.newest_wal_file.as_deref();
-        let newest = newest.and_then(|name| segment_number(name, self.segment_bytes));
-        let missing = self.names(end).next().unwrap_or_default();
-        if newest.is_some_and(|newest| newest > end) {
-            return Err(format!(
-                "WAL file {missing} is missing from the repository, so recovery past it requires \
-                 a later backup: use `--to {target}` to stop before the gap"
-            ));
-        }
-        let Some(time) = time else {
-            return Ok(());
-        };
-        let hint = match self.recovery.purpose {
-            Purpose::NewCluster => "use `--to latest` to recover everything available".to_owned(),
-            _ => format!(
-                "run `pgha-ctl backup check`, or use `--to {target}`, the latest available recovery target"
-            ),
-        };
+    time.map_or(Ok(()), |time| {
         Err(format!(
             "the repository has nothing later than {time}, so changes from shortly before that \
-             time may also be missing: {hint}"
+             time may also be missing: use `--to {target}`, the latest available recovery target"
         ))
-    }
+    })
 }
 
 #[cfg(test)]

@@ -5,21 +5,26 @@ use std::fs;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use pgha_core::Lsn;
 use pgha_data::Installation;
+use pgha_data::files::blocking_io;
 use pgha_node::postgres::LocalPostgres;
 use pgha_pgbackrest::Pgbackrest;
 use pgha_postgres::session::SIDECAR_ROLE;
-use pgha_postgres::{Session, SessionOptions};
+use pgha_postgres::{Session, SessionError, SessionOptions};
 use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep};
 
 use crate::Backups;
 
+pub(crate) const LIBRARIES: &str = "shared_preload_libraries";
 /// Interval between progress messages.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -36,6 +41,10 @@ pub(crate) struct Recovery {
     pub(crate) beside: Option<PathBuf>,
     /// A directory with WAL that the repository may lack.
     pub(crate) more_wal: Option<PathBuf>,
+    /// Replaces the `shared_preload_libraries` in the backup, some of which may have been retired.
+    pub(crate) libraries: Option<String>,
+    /// The label of the backup that is in the data directory.
+    pub(crate) copied: Arc<Mutex<Option<String>>>,
 }
 
 impl Recovery {
@@ -55,8 +64,23 @@ impl Recovery {
             purpose,
             beside: Some(server.layout.data_dir.clone()),
             more_wal: None,
+            libraries: configured_libraries(server),
+            copied: Arc::default(),
         }
     }
+}
+
+/// The `shared_preload_libraries` with which this member's PostgreSQL would start, if it has data.
+pub(crate) fn configured_libraries(server: &LocalPostgres) -> Option<String> {
+    let mut postgres = std::process::Command::new(server.installation().binary("postgres"));
+    postgres
+        .args(["-C", LIBRARIES, "-D"])
+        .arg(&server.layout.data_dir)
+        .current_dir("/");
+    let output = blocking_io(|| postgres.output())
+        .ok()
+        .filter(|it| it.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// What the data is for.
@@ -142,8 +166,26 @@ pub(crate) struct ReplayEnd {
 }
 
 impl RecoveryInstance {
+    /// Opens a session. PostgreSQL accepts one only a moment after its control file shows the end of recovery.
+    pub(crate) async fn connect(&self) -> Result<Session, String> {
+        let until = Instant::now() + STOP_TIMEOUT;
+        loop {
+            match Session::connect(&self.recovery.session_options(), QUERY_TIMEOUT).await {
+                Err(SessionError::Starting(_)) if Instant::now() < until => {
+                    sleep(Duration::from_millis(100)).await;
+                }
+                result => {
+                    return result.map_err(|error| {
+                        format!("could not connect to the restored data: {error}")
+                    });
+                }
+            }
+        }
+    }
+
     /// Reads every table and index.
     pub(crate) async fn read_all(&self) -> Result<(), String> {
+        self.connect().await?;
         let check = self.recovery.installation.binary("pg_amcheck");
         let lacks = ["amcheck.control", "\"amcheck\" is not available"];
         if check.exists() {
@@ -280,6 +322,11 @@ impl Recovery {
             return format!(
                 "the recovery target was not reached: the repository has no WAL that continues after {}",
                 file.as_deref().unwrap_or("the backup")
+            );
+        }
+        if why.starts_with("could not access file") {
+            return format!(
+                "a preloaded library is missing ({why}): install it, or set {LIBRARIES} without it"
             );
         }
         format!(

@@ -8,19 +8,19 @@ use std::time::Duration;
 use pgha_core::Lsn;
 use pgha_data::control::ClusterState;
 use pgha_data::private_postmaster::PrivatePostmaster;
-use pgha_data::timeline::{block_timelines, correct_history, history_path, parse_history};
+use pgha_data::timeline::{correct_history, history_path, parse_history};
 use pgha_data::{ControlData, FileError, remove_lock_records, tablespaces};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::history::TimelineHistory;
 use crate::recovery::{
-    PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance, ReplayEnd,
-    StopPoint,
+    LIBRARIES, PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance,
+    ReplayEnd, StopPoint,
 };
 use crate::sql;
+use crate::timeline::TimelineHistory;
 
 const HBA_FILE: &str = "restore.hba";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,12 +58,6 @@ impl Recovery {
         stop: &StopPoint,
         on_progress: &ProgressFn<'_>,
     ) -> Result<RecoveryInstance, String> {
-        if self.purpose == Purpose::NewCluster {
-            // PostgreSQL would pick the next timeline without a history file, which files in the
-            // repository may already use.
-            let blocked = block_timelines(&self.data_dir, history.timeline, history.highest.next());
-            blocked.map_err(|error| error.to_string())?;
-        }
         let (mut options, mut until) = (StartOptions::default(), None);
         options.raise_limits(self);
         loop {
@@ -249,7 +243,10 @@ impl Recovery {
                 ("primary_slot_name", ""),
                 ("shared_buffers", "32MB"),
                 ("autovacuum", "off"),
+                ("session_preload_libraries", ""),
+                ("local_preload_libraries", ""),
             ])
+            .set_all(self.libraries.iter().map(|list| (LIBRARIES, list)))
             .set_all(&options.limits);
         // With `latest` PostgreSQL tries number after number, and stops at the first one that has
         // no history file.

@@ -152,6 +152,7 @@ pub(crate) async fn create_stanza(backups: &Backups) -> Result<(), String> {
     let made = made.map_err(|failure| with_hint(backups, failure.text));
     backups.state().stanza_create_error = made.as_ref().err().cloned();
     made?;
+    backups.claim_due.notify_one();
     tracing::info!(repository = %backups.config.repository, "the backup repository is ready");
     Ok(())
 }

@@ -4,21 +4,26 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::{fs, io};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use pgha_config::{Config, ConfigArgs, ProcessEnv, refuse_root};
 use pgha_core::TimelineId;
+use pgha_core::text::single_line;
 use pgha_data::Installation;
-use pgha_data::existing::detach_from_cluster;
+use pgha_data::existing::{UNFINISHED_RESTORE, detach_from_cluster, store_restored_settings};
+use pgha_data::files::{remove_durably, write_atomically};
+use pgha_data::timeline::block_timelines;
 use pgha_node::postgres::find_binaries;
 use pgha_pgbackrest::{Backup, Pgbackrest, Target, find_binary};
 
+use crate::cluster_file::{self, ClusterFile};
 use crate::history::{RestoreStart, last_before};
-use crate::list::REPOSITORY_TIMEOUT;
-use crate::recovery::{Purpose, Recovery};
-use crate::{conf, run_main};
+use crate::recovery::{LIBRARIES, Purpose, Recovery};
+use crate::stored_settings::StoredSettings;
+use crate::{REPOSITORY_TIMEOUT, conf, run_main, sql};
 
 /// Arguments of `pgha restore`.
 #[derive(Args)]
@@ -64,6 +69,8 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
              with --backup-repository"
         );
     }
+    // A sidecar refuses to adopt the data while this file exists.
+    let unfinished = config.run_dir().join(UNFINISHED_RESTORE);
     for (directory, key) in [
         (&config.postgres.data_dir, "postgres.data_dir"),
         (&config.raft_dir(), "data_dir"),
@@ -104,7 +111,18 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(config.run_dir())?;
+    let stored: ClusterFile = start
+        .archive
+        .load(cluster_file::FILE)
+        .await
+        .map_err(anyhow::Error::msg)?
+        .unwrap_or_default();
+    let own_libraries = config.postgres.parameters.get(LIBRARIES);
     let recovery = Recovery {
+        libraries: own_libraries
+            .map(str::to_owned)
+            .or_else(|| stored.libraries.clone()),
+        copied: Arc::default(),
         tool: tool.clone(),
         installation,
         data_dir: config.postgres.data_dir.clone(),
@@ -114,32 +132,124 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         beside: None,
         more_wal: args.wal.as_deref().map(std::path::absolute).transpose()?,
     };
-    eprintln!(
-        "pgha: restoring {} MiB from backup {} to {}",
-        start.backup.bytes >> 20,
-        start.backup.label,
-        recovery.data_dir.display()
-    );
-    let on_progress = |text: String| eprintln!("pgha: {text}");
-    let running = async {
-        let (start, point) = recovery.fetch(&args.to, start, &on_progress).await?;
-        eprintln!("pgha: replaying WAL");
-        let running = recovery
-            .recover(&start.history, &point.stop, &on_progress)
-            .await?;
-        running.stop().await?;
-        recovery.correct_history()?;
-        let reaches = point.must_reach;
-        reaches.map_or(Ok(()), |lsn| recovery.ensure_reached(lsn))
-    };
-    running.await.map_err(anyhow::Error::msg)?;
-    detach_from_cluster(&recovery.data_dir)?;
+    let is_copy = tool.stanza != config.cluster;
+    let mut settings = stored.settings.clone().for_restore(is_copy, |file| {
+        !file.starts_with('/') || Path::new(file).exists()
+    });
+    if own_libraries.is_some() {
+        settings.override_parameter(LIBRARIES);
+    }
+    write_atomically(&unfinished, b"")?;
+    if let Err(why) = recover(&recovery, &args.to, start, is_copy).await {
+        if is_empty(&recovery.data_dir)? {
+            remove_durably(&unfinished)?;
+        }
+        bail!(why);
+    }
+    let mut overrides = Vec::from_iter(recovery.libraries.as_deref().map(|list| (LIBRARIES, list)));
+    if is_copy
+        && recovery
+            .libraries
+            .as_ref()
+            .is_none_or(|list| list.contains("pg_cron"))
+    {
+        overrides.push(("cron.launch_active_jobs", "off"));
+    }
+    detach_from_cluster(&recovery.data_dir, &overrides)?;
+    store_restored_settings(&recovery.data_dir, &settings.values)?;
+    remove_durably(&unfinished)?;
+    print!("{}", describe(&stored, &settings));
     println!(
         "Restored the data to {}. Start the sidecar on this host first. Then start the other \
          members with empty data directories; they will clone this one.",
         recovery.data_dir.display()
     );
     Ok(())
+}
+
+async fn recover(
+    recovery: &Recovery,
+    target: &Target,
+    start: RestoreStart,
+    is_copy: bool,
+) -> Result<(), String> {
+    let on_progress = |text: String| eprintln!("pgha: {}", single_line(&text));
+    let (start, point) = recovery.resolve(target, start, &on_progress).await?;
+    recovery.restore(&start, &on_progress).await?;
+    // PostgreSQL would pick the next timeline without a history file, which files in the repository
+    // may already use.
+    block_timelines(
+        &recovery.data_dir,
+        start.history.timeline,
+        start.highest.next(),
+    )
+    .map_err(|error| error.to_string())?;
+    on_progress("replaying WAL".to_owned());
+    let running = recovery
+        .recover(&start.history, &point.stop, &on_progress)
+        .await?;
+    if is_copy {
+        let detached = sql::detach_subscriptions(&running.connect().await?).await;
+        for name in
+            detached.map_err(|error| format!("could not disable a subscription: {error}"))?
+        {
+            on_progress(format!(
+                "disabled subscription {name}, because this is a separate copy"
+            ));
+        }
+    }
+    running.stop().await?;
+    recovery.correct_history()?;
+    point
+        .must_reach
+        .map_or(Ok(()), |lsn| recovery.ensure_reached(lsn))
+}
+
+/// Lists what the new cluster inherits, and what is left to the operator.
+fn describe(stored: &ClusterFile, settings: &StoredSettings) -> String {
+    if *stored == ClusterFile::default() {
+        return "The repository has no cluster settings: apply yours, including the authentication rules, \
+                before clients connect.\n".to_owned();
+    }
+    let values = settings
+        .values
+        .iter()
+        .map(|(key, value)| format!("{key} = {value}"));
+    let notes = settings
+        .notes
+        .iter()
+        .map(|(key, note)| format!("{key}: {note}"));
+    let tags = stored.tags.iter().map(|(name, tags)| {
+        let tags: Vec<_> = tags
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        format!("pgha-ctl member set {name} {}", tags.join(" "))
+    });
+    let sections: [(&str, Vec<String>); 3] = [
+        (
+            "The new cluster starts with these settings:\n",
+            values.collect(),
+        ),
+        (
+            "These settings differ from the original's:\n",
+            notes.collect(),
+        ),
+        (
+            "The members had these tags. Set them if they fit the new hosts:\n",
+            tags.collect(),
+        ),
+    ];
+    let mut text = String::new();
+    for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+        text.push_str(title);
+        text.extend(
+            lines
+                .iter()
+                .map(|line| format!("  {}\n", single_line(line))),
+        );
+    }
+    text
 }
 
 /// Selects the backups of an earlier major version if only they reach the target. Returns the

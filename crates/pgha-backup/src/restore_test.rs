@@ -1,18 +1,20 @@
-//! Restore tests: restores the last backup into a scratch directory, reads all its data, and
-//! removes it. Only a restore shows that a backup is usable.
+//! Restore tests: restores the last backup into a scratch directory, replays the WAL up to the
+//! present, reads all data, and removes it. Only a restore shows that a backup is usable.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use pgha_core::report::{MemberReport, RestoreTest};
+use pgha_core::{Lsn, TimelineId};
 use pgha_node::context::Node;
-use pgha_pgbackrest::{Backup, Target};
+use pgha_pgbackrest::{Backup, CLOCK_SKEW_SECONDS, Target};
 use pgha_proto::v1;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 
+use crate::fetch::wal_end_of;
 use crate::history::RestoreStart;
-use crate::recovery::{Purpose, Recovery, StopPoint};
+use crate::recovery::{Purpose, Recovery};
 use crate::{BackupJob, Backups, BoxedProgressFn, create, now};
 
 const FILE: &str = "proof.json";
@@ -29,9 +31,9 @@ pub(crate) fn is_due(backups: &Backups, kept: &[Backup], reports: &[&MemberRepor
     let tests = reports
         .iter()
         .filter_map(|report| report.backup.as_ref()?.restore_test.as_ref());
-    let last = tests.map(|test| test.at).max();
-    let last = last.and_then(|at| i64::try_from(at).ok());
-    let Some(since) = last.or_else(|| Some(kept.first()?.ended)) else {
+    let times = tests.filter_map(|test| i64::try_from(test.at).ok());
+    let last = times.filter(|at| *at <= now() + CLOCK_SKEW_SECONDS).max();
+    let Some(since) = last.or_else(|| kept.iter().map(|backup| backup.ended).min()) else {
         return false;
     };
     let next = backups.config.restore_test.next_after(since);
@@ -62,16 +64,24 @@ pub(crate) async fn run_restore_test(
     on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
     let job = backups.begin_job("a test restore is running")?;
-    let stanza = backups
-        .query_repository(crate::list::REPOSITORY_TIMEOUT)
-        .await?;
+    let stanza = backups.query_repository(crate::REPOSITORY_TIMEOUT).await?;
     if stanza.backups.is_empty() {
         return Err("there is no backup yet: take one with `pgha-ctl backup now`".to_owned());
     }
-    let start = RestoreStart::find(&backups.tool, &Target::Latest, None, None).await?;
+    let present = archive_present(node).await?;
+    let start = RestoreStart::find(
+        &backups.tool,
+        &Target::Latest,
+        present.map(|(timeline, _)| timeline),
+        None,
+    )
+    .await?;
+    let target = present.map_or(Target::Latest, |(_, lsn)| {
+        Target::Lsn(lsn.max(start.backup.end))
+    });
+    let label = start.backup.label.clone();
     let began = Instant::now();
-    let outcome = restore_and_verify(node, backups, &start, &job, &on_progress).await;
-    let label = start.backup.label;
+    let outcome = restore_and_verify(node, backups, start, &target, &job, &on_progress).await;
     let seconds = began.elapsed().as_secs();
     let test = RestoreTest {
         at: u64::try_from(now()).unwrap_or_default(),
@@ -88,7 +98,9 @@ pub(crate) async fn run_restore_test(
     match outcome {
         Ok(()) => {
             let name = &node.config.name;
-            let text = format!("backup {label} was restored on {name} and verified in {seconds} s");
+            let text = format!(
+                "backup {label} was restored on {name}, replayed to {target} and verified in {seconds} s"
+            );
             tracing::info!("{text}");
             Ok(text)
         }
@@ -99,10 +111,24 @@ pub(crate) async fn run_restore_test(
     }
 }
 
+/// Archives the primary's WAL, and returns its position. `None` without a primary.
+async fn archive_present(node: &Node) -> Result<Option<(TimelineId, Lsn)>, String> {
+    let joined = node
+        .joined()
+        .ok_or("this member has not joined a cluster")?;
+    let Some(primary) = joined.raft.state().borrow().state.primary().cloned() else {
+        return Ok(None);
+    };
+    let end = wal_end_of(joined, &primary.node).ok_or("the primary's WAL position is unknown")?;
+    create::archive_all(node, &primary.node).await?;
+    Ok(Some((primary.timeline, end)))
+}
+
 async fn restore_and_verify(
     node: &Node,
     backups: &Backups,
-    start: &RestoreStart,
+    start: RestoreStart,
+    target: &Target,
     job: &BackupJob,
     on_progress: &BoxedProgressFn,
 ) -> Result<(), String> {
@@ -114,16 +140,17 @@ async fn restore_and_verify(
         on_progress(text.to_owned());
         job.set_progress(format!("a test restore is running: {text}"));
     };
-    recovery.remove().await?;
     let forward_progress = |text: String| report_progress(&text);
     let tried = async {
-        let label = &start.backup.label;
-        report_progress(&format!("restoring backup {label}"));
-        recovery.restore(start, &forward_progress).await?;
-        let stop = StopPoint::Consistent;
+        let (start, point) = recovery.resolve(target, start, &forward_progress).await?;
+        recovery.restore(&start, &forward_progress).await?;
         let running = recovery
-            .recover(&start.history, &stop, &forward_progress)
+            .recover(&start.history, &point.stop, &forward_progress)
             .await?;
+        if let Some(lsn) = point.must_reach {
+            recovery.correct_history()?;
+            recovery.ensure_reached(lsn)?;
+        }
         report_progress("reading all restored data");
         running.read_all().await?;
         running.stop().await

@@ -9,14 +9,13 @@ use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, TimelineId};
 use pgha_data::files::blocking_io;
 use pgha_node::context::{Event, Joined, Node};
-use pgha_pgbackrest::archive::{
-    gap, last_archived, record_archived, record_no_archive, record_timeline,
-};
+use pgha_pgbackrest::archive::{last_archived, record_archived, record_no_archive};
 use pgha_pgbackrest::{Backup, Kind};
 use pgha_runtime::tick;
 use tokio::time::Instant;
 
-use crate::{BACKUP_RUNNING, Backups, create, in_place, list, now, restore_test};
+use crate::ownership::Archiving;
+use crate::{BACKUP_RUNNING, Backups, create, findings, in_place, now, restore_test};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed backup, or a restore test that could not start.
@@ -31,10 +30,11 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
         if let Some(joined) = node.joined() {
             // Both use the archiver's state files.
             let report = blocking_io(|| backups.report(poll(&node, joined, &backups)));
+            findings::publish_warning(&node, &backups);
             if reported.as_ref() != Some(&report)
                 && node.send(Event::Backup(Box::new(report.clone())))
             {
-                list::publish_findings(&node, reported.as_ref(), &report.findings);
+                findings::publish(&node, reported.as_ref(), &report.findings);
                 reported = Some(report);
             }
         }
@@ -51,6 +51,15 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
     let latest = joined.latest_reports();
     let view = joined.raft.state().borrow().clone();
     backups.set_cluster(&view.state);
+    let reports = view
+        .state
+        .members
+        .keys()
+        .filter_map(|name| latest.report(name)?.backup.as_ref());
+    reports
+        .flat_map(|report| &report.tokens)
+        .for_each(|token| backups.add_token(*token));
+    in_place::tidy(node, backups);
     let primary = latest.primary(&view);
     let is_primary = primary.as_ref() == Some(&node.config.name);
     if std::mem::replace(&mut backups.state().is_primary, is_primary) != is_primary {
@@ -60,14 +69,21 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         // Another primary may have made the backup that failed here.
         backups.state().last_failure = None;
         backups.repository_changed.notify_one();
+        backups.claim_due.notify_one();
     }
     if is_primary {
-        if let Some(record) = view.state.primary() {
-            record_timeline(&backups.config.directory, record.timeline);
-            if backups.state().timeline.replace(record.timeline) != Some(record.timeline) {
-                tokio::spawn(archive_first_segment(Arc::clone(backups), record.timeline));
-            }
+        let mut known = backups.state();
+        if let Archiving::On(timeline) = known.archiving
+            && known.timeline.replace(timeline) != Some(timeline)
+        {
+            tokio::spawn(archive_first_segment(Arc::clone(backups), timeline));
         }
+        if std::mem::replace(&mut known.settings_version, view.state.settings.version)
+            != view.state.settings.version
+        {
+            backups.scan_due.notify_one();
+        }
+        drop(known);
         let reports = view
             .state
             .members
@@ -121,7 +137,8 @@ fn start_due_job(
     state: &ClusterState,
     reports: &[&MemberReport],
 ) {
-    let Some(kept) = backups.backups() else {
+    let is_archiving = matches!(backups.state().archiving, Archiving::On(_));
+    let Some(kept) = backups.backups().filter(|_| is_archiving) else {
         return;
     };
     let (is_busy, failed, restore_test_failed) = {
@@ -185,6 +202,6 @@ fn due_backup_kind(backups: &Backups, state: &ClusterState, kept: &[Backup]) -> 
         kept.iter()
             .all(|backup| Some(backup.timeline) < entry.timeline)
     });
-    let gap = (is_outdated || gap(&backups.config.directory).is_some()).then_some(Kind::Full);
+    let gap = (is_outdated || create::needs_full_backup(backups)).then_some(Kind::Full);
     gap.or_else(|| Some(backups.config.schedule.due(now(), kept)?.0))
 }

@@ -23,7 +23,8 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::create::{self, RemotePrimary};
-use crate::{Backups, BoxedProgressFn, in_place, list, remote, repository, restore_test};
+use crate::ownership::{update_record, wait_until_archiving};
+use crate::{Backups, BoxedProgressFn, accept, in_place, list, remote, repository, restore_test};
 
 /// Buffered progress messages: more than an operator reads while one is in transit.
 const PROGRESS_MAX: usize = 256;
@@ -51,7 +52,10 @@ impl BackupService {
     }
 
     /// A witness needs no access to the repository.
-    async fn list_on_data_member(&self) -> RpcResult<v1::ListBackupsReply> {
+    async fn list_on_data_member(
+        &self,
+        request: v1::ListBackupsRequest,
+    ) -> RpcResult<v1::ListBackupsReply> {
         let joined = self.node.require_joined()?;
         let view = joined.raft.state().borrow().clone();
         let reports = joined.latest_reports();
@@ -61,9 +65,7 @@ impl BackupService {
         let none = "no data member is reachable: see `pgha-ctl status`";
         let (name, _) = found.ok_or_else(|| Status::failed_precondition(none))?;
         let peer = joined.connect_to_member(name).await?;
-        let reply = BackupClient::new(peer.channel)
-            .list(v1::ListBackupsRequest {})
-            .await?;
+        let reply = BackupClient::new(peer.channel).list(request).await?;
         Ok(Response::new(reply.into_inner()))
     }
 
@@ -118,7 +120,7 @@ async fn start_task(
     let name = &node.config.name;
     let (kind, title) = match request.what() {
         _ if request.by.is_empty() => return Ok(None),
-        What::Unspecified => return Ok(None),
+        What::Accept | What::Unspecified => return Ok(None),
         What::Backup => ("backup", format!("{} backup", request.kind)),
         What::Check => ("backup_check", "check of WAL archiving".to_owned()),
         What::Proof => ("backup_prove", format!("test restore on {name}")),
@@ -140,7 +142,7 @@ async fn start_task(
         ..requested(&request.by).record(kind, title.trim_start())
     };
     let cancelable = match request.what() {
-        What::Backup | What::Check => Cancelable::Yes,
+        What::Restore | What::Backup | What::Check => Cancelable::Yes,
         _ => Cancelable::No,
     };
     Task::start(node, record, cancelable).await.map(Some)
@@ -160,6 +162,10 @@ async fn run(
         (What::Backup, None) => {
             let job = backups.queue_backup(&on_progress).await;
             repository::ensure_stanza(&backups, &on_progress).await?;
+            if request.resume_expiry {
+                wait_until_archiving(&node, &backups, true).await?;
+                update_record(&node, &backups, |record| record.keeps_other_history = false).await?;
+            }
             create::take_backup(&node, &backups, job, kind, on_progress).await
         }
         (What::Backup, Some((primary, data_dir))) => {
@@ -173,15 +179,22 @@ async fn run(
             )
             .await
         }
-        (What::Check, _) => list::check(&backups).await,
+        (What::Check, _) => {
+            let is_operator = !request.by.is_empty();
+            let text = list::check(&node, &backups, is_operator).await?;
+            if is_operator {
+                list::check_continuity(&node, &backups, &on_progress).await?;
+            }
+            Ok(text)
+        }
         (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
         (What::Restore, _) => {
             let timeline = request.timeline.map(TimelineId);
             in_place::stage_restore(&node, &backups, &request.target, timeline, on_progress).await
         }
-        (What::Place, _) => in_place::accept_restore(&node, &backups).await,
+        (What::Place, _) => in_place::place_restore(&node, &backups).await,
         (What::GiveUp, _) => in_place::cancel_restore(&node, &backups).await,
-        (What::Unspecified, _) => {
+        (What::Accept | What::Unspecified, _) => {
             Err("this member does not recognize the requested backup operation".to_owned())
         }
     }
@@ -194,12 +207,21 @@ impl Backup for BackupService {
 
     async fn list(
         &self,
-        _request: Request<v1::ListBackupsRequest>,
+        request: Request<v1::ListBackupsRequest>,
     ) -> RpcResult<v1::ListBackupsReply> {
-        if self.backups.is_none() && self.node.server.is_none() {
-            return self.list_on_data_member().await;
+        if self.node.server.is_none() {
+            let listed = self.list_on_data_member(*request.get_ref()).await;
+            if listed.is_ok() || self.backups.is_none() {
+                return listed;
+            }
         }
-        let listed = list::list(self.backups()?, self.node.require_joined()?).await;
+        let listed = list::list(
+            &self.node,
+            self.backups()?,
+            self.node.require_joined()?,
+            request.into_inner(),
+        )
+        .await;
         Ok(Response::new(listed.map_err(Status::failed_precondition)?))
     }
 
@@ -217,7 +239,11 @@ impl Backup for BackupService {
             sender.require_member()?;
         }
         // Accepting data loss requires the admin role.
-        if matches!(request.what(), What::Restore | What::Place | What::GiveUp) {
+        if matches!(
+            request.what(),
+            What::Restore | What::Place | What::GiveUp | What::Accept
+        ) || request.resume_expiry
+        {
             sender.require_role(Role::Admin)?;
         }
         let until = Instant::now() + PRIMARY_TIMEOUT;
@@ -240,6 +266,9 @@ impl Backup for BackupService {
             Box::new(move |text| send_progress(&progress_sender, text));
         let task = start_task(&node, &request).await?;
         tokio::spawn(async move {
+            if request.what() == What::Accept {
+                return accept::run(&node, &backups, &request.by, &sender).await;
+            }
             let is_delegated = request.primary.is_some();
             let swaps_data = request.what() == What::Place
                 || (request.what() == What::GiveUp && in_place::is_placed(&backups));

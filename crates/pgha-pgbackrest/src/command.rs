@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use serde::de::IgnoredAny;
+use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -41,6 +41,16 @@ pub enum ToolOutput {
     Line(String),
 }
 
+/// A file in the repository. Both fields are 0 for a directory.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Entry {
+    /// In bytes.
+    pub size: u64,
+    /// When it was written, in Unix seconds.
+    pub time: i64,
+}
+
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
@@ -49,6 +59,12 @@ pub struct Failure {
     pub code: Option<i32>,
     /// A one-line message.
     pub text: String,
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        failure.text
+    }
 }
 
 impl Failure {
@@ -90,19 +106,39 @@ impl Pgbackrest {
         command
     }
 
-    /// Lists a directory of the repository.
-    pub async fn list(&self, directory: &str, timeout: Duration) -> Result<Vec<String>, Failure> {
+    /// Lists a directory of the repository, by name.
+    pub async fn list(
+        &self,
+        directory: &str,
+        timeout: Duration,
+    ) -> Result<BTreeMap<String, Entry>, Failure> {
         let arguments = ["--output=json", "repo-ls", directory];
         let (text, _) = self.capture(&arguments, timeout).await?;
-        let files: BTreeMap<String, IgnoredAny> = serde_json::from_str(&text)
-            .map_err(|error| Failure::new(format!("could not parse pgBackRest output: {error}")))?;
-        Ok(files.into_keys().collect())
+        serde_json::from_str(&text)
+            .map_err(|error| Failure::new(format!("could not parse pgBackRest output: {error}")))
     }
 
-    /// Reads a file from the repository.
-    pub async fn read(&self, path: &str, timeout: Duration) -> Result<String, Failure> {
-        let answer = self.capture(&["repo-get", path], timeout).await;
-        answer.map(|(text, _)| text)
+    /// Reads a file from the repository, if it exists.
+    pub async fn read(&self, path: &str, timeout: Duration) -> Result<Option<String>, Failure> {
+        match self
+            .capture(&["--ignore-missing", "repo-get", path], timeout)
+            .await
+        {
+            Ok((text, _)) => Ok(Some(text)),
+            Err(failure) if failure.code == Some(MISSING) => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Stores a file that is no WAL segment beside the timeline history files, replacing any of its name.
+    pub async fn push(&self, file: &Path, timeout: Duration) -> Result<(), Failure> {
+        let arguments = [
+            "--no-archive-async",
+            "--reset-archive-push-queue-max",
+            "archive-push",
+            &file.to_string_lossy(),
+        ];
+        self.capture(&arguments, timeout).await.map(drop)
     }
 
     /// Fetches a WAL file for the cluster in `data_dir`. Returns false if the repository lacks it.

@@ -171,6 +171,15 @@ pub struct BackupReport {
     pub archived: Option<String>,
     /// When it was seen there, in seconds since 1970.
     pub archived_at: Option<u64>,
+    /// The newest tokens with which this cluster has claimed the repository.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<u64>,
+    /// A primary: a restore would have every commit up to this time, in seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restorable_at: Option<u64>,
+    /// A primary: the repository may have another history on its timeline.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unclaimed: bool,
     /// A primary: the backups in the repository.
     pub kept: Option<BackupSummary>,
     /// A description of the backup job that is running here.
@@ -216,6 +225,9 @@ pub struct Restored {
     pub until: String,
     /// It has taken the place of the member's data.
     pub is_placed: bool,
+    /// When it was restored, in seconds since 1970. 0 before release 0.5.0.
+    #[serde(skip_serializing_if = "crate::member::is_zero")]
+    pub at: u64,
 }
 
 /// The result of a test restore.

@@ -325,6 +325,9 @@ pub(crate) struct BackupArgs {
     /// Backup type [default: the type that the schedule would choose].
     #[arg(long, value_enum)]
     pub(crate) kind: Option<BackupKind>,
+    /// Apply the retention policy again, also to another history that the repository has.
+    #[arg(long)]
+    pub(crate) resume_expiry: bool,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
 }

@@ -27,6 +27,8 @@ pub(super) struct Backups {
     backups: Vec<Backup>,
     /// The earliest target for point-in-time recovery. Null without a backup.
     restorable_from: Option<String>,
+    /// Null if the member is older than 0.5.0.
+    windows: Option<Vec<Window>>,
     /// When the newest WAL file was seen in the repository.
     archived_at: Option<String>,
     proof: Option<Proof>,
@@ -34,7 +36,17 @@ pub(super) struct Backups {
     running: Vec<String>,
     troubles: Vec<String>,
     /// Restored data that awaits an operator's decision.
-    pub(super) restored: Option<Restored>,
+    restored: Option<Restored>,
+}
+
+#[derive(Serialize)]
+struct Window {
+    timeline: u32,
+    backup: String,
+    from: String,
+    /// Null if only the end of the backup can be restored.
+    until: Option<String>,
+    next_wal_file: String,
 }
 
 #[derive(Clone, Serialize)]
@@ -75,6 +87,7 @@ async fn back_up_now(session: &Session, args: BackupArgs) -> Result {
     let kind = args.kind.map_or("", |kind| kind.as_str());
     let request = v1::RunBackupRequest {
         kind: kind.to_owned(),
+        resume_expiry: args.resume_expiry,
         ..request(What::Backup)
     };
     run_and_print(session, request, &args.wait).await
@@ -109,11 +122,30 @@ pub(super) async fn run_on_member(
 pub(super) async fn list(session: &Session) -> Result<Backups> {
     let mut client = session.contact().await?.backup_client().await?;
     let reply = session
-        .send_once(client.list(v1::ListBackupsRequest {}))
+        .send_once(client.list(v1::ListBackupsRequest::default()))
         .await?;
     let backups: Vec<Backup> = reply.backups.into_iter().map(Backup::from).collect();
+    let windows: Option<Vec<_>> = reply.recovery.map(|recovery| {
+        let window = |it: v1::RecoveryWindow| Window {
+            timeline: recovery.timeline,
+            backup: it.backup,
+            from: format_time(it.from),
+            until: it.until.map(format_time),
+            next_wal_file: it.next_wal_file,
+        };
+        recovery.windows.into_iter().map(window).collect()
+    });
+    let is_usable = |backup: &&Backup| {
+        windows
+            .as_ref()
+            .is_none_or(|all| all.iter().any(|it| it.backup == backup.label))
+    };
     Ok(Backups {
-        restorable_from: backups.first().map(|backup| backup.ended.clone()),
+        restorable_from: backups
+            .iter()
+            .find(is_usable)
+            .map(|backup| backup.ended.clone()),
+        windows,
         repository: reply.repository,
         backups,
         archived_at: reply.archived_at.map(format_time),
@@ -159,10 +191,10 @@ fn format_time(seconds: u64) -> String {
 
 fn format_list(all: &Backups) -> String {
     let repository = &all.repository;
-    let mut text = match &all.restorable_from {
+    let mut text = match all.backups.first() {
         None if !all.running.is_empty() => format!("{repository} has no completed backup yet\n"),
         None => format!("{repository} has no backup yet: take one with `pgha-ctl backup now`\n"),
-        Some(from) => {
+        Some(first) => {
             let row = |backup: &Backup| {
                 [
                     backup.label.clone(),
@@ -175,11 +207,7 @@ fn format_list(all: &Backups) -> String {
             };
             let headings = ["LABEL", "KIND", "ENDED", "TOOK", "DATA", "STORED"];
             let table = output::format_table(&headings, all.backups.iter().map(row));
-            let until = all
-                .archived_at
-                .as_deref()
-                .unwrap_or("the last archived WAL file");
-            format!("{table}\n{repository} allows point-in-time recovery from {from} to {until}\n")
+            format!("{table}\n{}", format_windows(all, first))
         }
     };
     text.extend(
@@ -199,6 +227,30 @@ fn format_list(all: &Backups) -> String {
     };
     text.extend(all.troubles.iter().map(|finding| format!("! {finding}\n")));
     text
+}
+
+fn format_windows(all: &Backups, first: &Backup) -> String {
+    let allows = format!("{} allows point-in-time recovery", all.repository);
+    let Some(windows) = &all.windows else {
+        let until = all
+            .archived_at
+            .as_deref()
+            .unwrap_or("the last archived WAL file");
+        return format!("{allows} from {} to {until}\n", first.ended);
+    };
+    if windows.is_empty() {
+        return "no recovery window is known for the cluster's timeline history\n".to_owned();
+    }
+    let lines = windows.iter().zip(1..).map(|(window, number)| {
+        let gap = (number < windows.len())
+            .then(|| format!("; then WAL file {} is missing", window.next_wal_file));
+        let gap = gap.unwrap_or_default();
+        match &window.until {
+            Some(until) => format!("{allows} from {} to {until}{gap}\n", window.from),
+            None => format!("{allows} to the end of backup {}{gap}\n", window.backup),
+        }
+    });
+    lines.collect()
 }
 
 fn format_backup(backup: &Backup) -> String {

@@ -108,7 +108,7 @@ async fn remove(
 /// Returns the backup repository if it is on this member's host.
 async fn hosted_repository(session: &Session, contact: &Contact, name: &str) -> Option<String> {
     let mut client = contact.backup_client().await.ok()?;
-    let request = client.list(v1::ListBackupsRequest {});
+    let request = client.list(v1::ListBackupsRequest::default());
     let repository = session.send_once(request).await.ok()?.repository;
     let members = contact.status.members.iter();
     let member = members

@@ -1,5 +1,4 @@
-//! `pgha-ctl restore`: point-in-time recovery (PITR) of the whole cluster. Each step can be
-//! repeated after a failure.
+//! `pgha-ctl restore`: point-in-time recovery (PITR) of the whole cluster.
 
 use pgha_proto::json::outcome::Change as Done;
 use pgha_proto::json::status::{Member, Status};
@@ -8,7 +7,7 @@ use pgha_proto::v1::run_backup_request::What;
 use pgha_proto::v1::{self, Restored};
 use tokio::time::{Duration, sleep};
 
-use super::backup::{list, request, run_on_member};
+use super::backup::{request, run_on_member};
 use super::change::{self, WAIT_FOR_COMPLETION, print, print_done};
 use super::follow::follow_operation;
 use super::operate::{data_names, submit};
@@ -35,6 +34,10 @@ pub(crate) async fn run(session: &Session, args: RestoreArgs) -> Result {
                 Some(member) => member,
                 None => pick_replica(session).await?,
             };
+            let earlier = pending_restore(session)
+                .await
+                .ok()
+                .filter(|it| it.member != member);
             let target = args.to.map(|target| target.to_string());
             let request = v1::RunBackupRequest {
                 target: target.unwrap_or_default(),
@@ -42,10 +45,14 @@ pub(crate) async fn run(session: &Session, args: RestoreArgs) -> Result {
                 member,
                 ..request(What::Restore)
             };
-            print(
-                session,
-                run_on_member(session, request, &WAIT_FOR_COMPLETION).await?,
-            )
+            let restored = run_on_member(session, request, &WAIT_FOR_COMPLETION).await?;
+            if let Some(earlier) = earlier {
+                note(&format!(
+                    "{} still has an earlier restore: `pgha-ctl restore accept` and `cancel` use the newest",
+                    earlier.member
+                ));
+            }
+            print(session, restored)
         }
         Some(RestoreCommand::Accept { yes }) => accept(session, Permission::from_flag(yes)?).await,
         Some(RestoreCommand::Cancel) => cancel(session).await,
@@ -53,9 +60,10 @@ pub(crate) async fn run(session: &Session, args: RestoreArgs) -> Result {
 }
 
 async fn pick_replica(session: &Session) -> Result<String> {
-    let status = status::fetch(session).await?;
-    let mut members = status.members.into_iter();
-    let replica = members.find(|member| member.role == "replica" && member.state == "streaming");
+    let members = status::fetch(session).await?.members.into_iter();
+    let replicas = members.filter(|member| member.role == "replica" && member.is_following());
+    // Any replica will do for an inspection.
+    let replica = replicas.min_by_key(|member| !is_eligible(member));
     replica.map(|member| member.name).ok_or_else(|| {
         CtlError::Refused(
             "there is no streaming replica to restore on: specify a member with --on (the \
@@ -63,6 +71,14 @@ async fn pick_replica(session: &Session) -> Result<String> {
                 .to_owned(),
         )
     })
+}
+
+fn is_eligible(member: &Member) -> bool {
+    let excludes = |(key, value): (&String, &String)| {
+        ["apply_delay", "drained", "excluded"].contains(&key.as_str())
+            || (key == "priority" && value == "0")
+    };
+    !member.tags.iter().any(excludes)
 }
 
 /// Runs a backup operation on the given member.
@@ -75,7 +91,11 @@ async fn run_on(session: &Session, member: &str, what: What) -> Result<Done> {
 }
 
 async fn pending_restore(session: &Session) -> Result<Restored> {
-    let restored = list(session).await?.restored;
+    let mut client = session.contact().await?.backup_client().await?;
+    let request = v1::ListBackupsRequest {
+        skip_repository: true,
+    };
+    let restored = session.send_once(client.list(request)).await?.restored;
     let none =
         "no restore is pending on a reachable member: run `pgha-ctl restore --to TIME` first";
     restored.ok_or_else(|| CtlError::Refused(none.to_owned()))
@@ -89,8 +109,27 @@ async fn accept(session: &Session, permission: Permission) -> Result {
          WILL BE LOST, and the cluster is unavailable until {member} is primary."
     ))?;
     let contact = session.contact().await?;
-    let names = data_names(&contact);
+    if contact.records_operations() && !restored.is_placed {
+        return print(session, run_on(session, member, What::Accept).await?);
+    }
+    accept_step_by_step(session, &restored, data_names(&contact)).await
+}
+
+/// Accepts a restore in a cluster that does not run operations yet.
+async fn accept_step_by_step(session: &Session, restored: &Restored, names: Vec<String>) -> Result {
+    let (member, until) = (&restored.member, &restored.until);
     let former = status::fetch(session).await?;
+    let found = former.member(member).filter(|it| is_eligible(it));
+    let found = found.ok_or_else(|| {
+        CtlError::Refused(format!(
+            "{member} cannot be promoted: change its tags, or restore on another member with --on"
+        ))
+    })?;
+    if restored.is_placed && !found.tags.contains_key("stopped") {
+        return Err(CtlError::Refused(format!(
+            "{member} was started on the restored data, and may have replayed later changes: run `pgha-ctl restore --to` again"
+        )));
+    }
     if !restored.is_placed {
         let served = former.primary.is_some();
         if served {
@@ -116,6 +155,11 @@ async fn accept(session: &Session, permission: Permission) -> Result {
     note(&wait::for_primary(session).await?);
     let others = names.into_iter().filter(|name| name != member).collect();
     submit_for_members(session, Change::Start, others).await?;
+    if status::fetch(session).await?.primary.as_ref() != Some(member) {
+        return Err(CtlError::Failed(format!(
+            "{member} has not become primary, so the cluster was not restored"
+        )));
+    }
     let later = former.timeline.map_or_else(String::new, |timeline| {
         format!(
             ". To recover later changes, run `pgha-ctl restore --to TIME --timeline {timeline}`"

@@ -20,7 +20,10 @@ pub use crate::config::server_rules::{
 pub use access::{access_lines, expand_name_files, read_access};
 pub use adopted::{AdoptedAccess, AdoptedServer, read_adopted_access};
 pub use initial::{append_host_rule, migrate_initial_rules, store_initial_rules};
-pub use restored::detach_from_cluster;
+pub use restored::{
+    RESTORED_PREFIX, UNFINISHED_RESTORE, detach_from_cluster, restored_settings,
+    store_restored_settings,
+};
 pub use settings::{AdoptedSettings, ChangedSetting, synchronous_standby_count};
 pub use stored::{StoredSlot, stored_slots, stored_superusers};
 

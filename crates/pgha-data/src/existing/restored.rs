@@ -1,6 +1,7 @@
 //! Turns data restored from a backup into a plain server, which a new cluster then adopts like any
 //! other.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -11,15 +12,21 @@ use crate::config::include::is_include;
 use crate::config::{
     AUTO_TUNED, GENERATED_HEADER, INCLUDE_FILE, SettingOwnership, quote_setting, setting_ownership,
 };
-use crate::files::{At, FileError, write_atomically};
+use crate::files::{At, FileError, read_if_present, write_atomically};
+
+/// In the run directory, while `pgha restore` has not succeeded.
+pub const UNFINISHED_RESTORE: &str = "restore.unfinished";
+/// Distinguishes restored cluster settings from an adopted server's parameters.
+pub const RESTORED_PREFIX: &str = "restored:";
+const SETTINGS_FILE: &str = "pgha.settings";
 
 /// Disables archiving and TLS: the archive belongs to the old cluster, and the certificate was on
 /// its hosts.
 const DISABLED_SETTINGS: &str = "archive_mode = off\narchive_command = ''\nssl = off\n";
 
 /// Moves the old cluster's parameters into `postgresql.conf` and removes its marker files.
-/// Authentication rules stay.
-pub fn detach_from_cluster(data_dir: &Path) -> Result<(), FileError> {
+/// Authentication rules stay. `overrides` replace the values in the backup.
+pub fn detach_from_cluster(data_dir: &Path, overrides: &[(&str, &str)]) -> Result<(), FileError> {
     let conf = data_dir.join("postgresql.conf");
     let own = fs::read(&conf).at("read", &conf)?;
     let mut text = Vec::new();
@@ -47,6 +54,23 @@ pub fn detach_from_cluster(data_dir: &Path) -> Result<(), FileError> {
         text.extend(format!("{name} = {value}\n").bytes());
     }
     text.extend(DISABLED_SETTINGS.bytes());
+    let auto_conf = data_dir.join("postgresql.auto.conf");
+    let altered = read_if_present(&auto_conf)?.unwrap_or_default();
+    let is_kept = |line: &&str| {
+        let name = line.split([' ', '=']).next().unwrap_or_default();
+        !name.starts_with("archive_") && overrides.iter().all(|(it, _)| *it != name)
+    };
+    write_atomically(
+        &auto_conf,
+        altered
+            .split_inclusive('\n')
+            .filter(is_kept)
+            .collect::<String>()
+            .as_bytes(),
+    )?;
+    for (name, value) in overrides {
+        text.extend(format!("{name} = {}\n", quote_setting(value).at("write", &conf)?).bytes());
+    }
     write_atomically(&conf, &text)?;
     for file in fs::read_dir(data_dir).at("read", data_dir)?.flatten() {
         let name = file.file_name().to_string_lossy().into_owned();
@@ -57,6 +81,27 @@ pub fn detach_from_cluster(data_dir: &Path) -> Result<(), FileError> {
         }
     }
     Ok(())
+}
+
+/// Stores the settings with which a cluster starts that is formed from this data.
+pub fn store_restored_settings(
+    data_dir: &Path,
+    settings: &BTreeMap<String, String>,
+) -> Result<(), FileError> {
+    let lines: String = settings
+        .iter()
+        .map(|(key, value)| format!("{key}={value}\n"))
+        .collect();
+    write_atomically(&data_dir.join(SETTINGS_FILE), lines.as_bytes())
+}
+
+/// The result of [`store_restored_settings`], with [`RESTORED_PREFIX`] before each key.
+pub fn restored_settings(data_dir: &Path) -> Result<BTreeMap<String, String>, FileError> {
+    let text = read_if_present(&data_dir.join(SETTINGS_FILE))?.unwrap_or_default();
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    Ok(pairs
+        .map(|(key, value)| (format!("{RESTORED_PREFIX}{key}"), value.to_owned()))
+        .collect())
 }
 
 /// Whether users chose this line of `pgha.conf`, and it means the same on another host.
@@ -93,7 +138,7 @@ mod tests {
         let replay = r#"postgres "-c" "autovacuum=off" "-c" "shared_buffers=32MB""#;
         write("postmaster.opts", replay);
 
-        detach_from_cluster(dir.path()).unwrap();
+        detach_from_cluster(dir.path(), &[]).unwrap();
         let restored = AdoptedServer::read(dir.path()).unwrap();
         let own = "# \narchive_command = ''\narchive_mode = 'off'\nshared_buffers = '2GB'\nssl = 'off'\nwork_mem = '9MB'\n";
         assert_eq!(restored.settings.render_conf("").unwrap(), own);

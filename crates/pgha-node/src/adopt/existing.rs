@@ -8,7 +8,9 @@ use anyhow::{Context as _, bail};
 use pgha_core::formation::ExistingData;
 use pgha_core::{Lsn, SystemIdentifier, TimelineId};
 use pgha_data::control::ClusterState;
-use pgha_data::existing::{AdoptedServer, rules_by_address, stored_superusers};
+use pgha_data::existing::{
+    AdoptedServer, UNFINISHED_RESTORE, restored_settings, rules_by_address, stored_superusers,
+};
 use pgha_data::{
     ADOPTED_FILE, Cluster, ControlData, DataDirectory, Marker, end_of_wal, wal_before, wal_between,
     write_atomically,
@@ -41,6 +43,14 @@ impl ExistingCluster {
         let Some(server) = server else {
             return Ok(Self::default());
         };
+        let unfinished = server.layout.run_dir.join(UNFINISHED_RESTORE);
+        if !is_member && unfinished.exists() {
+            bail!(
+                "`pgha restore` has not finished in {}: empty that directory and run it again, or else delete {}",
+                server.layout.data_dir.display(),
+                unfinished.display()
+            );
+        }
         let is_marked = server.is_marked();
         let found = match is_member || is_marked {
             true => None,
@@ -55,6 +65,7 @@ impl ExistingCluster {
                 .settings
                 .protect_lagging_slots(&preserved.slots, found.end);
             parameters = preserved.settings.cluster;
+            parameters.extend(restored_settings(&server.layout.data_dir)?);
         }
         Ok(Self {
             server: Some(Arc::clone(server)),

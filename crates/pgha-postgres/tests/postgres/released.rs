@@ -62,7 +62,7 @@ fn a_restore_keeps_released_settings_except_those_sized_for_the_host() {
         fs::copy(managed, dir.path().join("pgha.conf")).expect("copied");
         let conf = dir.path().join("postgresql.conf");
         fs::write(&conf, "").expect("written");
-        detach_from_cluster(dir.path()).expect("converted");
+        detach_from_cluster(dir.path(), &[]).expect("converted");
         let text = fs::read_to_string(conf).expect("read");
         assert!(text.contains("shared_buffers = '32MB'"), "{text}");
         assert!(!text.contains("effective_cache_size"), "{text}");

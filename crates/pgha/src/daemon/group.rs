@@ -9,6 +9,7 @@ use pgha_core::command::Create;
 use pgha_core::settings::{KEYS, Sizes};
 use pgha_core::{Command, Level, Secret, Settings};
 use pgha_data::config::memory_tuning::Memory;
+use pgha_data::existing::RESTORED_PREFIX;
 use pgha_node::context::Context;
 use pgha_node::formation::MemberStartup;
 use pgha_node::lease::{
@@ -60,7 +61,13 @@ fn merge_adopted_settings(
 ) {
     let (given, default) = (settings.values(), Settings::default().values());
     for (name, value) in adopted {
-        if !KEYS.iter().any(|key| key.name == name) {
+        if let Some(key) = name.strip_prefix(RESTORED_PREFIX) {
+            if given.get(key) == default.get(key)
+                && let Err(error) = settings.set(key, &value)
+            {
+                tracing::warn!(%error, "could not restore a cluster setting");
+            }
+        } else if !KEYS.iter().any(|key| key.name == name) {
             settings.postgres_parameters.entry(name).or_insert(value);
         } else if given.get(&name) == default.get(&name) {
             // Another pgha version may have sent a value that this one does not know.

@@ -231,6 +231,15 @@ pub(super) fn backup_metrics(http: &Context) -> Vec<MetricFamily> {
     let problems = report.findings.len() as u64;
     let help = "Number of backup problems reported by `pgha-ctl doctor`.";
     let mut families = vec![gauge("pgha_backup_problems", help, problems)];
+    if let Some(at) = report.restorable_at {
+        let now = u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or_default();
+        let help = "Age of the newest point that the backup repository can restore.";
+        families.push(gauge(
+            "pgha_backup_restorable_age_seconds",
+            help,
+            now.saturating_sub(at),
+        ));
+    }
     let mut add = |name: &str, help: &str, value: Option<u64>| {
         let value = value.filter(|value| *value > 0);
         families.extend(value.map(|value| gauge(name, help, value)));

@@ -1,0 +1,173 @@
+//! The directory of a cluster's WAL in the repository: segments, timeline histories, and pgha's own
+//! files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use pgha_core::TimelineId;
+use pgha_data::files::blocking_io;
+use pgha_data::timeline::{history_name, parse_history, timeline_of};
+use pgha_pgbackrest::{Pgbackrest, Stanza};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::timeline::TimelineHistory;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// pgBackRest names a directory after the timeline and the upper half of its segments' position.
+pub(crate) const DIRECTORY_CHARS: usize = 16;
+const SEGMENT_CHARS: usize = 24;
+
+/// The WAL of one major version.
+#[derive(Clone, Debug)]
+pub(crate) struct Archive {
+    pub(crate) tool: Pgbackrest,
+    pub(crate) path: String,
+}
+
+/// The top level of an archive.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    /// When each history file was written.
+    pub(crate) histories: BTreeMap<TimelineId, i64>,
+    pub(crate) directories: BTreeSet<String>,
+}
+
+impl Listing {
+    /// The timelines that have a history file or WAL.
+    pub(crate) fn timelines(&self) -> BTreeSet<TimelineId> {
+        let with_wal = self.directories.iter().filter_map(|name| timeline_in(name));
+        with_wal.chain(self.histories.keys().copied()).collect()
+    }
+}
+
+fn timeline_in(name: &str) -> Option<TimelineId> {
+    u32::from_str_radix(name.get(..8)?, 16).ok().map(TimelineId)
+}
+
+/// The segment in a file named `SEGMENT-CHECKSUM.EXTENSION`, unless it is partial or being written.
+fn segment_in(file: &str) -> Option<&str> {
+    let (segment, _) = file.split_once('-')?;
+    (segment.len() == SEGMENT_CHARS && !file.contains(".pgbackrest.tmp")).then_some(segment)
+}
+
+impl Archive {
+    pub(crate) fn new(tool: &Pgbackrest, stanza: &Stanza) -> Result<Self, String> {
+        let id = stanza
+            .archive
+            .as_ref()
+            .ok_or("the repository is not initialized yet")?;
+        Ok(Self {
+            tool: tool.clone(),
+            path: format!("archive/{}/{id}", tool.stanza),
+        })
+    }
+
+    pub(crate) async fn list(&self) -> Result<Listing, String> {
+        let mut listing = Listing::default();
+        for (name, entry) in self.tool.list(&self.path, TIMEOUT).await? {
+            if let Some(timeline) = timeline_of(&name) {
+                listing.histories.insert(timeline, entry.time);
+            } else if name.len() == DIRECTORY_CHARS && name.bytes().all(|it| it.is_ascii_hexdigit())
+            {
+                listing.directories.insert(name);
+            }
+        }
+        Ok(listing)
+    }
+
+    /// The segments in a directory, and when each was written.
+    pub(crate) async fn segments(&self, directory: &str) -> Result<BTreeMap<String, i64>, String> {
+        let files = self
+            .tool
+            .list(&format!("{}/{directory}", self.path), TIMEOUT)
+            .await?;
+        let files = files.iter().filter(|(_, entry)| entry.size > 0);
+        Ok(files
+            .filter_map(|(file, entry)| Some((segment_in(file)?.to_owned(), entry.time)))
+            .collect())
+    }
+
+    /// The last segment of a timeline, and when it was written.
+    pub(crate) async fn last_segment(
+        &self,
+        listing: &Listing,
+        timeline: TimelineId,
+    ) -> Result<Option<(String, i64)>, String> {
+        match listing
+            .directories
+            .iter()
+            .rfind(|name| timeline_in(name) == Some(timeline))
+        {
+            Some(directory) => Ok(self.segments(directory).await?.pop_last()),
+            None => Ok(None),
+        }
+    }
+
+    /// The history of a timeline. The first timeline has no history file.
+    pub(crate) async fn history(&self, timeline: TimelineId) -> Result<TimelineHistory, String> {
+        let text = self
+            .read(&history_name(timeline))
+            .await?
+            .unwrap_or_default();
+        let ancestors = parse_history(timeline, &text).map_err(|error| error.to_string())?;
+        Ok(TimelineHistory::new(timeline, ancestors))
+    }
+
+    async fn read(&self, name: &str) -> Result<Option<String>, String> {
+        Ok(self
+            .tool
+            .read(&format!("{}/{name}", self.path), TIMEOUT)
+            .await?)
+    }
+
+    /// Reads one of pgha's files.
+    pub(crate) async fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, String> {
+        let parsed = self
+            .read(name)
+            .await?
+            .map(|text| serde_json::from_str(&text))
+            .transpose();
+        parsed.map_err(|error| {
+            format!(
+                "{}/{name} in the repository is corrupt ({error}): delete it",
+                self.path
+            )
+        })
+    }
+
+    /// Writes one of pgha's files.
+    pub(crate) async fn store(
+        &self,
+        name: &str,
+        value: &(impl Serialize + Sync),
+    ) -> Result<(), String> {
+        let text = serde_json::to_vec_pretty(value).map_err(|error| error.to_string())?;
+        let file = self.tool.directory.join(name);
+        blocking_io(|| std::fs::write(&file, text))
+            .map_err(|error| format!("could not write {}: {error}", file.display()))?;
+        Ok(self.tool.push(&file, TIMEOUT).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_segments_count() {
+        let name = "000000010000000000000005";
+        for (suffix, counts) in [
+            ("-5ab1", true),
+            ("-5ab1.lz4", true),
+            (".partial-5ab1.lz4", false),
+            ("-5ab1.lz4.pgbackrest.tmp", false),
+            (".00000028.backup", false),
+        ] {
+            assert_eq!(
+                segment_in(&format!("{name}{suffix}")),
+                counts.then_some(name)
+            );
+        }
+    }
+}

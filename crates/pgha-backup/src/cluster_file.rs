@@ -1,0 +1,80 @@
+//! The file in the repository from which `pgha restore` rebuilds the cluster around the data.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use pgha_data::files::blocking_io;
+use pgha_node::context::Node;
+use serde::{Deserialize, Serialize};
+
+use crate::archive::Archive;
+use crate::recovery::configured_libraries;
+use crate::stored_settings::StoredSettings;
+use crate::{Backups, primary_state};
+
+pub(crate) const FILE: &str = "pgha-cluster.json";
+const CONTROL_FILE: &str = "global/pg_control";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ClusterFile {
+    pub(crate) settings: StoredSettings,
+    /// The tags of the members that have any.
+    pub(crate) tags: BTreeMap<String, BTreeMap<String, String>>,
+    /// The primary's `shared_preload_libraries`, wherever they were set.
+    pub(crate) libraries: Option<String>,
+    /// Any control file of the cluster, in Base64.
+    control: String,
+}
+
+/// Writes the file, unless the repository has it as it should be.
+pub(crate) async fn store(node: &Node, backups: &Backups) -> Result<(), String> {
+    let Some((server, view)) = node.server.as_ref().zip(primary_state(node)) else {
+        return Ok(());
+    };
+    let archive = backups.archive().await?;
+    // A corrupt file is replaced.
+    let stored: ClusterFile = archive.load(FILE).await.ok().flatten().unwrap_or_default();
+    let tags = view.state.members.iter().map(|(name, member)| {
+        let tags = member
+            .shown_tags()
+            .into_iter()
+            .map(|(key, value)| (key.to_string(), value));
+        (
+            name.to_string(),
+            tags.filter(|(key, _)| key != "stopped" && key != "drained")
+                .collect::<BTreeMap<_, _>>(),
+        )
+    });
+    let mut file = ClusterFile {
+        settings: StoredSettings::of(&view.state.settings),
+        tags: tags.filter(|(_, tags)| !tags.is_empty()).collect(),
+        libraries: configured_libraries(server),
+        control: stored.control.clone(),
+    };
+    if file == stored && !stored.control.is_empty() {
+        return Ok(());
+    }
+    let control = blocking_io(|| fs::read(server.layout.data_dir.join(CONTROL_FILE)));
+    file.control = BASE64_STANDARD
+        .encode(control.map_err(|error| format!("could not read {CONTROL_FILE}: {error}"))?);
+    archive.store(FILE, &file).await
+}
+
+/// Creates a directory that has only the cluster's control file.
+pub(crate) async fn control_dir(archive: &Archive) -> Result<Option<PathBuf>, String> {
+    let file: Option<ClusterFile> = archive.load(FILE).await?;
+    let Some(control) = file.and_then(|file| BASE64_STANDARD.decode(file.control).ok()) else {
+        return Ok(None);
+    };
+    let directory = archive.tool.directory.join("control");
+    let written = blocking_io(|| {
+        fs::create_dir_all(directory.join("global"))
+            .and_then(|()| fs::write(directory.join(CONTROL_FILE), control))
+    });
+    written.map_err(|error| format!("could not write in {}: {error}", directory.display()))?;
+    Ok(Some(directory))
+}

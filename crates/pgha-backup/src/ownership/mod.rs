@@ -1,0 +1,8 @@
+//! Keeps two histories from mixing in one repository. A primary archives only while its cluster owns
+//! the repository, and on a timeline that is free there. Elections never wait for this.
+
+mod policy;
+pub(crate) mod record;
+mod task;
+
+pub(crate) use task::{Archiving, Owner, run, update_record, wait_until_archiving};

@@ -1,0 +1,202 @@
+//! Decides which cluster settings go into the repository, and which a restored cluster gets.
+
+use std::collections::BTreeMap;
+
+use pgha_core::Settings;
+use pgha_core::settings::{HBA_PREFIX, IDENT_PREFIX, SLOT_PREFIX};
+use pgha_data::config::hba_line::HbaLine;
+use serde::{Deserialize, Serialize};
+
+/// Cluster settings by key, as they would be typed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StoredSettings {
+    /// Those that differ from the defaults.
+    pub(crate) values: BTreeMap<String, String>,
+    /// What became of those that are not as they were.
+    pub(crate) notes: BTreeMap<String, String>,
+}
+
+/// The PostgreSQL parameter that a key sets, for the cluster, a member or a role.
+fn parameter(key: &str) -> Option<&str> {
+    let rest = key
+        .strip_prefix("postgres.")
+        .filter(|_| !key.starts_with(HBA_PREFIX) && !key.starts_with(IDENT_PREFIX))?;
+    match rest.split_once('.')? {
+        ("parameters", name) => Some(name),
+        (_, scoped) => Some(scoped.split_once('.')?.1),
+    }
+}
+
+/// Commands and connection strings can have credentials in any form, and so can a parameter that an
+/// application or extension has defined.
+fn may_be_secret(name: &str, value: &str) -> bool {
+    const NAMES: [&str; 9] = [
+        "pass",
+        "pwd",
+        "secret",
+        "token",
+        "credential",
+        "key",
+        "salt",
+        "dsn",
+        "url",
+    ];
+    let value = value.to_ascii_lowercase();
+    name.ends_with("command")
+        || name.contains("conninfo")
+        || name
+            .split_once('.')
+            .is_some_and(|(_, own)| NAMES.iter().any(|word| own.contains(word)))
+        || value.contains("password=")
+        || (value.contains("://") && value.contains('@'))
+}
+
+/// Without the rule, its clients could get in by a later one.
+fn rejecting(rule: &str) -> String {
+    match HbaLine::parse(rule) {
+        Ok(Some(line)) => format!(
+            "{} {} {} {} reject",
+            line.kind,
+            line.databases.raw,
+            line.users.raw,
+            line.address_and_mask()
+        ),
+        _ => "host all all all reject".to_owned(),
+    }
+}
+
+impl StoredSettings {
+    /// The settings without their secrets.
+    pub(crate) fn of(settings: &Settings) -> Self {
+        let (mut stored, defaults) = (
+            Self {
+                values: settings.values(),
+                ..Self::default()
+            },
+            Settings::default().values(),
+        );
+        // A new cluster requires a secret if its own members have one.
+        stored
+            .values
+            .retain(|key, value| defaults.get(key) != Some(value) && key != "require_secret");
+        stored.leave_out("it may contain a secret", |key, value| {
+            parameter(key).is_some_and(|name| may_be_secret(name, value))
+        });
+        for (key, rule) in &mut stored.values {
+            if key.starts_with(HBA_PREFIX)
+                && ["ldapbindpasswd", "radiussecret"]
+                    .iter()
+                    .any(|it| rule.contains(it))
+            {
+                *rule = rejecting(rule);
+                stored.notes.insert(
+                    key.clone(),
+                    "had a secret, so it rejects its clients until you set it again".to_owned(),
+                );
+            }
+        }
+        stored
+    }
+
+    fn leave_out(&mut self, why: &str, is_unwanted: impl Fn(&str, &str) -> bool) {
+        self.values.retain(|key, value| {
+            let is_kept = !is_unwanted(key, value);
+            if !is_kept {
+                self.notes
+                    .insert(key.clone(), format!("left out, because {why}"));
+            }
+            is_kept
+        });
+    }
+
+    /// The settings of a restored cluster. `is_copy` means that the original may keep running.
+    pub(crate) fn for_restore(mut self, is_copy: bool, file_exists: impl Fn(&str) -> bool) -> Self {
+        let begins =
+            |key: &str, prefix| parameter(key).is_some_and(|name| name.starts_with(prefix));
+        self.leave_out("the archive belongs to the original cluster", |key, _| {
+            begins(key, "archive_") && !key.ends_with("_timeout")
+        });
+        let mut files = self.values.iter().filter(|(key, file)| {
+            begins(key, "ssl_") && key.ends_with("_file") && !file.is_empty()
+        });
+        if let Some((_, file)) = files.find(|(_, file)| !file_exists(file)) {
+            let why = format!("this host has no {file}");
+            self.leave_out(&why, |key, _| begins(key, "ssl"));
+        }
+        if is_copy {
+            self.leave_out("this is a separate copy", |key, _| {
+                key.starts_with(SLOT_PREFIX) || key == "rehearse" || begins(key, "cron.launch")
+            });
+        }
+        if let Some(mode) = self
+            .values
+            .get_mut("sync.mode")
+            .filter(|mode| *mode == "strict")
+        {
+            "sync".clone_into(mode);
+            self.notes.insert("sync.mode".to_owned(), "was strict, which would block a single member: set it again when a replica is streaming".to_owned());
+        }
+        self
+    }
+
+    /// Leaves out every setting of a parameter.
+    pub(crate) fn override_parameter(&mut self, name: &str) {
+        self.leave_out("this member's configuration overrides it", |key, _| {
+            parameter(key) == Some(name)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(pairs: &[(&str, &str)]) -> StoredSettings {
+        let mut settings = Settings::default();
+        for (key, value) in pairs {
+            settings.set(key, value).unwrap();
+        }
+        StoredSettings::of(&settings)
+    }
+
+    #[test]
+    fn no_secret_is_stored_and_no_rule_gets_weaker() {
+        let stored = stored(&[
+            (
+                "postgres.hba.staff",
+                "host all +staff 10.0.0.0/8 ldap ldapserver=a ldapbindpasswd=hunter2",
+            ),
+            ("postgres.parameters.app.jwt_secret", "hunter2"),
+            ("postgres.parameters.app.peer", "postgres://app:hunter2@db"),
+            (
+                "postgres.role.primary.ssl_passphrase_command",
+                "echo hunter2",
+            ),
+            ("postgres.parameters.password_encryption", "md5"),
+            ("require_secret", "true"),
+        ]);
+        assert!(!format!("{stored:?}").contains("hunter2"));
+        assert_eq!(
+            Vec::from_iter(stored.values.values()),
+            ["host all +staff 10.0.0.0/8 reject", "md5"]
+        );
+        assert_eq!(stored.notes.len(), 4);
+    }
+
+    #[test]
+    fn a_restored_cluster_gets_what_works_on_its_host() {
+        let stored = stored(&[
+            ("sync.mode", "strict"),
+            ("slots.receive", "synchronous"),
+            ("rehearse", "daily"),
+            ("postgres.parameters.ssl", "on"),
+            ("postgres.parameters.ssl_key_file", "/etc/key"),
+        ]);
+        let same = stored.clone().for_restore(false, |_| true);
+        assert_eq!((same.values.len(), &*same.values["sync.mode"]), (5, "sync"));
+        let copy = stored.for_restore(true, |_| false);
+        assert_eq!(Vec::from_iter(copy.values.keys()), ["sync.mode"]);
+        assert_eq!(copy.notes.len(), 5);
+    }
+}
