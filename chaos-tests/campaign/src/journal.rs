@@ -28,6 +28,11 @@ impl Clock {
         self.origin.elapsed()
     }
 
+    /// Converts a time for pgha.
+    pub(crate) fn timestamp(self, time: Duration) -> Timestamp {
+        self.wall_origin + time
+    }
+
     /// Converts a time that pgha reported.
     pub(crate) fn parse(self, time: &str) -> anyhow::Result<Duration> {
         let since = time.parse::<Timestamp>()?.duration_since(self.wall_origin);

@@ -11,6 +11,7 @@ mod oracles;
 mod plan;
 mod recovery;
 mod reports;
+mod restores;
 mod run;
 mod setup;
 mod world;
@@ -71,7 +72,7 @@ fn parse_minutes(text: &str) -> anyhow::Result<Duration> {
 fn main() -> anyhow::Result<ExitCode> {
     let cli = Cli::parse();
     if cli.list {
-        for action in actions::ALL {
+        for action in actions::ALL.iter().chain(actions::DISASTERS) {
             println!("{}: {}", action.name, action.commands.join(", "));
         }
         return Ok(ExitCode::SUCCESS);

@@ -55,10 +55,13 @@ impl World<'_> {
             .data_hosts()
             .iter()
             .map(|host| host.port.address.to_string());
+        self.demote_to(&ports.collect::<Vec<_>>().join(","))
+    }
+
+    pub(crate) fn demote_to(&self, source: &str) -> String {
         format!(
-            "demote-cluster --yes --user postgres --password-file {}/password --source {}",
-            self.root.display(),
-            ports.collect::<Vec<_>>().join(",")
+            "demote-cluster --yes --user postgres --password-file {}/password --source {source}",
+            self.root.display()
         )
     }
 }

@@ -15,6 +15,7 @@ use crate::features::{Feature, Features};
 #[derive(Default)]
 pub(crate) struct Selection {
     actions: Vec<&'static Action>,
+    disaster: Option<&'static Action>,
     features: Features,
 }
 
@@ -24,6 +25,10 @@ impl Selection {
         for name in names {
             if let Some(action) = actions::ALL.iter().find(|action| action.name == name) {
                 selection.actions.push(action);
+            } else if let Some(action) =
+                actions::DISASTERS.iter().find(|action| action.name == name)
+            {
+                selection.disaster = Some(action);
             } else if let Ok(feature) = Feature::from_str(name, false) {
                 selection.features.0.insert(feature);
             } else {
@@ -47,6 +52,7 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) features: Features,
     pub(crate) steps: Vec<Step>,
+    pub(crate) disaster: Option<Step>,
     pub(crate) length: Duration,
 }
 
@@ -58,11 +64,14 @@ impl Plan {
             features = only.features.clone();
         }
         let mut candidates = only.actions.clone();
-        features
-            .0
-            .extend(candidates.iter().filter_map(|action| action.needs));
+        features.0.extend(
+            candidates
+                .iter()
+                .chain(&only.disaster)
+                .filter_map(|action| action.needs),
+        );
+        let is_possible = |action: &&Action| action.needs.is_none_or(|it| features.has(it));
         if candidates.is_empty() {
-            let is_possible = |action: &&Action| action.needs.is_none_or(|it| features.has(it));
             candidates = actions::ALL.iter().filter(is_possible).collect();
         }
         let (mut steps, mut at) = (Vec::new(), Duration::ZERO);
@@ -77,10 +86,21 @@ impl Plan {
             let longest = if rng.random_bool(0.25) { 12_000 } else { 3_500 };
             at += Duration::from_millis(rng.random_range(0..longest));
         }
+        let disasters: Vec<_> = actions::DISASTERS.iter().filter(is_possible).collect();
+        let drawn = disasters
+            .choose_weighted(&mut rng, |action| action.weight)
+            .ok()
+            .copied();
+        let disaster = only.disaster.or(drawn).map(|action| Step {
+            at: length,
+            action,
+            seed: rng.random(),
+        });
         Ok(Self {
             seed,
             features,
             steps,
+            disaster,
             length,
         })
     }
@@ -89,7 +109,7 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}: {}", self.seed, self.features)?;
-        for step in &self.steps {
+        for step in self.steps.iter().chain(&self.disaster) {
             write!(f, "\n{:7.1} s  {}", step.at.as_secs_f64(), step.action.name)?;
         }
         Ok(())
@@ -120,9 +140,11 @@ mod tests {
     #[test]
     fn every_action_and_feature_is_drawn() {
         let plans: Vec<_> = (1..=100).map(|seed| plan(seed, &[])).collect();
-        let steps = plans.iter().flat_map(|plan| &plan.steps);
+        let steps = plans
+            .iter()
+            .flat_map(|plan| plan.steps.iter().chain(&plan.disaster));
         let names: BTreeSet<_> = steps.map(|step| step.action.name).collect();
-        assert_eq!(names.len(), actions::ALL.len());
+        assert_eq!(names.len(), actions::ALL.len() + actions::DISASTERS.len());
         for feature in Feature::value_variants() {
             assert!(plans.iter().any(|plan| plan.features.has(*feature)));
             assert!(!names.contains(feature.to_string().as_str()));

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use pgha_harness::checker::read_rows;
-use pgha_harness::process::run_ok;
 use pgha_harness::wait;
 
 use crate::operator::RETRY_INTERVAL;
@@ -85,6 +84,9 @@ pub(crate) async fn wait_converged(world: &World<'_>) -> anyhow::Result<BTreeSet
     }
     wait::until("equal rows on all members", TIMEOUT, || async {
         tokio::time::sleep(Duration::from_secs(1)).await;
+        if world.standby.is_some() {
+            release_standby(world).await?;
+        }
         let expected = read_rows(&world.hosts[0].port).await?;
         let mut primaries = Vec::new();
         for (name, server) in &servers {
@@ -105,42 +107,12 @@ pub(crate) async fn wait_converged(world: &World<'_>) -> anyhow::Result<BTreeSet
     .await
 }
 
-/// Checks that the backups and the archived WAL restore all rows, across every timeline.
-pub(crate) async fn check_restore(world: &World<'_>, rows: usize) -> anyhow::Result<()> {
-    let operator = world.operator();
-    if world.backup_labels().is_empty() {
-        operator.insist("backup now --yes").await?;
+/// A standby cluster keeps the commits that its source has lost, until an operator discards them.
+async fn release_standby(world: &World<'_>) -> anyhow::Result<()> {
+    let operator = world.standby_operator()?;
+    if reports::member(&operator.status().await?, "n1")["reason"] == "diverged_waiting" {
+        world.journal.count("standby clusters that waited", 1);
+        operator.run(&world.demote_command()).await?;
     }
-    world
-        .execute("SELECT pg_create_restore_point('final')")
-        .await?;
-    operator.insist("backup check").await?;
-    let replica = world.data_hosts().iter().find(|host| host.is_standby());
-    let replica = replica.context("there is no replica")?;
-    operator
-        .insist(&format!("restore --to final --on {}", replica.name))
-        .await?;
-    let mut psql = world
-        .cluster
-        .borrow()
-        .account
-        .command(world.postgres_bin.join("psql"), None);
-    psql.args([
-        "-XAt",
-        "-p",
-        "1",
-        "-U",
-        "postgres",
-        "-c",
-        "SELECT count(*) FROM pgha_load",
-        "-h",
-    ]);
-    psql.arg(replica.data.with_file_name("run"))
-        .current_dir("/");
-    let restored: usize = run_ok(&mut psql)?.trim().parse()?;
-    ensure!(
-        restored == rows,
-        "the restore has {restored} rows of {rows}"
-    );
     Ok(())
 }

@@ -37,6 +37,7 @@ pub(crate) struct Event {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Operation {
     pub(crate) id: String,
+    pub(crate) kind: String,
     pub(crate) by: String,
     pub(crate) outcome: String,
     pub(crate) steps: Vec<String>,

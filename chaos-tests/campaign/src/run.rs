@@ -6,18 +6,20 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use futures_util::future::join_all;
 use pgha_harness::wait;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use crate::actions::Actor;
 use crate::clients::{self, Clients};
 use crate::features::Feature;
-use crate::journal::Journal;
+use crate::journal::{Journal, Period};
 use crate::monitor::{self, Reported};
 use crate::oracles::{self, Evidence};
-use crate::plan::Plan;
-use crate::recovery;
+use crate::plan::{Plan, Step};
 use crate::setup::{self, NewerPostgres};
 use crate::world::{TIMEOUT, World};
+use crate::{recovery, restores};
 
 pub(crate) enum Verdict {
     Clean,
@@ -133,12 +135,14 @@ async fn run_phases(
     }
     reported.refresh(world).await?;
     journal.log("all copies have the same rows");
-    if world.features.has(Feature::Backups) {
-        journal.check(
-            "backups",
-            recovery::check_restore(world, present.len()).await,
-        );
-    }
+    let commit_times = rows.iter().map(|row| match row.attempt.is_acknowledged() {
+        true => (row.key(), Period::new(row.attempt.sent, row.attempt.ended)),
+        false => (
+            row.key(),
+            Period::new(row.attempt.sent, journal.clock.now()),
+        ),
+    });
+    world.commit_times.replace(commit_times.collect());
     let has_operations = world.has_operations;
     oracles::check(&Evidence {
         journal,
@@ -148,6 +152,37 @@ async fn run_phases(
         consumed,
         has_operations,
     });
+    if let Some(step) = plan
+        .disaster
+        .as_ref()
+        .filter(|_| has_operations && journal.violations.borrow().is_empty())
+    {
+        tokio::select! {
+            ended = run_disaster(world, step) => journal.check(step.action.name, ended),
+            never = monitor::supervise(world) => match never {},
+        }
+    }
+    Ok(())
+}
+
+async fn run_disaster(world: &World<'_>, step: &Step) -> anyhow::Result<()> {
+    let (has_backups, rng) = (
+        world.features.has(Feature::Backups),
+        &mut StdRng::seed_from_u64(!step.seed),
+    );
+    if has_backups {
+        restores::check_latest(world, &recovery::wait_converged(world).await?).await?;
+    }
+    world.journal.log(step.action.name);
+    world.is_recovering.set(false);
+    (step.action.run)(Actor::new(world, step.seed)).await?;
+    recovery::wait_recovered(world).await?;
+    restores::write_row(world, &world.hosts[0].port).await?;
+    let present = recovery::wait_converged(world).await?;
+    if has_backups {
+        restores::check_latest(world, &present).await?;
+        restores::restore_random_time(world, &present, rng).await?;
+    }
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! The cluster and the state that a seed's actions share. Actions take turns on one thread.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, Member, wait};
 
 use crate::features::Features;
-use crate::journal::Journal;
+use crate::journal::{Journal, Period};
 
 /// Time limit for a step that no fault disturbs. It allows for a machine that is fully loaded.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -69,6 +69,8 @@ pub(crate) struct World<'a> {
     pub(crate) late_undos: RefCell<Vec<String>>,
     pub(crate) claims: RefCell<BTreeSet<String>>,
     pub(crate) serial: Cell<u32>,
+    /// When each row can have been committed. Filled once the writers have stopped.
+    pub(crate) commit_times: RefCell<BTreeMap<(i32, i64), Period>>,
 }
 
 /// Exclusive use of something by one action, until it is dropped.

@@ -57,7 +57,7 @@ const NOT_IN_THE_CAMPAIGN: &[(&str, &[&str])] = &[
     ),
     (
         "it discards acknowledged commits by design, which the oracles do not model",
-        &["quorum recover", "restore accept"],
+        &["quorum recover"],
     ),
     (
         "a major upgrade starts a new WAL history, which the ledger cannot compare with the old one",

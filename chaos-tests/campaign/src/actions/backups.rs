@@ -1,9 +1,12 @@
 //! Backups, and restores beside the live data.
 
+use std::fs::{Permissions, set_permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
 use anyhow::{Result, ensure};
 
 use super::actor::Actor;
-use crate::journal::Outcome;
+use crate::journal::{FaultKind, Outcome};
 
 pub(super) async fn backup(mut actor: Actor<'_>) -> Result<()> {
     let before = actor.world.backup_labels();
@@ -43,4 +46,24 @@ pub(super) async fn restore(mut actor: Actor<'_>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+pub(super) async fn outage(mut actor: Actor<'_>) -> Result<()> {
+    let world = actor.world;
+    let Some(_claim) = world.claim("repository") else {
+        return Ok(());
+    };
+    let set_mode =
+        |mode| set_permissions(world.root.join("repository"), Permissions::from_mode(mode));
+    set_mode(0o000)?;
+    world
+        .journal
+        .fault(
+            FaultKind::Stall,
+            "outage",
+            &["the repository".to_owned()],
+            world.hold(actor.outage()),
+        )
+        .await;
+    Ok(set_mode(0o700)?)
 }

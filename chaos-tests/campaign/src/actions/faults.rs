@@ -132,7 +132,7 @@ pub(super) async fn shut_down_host(actor: Actor<'_>) -> Result<()> {
 }
 
 /// The processes of a host. A sidecar that was just started may not be in its namespace yet.
-fn all_processes(world: &World<'_>, host: &Host) -> Vec<Process> {
+pub(super) fn all_processes(world: &World<'_>, host: &Host) -> Vec<Process> {
     let sidecar = world.with_member(host, |member| member.sidecar_pid().ok());
     let mut processes = host.namespace.processes();
     processes.extend(sidecar.and_then(Process::of));

@@ -2,6 +2,7 @@
 
 mod actor;
 mod backups;
+mod disasters;
 mod faults;
 mod maintenance;
 mod membership;
@@ -70,6 +71,7 @@ pub(crate) const ALL: &[Action] = catalog! {
     3 "backup" if Backups => backups::backup, "backup now";
     1 "check-backup" if Backups => backups::check, "backup check", "backup prove";
     1 "restore" if Backups => backups::restore, "restore", "restore cancel";
+    2 "repository-outage" if Backups => backups::outage;
     2 "kill-postmaster" => faults::kill_postmaster;
     1 "kill-guard" => faults::kill_guard;
     2 "kill-sidecar" => faults::kill_sidecar;
@@ -91,4 +93,11 @@ pub(crate) const ALL: &[Action] = catalog! {
     1 "during-backup" if Backups => triggers::during_backup;
     1 "during-outage" => triggers::during_outage;
     2 "cancel" => triggers::cancel, "operations cancel";
+};
+
+/// A seed ends with one of these. They rewrite the history, so the other oracles run before.
+pub(crate) const DISASTERS: &[Action] = catalog! {
+    2 "rollback" if Backups => disasters::rollback, "restore accept";
+    1 "snapshot-revert" if Backups => disasters::snapshot_revert;
+    4 "site-switch" if StandbyCluster => disasters::site_switch;
 };

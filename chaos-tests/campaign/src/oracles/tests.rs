@@ -199,6 +199,7 @@ fn outcomes_must_match_the_records() {
             });
             let (id, by) = ("7".to_owned(), "op1@host".to_owned());
             let operation = Operation {
+                kind: String::new(),
                 id: id.clone(),
                 by,
                 outcome: recorded.to_owned(),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use pgha_harness::account::Certificate;
+use pgha_harness::netns::Network;
 use pgha_harness::sql::Target;
 use pgha_harness::{Cluster, ClusterOptions, Member, load, plain, wait};
 
@@ -89,6 +90,7 @@ pub(crate) fn prepare<'a>(
         late_undos: RefCell::default(),
         claims: RefCell::default(),
         serial: Cell::default(),
+        commit_times: RefCell::default(),
     };
     world.write_file(EDITOR, EDITOR_SCRIPT)?;
     create_dir(&world, "repository")?;
@@ -183,6 +185,11 @@ fn prepare_standby(world: &World<'_>) -> anyhow::Result<Cluster> {
     "standby".clone_into(&mut options.cluster);
     let mut standby = Cluster::prepare(options)?;
     standby.members[0].namespace = world.cluster.borrow().client().cloned();
+    // After a site switch, the members connect to it.
+    let port = &mut standby.members[0].addresses.read_write;
+    port.set_ip(Network::address(world.hosts.len()));
+    let port = port.to_string();
+    standby.members[0].set_flag("--proxy-rw", &port);
     configure_postgres(world, "standby", &mut standby.members[0])?;
     Ok(standby)
 }
