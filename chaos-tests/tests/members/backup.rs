@@ -54,7 +54,7 @@ pub(crate) async fn cluster_with_backup(host_prefix: &str) -> anyhow::Result<Clu
 }
 
 /// Runs `pgha restore` with the flags of the only member of `new`.
-fn restore(new: &Cluster, to: &[&str]) -> anyhow::Result<std::process::Output> {
+pub(crate) fn restore(new: &Cluster, to: &[&str]) -> anyhow::Result<std::process::Output> {
     let mut command = new.account.command(&new.binaries.pgha, None);
     command
         .args(["restore", "--to"])

@@ -44,6 +44,7 @@ mod ports;
 mod proxy;
 mod quorum_recover;
 mod readiness;
+mod recovery;
 mod rejoin;
 mod released;
 mod restarted;

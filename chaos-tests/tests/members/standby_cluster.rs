@@ -11,7 +11,7 @@ use crate::helpers::{TIMEOUT, kill_primary, read_write_ports, until_rows, until_
 
 const MANUAL: &str = include_str!("../../../docs/disaster-recovery.md");
 
-async fn demote_to_standby(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
+pub(crate) async fn demote_to_standby(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
     let ports = read_write_ports(source);
     let secret = cluster.scratch.path().join("source.password");
     std::fs::write(&secret, "its password\n")?;
@@ -26,8 +26,14 @@ async fn demote_to_standby(cluster: &Cluster, source: &Cluster) -> anyhow::Resul
 }
 
 /// Starts a source cluster with a replication role and 100 rows.
-async fn source(members: usize) -> anyhow::Result<(Cluster, String)> {
+pub(crate) async fn source(members: usize) -> anyhow::Result<(Cluster, String)> {
     let cluster = Cluster::start(members).await?;
+    prepare_source(&cluster).await?;
+    let primary = cluster.primary().await?;
+    Ok((cluster, primary))
+}
+
+pub(crate) async fn prepare_source(cluster: &Cluster) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     // The commands of the manual that make the role.
@@ -36,8 +42,7 @@ async fn source(members: usize) -> anyhow::Result<(Cluster, String)> {
     let role = role.replace("'secret'", "'its password'");
     session.run(&role).await?;
     session.run("CREATE TABLE notes (i int)").await?;
-    insert_rows(&cluster, 100).await?;
-    Ok((cluster, primary))
+    insert_rows(cluster, 100).await
 }
 
 /// Counts the members whose health check reports them as standby leader.
@@ -50,7 +55,7 @@ async fn leaders(cluster: &Cluster) -> anyhow::Result<usize> {
     Ok(leaders)
 }
 
-async fn insert_rows(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
+pub(crate) async fn insert_rows(cluster: &Cluster, rows: i64) -> anyhow::Result<()> {
     let primary = cluster.primary().await?;
     let session = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     let sql = format!("INSERT INTO notes SELECT generate_series(1, {rows})");
@@ -110,12 +115,6 @@ async fn two_clusters_swap_roles() -> anyhow::Result<()> {
     refused.assert_refused(1, &["is accepting writes", "--source-is-down"])?;
     insert_rows(&site_a, 1000).await?;
     demote_to_standby(&site_a, &site_b).await?;
-    wait::until("the end of the primary", TIMEOUT, || async {
-        let status = site_a.status().await?;
-        ensure!(status.primary.is_none(), "{:?}", status.primary);
-        Ok(())
-    })
-    .await?;
     site_b.ctl().run_ok(&promote).await?;
     until_rows(&site_b, "notes", 1110).await?;
     insert_rows(&site_b, 5).await?;

@@ -1,0 +1,154 @@
+//! Gaps in the WAL archive, and a second history in the repository (P20).
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use pgha_harness::netns;
+use pgha_harness::process::run_ok;
+use pgha_harness::{Cluster, skip};
+use serde_json::Value;
+
+use super::{
+    boot, ctl, options, power_off, prepare_copy, repository, restore_from, restored_rows,
+    until_finding, with_backup,
+};
+use crate::helpers::{assert_prints, metric_of, until_rows};
+use crate::standby_cluster::{demote_to_standby, insert_rows};
+
+async fn listed(cluster: &Cluster, what: &str) -> Result<usize> {
+    let list: Value = cluster.ctl().json(&["backup", "list"]).await?;
+    Ok(list[what].as_array().context("no list")?.len())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_segment_is_reported_and_followed_by_a_backup() -> Result<()> {
+    let cluster = with_backup(options(1)).await?;
+    let segment: String = cluster
+        .direct("n1")?
+        .value("SELECT pg_walfile_name(pg_current_wal_lsn())")
+        .await?;
+    ctl(&cluster, "backup check").await?;
+    assert_eq!(listed(&cluster, "windows").await?, 1);
+    run_ok(Command::new("find").args([
+        &repository(&cluster),
+        "-name",
+        &format!("{segment}-*"),
+        "-delete",
+    ]))?;
+    until_finding(&cluster, "problem", &format!("gap at {segment}")).await?;
+    ctl(&cluster, "backup check").await?;
+    assert_eq!(listed(&cluster, "windows").await?, 2);
+    ensure!(metric_of(&cluster, "n1", "pgha_backup_restorable_age_seconds").await? < 30);
+    assert_eq!(restored_rows(&cluster, "latest").await?, 100);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switch_of_sites_and_back_is_followed_by_a_backup() -> Result<()> {
+    let (site_a, site_b) = (with_backup(options(1)).await?, Cluster::start(1).await?);
+    demote_to_standby(&site_b, &site_a).await?;
+    for (from, to, rows) in [(&site_a, &site_b, 100), (&site_b, &site_a, 101)] {
+        until_rows(to, "notes", rows).await?;
+        ctl(to, "wait --timeout 90").await?;
+        demote_to_standby(from, to).await?;
+        ctl(to, "promote-cluster --yes").await?;
+        insert_rows(to, 1).await?;
+        to.direct("n1")?.run("SELECT pg_switch_wal()").await?;
+    }
+    until_finding(&site_a, "problem", "has a gap").await?;
+    ctl(&site_a, "backup check").await?;
+    assert_eq!(restored_rows(&site_a, "latest").await?, 102);
+    site_b.finish();
+    site_a.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reverted_hosts_move_to_an_unused_timeline() -> Result<()> {
+    let mut cluster = with_backup(options(1).flag("--backup-keep", "1")).await?;
+    let (host, snapshot) = (
+        cluster.members[0].directory.clone(),
+        cluster.scratch.path().join("snapshot"),
+    );
+    power_off(&mut cluster)?;
+    run_ok(Command::new("cp").arg("-a").args([&host, &snapshot]))?;
+    boot(&mut cluster).await?;
+    insert_rows(&cluster, 50).await?;
+    let timeline: i32 = cluster
+        .direct("n1")?
+        .value("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)::int")
+        .await?;
+    let abandoned: String = cluster
+        .direct("n1")?
+        .value("SELECT to_json(now()) #>> '{}'")
+        .await?;
+    ctl(&cluster, "backup check").await?;
+    power_off(&mut cluster)?;
+    fs::remove_dir_all(&host)?;
+    fs::rename(snapshot, host)?;
+    boot(&mut cluster).await?;
+    insert_rows(&cluster, 1).await?;
+    ctl(&cluster, "backup check").await?;
+    assert_prints(&cluster.ctl(), &["events"], &["ahead of the cluster"]).await?;
+    assert_eq!(restored_rows(&cluster, "latest").await?, 101);
+
+    let copy = prepare_copy(&cluster)?;
+    let refusal = format!("{:?}", restore_from(&copy, &abandoned));
+    ensure!(
+        [timeline, timeline + 1]
+            .iter()
+            .all(|it| refusal.contains(&format!("timeline {it} ("))),
+        "{refusal}"
+    );
+    copy.finish();
+    assert_eq!(
+        restored_rows(&cluster, &format!("{abandoned} --timeline {timeline}")).await?,
+        150
+    );
+    until_finding(&cluster, "warning", "--resume-expiry").await?;
+    ctl(&cluster, "backup now --yes --resume-expiry --kind full").await?;
+    assert_eq!(listed(&cluster, "backups").await?, 1);
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cloned_host_does_not_archive_beside_production() -> Result<()> {
+    if let Some(reason) = netns::unavailable_reason() {
+        skip::report("a cloned host", reason);
+        return Ok(());
+    }
+    let mut production = with_backup(options(1).in_namespaces()).await?;
+    let mut clone = Cluster::prepare(
+        options(1)
+            .in_namespaces()
+            .flag("--backup-repository", &repository(&production)),
+    )?;
+    power_off(&mut production)?;
+    run_ok(
+        Command::new("cp")
+            .arg("-aT")
+            .args([&production, &clone].map(|it| &it.members[0].directory)),
+    )?;
+    boot(&mut production).await?;
+    ctl(&production, "backup check").await?;
+
+    boot(&mut clone).await?;
+    insert_rows(&clone, 50).await?;
+    for _ in 0..3 {
+        clone
+            .direct("n1")?
+            .run("SELECT txid_current(), pg_create_restore_point('x'), pg_switch_wal()")
+            .await?;
+    }
+    until_finding(&clone, "problem", "another cluster with the same data").await?;
+    assert_eq!(clone.ctl().run(&["backup", "now", "--yes"]).await?.code, 1);
+    insert_rows(&production, 1).await?;
+    ctl(&production, "backup check").await?;
+    assert_eq!(restored_rows(&production, "latest").await?, 101);
+    clone.finish();
+    production.finish();
+    Ok(())
+}

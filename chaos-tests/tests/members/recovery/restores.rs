@@ -1,0 +1,143 @@
+//! Restores of a running cluster (P19), and of a lost one.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use pgha_harness::member::Component;
+use pgha_harness::process::{KillOnDrop, run_ok};
+use pgha_harness::{ClusterOptions, plain, wait};
+
+use super::{
+    COUNT, boot, ctl, options, prepare_copy, repository, restore_from, restored_rows, with_backup,
+};
+use crate::helpers::{
+    TIMEOUT, assert_prints, path_string, primary_first, set, until_prints, until_rows,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Result<()> {
+    let mut cluster = with_backup(options(3)).await?;
+    let [primary, excluded, eligible] = primary_first(&cluster).await?;
+    let (client, port) = (cluster.ctl(), cluster.read_write(&primary)?);
+    ctl(&cluster, &format!("member set {excluded} priority=0")).await?;
+    port.run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
+        .await?;
+    let unknown = client.run(&["restore", "--to", "yesterday"]).await?;
+    ensure!(
+        unknown.code == 1 && !unknown.stderr.contains("MiB"),
+        "{unknown:?}"
+    );
+
+    let (accept, session) = (["restore", "accept", "--yes"], port.connect(TIMEOUT).await?);
+    ctl(&cluster, &format!("restore --to good --on {excluded}")).await?;
+    client
+        .run(&accept)
+        .await?
+        .assert_refused(1, &["priority"])?;
+    assert_eq!(session.value::<i64>(COUNT).await?, 0);
+    ctl(&cluster, "restore cancel").await?;
+
+    ensure!(
+        ctl(&cluster, "restore --to good")
+            .await?
+            .starts_with(&eligible)
+    );
+    let accepting = KillOnDrop(client.command(&accept).spawn()?);
+    let former = cluster
+        .member(&eligible)?
+        .directory
+        .join("postgres.before-restore-1");
+    wait::until_true("the swap of the data", TIMEOUT, || former.exists()).await?;
+    drop(accepting);
+    cluster.member_mut(&eligible)?.kill(Component::Node)?;
+    cluster.restart_stopped()?;
+    until_rows(&cluster, "notes", 100).await?;
+    until_prints(&client, &["events"], &["was restored to good"]).await?;
+    for command in ["history", "explain"] {
+        assert_prints(&client, &[command], &["restore to good"]).await?;
+    }
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_gets_the_settings_but_nothing_that_acts_on_production() -> Result<()> {
+    let cluster = with_backup(options(2)).await?;
+    let port = cluster.read_write("n1")?;
+    port.run("CREATE SUBSCRIPTION feed CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false)").await?;
+    port.run("ALTER SUBSCRIPTION feed ENABLE").await?;
+    set(
+        &cluster,
+        &[
+            "sync.mode=strict",
+            "slots.receive=physical",
+            "postgres.hba.intern=host all intern all reject",
+            "postgres.parameters.app.secret=hunter2",
+        ],
+    )
+    .await?;
+    ctl(&cluster, "backup now --yes").await?;
+    let search = Command::new("grep")
+        .args(["-rq", "--include=pgha-*", "hunter2", &repository(&cluster)])
+        .status()?;
+    assert_eq!(search.code(), Some(1));
+
+    let mut copy = prepare_copy(&cluster)?;
+    let shown = restore_from(&copy, "latest")?;
+    ensure!(
+        shown.contains("intern all reject") && shown.contains("app.secret: left out"),
+        "{shown}"
+    );
+    boot(&mut copy).await?;
+    let port = copy.read_write("n1")?;
+    port.run("CREATE ROLE intern LOGIN").await?;
+    let inherited = "SELECT count(*) + (SELECT count(*) FROM pg_replication_slots) FROM pg_subscription WHERE subenabled";
+    assert_eq!(port.value::<i64>(inherited).await?, 0);
+    let url = format!("postgresql://intern@{}/postgres", port.address);
+    let refusal = format!(
+        "{:?}",
+        Command::new(plain::binaries()?.join("psql"))
+            .args(["-wc", "", &url])
+            .output()?
+    );
+    ensure!(refusal.contains("reject"), "{refusal}");
+    copy.finish();
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn session_timeouts_and_retired_libraries_do_not_matter() -> Result<()> {
+    const LIBRARIES: &str = "postgres.parameters.shared_preload_libraries";
+    let cluster = with_backup(ClusterOptions {
+        secret: true,
+        ..options(1)
+    })
+    .await?;
+    let library = cluster.scratch.path().join("retired.so");
+    let installed = run_ok(Command::new(plain::binaries()?.join("pg_config")).arg("--pkglibdir"))?;
+    fs::copy(format!("{}/auto_explain.so", installed.trim()), &library)?;
+    set(
+        &cluster,
+        &[format!("{LIBRARIES}={}", path_string(&library))],
+    )
+    .await?;
+    let timeouts = async |value| {
+        set(
+            &cluster,
+            &["idle_session", "statement"]
+                .map(|it| format!("postgres.parameters.{it}_timeout={value}")),
+        )
+        .await
+    };
+    timeouts("50ms").await?;
+    ctl(&cluster, "backup now --yes --kind full").await?;
+    timeouts("0").await?;
+    set(&cluster, &[format!("{LIBRARIES}=auto_explain")]).await?;
+    fs::remove_file(library)?;
+    ensure!(ctl(&cluster, "backup prove").await?.contains("replayed to"));
+    assert_eq!(restored_rows(&cluster, "latest").await?, 100);
+    cluster.finish();
+    Ok(())
+}
