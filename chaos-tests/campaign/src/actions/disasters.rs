@@ -58,6 +58,14 @@ pub(super) async fn rollback(mut actor: Actor<'_>) -> Result<()> {
         }
     };
     let (accept, ()) = tokio::try_join!(actor.command("restore accept --yes"), interruption)?;
+    // Only a failover to the restored member, or an operator, may defeat it.
+    ensure!(
+        accept.outcome != Outcome::Failed
+            || ["canceled", "is_primary"]
+                .iter()
+                .any(|it| accept.result["reason"] == *it),
+        "{accept} has failed"
+    );
     wait_recovered(world).await?;
     let is_done = operation().await?.is_some_and(|it| it.outcome == "done");
     ensure!(

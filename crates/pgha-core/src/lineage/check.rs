@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Lineage;
 use crate::{ForkId, Lsn, TimelineId};
@@ -15,12 +16,22 @@ pub struct Position {
     /// End of its WAL.
     pub end: Lsn,
     /// Fork ids found in the database.
+    #[serde(deserialize_with = "by_timeline")]
     pub fork_ids: BTreeMap<TimelineId, ForkId>,
     /// The switch point of each earlier timeline, from its own history file. Empty if there is none
     /// or the file is corrupt, and in the reports of other members, because only the member itself
     /// reports what it discards.
     #[serde(skip)]
     pub left: BTreeMap<TimelineId, Lsn>,
+}
+
+/// JSON keys are strings, which serde does not convert to numbers in a value that it has buffered.
+fn by_timeline<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<TimelineId, ForkId>, D::Error> {
+    let ids = BTreeMap::<String, ForkId>::deserialize(from)?.into_iter();
+    ids.map(|(key, id)| Ok((TimelineId(key.parse().map_err(D::Error::custom)?), id)))
+        .collect()
 }
 
 /// The verdict on a position.
