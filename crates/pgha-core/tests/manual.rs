@@ -19,6 +19,7 @@ const SECTIONS: [(&str, &[&str]); 10] = [
             "failover_delay_ms",
             "lease_ms",
             "max_lag_on_failover",
+            "on_divergence",
             "on_primary_crash",
         ],
     ),
