@@ -53,6 +53,8 @@ fn begin_scheduled(
 ) -> Option<Command> {
     let (state, view) = (input.state, reports.view());
     let to = state.scheduled.as_ref()?.to.clone();
+    // A primary reports the slots that it needs only once it serves.
+    view.serving_primary().ok()?;
     let attempt = view.handover_attempt(primary, to.as_ref());
     if !view.needed_slots().is_empty() {
         view.check_successor(to.as_ref(), false, None).ok()?;

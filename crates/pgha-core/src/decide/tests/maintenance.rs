@@ -266,6 +266,12 @@ fn a_planned_switchover_begins_at_its_time_or_not_at_all() {
     scene.wall_seconds = 999;
     assert_eq!(what(&scene), None);
     scene.wall_seconds = 1000;
+    scene.receive(crate::report::MemberReport {
+        gate_open: None,
+        ..serving_primary()
+    });
+    assert_eq!(what(&scene), None, "the primary's slots are unknown");
+    scene.receive(serving_primary());
     let begins = Change::BeginScheduled {
         epoch: Epoch(1),
         deadline_ms: 20_000,
