@@ -32,6 +32,14 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         own.at = if was_frozen { own.at } else { at };
         own.basis = Basis::Stopped;
     }
+    // Sessions keep committing while a shutdown waits for logins to finish.
+    if let Some((own, (_, since))) = last.as_mut().zip(local.stopping)
+        && local.gate_open == Some(own.epoch)
+        && local.wal_advanced_at > since
+        && since.since(own.at) < STALL_MIN
+    {
+        own.at = own.at.max(local.wal_advanced_at);
+    }
     for seen in input.peers.values().filter_map(|it| observe(input, it)) {
         let is_kept = |known: LastWritable| {
             let is_same = known.epoch == seen.epoch

@@ -293,6 +293,22 @@ fn the_downtime_begins_with_the_last_commit_of_a_drain() {
 }
 
 #[test]
+fn commits_after_a_stop_request_are_no_downtime() {
+    let (mut scene, requested) = (Scene::new(), NOW - Duration::from_secs(2));
+    scene.state.level = crate::Level::FIFTH;
+    scene.local.last_writable = Some(LastWritable {
+        epoch: Epoch(1),
+        at: requested,
+        basis: Basis::Stopped,
+        downtime_ms: None,
+    });
+    scene.local.gate_open = Some(Epoch(1));
+    scene.local.stopping = Some((StopMode::Fast, requested));
+    scene.local.wal_advanced_at = NOW;
+    assert_eq!(scene.own_report().last_writable.map(|it| it.at), Some(NOW));
+}
+
+#[test]
 fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
     let (epoch, downtime_ms) = (Epoch(1), Some(2000));
     let mut scene = Scene::new();
