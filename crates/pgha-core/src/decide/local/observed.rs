@@ -134,7 +134,7 @@ impl Local {
     }
 
     /// Records a successful probe of PostgreSQL.
-    pub fn record_probe(&mut self, probe: Probe) {
+    pub fn record_probe(&mut self, mut probe: Probe) {
         if !matches!(self.tree, Tree::Standby { .. } | Tree::Primary { .. }) {
             return;
         }
@@ -165,6 +165,15 @@ impl Local {
             .is_none_or(|before| before.received < probe.received)
         {
             self.wal_advanced_at = probe.at;
+        }
+        // A standby's feedback moves its slot back, even to WAL that has been removed.
+        for slot in probe.slots.iter_mut().filter(|it| it.restart_lsn.is_some()) {
+            let before = self
+                .probe
+                .iter()
+                .flat_map(|it| &it.slots)
+                .find(|it| it.name == slot.name);
+            slot.restart_lsn = slot.restart_lsn.max(before.and_then(|it| it.restart_lsn));
         }
         self.probe = Some(probe);
     }

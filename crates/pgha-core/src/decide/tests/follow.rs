@@ -88,6 +88,25 @@ fn a_replica_behind_what_its_slot_keeps_is_cloned_once_following_was_tried() {
     ));
 }
 
+#[test]
+fn a_slot_that_moves_back_retains_no_more_wal() {
+    let mut scene = Scene::new();
+    scene.run_detached_standby(at(1, 0x2000, &[]));
+    for lsn in [0x1600, 0x1500] {
+        let slots = vec![SlotReport {
+            name: slot_name(TimelineId(1), &name(3)),
+            restart_lsn: Some(Lsn(lsn)),
+            lost: false,
+        }];
+        scene.local.record_probe(Probe {
+            at: NOW,
+            slots,
+            ..Probe::default()
+        });
+        assert_eq!(scene.own_report().slots[0].restart_lsn, Some(Lsn(0x1600)));
+    }
+}
+
 /// The primary accepts three receivers, and has no WAL for them.
 pub(super) fn reject_receivers(local: &mut Local) {
     let settled = local.settled.clone();
