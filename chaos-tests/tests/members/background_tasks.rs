@@ -32,7 +32,8 @@ async fn health_checks_run_without_a_socket_directory_or_client_map() -> anyhow:
             &1_i64,
         )
         .await?;
-        try_join_all((0..20).map(|_| port.run("TABLE shop"))).await
+        try_join_all((0..20).map(async |_| port.connect(TIMEOUT).await?.run("TABLE shop").await))
+            .await
     };
     let (dropped, queue) = tokio::join!(port.run("DROP TABLE shop"), queue);
     queue?;
