@@ -215,11 +215,17 @@ impl World {
             restart_lsn: Some(*lsn),
             lost: *lsn < data.kept_from,
         });
+        // A shutdown ends the sidecar's session, which therefore sees none of its WAL.
+        let last = sidecar
+            .local
+            .probe
+            .as_ref()
+            .filter(|_| postgres.writable && postgres.stopping.is_some());
         let probe = Probe {
             at: now,
             in_recovery: !postgres.writable,
             timeline: data.timeline(),
-            received: data.end(),
+            received: last.map_or_else(|| data.end(), |it| it.received),
             replayed: postgres
                 .replayed
                 .map_or_else(|| data.end(), |to| data.end_of(to)),
