@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::decide::local::{JobKind, Upstream};
-use crate::decide::{Input, slot_name, wal_position};
+use crate::decide::{Input, Tree, slot_name, wal_position};
 use crate::lineage::{Position, Verdict};
 use crate::report::{MemberReport, SlotReport};
 use crate::state::PrimaryRecord;
@@ -38,11 +38,17 @@ pub(in crate::decide) fn is_end_inspected(input: &Input<'_>) -> bool {
     let failure = local.failed.as_ref().map(|failure| &failure.kind);
     let fails = local.start_failures.count > 0 || failure == Some(&JobKind::DetachAndReadEnd);
     let is_late = local.has_had_time_to_answer(input.now);
-    local.lineage_checked
+    // A later primary may lack WAL that this member received before it stopped (P18).
+    let is_outdated = local.lineage_checked
+        && local.tree == Tree::Empty
+        && input
+            .state
+            .primary()
+            .is_some_and(|it| it.epoch > local.followed);
+    ((local.lineage_checked || is_late) && !is_outdated)
         || local.lost_wal_end.is_some()
         || input.settled_position().is_some()
         || fails
-        || is_late
 }
 
 /// Whether `pg_rewind` works. Before its first checkpoint the primary's control file still names

@@ -74,6 +74,8 @@ pub struct Local {
     /// The receiver has been pointed at a primary since PostgreSQL started, so the data was on the
     /// cluster's history then.
     pub lineage_checked: bool,
+    /// The epoch of the last upstream.
+    pub followed: Epoch,
     /// When `standby.signal` was first missing: an operator is promoting PostgreSQL manually, or
     /// removed the file.
     pub left_recovery: Option<Mono>,

@@ -116,6 +116,7 @@ impl Local {
     /// The receiver is being pointed to `upstream`, so an earlier `settled` is void.
     pub fn set_upstream(&mut self, upstream: Upstream, now: Mono) {
         self.invalidate_slot_copies(&upstream, now);
+        self.followed = upstream.epoch;
         self.upstream = Some(upstream);
         self.lineage_checked = true;
         self.detached_since = Some(now);
