@@ -5,7 +5,6 @@ use super::revoked::drop_slots;
 use super::{Decision, Input, JobKind, Tree, begin_job, start_standby};
 use crate::discarded::describe;
 use crate::lineage::WalRange;
-use crate::operation::Maintenance;
 use crate::report::{MemberState, Role};
 use crate::settings::OnDivergence;
 use crate::{Level, Reason};
@@ -57,7 +56,7 @@ fn has_consent(input: &Input<'_>, range: &WalRange) -> bool {
         .journal
         .iter()
         .filter(|it| it.completed_restore().is_some());
-    input.local.requests.wants(Maintenance::Reinit)
+    input.local.requests.has_manual_reinit()
         || (state.source.is_none() && restores.any(|it| it.timeline > Some(range.timeline)))
         || demotion.is_some_and(|it| it.covers(range, &state.lineage))
 }

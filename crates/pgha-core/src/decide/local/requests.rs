@@ -5,6 +5,8 @@ use super::{Local, Tree};
 use crate::integrity::Corruption;
 use crate::operation::{Maintenance, Request, RequestId, RequestState};
 
+/// The operation name of an automatic repair.
+const REPAIR: &str = "repair";
 /// Every report contains the kept requests. Their results are read within moments.
 const KEPT_MAX: usize = 4;
 
@@ -31,6 +33,12 @@ impl Requests {
     /// Whether a request of this kind is pending.
     pub fn wants(&self, kind: Maintenance) -> bool {
         self.pending().is_some_and(|request| request.kind == kind)
+    }
+
+    /// Whether an operator has requested a re-clone, as opposed to an automatic repair.
+    pub fn has_manual_reinit(&self) -> bool {
+        self.pending()
+            .is_some_and(|it| it.kind == Maintenance::Reinit && it.id.operation.as_str() != REPAIR)
     }
 
     /// Ends the pending request, if it is of this kind.
@@ -84,7 +92,7 @@ impl Local {
     pub fn request_repair(&mut self, corruption: Corruption) {
         if self.requests.pending().is_none() {
             self.repaired = Some(corruption);
-            self.request_maintenance(RequestId::unrecorded("repair"), Maintenance::Reinit);
+            self.request_maintenance(RequestId::unrecorded(REPAIR), Maintenance::Reinit);
         }
     }
 }

@@ -7,7 +7,7 @@ use super::scene::Scene;
 use crate::decide::*;
 use crate::journal::Restore;
 use crate::lineage::WalRange;
-use crate::operation::{Change, OutcomeKind};
+use crate::operation::{Change, Maintenance, OutcomeKind, RequestId};
 use crate::settings::OnDivergence;
 use crate::{Command, Lsn, StartKind};
 
@@ -22,6 +22,10 @@ fn diverged_data_waits_unless_it_has_no_commits() {
     });
     scene.state.settings.on_divergence = OnDivergence::Wait;
     assert_eq!(begun_jobs(&scene.decide()), [JobKind::CountCommits]);
+    // An automatic repair is no consent.
+    scene
+        .local
+        .request_maintenance(RequestId::unrecorded("repair"), Maintenance::Reinit);
     let ranges = vec![WalRange {
         timeline: TimelineId(1),
         from: Lsn(0x1000),
