@@ -21,6 +21,10 @@ fn fixture(release: &str, name: &str) -> anyhow::Result<String> {
 async fn restart_with(cluster: &mut Cluster, release: &str, names: &[&str]) -> anyhow::Result<()> {
     let member = &mut cluster.members[0];
     member.stop(TIMEOUT).await?;
+    // A restore is pending only as long as its data exists.
+    if names.contains(&"pgbackrest/restored.json") {
+        std::fs::create_dir_all(member.directory.join("postgres.restored"))?;
+    }
     for name in names {
         let (path, text) = (member.directory.join(name), fixture(release, name)?);
         cluster.account.write_file(&path, text.as_bytes(), 0o600)?;
