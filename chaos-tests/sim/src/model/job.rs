@@ -35,9 +35,6 @@ impl World {
             }
             _ => {}
         }
-        if matches!(kind, JobKind::Clone { .. } | JobKind::Rewind { .. }) {
-            self.report_discarded_wal(node);
-        }
     }
 
     /// Marks the data as being modified. While the job runs, the sidecar learns about the data only
@@ -211,6 +208,9 @@ impl World {
         let id = self.fresh_id();
         let now = self.nodes[node].now(self.now);
         let unassigned = self.unassigned_timeline(node);
+        if matches!(kind, JobKind::Clone { .. } | JobKind::Rewind { .. }) {
+            self.report_discarded_wal(node);
+        }
         let Some(sidecar) = &mut self.nodes[node].sidecar else {
             return;
         };

@@ -98,7 +98,12 @@ impl World {
     }
 
     pub(crate) fn swap_restored(&mut self, node: usize, installs: bool) {
-        let fails = self.fault_chance(20);
+        // Reverts are rare, so each fails once.
+        let is_first_try = self.nodes[node]
+            .sidecar
+            .as_ref()
+            .is_some_and(|it| it.local.failed.is_none());
+        let fails = self.fault_chance(20) || (!installs && is_first_try);
         let disk = &mut self.nodes[node].disk;
         let restored = if installs { &disk.aside } else { &disk.data };
         if fails || !restored.as_ref().is_some_and(|it| it.is_restored) {
