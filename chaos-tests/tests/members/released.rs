@@ -23,7 +23,7 @@ async fn restart_with(cluster: &mut Cluster, release: &str, names: &[&str]) -> a
     member.stop(TIMEOUT).await?;
     // A restore is pending only as long as its data exists.
     if names.contains(&"pgbackrest/restored.json") {
-        std::fs::create_dir_all(member.directory.join("postgres.restored"))?;
+        fs::create_dir_all(member.directory.join("postgres.restored"))?;
     }
     for name in names {
         let (path, text) = (member.directory.join(name), fixture(release, name)?);
