@@ -61,6 +61,11 @@ pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut
     let declared = input.state.settings.declared_slots();
     for (name, declared) in declared.filter(|(name, _)| !unannounced.contains(name)) {
         if let Some(slot) = probe.user_slots.iter().find(|slot| slot.name == *name) {
+            // Once it is gone, its loss is announced, as if there had been no copy.
+            if slot.lost_in_recovery {
+                drop.push(name.clone());
+                continue;
+            }
             let needs_recreating = match slot.matches(declared) {
                 true => slot.lost && !slot.logical,
                 false => !slot.active && slot.was_declared(input.state),
@@ -72,7 +77,7 @@ pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut
         }
         keep.insert(name.clone(), None);
     }
-    if !keep.is_empty() {
+    if !keep.is_empty() || !drop.is_empty() {
         decision.act(Action::KeepDeclared { keep, drop });
     }
 }

@@ -119,6 +119,8 @@ pub struct Slot {
     pub failover: bool,
     /// Whether PostgreSQL synchronizes this slot from the primary.
     pub synced: bool,
+    /// PostgreSQL 17 and later: WAL replay has removed catalog rows that the slot needed.
+    pub rows_removed: bool,
 }
 
 impl Probe {
@@ -297,6 +299,7 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
         temporary: row.flag("temporary"),
         failover: row.text("failover") == Some("true"),
         synced: row.text("synced") == Some("true"),
+        rows_removed: row.text("invalidation_reason") == Some("rows_removed"),
     })
 }
 
@@ -342,7 +345,8 @@ ORDER BY w.pid";
 
 const SLOTS: &str = "\
 SELECT slot_name, slot_type, plugin, datoid, active_pid, restart_lsn, wal_status, temporary,
- pg_catalog.to_jsonb(s) ->> 'failover' AS failover, pg_catalog.to_jsonb(s) ->> 'synced' AS synced
+ pg_catalog.to_jsonb(s) ->> 'failover' AS failover, pg_catalog.to_jsonb(s) ->> 'synced' AS synced,
+ pg_catalog.to_jsonb(s) ->> 'invalidation_reason' AS invalidation_reason
 FROM pg_catalog.pg_get_replication_slots() AS s ORDER BY slot_name";
 
 const WAL_POSITIONS: &str = "\

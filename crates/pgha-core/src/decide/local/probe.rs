@@ -67,6 +67,8 @@ pub struct UserSlot {
     pub restart_lsn: Option<Lsn>,
     /// WAL that it needs was removed.
     pub lost: bool,
+    /// It was invalidated while this member was a replica, so it is only an unusable copy.
+    pub lost_in_recovery: bool,
     /// PostgreSQL 17 and later: it is to be kept on replicas too.
     pub failover: bool,
     /// PostgreSQL itself synchronizes the slot from the primary.

@@ -283,6 +283,15 @@ fn a_lost_slot_is_announced_even_if_its_primary_crashes() {
         .state
         .slots_made
         .insert(made.slot.clone(), made.clone());
+    let unusable = UserSlot {
+        logical: true,
+        lost: true,
+        lost_in_recovery: true,
+        ..user_slot("changes", 0x10)
+    };
+    scene.local.probe.as_mut().expect("it answers").user_slots = vec![unusable];
+    assert_eq!(kept(&scene), Some((vec![], vec!["changes".to_owned()])));
+    scene.local.probe.as_mut().expect("it answers").user_slots = vec![];
     assert_eq!(kept(&scene), None);
     assert_eq!(scene.own_report().slots_missing, ["changes"]);
     scene.apply(Command::SlotMissing {
