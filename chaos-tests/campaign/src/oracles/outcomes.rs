@@ -136,7 +136,11 @@ pub(super) fn operations_agree(evidence: &Evidence<'_>) -> Result<()> {
         let Some(operation) = operation.filter(|it| invocation.is_requester(&it.by)) else {
             continue;
         };
+        // A command for all members has failed if one was refused after another was done.
+        let mut own = evidence.reported.operations.values();
+        let has_begun = own.any(|it| invocation.is_requester(&it.by) && it.outcome == "done");
         let printed = match invocation.outcome {
+            Outcome::Failed if has_begun && operation.outcome == "refused" => continue,
             Outcome::Done => "done",
             Outcome::Refused => "refused",
             Outcome::Failed => "failed",

@@ -211,4 +211,5 @@ fn outcomes_must_match_the_records() {
     assert_eq!(with("drain n1", Outcome::Refused, "refused"), ["refused"]);
     assert_eq!(with("settings edit", Outcome::Done, "done"), ["done"]);
     assert_eq!(with("restart n2", Outcome::Done, "failed"), ["operations"]);
+    assert_eq!(with("reload", Outcome::Failed, "refused"), ["operations"]);
 }
