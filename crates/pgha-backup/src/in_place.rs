@@ -172,8 +172,11 @@ pub(crate) async fn stage_restore(
             .recover(&start.history, &point.stop, &report_progress)
             .await?;
         let mut end = running.end.take().ok_or_else(|| recovery.exit_reason())?;
-        let known = point.until.map(|until| until.to_string());
-        let until = end.until.or(known);
+        // PostgreSQL does not count the commit at which replay has stopped.
+        let known = point
+            .until
+            .map(|until| until.strftime("%F %T+00").to_string());
+        let until = known.or(end.until);
         if let Some(row) = fork_row_after(&state.lineage, &start.history, end.lsn) {
             running.stop().await?;
             let before = StopPoint::Before(row);
