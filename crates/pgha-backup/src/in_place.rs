@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::lineage::Lineage;
+use pgha_core::operation::{Obstacle, Outcome, RefusalCode};
 use pgha_core::report::{MemberState, Restored};
 use pgha_core::{ForkId, Lsn, Reason, TimelineId};
 use pgha_data::restored::is_installed;
@@ -19,6 +20,7 @@ use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rundir::kill_stray_process;
 use pgha_pgbackrest::Target;
+use pgha_proto::v1;
 use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
@@ -110,15 +112,32 @@ fn fork_row_after(lineage: &Lineage, history: &TimelineHistory, end: Lsn) -> Opt
 }
 
 /// Restores next to the data directory while the cluster keeps running, and opens the result for
-/// reading.
+/// reading. Until data is copied, an error is a refusal.
 pub(crate) async fn stage_restore(
     node: &Arc<Node>,
     backups: &Arc<Backups>,
-    target: &str,
-    timeline: Option<TimelineId>,
+    request: &v1::RunBackupRequest,
+    on_progress: BoxedProgressFn,
+) -> Outcome {
+    let refused = |why| Outcome::refused(Obstacle::new(RefusalCode::NotPossible, why));
+    let recovery = match server(node) {
+        Ok(server) => recovery(server, backups),
+        Err(why) => return refused(why),
+    };
+    match stage(node, backups, &recovery, request, on_progress).await {
+        Err(why) if recovery.copied.lock().is_none() => refused(why),
+        result => result.into(),
+    }
+}
+
+async fn stage(
+    node: &Arc<Node>,
+    backups: &Arc<Backups>,
+    recovery: &Recovery,
+    request: &v1::RunBackupRequest,
     on_progress: BoxedProgressFn,
 ) -> Result<String, String> {
-    let target: Target = target.parse()?;
+    let target: Target = request.target.parse()?;
     if target == Target::Latest {
         let why = "cannot restore to latest, because the cluster has newer data than any backup: \
                    specify the time to recover to";
@@ -148,7 +167,6 @@ pub(crate) async fn stage_restore(
         on_progress(text);
     };
     ensure_not_accepted(node)?;
-    let recovery = recovery(server, backups);
     if let Some(record) = state.primary()
         && let Err(why) = archive_all(node, &record.node).await
     {
@@ -158,6 +176,7 @@ pub(crate) async fn stage_restore(
     }
     // Fails if the backups belong to another cluster.
     backups.query_repository(REPOSITORY_TIMEOUT).await?;
+    let timeline = request.timeline.map(TimelineId);
     let start = RestoreStart::find(&backups.tool, &target, timeline, None).await?;
     let resolved = recovery.resolve(&target, start, &report_progress).await;
     // An earlier restore stays if the target is wrong.

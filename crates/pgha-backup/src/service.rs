@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::operation::{Outcome, OutcomeKind, Record};
-use pgha_core::{MemberKind, MemberName, TimelineId};
+use pgha_core::operation::{OutcomeKind, Record};
+use pgha_core::{MemberKind, MemberName};
 use pgha_node::access;
 use pgha_node::context::Node;
 use pgha_node::operations::requested;
@@ -188,13 +188,9 @@ async fn run(
             Ok(text)
         }
         (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
-        (What::Restore, _) => {
-            let timeline = request.timeline.map(TimelineId);
-            in_place::stage_restore(&node, &backups, &request.target, timeline, on_progress).await
-        }
         (What::Place, _) => in_place::place_restore(&node, &backups).await,
         (What::GiveUp, _) => in_place::cancel_restore(&node, &backups).await,
-        (What::Accept | What::Unspecified, _) => {
+        (What::Restore | What::Accept | What::Unspecified, _) => {
             Err("this member does not recognize the requested backup operation".to_owned())
         }
     }
@@ -273,15 +269,22 @@ impl Backup for BackupService {
             let swaps_data = request.what() == What::Place
                 || (request.what() == What::GiveUp && in_place::is_placed(&backups));
             let accepted = format!("{} accepted the request", node.config.name);
-            let work = run(node, backups, request, on_progress);
+            let work = async {
+                match request.what() {
+                    What::Restore => {
+                        in_place::stage_restore(&node, &backups, &request, on_progress).await
+                    }
+                    _ => run(node, backups, request, on_progress).await.into(),
+                }
+            };
             let outcome = if let Some(task) = task {
                 task.run(&sender, work).await
             } else {
                 if !is_delegated {
                     send_progress(&sender, accepted);
                 }
-                let outcome: Outcome = tokio::select! {
-                    result = work => result.into(),
+                let outcome = tokio::select! {
+                    outcome = work => outcome,
                     // The primary has canceled the backup, or is gone.
                     () = sender.closed(), if is_delegated => return,
                 };

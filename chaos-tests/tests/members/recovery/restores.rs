@@ -23,9 +23,13 @@ async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Re
     ctl(&cluster, &format!("member set {excluded} priority=0")).await?;
     port.run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
         .await?;
-    let unknown = client.run(&["restore", "--to", "yesterday"]).await?;
+    let unknown = client
+        .run(&["--output", "json", "restore", "--to", "yesterday"])
+        .await?;
     ensure!(
-        unknown.code == 1 && !unknown.stderr.contains("MiB"),
+        unknown.code == 1
+            && unknown.stdout.contains("\"refused\"")
+            && !unknown.stderr.contains("MiB"),
         "{unknown:?}"
     );
 

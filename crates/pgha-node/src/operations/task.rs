@@ -121,7 +121,7 @@ impl Task {
     pub async fn run(
         self,
         sender: &ProgressSender,
-        work: impl Future<Output = Result<String, String>>,
+        work: impl Future<Output = impl Into<Outcome>>,
     ) -> Outcome {
         send_accepted(sender, self.id(), format!("{} started", self.record.title));
         let outcome = tokio::select! {
