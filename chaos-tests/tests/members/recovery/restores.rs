@@ -21,6 +21,9 @@ async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Re
     let [primary, excluded, eligible] = primary_first(&cluster).await?;
     let (client, port) = (cluster.ctl(), cluster.read_write(&primary)?);
     ctl(&cluster, &format!("member set {excluded} priority=0")).await?;
+    let second: String = port.value("SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') FROM pg_sleep(2)").await?;
+    port.run("CREATE TABLE last ()").await?;
+    let time: String = port.value("SELECT to_json(now()) #>> '{}'").await?;
     port.run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
         .await?;
     let unknown = client
@@ -34,7 +37,8 @@ async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Re
     );
 
     let (accept, session) = (["restore", "accept", "--yes"], port.connect(TIMEOUT).await?);
-    ctl(&cluster, &format!("restore --to good --on {excluded}")).await?;
+    let staged = ctl(&cluster, &format!("restore --to {time} --on {excluded}")).await?;
+    ensure!(staged.split("as of ").nth(1) > Some(&second), "{staged}");
     client
         .run(&accept)
         .await?
