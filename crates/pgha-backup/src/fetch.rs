@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pgha_core::{Lsn, MemberName};
+use pgha_data::files::blocking_io;
+use pgha_data::wal_directory;
 use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::free_space;
 use pgha_node::rpc::progress::ProgressFn;
@@ -114,7 +116,16 @@ impl Recovery {
             ToolOutput::Line(line) => tracing::debug!(line, "pgbackrest"),
         });
         ran.await.map_err(|failure| failure.text)?;
-        self.refuse_shared_tablespaces()
+        self.refuse_shared_tablespaces()?;
+        match self
+            .beside
+            .as_ref()
+            .filter(|_| self.purpose == Purpose::Preview)
+        {
+            Some(live) => blocking_io(|| wal_directory::relocate(&self.data_dir, live))
+                .map_err(|error| error.to_string()),
+            None => Ok(()),
+        }
     }
 
     /// Finds where replay has to stop, and the last backup before that. An unreachable target is
@@ -203,6 +214,13 @@ impl Recovery {
     pub(crate) async fn remove(&self) -> Result<(), String> {
         let ended = kill_stray_process(&self.data_dir.join("postmaster.pid"), &self.data_dir).await;
         ended.map_err(|error| error.to_string())?;
+        // With `link-all`, pgBackRest restores a link to the live WAL.
+        let wal = |data_dir: &PathBuf| fs::canonicalize(data_dir.join("pg_wal")).ok();
+        let live = self.beside.as_ref().and_then(wal);
+        if live.is_some() && live != wal(&self.data_dir) {
+            blocking_io(|| wal_directory::remove(&self.data_dir))
+                .map_err(|error| error.to_string())?;
+        }
         let links = fs::read_dir(self.data_dir.join("pg_tblspc"));
         let links = links.into_iter().flatten().flatten();
         let targets =

@@ -1,11 +1,12 @@
 //! WAL on a separate disk: `pg_wal` is then a link (manual, "initdb --waldir"), and a re-clone
-//! preserves that layout.
+//! or restore preserves that layout.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use crate::files::{At, FileError};
+use crate::files::{At, FileError, names_in, sync_directory, sync_parent};
 use crate::layout::is_mount_point;
 
 /// The prefix of the directories that clones create next to or inside the old WAL directory.
@@ -24,6 +25,31 @@ pub fn create_for_clone(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
         Some(Ok(made)) => Ok(Some(made)),
         Some(Err(_)) | None => make_in(&target).map(Some),
     }
+}
+
+/// Moves the WAL directory of restored data to the disk that has the WAL of `like`.
+pub fn relocate(restored: &Path, like: &Path) -> Result<(), FileError> {
+    let wal = restored.join("pg_wal");
+    if wal.is_symlink() {
+        return Ok(());
+    }
+    let Some(new) = create_for_clone(like)? else {
+        return Ok(());
+    };
+    for name in names_in(&wal)? {
+        let (from, to) = (wal.join(&name), new.join(name));
+        // The subdirectories of a backup are empty.
+        match from.is_dir() {
+            true => fs::create_dir(&to),
+            false => fs::copy(from, &to).and_then(|_| fs::File::open(&to)?.sync_all()),
+        }
+        .at("write", &to)?;
+    }
+    sync_directory(&new)?;
+    sync_parent(&new)?;
+    fs::remove_dir_all(&wal).at("remove", &wal)?;
+    symlink(&new, &wal).at("create", &wal)?;
+    sync_directory(restored)
 }
 
 fn make_in(directory: &Path) -> Result<PathBuf, FileError> {
@@ -77,8 +103,6 @@ pub fn remove(data_dir: &Path) -> Result<(), FileError> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
-
     use super::*;
 
     #[test]

@@ -1,6 +1,7 @@
 //! Restores of a running cluster (P19), and of a lost one.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -21,6 +22,12 @@ async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Re
     let [primary, excluded, eligible] = primary_first(&cluster).await?;
     let (client, port) = (cluster.ctl(), cluster.read_write(&primary)?);
     ctl(&cluster, &format!("member set {excluded} priority=0")).await?;
+    let home = cluster.member(&eligible)?.directory.clone();
+    let wal = home.join("postgres/pg_wal");
+    ctl(&cluster, &format!("stop --yes {eligible}")).await?;
+    fs::rename(&wal, home.join("wal"))?;
+    symlink(home.join("wal"), &wal)?;
+    ctl(&cluster, &format!("start {eligible}")).await?;
     let second: String = port.value("SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') FROM pg_sleep(2)").await?;
     port.run("CREATE TABLE last ()").await?;
     let time: String = port.value("SELECT to_json(now()) #>> '{}'").await?;
@@ -52,15 +59,13 @@ async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Re
             .starts_with(&eligible)
     );
     let accepting = KillOnDrop(client.command(&accept).spawn()?);
-    let former = cluster
-        .member(&eligible)?
-        .directory
-        .join("postgres.before-restore-1");
+    let former = home.join("postgres.before-restore-1");
     wait::until_true("the swap of the data", TIMEOUT, || former.exists()).await?;
     drop(accepting);
     cluster.member_mut(&eligible)?.kill(Component::Node)?;
     cluster.restart_stopped()?;
     until_rows(&cluster, "notes", 100).await?;
+    assert_eq!(fs::read_link(wal)?, home.join("pgha-wal-1"));
     until_prints(&client, &["events"], &["was restored to good"]).await?;
     for command in ["history", "explain"] {
         assert_prints(&client, &[command], &["restore to good"]).await?;
