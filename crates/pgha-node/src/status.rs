@@ -15,7 +15,7 @@ use crate::context::{Context, Joined};
 use crate::lag::lag_of;
 use crate::latency::slow_disks;
 use crate::operations::describe::reverted_setting;
-use crate::peers::{LatestReports, REPORT_MAX_AGE};
+use crate::peers::LatestReports;
 
 /// The member of a standby cluster that Patroni would call its leader: the first by name of those
 /// that stream from the source.
@@ -222,16 +222,10 @@ fn explain_missing_primary(
     if primary.is_some() {
         return (None, None);
     }
-    // The Raft leader's decision has the reason why the cluster waits. Until that is received, use
-    // the local view.
-    let leader = role.leader.as_ref();
-    let reported =
-        leader.and_then(|leader| joined.peers.cluster_reason(&leader.name, REPORT_MAX_AGE));
-    if let Some(reported) = reported {
-        return (Some(reported.reason), Some(reported.text));
+    if let Some((reason, text)) = joined.cluster_reason(role) {
+        return (Some(reason), Some(text));
     }
-    let own = joined.published.borrow().why.cluster.clone();
-    let (reason, text) = own.unwrap_or_else(|| match &view.state.phase {
+    let (reason, text) = match &view.state.phase {
         Phase::Primary(record) if record.opened => (
             Reason::NoPrimary,
             format!("{} is unreachable or not accepting writes", record.node),
@@ -247,7 +241,7 @@ fn explain_missing_primary(
         Phase::Empty | Phase::Revoked(_) => {
             (Reason::NoPrimary, "an election is in progress".to_owned())
         }
-    });
+    };
     (Some(reason.code().to_owned()), Some(text))
 }
 

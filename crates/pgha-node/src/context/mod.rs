@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use crate::access::Access;
 use crate::formation::Formation;
 use crate::lease::{Grants, HolderShared};
-use crate::peers::{LatestReports, Peers};
+use crate::peers::{LatestReports, Peers, REPORT_MAX_AGE};
 use crate::postgres::LocalPostgres;
 use crate::store_rollback::RollbackDetector;
 
@@ -115,6 +115,16 @@ impl Joined {
     pub fn with_view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
         let applied = self.raft.state().borrow().clone();
         look(&self.latest_reports().view(&applied.state))
+    }
+
+    /// Why the cluster waits: the code and text of the Raft leader's decision, or else of this member's.
+    pub fn cluster_reason(&self, role: &RoleView) -> Option<(String, String)> {
+        let leader = role.leader.as_ref();
+        let reported = leader.and_then(|it| self.peers.cluster_reason(&it.name, REPORT_MAX_AGE));
+        reported.map(|it| (it.reason, it.text)).or_else(|| {
+            let (reason, text) = self.published.borrow().why.cluster.clone()?;
+            Some((reason.code().to_owned(), text))
+        })
     }
 
     /// The last failover drill.

@@ -94,8 +94,9 @@ impl<'a> Reporter<'a> {
         let text = next.and_then(activity);
         if self.began.elapsed() >= self.limit {
             self.has_timed_out = true;
-            let of_cluster = joined.published.borrow().why.cluster.clone();
-            let why = of_cluster
+            let role = joined.raft.role().borrow().clone();
+            let why = joined
+                .cluster_reason(&role)
                 .map(|(_, text)| text)
                 .or(text)
                 .unwrap_or_else(|| self.last.clone());
