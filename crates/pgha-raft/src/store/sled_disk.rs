@@ -28,7 +28,7 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const DATA_FILE: &str = "db";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The prefix of sled's index files, which can be rebuilt from the data file.
+/// The prefix of sled's index files, which can usually be rebuilt from the data file.
 const INDEX_FILE_PREFIX: &str = "snap.";
 /// A broken index is kept under a name with this prefix, and not read again.
 const SET_ASIDE_PREFIX: &str = "broken-";

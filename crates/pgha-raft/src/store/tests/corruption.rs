@@ -251,7 +251,14 @@ fn repeated_crashes_while_opening_count_as_corruption() {
 #[tokio::test]
 async fn the_last_attempt_after_crashes_does_not_read_the_index() {
     let (_dir, path) = temp_store_path();
-    let expected = build(&path).await;
+    // A longer log may be unreadable without its index, and is then quarantined.
+    let store = Store::open(&path).unwrap();
+    store.save_vote(Vote::new_committed(1, 1)).await.unwrap();
+    append(&store, vec![entry(1, 0), entry(1, 1)])
+        .await
+        .unwrap();
+    let expected = content(&store);
+    drop(store);
     for (crashes, is_set_aside) in [("1", false), ("2", true)] {
         fs::write(path.join("store/opening"), crashes).unwrap();
         assert!(check(&path, &expected, crashes));
