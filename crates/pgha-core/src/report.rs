@@ -370,6 +370,11 @@ impl MemberReport {
         self.state == MemberState::Streaming || self.reason == Some(Reason::ApplyDelay)
     }
 
+    /// See [`OperationEvidence::expects_restart`].
+    pub fn expects_restart(&self) -> bool {
+        self.evidence.as_ref().is_some_and(|it| it.expects_restart)
+    }
+
     /// See [`OperationEvidence::has_restored_data`].
     pub fn has_restored_data(&self) -> bool {
         self.evidence

@@ -18,6 +18,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// An active consumer's slot advances within this time: PostgreSQL logs a point from which decoding
 /// can restart every 15 seconds.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(35);
+/// A replica that does not stream this long after its restart has another problem.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether this replica should keep slot copies: it streams from the primary, and may be promoted.
 /// Without `hot_standby_feedback`, the primary would remove rows that the copies need.
@@ -69,9 +71,24 @@ pub(super) fn sync(
     }
 }
 
-/// Whether this replica is about to restart for a new copy. A consumer that does not read holds the
-/// copy back indefinitely, so that wait counts only just after a start.
+/// Whether PostgreSQL is restarting for a new copy, and does not stream again yet.
+fn is_restarting(input: &Input<'_>) -> bool {
+    let (local, copies) = (input.local, &input.local.slot_copies);
+    let is_down = local.tree == Tree::Empty || local.stopping.is_some();
+    let is_detached = local.upstream.is_none() || local.detached_since.is_some();
+    let has_started = copies
+        .restarted
+        .as_ref()
+        .is_some_and(|(at, _)| input.now < *at + ATTACH_TIMEOUT);
+    (is_down && !copies.ready.is_empty()) || (has_started && is_detached)
+}
+
+/// Whether this replica has yet to complete a restart for a new copy. A consumer that does not read
+/// holds the copy back indefinitely, so that wait counts only just after a start.
 pub(super) fn expects_restart(input: &Input<'_>) -> bool {
+    if is_restarting(input) {
+        return true;
+    }
     let (local, state) = (input.local, input.state);
     let primary = state
         .primary()

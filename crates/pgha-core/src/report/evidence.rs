@@ -25,7 +25,7 @@ pub struct OperationEvidence {
     /// The declared slots from whose copies a consumer can resume after a promotion.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub usable_slots: BTreeSet<String>,
-    /// A replica: it is about to restart in order to install the copy of a slot.
+    /// A replica: it has yet to complete the restart that installs the copy of a slot.
     pub expects_restart: bool,
     /// Its data directory holds restored data that has not been promoted.
     pub has_restored_data: bool,

@@ -116,6 +116,16 @@ impl View<'_> {
         Err(Obstacle::new(RefusalCode::SlotNotReady, text))
     }
 
+    /// Whether `target`, or else any replica, is not streaming only because it restarts for the copy
+    /// of a slot. A switchover waits for that.
+    pub fn is_loading_slot_copy(&self, target: Option<&MemberName>) -> bool {
+        let mut candidates = self
+            .reports
+            .iter()
+            .filter(|it| target.is_none_or(|name| it.name == *name));
+        candidates.any(|it| it.state != MemberState::Streaming && it.expects_restart())
+    }
+
     /// The target for a handover that must not be refused: `None` if any replica will do, and an
     /// error if the ready replicas all lack a slot.
     pub fn slot_keeper(&self) -> Result<Option<&MemberName>, Obstacle> {

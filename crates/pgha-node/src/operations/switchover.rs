@@ -55,10 +55,11 @@ pub(super) async fn switch_over(
         // The operation waits for the slots. A dry run shows how things stand now.
         let ignores_slots = request.allow_slot_loss || !request.dry_run;
         let reports = joined.latest_reports();
-        reports
-            .view(state)
-            .check_successor(target.as_ref(), ignores_slots, reported_lsn)
-            .map_err(Refused::from)?;
+        let view = reports.view(state);
+        if request.dry_run || !view.is_loading_slot_copy(target.as_ref()) {
+            view.check_successor(target.as_ref(), ignores_slots, reported_lsn)
+                .map_err(Refused::from)?;
+        }
     }
     let to = target
         .as_ref()

@@ -247,12 +247,7 @@ fn pending_work(joined: &Joined, view: &StateView) -> Vec<v1::Awaited> {
         let text = match report.applied_index < last_operation_index {
             true => "has not received the latest command yet",
             false if report.is_busy => "is still running a requested operation",
-            false
-                if report
-                    .evidence
-                    .as_ref()
-                    .is_some_and(|it| it.expects_restart) =>
-            {
+            false if report.expects_restart() => {
                 "has yet to restart for the copy of a logical slot"
             }
             false => unsettled_replication(state, primary?, report)?,

@@ -150,8 +150,14 @@ fn a_replica_restarts_for_a_copy_in_its_turn_and_once() {
     assert_eq!(stops(&paused), (false, false));
 
     let mut tried = ready(true);
-    let standby = tried.local.tree.clone();
+    let standby = Tree::Standby {
+        since: NOW,
+        pinned: None,
+    };
+    tried.local.tree = Tree::Empty;
+    assert!(tried.own_report().expects_restart());
     tried.local.record_start(standby);
+    assert!(tried.own_report().expects_restart());
     assert!(tried.local.slot_copies.ready.is_empty());
     let mut again = ready(true);
     again.local.slot_copies.restarted = tried.local.slot_copies.restarted;
