@@ -88,11 +88,10 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     // Until the gate opens, the number is still that of the epoch before, and would be journaled
     // for this one.
     let is_open = input.local.gate_open == Some(input.state.epoch);
-    let connected = || probe.senders.iter().map(|it| it.standby.clone()).collect();
     Some(Standbys {
         done: done.map(|synchronous| synchronous.index),
         caught_up: local.caught_up.clone(),
-        connected: (input.state.level >= Level::FIFTH).then(connected),
+        connected: (input.state.level >= Level::FIFTH).then(|| local.connected(probe)),
         unconfirmed: if is_open { local.unconfirmed } else { 0 },
     })
 }

@@ -14,6 +14,8 @@ const STANDBY_LAG_MAX: Duration = Duration::from_millis(700);
 /// once, it would be removed from the set, and adding it back would restart its walsender again,
 /// endlessly.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A standby that streams is probed this often.
+const NOTICE_TIME: Duration = Duration::from_secs(1);
 
 /// Which synchronous standbys the running PostgreSQL waits for, and how far they are.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -78,6 +80,14 @@ impl Synchronized {
     pub fn record_reconnect(&mut self, standbys: &[MemberName], now: Mono) {
         let kept = standbys.iter().filter(|name| self.caught_up.contains(name));
         self.reconnecting = (kept.cloned().collect(), now + RECONNECT_TIMEOUT);
+    }
+
+    /// The standbys that stream, and have had time to notice if their walsender was restarted.
+    pub(in crate::decide) fn connected(&self, probe: &Probe) -> BTreeSet<MemberName> {
+        let (restarted, until) = &self.reconnecting;
+        let is_recent = |name| restarted.contains(name) && probe.at < *until + NOTICE_TIME;
+        let names = probe.senders.iter().map(|it| &it.standby);
+        names.filter(|name| !is_recent(*name)).cloned().collect()
     }
 
     /// The set that is in effect, or soon will be.

@@ -427,3 +427,26 @@ fn replication_is_settled_once_the_replica_is_connected_and_in_the_set() {
     }
     assert!(is_settled(&scene, &[1, 3]));
 }
+
+#[test]
+fn a_reconnected_standby_counts_once_its_own_probe_has_shown_that() {
+    let mut local = Synchronized::default();
+    local.caught_up.insert(name(1));
+    local.record_reconnect(&[name(1)], NOW);
+    let sender = |number| Sender {
+        standby: name(number),
+        flushed: Lsn::ZERO,
+        priority: None,
+        since: 0,
+    };
+    let connected = |ms| {
+        let probe = Probe {
+            at: NOW + Duration::from_millis(ms),
+            senders: vec![sender(1), sender(3)],
+            ..Probe::default()
+        };
+        Vec::from_iter(local.connected(&probe))
+    };
+    assert_eq!(connected(1_900), [name(3)]);
+    assert_eq!(connected(2_000), [name(1), name(3)]);
+}
