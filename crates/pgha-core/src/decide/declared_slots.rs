@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Action, Decision, Input, Probe, UserSlot, slot_copies};
+use super::{Action, Decision, Input, Probe, SlotError, UserSlot, slot_copies};
 use crate::operation::SlotMade;
 use crate::report::{Finding, MemberReport, SlotReport};
 use crate::settings::{DeclaredSlot, PARAMETER_PREFIX, SLOT_PREFIX, parse_pg_bool};
@@ -126,15 +126,6 @@ pub(super) fn created(input: &Input<'_>) -> Vec<SlotMade> {
     own.values().cloned().chain(unreported).collect()
 }
 
-/// Why a declared slot could not be created or dropped.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotError {
-    /// The logical slot that PostgreSQL refused, if the error concerns one.
-    pub slot: Option<String>,
-    /// The whole message.
-    pub text: String,
-}
-
 /// Describes why the primary's slots do not match their declarations. `refused` is the last error
 /// from creating one.
 pub fn slot_finding(
@@ -250,8 +241,22 @@ fn intact<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a UserSlot> {
 
 /// See [`crate::report::OperationEvidence::needed_slots`].
 pub(super) fn needed(input: &Input<'_>) -> BTreeSet<String> {
-    let slots = intact(input).filter(|_| primary_probe(input).is_some());
-    slots.map(|slot| slot.name.clone()).collect()
+    let Some(probe) = primary_probe(input) else {
+        return BTreeSet::new();
+    };
+    // A slot that is about to be created would be lost while the primary hands over.
+    let is_coming = |(name, declared): &(&String, &DeclaredSlot)| {
+        let mut there = probe
+            .user_slots
+            .iter()
+            .filter(|slot| !slot.lost_in_recovery);
+        !declared.is_physical()
+            && input.local.slot_error.is_none()
+            && there.all(|slot| slot.name != **name)
+    };
+    let coming = input.state.settings.declared_slots().filter(is_coming);
+    let names = intact(input).map(|slot| &slot.name);
+    names.chain(coming.map(|(name, _)| name)).cloned().collect()
 }
 
 /// See [`crate::report::OperationEvidence::usable_slots`].

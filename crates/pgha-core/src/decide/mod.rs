@@ -43,7 +43,7 @@ mod wal_position;
 use std::time::Duration;
 
 pub use action::{Action, Decision, Rationale};
-pub use declared_slots::{SlotError, slot_finding};
+pub use declared_slots::slot_finding;
 pub use downtime::last_writable;
 pub use drain::DRAIN_TIMEOUT;
 pub use handover::pools_paused_for;
@@ -52,7 +52,7 @@ pub use latency::latency;
 pub use local::{
     Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView, Local, LocalGrant,
     ObservedSource, Probe, Receivers, Releasable, Requests, Sender, SlotComparison, SlotCopies,
-    StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
+    SlotError, StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
 };
 pub use phase_tracker::PhaseTracker;
 pub use plan::unsettled_replication;

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pgha_core::decide::{
-    Data, Decision, JobKind, Local, Me, PhaseTracker, Rationale, Readers, SlotError, Tree, decide,
+    Data, Decision, JobKind, Local, Me, PhaseTracker, Rationale, Readers, Tree, decide,
 };
 use pgha_core::health::Health;
 use pgha_core::report::{PendingValue, RejectedParameter};
@@ -131,8 +131,6 @@ struct Handled {
     opened: Option<TimelineId>,
     opening_reload_pending: bool,
     why: Option<Rationale>,
-    /// The last error from reconciling user-declared slots.
-    declared_slots_error: Option<SlotError>,
     /// Why copies of logical slots could not be compared with the primary's.
     slot_copies_error: Option<String>,
 }

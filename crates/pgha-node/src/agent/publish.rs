@@ -57,13 +57,8 @@ impl Agent {
         peers: &BTreeMap<MemberName, ReceivedReport>,
     ) {
         let probe = self.local.probe.as_ref().filter(|probe| !probe.in_recovery);
-        let slots = probe.and_then(|probe| {
-            slot_finding(
-                &view.state,
-                probe,
-                self.handled.declared_slots_error.as_ref(),
-            )
-        });
+        let slots = probe
+            .and_then(|probe| slot_finding(&view.state, probe, self.local.slot_error.as_ref()));
         self.context.node.findings.set("slots", slots);
         let paused = self.local.probe.as_ref().is_some_and(|probe| probe.paused);
         let paused = paused.then(|| Finding {

@@ -30,7 +30,7 @@ use crate::{Epoch, Lsn, MemberName, Mono, Reason, SourceStatus, SystemIdentifier
 
 pub use job::{Job, JobDone, JobFailure, JobKind};
 pub use lease::{LeaseView, LocalGrant};
-pub use probe::{Probe, Sender, UserSlot};
+pub use probe::{Probe, Sender, SlotError, UserSlot};
 pub use receiver::Receivers;
 pub use requests::Requests;
 pub use slot_copies::{SlotComparison, SlotCopies};
@@ -169,6 +169,8 @@ pub struct Local {
     pub left_stopped: bool,
     /// The declared logical slots that the running primary created, by name.
     pub slots_made: BTreeMap<String, SlotMade>,
+    /// The last error from reconciling the declared slots.
+    pub slot_error: Option<SlotError>,
     /// On a replica: its copies of the primary's logical slots.
     pub slot_copies: SlotCopies,
     /// On a primary: the member whose turn it is to clone or to restart for slot copies, and since

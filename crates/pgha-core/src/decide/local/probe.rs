@@ -75,6 +75,15 @@ pub struct UserSlot {
     pub synced: bool,
 }
 
+/// Why a declared slot could not be created or dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotError {
+    /// The logical slot that PostgreSQL refused, if the error concerns one.
+    pub slot: Option<String>,
+    /// The whole message.
+    pub text: String,
+}
+
 /// A standby that receives from the primary, as PostgreSQL shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sender {

@@ -294,6 +294,13 @@ fn a_lost_slot_is_announced_even_if_its_primary_crashes() {
     scene.local.probe.as_mut().expect("it answers").user_slots = vec![];
     assert_eq!(kept(&scene), None);
     assert_eq!(scene.own_report().slots_missing, ["changes"]);
+    let needed = |scene: &Scene| scene.own_report().evidence.unwrap().needed_slots.len();
+    assert_eq!(needed(&scene), 1, "a switchover would lose it again");
+    scene.local.slot_error = Some(SlotError {
+        slot: None,
+        text: String::new(),
+    });
+    assert_eq!(needed(&scene), 0, "it cannot be created");
     scene.apply(Command::SlotMissing {
         epoch: Epoch(1),
         slot: made.slot,

@@ -78,16 +78,13 @@ impl Agent {
             }
             Event::SlotsCreated(created) => self.local.record_created_slots(created),
             Event::DeclaredSlots(error) => {
-                if let Some(error) = error
-                    .as_ref()
-                    .filter(|_| self.handled.declared_slots_error != error)
-                {
+                if let Some(error) = error.as_ref().filter(|_| self.local.slot_error != error) {
                     tracing::warn!(
                         error = error.text,
                         "a replication slot declared in slots.NAME is missing"
                     );
                 }
-                self.handled.declared_slots_error = error;
+                self.local.slot_error = error;
                 self.probe_now();
             }
             Event::SlotCopiesCompared(upstream, outcome) => {
