@@ -172,7 +172,7 @@ pub fn slot_finding(
                 format!("{SLOT_PREFIX}{name} is set to {declared}, but the existing slot is {is}"),
                 hint,
             );
-        } else if slot.lost && slot.logical {
+        } else if slot.lost && slot.logical && !slot.lost_in_recovery {
             let text = format!(
                 "slot {name} was invalidated: PostgreSQL removed changes that its consumer has not read"
             );

@@ -117,7 +117,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
                 restart_lsn: slot.restart,
                 failover: slot.failover,
                 synced: slot.synced,
-                lost_in_recovery: slot.rows_removed,
+                lost_in_recovery: slot.conflicting,
             })
             .collect(),
         syncs_slots: false,

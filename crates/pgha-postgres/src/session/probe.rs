@@ -119,8 +119,8 @@ pub struct Slot {
     pub failover: bool,
     /// Whether PostgreSQL synchronizes this slot from the primary.
     pub synced: bool,
-    /// PostgreSQL 17 and later: WAL replay has removed catalog rows that the slot needed.
-    pub rows_removed: bool,
+    /// PostgreSQL 17 and later: WAL replay has invalidated the slot.
+    pub conflicting: bool,
 }
 
 impl Probe {
@@ -299,7 +299,10 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
         temporary: row.flag("temporary"),
         failover: row.text("failover") == Some("true"),
         synced: row.text("synced") == Some("true"),
-        rows_removed: row.text("invalidation_reason") == Some("rows_removed"),
+        conflicting: matches!(
+            row.text("invalidation_reason"),
+            Some("rows_removed" | "wal_level_insufficient")
+        ),
     })
 }
 
