@@ -169,6 +169,11 @@ impl LocalPostgres {
     /// Why no member can clone this PostgreSQL, found by logging in as they do. Reports nothing if
     /// the server is down or its own host cannot reach its advertised address.
     pub async fn replication_login_problem(&self, state: &ClusterState) -> Option<String> {
+        // A delayed replica is never cloned, and may not have replayed the current password.
+        state
+            .members
+            .get(&self.config.name)
+            .filter(|it| it.tags.apply_delay_ms == 0)?;
         // The data of a standby cluster has the roles of its source.
         let (user, password) = match &state.source {
             Some(source) => (&source.user, &source.password),
