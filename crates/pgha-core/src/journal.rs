@@ -84,6 +84,18 @@ pub struct Restore {
     pub abandons: TimelineId,
 }
 
+impl Restore {
+    /// The same restore, after an interrupted promotion has moved the end of its data.
+    #[must_use]
+    pub fn ending_at(&self, timeline: TimelineId, lsn: Lsn) -> Self {
+        Self {
+            timeline,
+            lsn,
+            ..self.clone()
+        }
+    }
+}
+
 impl Cause {
     /// The machine-readable code.
     pub const fn code(&self) -> &'static str {

@@ -1,7 +1,7 @@
 //! Restores of a running cluster (P19), and of a lost one.
 
-use std::fs;
-use std::os::unix::fs::symlink;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -70,6 +70,43 @@ async fn an_accepted_restore_is_checked_first_and_survives_interruptions() -> Re
     for command in ["history", "explain"] {
         assert_prints(&client, &[command], &["restore to good"]).await?;
     }
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_survives_a_crash_in_its_promotion() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    fs::set_permissions(directory.path(), Permissions::from_mode(0o777))?;
+    let [script, data, promoted] =
+        ["script", "data", "promoted"].map(|it| directory.path().join(it));
+    // The first run promotes PostgreSQL in pgha's place, and then keeps pgha from continuing.
+    let text = format!(
+        "#!/bin/sh\n[ -e {promoted:?} ] && exit\n{:?} promote -D {data:?} && touch {promoted:?} && sleep 60\n",
+        path_string(&plain::binaries()?.join("pg_ctl")),
+        promoted = path_string(&promoted),
+        data = path_string(&data),
+    );
+    fs::write(&script, text)?;
+    fs::set_permissions(&script, Permissions::from_mode(0o755))?;
+    let mut cluster =
+        with_backup(options(3).flag("--scripts-pre-promote", &path_string(&script))).await?;
+    let [primary, replica, _] = primary_first(&cluster).await?;
+    symlink(cluster.member(&replica)?.directory.join("postgres"), data)?;
+    cluster
+        .read_write(&primary)?
+        .run("SELECT pg_create_restore_point('good'); DELETE FROM notes")
+        .await?;
+    ctl(&cluster, &format!("restore --to good --on {replica}")).await?;
+    let client = cluster.ctl();
+    let _accepting = KillOnDrop(client.command(&["restore", "accept", "--yes"]).spawn()?);
+    wait::until_true("the promotion", TIMEOUT, || promoted.exists()).await?;
+    cluster.member_mut(&replica)?.kill(Component::Node)?;
+    cluster.restart_stopped()?;
+    until_prints(&client, &["events"], &["was restored to good"]).await?;
+    until_rows(&cluster, "notes", 100).await?;
+    ensure!(!ctl(&cluster, "history").await?.contains("failed restore"));
+    ensure!(ctl(&cluster, "backup prove").await?.contains("replayed to"));
     cluster.finish();
     Ok(())
 }

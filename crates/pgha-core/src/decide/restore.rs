@@ -42,7 +42,14 @@ pub(super) fn reconcile(input: &Input<'_>, decision: &mut Decision) -> bool {
         (Tree::Standby { .. }, Some(_)) => stop(input, StopMode::Fast, decision),
         (Tree::Empty, Some(job)) => begin_job(input, job, decision),
         (Tree::Standby { .. }, None) => detach_and_read_end(input, decision),
-        (Tree::Empty, None) => start_standby(input, own.map(|(it, _)| it.timeline), decision),
+        (Tree::Empty, None) => {
+            // An interrupted promotion may have left the data on a later timeline.
+            let reached = match &local.data {
+                Data::Cluster(data) => Some(data.timeline),
+                _ => None,
+            };
+            start_standby(input, own.map(|(it, _)| it.timeline).max(reached), decision);
+        }
         (Tree::Unknown | Tree::Primary { .. }, _) => {}
     }
     true

@@ -5,10 +5,10 @@ use super::member::unfinished;
 use super::progress::{Checked, Progress, begin, fail, finish};
 use super::view::View;
 use crate::journal::{Cause, JournalEntry, Restore, Revoke};
-use crate::lineage::Position;
+use crate::lineage::{Lineage, Position};
 use crate::operation::{Attempt, Change, Obstacle, Record, RefusalCode, Transition};
 use crate::state::Fitness;
-use crate::{Member, MemberName, Tags};
+use crate::{Member, MemberName, Tags, TimelineId};
 
 impl View<'_> {
     /// Accepts a member whose restored data could become the cluster's.
@@ -73,11 +73,17 @@ pub(super) fn install(view: &View<'_>, record: &Record, restore: &Restore) -> Ch
         "{} now has the data as of {}",
         restore.member, restore.target
     );
-    when_installed(view, record, restore, finish(text))
+    when_installed(view, record, restore, |_| finish(text))
 }
 
-/// Returns `then` once PostgreSQL runs on data that ends at the target.
-fn when_installed(view: &View<'_>, record: &Record, restore: &Restore, then: Progress) -> Checked {
+/// Returns `then` once PostgreSQL runs on data that ends at the target, or that an interrupted
+/// promotion has forked there. No client has written to it.
+fn when_installed(
+    view: &View<'_>,
+    record: &Record,
+    restore: &Restore,
+    then: impl FnOnce(&Position) -> Progress,
+) -> Checked {
     let name = &restore.member;
     let (report, evidence) = view.report_since(name, record.version)?;
     let failed = |why: Obstacle| Ok(fail(why.code, why.text + &left_behind(name)));
@@ -87,6 +93,9 @@ fn when_installed(view: &View<'_>, record: &Record, restore: &Restore, then: Pro
     let Some(position) = &evidence.restored else {
         return unfinished(report);
     };
+    if forked_timeline(&view.state.lineage, position.timeline, restore).is_some() {
+        return Ok(then(position));
+    }
     if (position.timeline, position.end) != (restore.timeline, restore.lsn) {
         let text = format!(
             "the data on {name} ends at {} on timeline {} instead of {} on timeline {}: run `pgha-ctl restore --to` again",
@@ -95,7 +104,7 @@ fn when_installed(view: &View<'_>, record: &Record, restore: &Restore, then: Pro
         return failed(Obstacle::new(RefusalCode::Failed, text));
     }
     view.check_restored_position(name, position)
-        .map_or_else(failed, |()| Ok(then))
+        .map_or_else(failed, |()| Ok(then(position)))
 }
 
 pub(super) fn promote(view: &View<'_>, record: &Record, restore: &Restore) -> Checked {
@@ -136,41 +145,44 @@ pub(super) fn promote(view: &View<'_>, record: &Record, restore: &Restore) -> Ch
                 text,
             )))
         }
-        None => {
+        None => when_installed(view, record, restore, |position| {
             // The Raft leader fills in its name and the time.
             let revoke = Revoke {
                 expected: state.epoch,
-                cause: Cause::Restore(Box::new(restore.clone())),
+                cause: Cause::Restore(Box::new(restore.ending_at(position.timeline, position.end))),
                 leader: MemberName::default(),
                 at: String::new(),
                 steps: Vec::new(),
             };
-            when_installed(
-                view,
-                record,
-                restore,
-                begin(
-                    Attempt::Failover(state.epoch),
-                    Some(Change::Failover(Box::new(revoke))),
-                ),
+            begin(
+                Attempt::Failover(state.epoch),
+                Some(Change::Failover(Box::new(revoke))),
             )
-        }
+        }),
     }
+}
+
+/// The timeline on which the history of `timeline` leaves the old one at the target.
+fn forked_timeline(
+    lineage: &Lineage,
+    timeline: TimelineId,
+    restore: &Restore,
+) -> Option<TimelineId> {
+    let path = lineage.path_to(timeline)?;
+    let fork = path
+        .windows(2)
+        .find(|pair| pair[0] == (restore.timeline, Some(restore.lsn)))?;
+    Some(fork[1].0).filter(|it| *it > restore.abandons)
 }
 
 /// The promotion by which the cluster's present history leaves the old one at the target. The
 /// position is the one that the new primary read from its history file.
 fn forked_at_target<'a>(view: &View<'a>, restore: &Restore) -> Option<&'a JournalEntry> {
     let lineage = &view.state.lineage;
-    let path = lineage.path_to(lineage.head)?;
-    let fork = path
-        .windows(2)
-        .find(|pair| pair[0] == (restore.timeline, Some(restore.lsn)))?;
-    let timeline = Some(fork[1].0).filter(|it| *it > restore.abandons)?;
-    view.state
-        .journal
-        .iter()
-        .find(|entry| entry.timeline == Some(timeline))
+    let first = forked_timeline(lineage, lineage.head, restore)?;
+    let is_on_fork = |timeline| forked_timeline(lineage, timeline, restore) == Some(first);
+    let mut opened = view.state.journal.iter().filter(|entry| entry.opened);
+    opened.find(|entry| entry.timeline.is_some_and(is_on_fork))
 }
 
 /// What remains of a failed restore, as the end of a sentence.

@@ -51,10 +51,16 @@ pub(super) fn candidates<'a>(
 }
 
 /// The restore that this election is for, unless its operation has ended.
-pub(super) fn restore_in_progress<'a>(input: &Input<'a>, revoked: &Revoked) -> Option<&'a Restore> {
-    let (restore, is_installed) = input.state.operations.restore()?;
-    (is_installed && matches!(&revoked.cause, Cause::Restore(it) if **it == *restore))
-        .then_some(restore)
+pub(super) fn restore_in_progress<'a>(
+    input: &Input<'_>,
+    revoked: &'a Revoked,
+) -> Option<&'a Restore> {
+    let (Cause::Restore(attempt), (restore, true)) =
+        (&revoked.cause, input.state.operations.restore()?)
+    else {
+        return None;
+    };
+    (**attempt == restore.ending_at(attempt.timeline, attempt.lsn)).then_some(attempt)
 }
 
 /// The members that have answered the current Revoke.

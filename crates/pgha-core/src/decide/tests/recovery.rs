@@ -104,6 +104,33 @@ fn a_restore_is_done_only_after_a_fork_at_its_target() {
 }
 
 #[test]
+fn a_restore_continues_on_the_timeline_of_its_interrupted_promotion() {
+    let mut scene = accepting(3);
+    scene.evidence(3).restored = Some(at(1, 0x800, &[]));
+    scene.settle();
+    scene.apply(fixtures::primary(2, 3, StartKind::Promotion, 2, 1, 0x800));
+    scene.revoke(expired());
+    scene.evidence(3).restored = Some(at(2, 0x840, &[]));
+    assert_eq!(scene.settle().outcome, None);
+    scene.receive_position(3, at(2, 0x840, &[]), false);
+    scene.evidence(3).has_restored_data = true;
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
+    scene.apply(fixtures::primary(4, 3, StartKind::Promotion, 3, 2, 0x840));
+    scene.apply(fixtures::opened(4, 3, Some(0x840)));
+    assert_eq!(
+        scene.settle().outcome.map(|it| it.kind),
+        Some(OutcomeKind::Done)
+    );
+    assert!(
+        scene
+            .state
+            .journal
+            .last()
+            .is_some_and(|it| it.completed_restore().is_some())
+    );
+}
+
+#[test]
 fn a_failover_uses_neither_restored_data_nor_a_taken_timeline() {
     let mut scene = cluster();
     scene.apply(start(

@@ -195,8 +195,6 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
         )
         .await?;
     server.run.lock().recovery_end = promoted.recovery_end;
-    // Before any client can write: marked data may still be replaced by the former data (P19).
-    blocking_io(|| restored::keep(&server.layout.data_dir))?;
     if let Some(parent) = context.state.lineage.forks.get(&own) {
         let kept = blocking_io(|| {
             timeline::keep_first_segment(&server.layout.data_dir, own, parent.fork_lsn)
@@ -211,6 +209,8 @@ pub(super) async fn promote(context: &JobContext, epoch: Epoch) -> anyhow::Resul
     if let Some(to) = declared_slots::min_wal_start(&context.state, record) {
         session.skip_wal_to(to, PROMOTE_TIMEOUT).await?;
     }
+    // Before any client can write: marked data may still be replaced by the former data (P19).
+    blocking_io(|| restored::keep(&server.layout.data_dir))?;
     let opened = Opened {
         epoch,
         timeline: record.timeline,
