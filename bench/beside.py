@@ -2,6 +2,7 @@
 """Compares builds of pgha in one run: gaps, formation and idle cost.
 
 Two clusters of each build run side by side and take turns, so that a slow minute of the machine hits all builds.
+Their default sync.mode may differ: --initial sync.mode=MODE gives all the same.
 Only released interfaces are used. Needs Debian's python3-psycopg, and an account other than root.
 """
 
@@ -106,10 +107,12 @@ class Cluster:
         return subprocess.run([self.build / "pgha-ctl", *args], env=env, capture_output=True, check=check).stdout
 
     def primary(self):
-        """Its name, if the other members stream from it."""
+        """Its name, if the other members stream from it, synchronously if so configured."""
         status = json.loads(self.ctl("status", "--output", "json") or "{}")
         states = sorted(member["state"] for member in status.get("members", []))
-        return states == ["running", "streaming", "streaming"] and status["primary"]
+        if states != ["running", "streaming", "streaming"]:
+            return False
+        return (status["sync"]["mode"] == "async" or len(status["sync"]["standbys"]) == 2) and status["primary"]
 
     def connect(self, name):
         url = f"postgresql://postgres@{self.address(name, '--proxy-rw')}/postgres"

@@ -11,7 +11,7 @@ use pgha_harness::load::{Load, LoadOptions, Record};
 use pgha_harness::member::Component;
 use pgha_harness::sql::Target;
 use pgha_harness::trial::Fault;
-use pgha_harness::wait;
+use pgha_harness::{checker, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Rows before a fault, so that the cadence is known.
@@ -160,12 +160,34 @@ pub(super) async fn gap_after_host_loss(
     port: Target,
     round: usize,
 ) -> anyhow::Result<Duration> {
-    let load = begin(port, round).await?;
+    let is_synchronous = wait_synchronous(cluster).await?;
+    let load = begin(port.clone(), round).await?;
     let injected_at = load.now();
     cluster.member_mut(victim)?.kill(Component::Node)?;
     load.wait_for_rows(ROWS_AFTER, TIMEOUT).await?;
     let record = load.stop().await?;
+    if is_synchronous {
+        check_no_loss(&record, &port).await?;
+    }
     Ok(record.longest_gap(injected_at).context("a gap")?.length())
+}
+
+/// Waits until both replicas are synchronous standbys, because a failover may otherwise have to
+/// wait for the lost member. Returns false at once in `async` mode.
+pub(super) async fn wait_synchronous(cluster: &Cluster) -> anyhow::Result<bool> {
+    let is_synchronous = cluster.status().await?.sync.mode != "async";
+    if is_synchronous {
+        cluster.wait_standbys(2).await?;
+    }
+    Ok(is_synchronous)
+}
+
+async fn check_no_loss(record: &Record, primary: &Target) -> anyhow::Result<()> {
+    let present = checker::read_rows(primary).await?;
+    let keys = record.acknowledged().map(|row| (row.writer, row.number));
+    let lost = keys.filter(|key| !present.contains(key)).count();
+    anyhow::ensure!(lost == 0, "{lost} acknowledged rows were lost");
+    Ok(())
 }
 
 fn gaps(title: &str, rounds: &[Round], median: f64, worst: f64) -> Figure {
@@ -208,6 +230,7 @@ async fn run_round(
     number: usize,
     second: SecondClientMode,
 ) -> anyhow::Result<Round> {
+    wait_synchronous(cluster).await?;
     let victim = fault.victim(cluster).await?;
     if fault == Fault::SidecarKilled {
         wait_for_other_leader(cluster, &victim).await?;
@@ -218,7 +241,7 @@ async fn run_round(
         .into_iter()
         .nth(number % 2)
         .context("two survivors")?;
-    let load = begin(port, number).await?;
+    let load = begin(port.clone(), number).await?;
     let bystander = start_second_client(cluster, &victim, number, second).await?;
     let (in_load, injected_at) = (load.now(), Instant::now());
     fault.inject(cluster, &victim).await?;
@@ -228,8 +251,9 @@ async fn run_round(
     cluster.wait_healthy(TIMEOUT).await?;
     let origin = load.origin();
     let record = load.stop().await?;
+    check_no_loss(&record, &port).await?;
     let old = match bystander {
-        Some(client) => Some(client.stop().await?),
+        Some(client) => Some(client.stop(&port).await?),
         None => None,
     };
     let gap = record
@@ -329,9 +353,10 @@ impl SecondClient {
 
     /// Stops the client, and returns its acknowledgements on the initial timeline. Later ones are
     /// the new primary's.
-    pub(super) async fn stop(self) -> anyhow::Result<OldAcknowledgements> {
+    pub(super) async fn stop(self, primary: &Target) -> anyhow::Result<OldAcknowledgements> {
         let origin = self.load.origin();
         let record = self.load.stop().await?;
+        check_no_loss(&record, primary).await?;
         let first = record.acknowledged().find_map(|row| row.timeline);
         let old = record.acknowledged().filter(|row| row.timeline == first);
         Ok(OldAcknowledgements {

@@ -5,6 +5,7 @@ mod demo;
 mod failover;
 mod figures;
 mod idle;
+mod pgbench;
 mod report;
 mod scale;
 mod soak;
@@ -22,13 +23,15 @@ use pgha_harness::cluster::Cluster;
 use pgha_harness::options::ClusterOptions;
 use pgha_harness::wait::unless_interrupted;
 
-use compare::Scenario;
+use compare::{Profile, Scenario, SystemName};
 use demo::{FailoverDemo, show_failover};
 use figures::{Figure, Unit};
 use report::{Report, RowName};
 
-/// Selects all rows of the comparison with Patroni.
+/// Selects the idle rows of the comparison with Patroni.
 const COMPARISON: &str = "patroni";
+/// Selects the loaded rows of the comparison.
+const LOADED: &str = "loaded";
 
 /// Measures pgha, and shows what it does.
 #[derive(Parser)]
@@ -81,6 +84,15 @@ pub(crate) struct Plan {
     /// Only these rows.
     #[arg(long, value_delimiter = ',', value_parser = row_names())]
     pub only: Vec<String>,
+    /// The systems of the comparison.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "pgha,patroni,patroni-fast"
+    )]
+    pub systems: Vec<SystemName>,
+    #[command(flatten)]
+    pub profile: Profile,
     /// The Python virtual environment that has Patroni.
     #[arg(long, env = "PGHA_PATRONI", default_value = "target/patroni")]
     pub patroni: PathBuf,
@@ -95,19 +107,21 @@ pub(crate) struct Plan {
 fn row_names() -> PossibleValuesParser {
     let rows = RowName::value_variants().iter();
     let rows = rows.filter_map(ValueEnum::to_possible_value);
-    let all =
-        PossibleValue::new(COMPARISON).help("The comparison with Patroni: all of the following");
+    let groups = [
+        PossibleValue::new(COMPARISON).help("All of the following faults on idle clusters"),
+        PossibleValue::new(LOADED).help("All of the following faults on loaded clusters"),
+    ];
     let scenarios = Scenario::value_variants().iter();
     let scenarios = scenarios.filter_map(ValueEnum::to_possible_value);
-    PossibleValuesParser::new(rows.chain([all]).chain(scenarios))
+    PossibleValuesParser::new(rows.chain(groups).chain(scenarios))
 }
 
 impl Plan {
     /// The variants that `--only` selects by their name, or by the name of their group.
-    fn selected<T: ValueEnum>(&self, group: Option<&str>) -> Vec<T> {
+    fn selected<T: ValueEnum>(&self, group: impl Fn(&T) -> Option<&'static str>) -> Vec<T> {
         let is_selected = |row: &&T| {
             let value = row.to_possible_value();
-            let names = [value.as_ref().map(PossibleValue::get_name), group];
+            let names = [value.as_ref().map(PossibleValue::get_name), group(row)];
             self.only.is_empty() || self.only.iter().any(|name| names.contains(&Some(name)))
         };
         let all = T::value_variants().iter();
@@ -118,17 +132,18 @@ impl Plan {
 /// Measures every row of the plan, printing each when it is done; a row that fails is reported as
 /// such and does not keep the others from being measured.
 pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
-    let mut report = Report::begin(plan.rounds, plan.lease_ms)?;
-    for row in plan.selected::<RowName>(None) {
+    let mut report = Report::begin(plan)?;
+    for row in plan.selected::<RowName>(|_| None) {
         eprintln!("measuring {row:?} ...");
         match report::measure(row, plan).await {
             Ok(figures) => figures.into_iter().for_each(|figure| report.add(figure)),
             Err(error) => report.fail(&format!("{row:?}"), &error),
         }
     }
-    let scenarios = plan.selected::<Scenario>(Some(COMPARISON));
+    let scenarios =
+        plan.selected(|row: &Scenario| Some(if row.is_loaded() { LOADED } else { COMPARISON }));
     if !scenarios.is_empty() {
-        eprintln!("comparing with Patroni ...");
+        eprintln!("comparing the systems ...");
         let _priority = cpu_priority();
         match compare::measure(plan, &scenarios) {
             Ok(comparison) => report.comparison = Some(comparison),

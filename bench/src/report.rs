@@ -10,7 +10,7 @@ use pgha_harness::netns;
 use pgha_harness::results::{Machine, save, table_of, timestamp};
 use serde::Serialize;
 
-use crate::compare::Comparison;
+use crate::compare::{Comparison, Profile, standbys, tpcb};
 use crate::figures::{Better, Figure, Unit};
 use crate::{Plan, failover, idle, scale, sync_modes, three_members, throughput};
 
@@ -21,6 +21,7 @@ pub(crate) struct Report {
     begun_at: String,
     rounds: usize,
     lease_ms: Option<u64>,
+    profile: Profile,
     load_before: f64,
     load_after: f64,
     figures: Vec<Figure>,
@@ -29,12 +30,13 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(super) fn begin(rounds: usize, lease_ms: Option<u64>) -> anyhow::Result<Self> {
+    pub(super) fn begin(plan: &Plan) -> anyhow::Result<Self> {
         Ok(Self {
             machine: Machine::detect()?,
             begun_at: timestamp(),
-            rounds,
-            lease_ms,
+            rounds: plan.rounds,
+            lease_ms: plan.lease_ms,
+            profile: plan.profile,
             load_before: load_average(),
             load_after: f64::NAN,
             figures: Vec::new(),
@@ -93,7 +95,7 @@ impl Report {
     /// True where every row was measured and every target met.
     pub(crate) fn all_met(&self) -> bool {
         self.failed.is_empty()
-            && self.comparison.as_ref().is_none_or(Comparison::is_complete)
+            && self.comparison.as_ref().is_none_or(Comparison::has_passed)
             && self
                 .figures
                 .iter()
@@ -213,10 +215,17 @@ pub(crate) enum RowName {
     Scale,
     /// `sync.mode` beside plain PostgreSQL.
     Modes,
+    /// Synchronous TPC-B through the read-write port, beside Patroni behind HAProxy.
+    SyncThroughput,
+    /// How often saturation drops synchronous standbys.
+    SyncStandbys,
 }
 
 pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Figure>> {
-    let namespaces = matches!(row, RowName::Cut | RowName::Frozen);
+    let namespaces = matches!(
+        row,
+        RowName::Cut | RowName::Frozen | RowName::SyncThroughput | RowName::SyncStandbys
+    );
     if let Some(obstacle) = netns::unavailable_reason().filter(|_| namespaces) {
         anyhow::bail!(obstacle);
     }
@@ -226,6 +235,8 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         RowName::Connections => return idle::connections().await,
         RowName::Scale => return scale::measure(plan).await,
         RowName::Modes => return sync_modes::measure(plan.rounds).await,
+        RowName::SyncThroughput => return tpcb::measure(plan).await,
+        RowName::SyncStandbys => return standbys::measure(plan).await,
         _ => {}
     }
     // Raise the limit before the members start, so that they inherit it.
@@ -248,7 +259,9 @@ pub(super) async fn measure(row: RowName, plan: &Plan) -> anyhow::Result<Vec<Fig
         | RowName::Throughput
         | RowName::Connections
         | RowName::Scale
-        | RowName::Modes => Ok(Vec::new()),
+        | RowName::Modes
+        | RowName::SyncThroughput
+        | RowName::SyncStandbys => Ok(Vec::new()),
     }?;
     cluster.finish();
     Ok(figures)

@@ -1,30 +1,26 @@
 //! The soak test: pgbench and long-lived sessions under random hiccups that pgha has to ride out.
 
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
-use nix::sys::signal::Signal;
 use pgha_harness::continuity::Continuity;
 use pgha_harness::hiccup::{Hiccup, Hosts};
-use pgha_harness::netns::Namespace;
-use pgha_harness::process::{self, KillOnDrop};
-use pgha_harness::sql::Target;
-use pgha_harness::{Cluster, ClusterOptions, plain, wait};
+use pgha_harness::{Cluster, ClusterOptions, pgbench};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+
+use crate::failover::wait_synchronous;
+use crate::pgbench::Pgbench;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Two clients at 10 transactions a second. Transactions that a hiccup delays are skipped, not made
 /// up for.
-const LOAD: [&str; 5] = [
+const LOAD: [&str; 4] = [
     "--no-vacuum",
     "--client=2",
     "--rate=10",
     "--latency-limit=1000",
-    "--time=31536000",
 ];
 
 /// What to run.
@@ -44,12 +40,19 @@ pub(crate) struct Soak {
 /// Fails at the first change of primary, restart, ended session or lost row.
 pub(crate) async fn run(soak: &Soak) -> anyhow::Result<()> {
     let cluster = start(&soak.settings).await?;
-    println!("logs in {}", cluster.scratch.path().display());
+    let mode = cluster.status().await?.sync.mode;
+    println!(
+        "sync.mode={mode}, logs in {}",
+        cluster.scratch.path().display()
+    );
     let primary = cluster.primary().await?;
     let direct = cluster.direct(&primary)?;
-    process::run_ok(pgbench(&direct)?.args(["--initialize", "--quiet", "--scale=2"]))?;
+    pgbench::initialize(&direct, 2)?;
     let names = cluster.names();
-    let loads = names.iter().map(|name| Pgbench::start(&cluster, name));
+    let loads = names.iter().map(|name| {
+        let log = cluster.scratch.path().join(format!("{name}.pgbench.log"));
+        Pgbench::start(&cluster.read_write(name)?, &LOAD, log)
+    });
     let mut loads = loads.collect::<anyhow::Result<Vec<_>>>()?;
     let continuity = Continuity::begin(&cluster, 0, Duration::from_millis(100)).await?;
     let (began, mut rng) = (Instant::now(), StdRng::seed_from_u64(soak.seed));
@@ -98,9 +101,7 @@ async fn start(settings: &[String]) -> anyhow::Result<Cluster> {
         command.extend(settings.iter().map(String::as_str));
         cluster.ctl().run_ok(&command).await?;
     }
-    if cluster.status().await?.sync.mode != "async" {
-        cluster.wait_standbys(2).await?;
-    }
+    wait_synchronous(&cluster).await?;
     Ok(cluster)
 }
 
@@ -120,58 +121,5 @@ fn draw(rng: &mut StdRng, primary: usize) -> (Hiccup, Duration) {
             Hiccup::HungDisk(rng.random_bool(0.5).then_some(primary)),
             stall,
         ),
-    }
-}
-
-fn pgbench(target: &Target) -> anyhow::Result<Command> {
-    let program = plain::binaries()?.join("pgbench");
-    let mut command = Namespace::command(target.namespace.as_ref(), program);
-    command
-        .env("PGHOST", target.address.ip().to_string())
-        .env("PGPORT", target.address.port().to_string())
-        .envs([("PGUSER", "postgres"), ("PGDATABASE", "postgres")])
-        .envs([("PGPASSWORD", &*target.password), ("LC_ALL", "C")])
-        .stdin(Stdio::null());
-    Ok(command)
-}
-
-/// pgbench's TPC-B on the read-write port of one member.
-struct Pgbench {
-    process: KillOnDrop,
-    log: PathBuf,
-}
-
-impl Pgbench {
-    fn start(cluster: &Cluster, member: &str) -> anyhow::Result<Self> {
-        let log = cluster.scratch.path().join(format!("{member}.pgbench.log"));
-        let file = std::fs::File::create(&log)?;
-        let mut command = pgbench(&cluster.read_write(member)?)?;
-        command.args(LOAD).stdout(file.try_clone()?).stderr(file);
-        let process = KillOnDrop(command.spawn().context("pgbench does not start")?);
-        Ok(Self { process, log })
-    }
-
-    /// Fails if a client has aborted; pgbench continues with the other one.
-    fn check(&mut self) -> anyhow::Result<()> {
-        let (exit, log) = (
-            self.process.0.try_wait()?,
-            std::fs::read_to_string(&self.log)?,
-        );
-        anyhow::ensure!(exit.is_none() && !log.contains("error"), "{log}");
-        Ok(())
-    }
-
-    /// Returns the number of committed transactions.
-    async fn stop(mut self) -> anyhow::Result<i64> {
-        // SIGALRM tells pgbench that its time is up.
-        process::signal(i32::try_from(self.process.0.id())?, Signal::SIGALRM);
-        let exited = || !matches!(self.process.0.try_wait(), Ok(None));
-        wait::until_true("pgbench to exit", TIMEOUT, exited).await?;
-        let log = std::fs::read_to_string(&self.log)?;
-        anyhow::ensure!(self.process.0.wait()?.success(), "{log}");
-        let prefix = "number of transactions actually processed: ";
-        let count = log.lines().find_map(|line| line.strip_prefix(prefix));
-        let count = count.and_then(|count| count.parse().ok());
-        count.filter(|count| *count > 0).context(log)
     }
 }

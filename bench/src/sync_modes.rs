@@ -138,9 +138,7 @@ async fn gap(cluster: &mut Cluster, round: usize, of_primary: bool) -> anyhow::R
     let port = cluster.read_write(&survivor)?;
     let victim = if of_primary { &primary } else { &other };
     let gap = gap_after_host_loss(cluster, victim, port, round).await?;
-    let standbys = cluster.status().await?.sync.mode != "async";
     cluster.restart_stopped()?;
     cluster.wait_healthy(TIMEOUT).await?;
-    cluster.wait_standbys(if standbys { 2 } else { 0 }).await?;
     Ok(gap.as_secs_f64())
 }

@@ -4,9 +4,8 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use anyhow::Context;
-
 use crate::figures::{Figure, Unit, median};
+use crate::pgbench::{TPS, TRANSACTIONS, parse_number};
 use pgha_harness::cluster::Cluster;
 use pgha_harness::options::ClusterOptions;
 use pgha_harness::plain::HaProxy;
@@ -145,18 +144,12 @@ impl Pgbench {
             ],
         )?;
         let after = proxy.and_then(process::cpu_time);
-        let find = |start: &str| -> anyhow::Result<f64> {
-            let line = text.lines().find_map(|line| line.strip_prefix(start));
-            let word = line.and_then(|rest| rest.split_whitespace().next());
-            word.and_then(|word| word.parse().ok())
-                .with_context(|| text.clone())
-        };
-        let transactions = find("number of transactions actually processed: ")?;
+        let transactions: f64 = parse_number(&text, TRANSACTIONS)?;
         let spent = after
             .zip(before)
             .map(|(after, before)| after.saturating_sub(before));
         Ok(Sample {
-            tps: find("tps = ")?,
+            tps: parse_number(&text, TPS)?,
             cpu_us: spent.map(|spent| spent.as_micros() as f64 / transactions),
         })
     }

@@ -1,4 +1,4 @@
-//! Patroni and etcd on three hosts, with their default timers.
+//! Patroni and etcd on three hosts, in synchronous mode.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,25 +6,29 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use pgha_harness::account::Account;
+use pgha_harness::account::{Account, Certificate};
 use pgha_harness::hiccup::Hosts;
 use pgha_harness::loop_disk::LoopDisk;
-use pgha_harness::netns::{Network, READ_WRITE};
+use pgha_harness::netns::{Namespace, Network, READ_WRITE};
 use pgha_harness::process::{self, KillOnDrop};
 use pgha_harness::scratch::Scratch;
 use pgha_harness::sql::Target;
-use pgha_harness::{http, member, plain};
+use pgha_harness::{http, member, plain, wait};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::system::{HOSTS, System};
+use super::system::{HOSTS, Setup, System, SystemName};
 use crate::Plan;
 
 const REST_API: u16 = 8008;
 /// etcd's defaults, spelled out so that they can be printed.
 const ETCD_TIMERS: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
-const PRINT_TIMERS: &str = "from patroni.config import Config; c = Config.get_default_config(); \
-     print(', '.join(f'{k}={c[k]}' for k in ('ttl', 'loop_wait', 'retry_timeout')))";
+/// `ttl`, `loop_wait` and `retry_timeout`: Patroni's defaults.
+const DEFAULT_TIMERS: [u64; 3] = [30, 10, 10];
+/// Patroni raises lower values to these (`Config._validate_and_adjust_timeouts`).
+const LOWEST_TIMERS: [u64; 3] = [20, 1, 3];
+const HAPROXY: u16 = 5000;
+const HAPROXY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fields are dropped in this order: processes before their disks and network.
 pub(super) struct Patroni {
@@ -33,6 +37,8 @@ pub(super) struct Patroni {
     network: Network,
     scratch: Scratch,
     account: Account,
+    setup: Setup,
+    certificate: Certificate,
     /// The `bin` directory of the virtual environment.
     bin_dir: PathBuf,
 }
@@ -67,16 +73,54 @@ impl Patroni {
         self.directory(host).with_extension("yml")
     }
 
+    fn timers(&self) -> [u64; 3] {
+        match self.setup.name {
+            SystemName::PatroniFast => LOWEST_TIMERS,
+            _ => DEFAULT_TIMERS,
+        }
+    }
+
+    fn synchronous_mode(&self) -> &'static str {
+        if self.setup.quorum_commit {
+            "quorum"
+        } else {
+            "on"
+        }
+    }
+
     fn config(&self, host: usize) -> anyhow::Result<serde_json::Value> {
         let directory = self.directory(host);
         let etcd: Vec<SocketAddr> = (0..HOSTS).map(|host| at(host, 2379)).collect();
         let login = |username| json!({"username": username, "password": plain::PASSWORD});
+        let [ttl, loop_wait, retry_timeout] = self.timers();
+        // pgha with a secret also has TLS and data checksums.
+        let mut parameters = json!({
+            "ssl": "on",
+            "ssl_cert_file": self.certificate.certificate,
+            "ssl_key_file": self.certificate.key,
+        });
+        for (name, value) in self.setup.parameters() {
+            parameters[name] = value.into();
+        }
         Ok(json!({
             "scope": "bench",
             "name": name(host),
             "restapi": {"listen": at(host, REST_API), "connect_address": at(host, REST_API)},
             "etcd3": {"hosts": etcd},
-            "bootstrap": {"dcs": {"postgresql": {"use_pg_rewind": true}}},
+            "bootstrap": {
+                "initdb": ["data-checksums"],
+                "dcs": {
+                    "ttl": ttl,
+                    "loop_wait": loop_wait,
+                    "retry_timeout": retry_timeout,
+                    "synchronous_mode": self.synchronous_mode(),
+                    "postgresql": {
+                        "use_pg_rewind": true,
+                        "remove_data_directory_on_rewind_failure": true,
+                        "parameters": parameters,
+                    },
+                },
+            },
             "postgresql": {
                 "listen": at(host, READ_WRITE),
                 "connect_address": at(host, READ_WRITE),
@@ -105,16 +149,64 @@ impl Patroni {
             .args(ETCD_TIMERS);
         etcd
     }
+
+    async fn members(&self) -> anyhow::Result<Vec<Node>> {
+        let client = Some(self.network.client());
+        let answer = http::get_from(client, at(0, REST_API), "/cluster").await?;
+        Ok(serde_json::from_str::<Topology>(&answer.body)?.members)
+    }
+
+    /// Starts HAProxy on a host, and returns its port, which leads to the primary.
+    pub(super) async fn start_haproxy(&mut self, host: usize) -> anyhow::Result<Target> {
+        let address = at(host, HAPROXY);
+        let mut config = format!(
+            "global\n maxconn 100\n\
+             defaults\n mode tcp\n timeout connect 4s\n timeout client 30m\n timeout server 30m\n\
+             listen primary\n bind {address}\n option httpchk GET /primary\n"
+        );
+        for host in 0..HOSTS {
+            let (name, server) = (name(host), at(host, READ_WRITE));
+            config += &format!(" server {name} {server} check port {REST_API} inter 3s\n");
+        }
+        let file = self.scratch.path().join("haproxy.cfg");
+        std::fs::write(&file, config)?;
+        let mut haproxy = Namespace::command(Some(self.network.host(host)), "haproxy");
+        haproxy
+            .args(["-q", "-db", "-f"])
+            .arg(file)
+            .stdin(Stdio::null());
+        self.services.push(KillOnDrop(haproxy.spawn()?));
+        let port = Target {
+            address,
+            ..self.port(host)?
+        };
+        // HAProxy uses every server in turn until its first check has failed.
+        wait::until("HAProxy", HAPROXY_TIMEOUT, || async {
+            for _ in 0..HOSTS {
+                let is_standby: bool = port.value("SELECT pg_is_in_recovery()").await?;
+                anyhow::ensure!(!is_standby, "it routes to a standby");
+            }
+            Ok(())
+        })
+        .await?;
+        Ok(port)
+    }
 }
 
 impl System for Patroni {
-    const NAME: &str = "Patroni";
     /// A round takes up to a minute.
     const ROUNDS_MAX: usize = 3;
-    /// `loop_wait`.
-    const PERIOD: Duration = Duration::from_secs(10);
 
-    async fn start(plan: &Plan, loop_disks: bool) -> anyhow::Result<Self> {
+    fn period(&self) -> Duration {
+        let [_, loop_wait, _] = self.timers();
+        Duration::from_secs(loop_wait)
+    }
+
+    fn load_host(primary: usize) -> usize {
+        primary
+    }
+
+    async fn start(plan: &Plan, setup: Setup) -> anyhow::Result<Self> {
         let account = Account::detect()?;
         let bin_dir = std::path::absolute(plan.patroni.join("bin"))?;
         let mut patroni = account.command(bin_dir.join("patroni"), None);
@@ -122,18 +214,21 @@ impl System for Patroni {
             "the account postgres cannot run Patroni: run `scripts/install.sh bench`, \
              with PGHA_PATRONI set to a directory that it may read",
         )?;
+        let scratch = Scratch::new(&account)?;
         let mut cluster = Self {
             services: Vec::new(),
             disks: Vec::new(),
             network: Network::new(HOSTS)?,
-            scratch: Scratch::new(&account)?,
+            certificate: Certificate::generate(scratch.path(), &account)?,
+            scratch,
+            setup,
             account,
             bin_dir,
         };
         for host in 0..HOSTS {
             let (account, directory) = (&cluster.account, cluster.directory(host));
             account.create_dir(&directory, 0o700)?;
-            if loop_disks {
+            if setup.loop_disks {
                 cluster.disks.push(LoopDisk::mount(&directory, account)?);
             }
             // JSON is YAML.
@@ -149,10 +244,12 @@ impl System for Patroni {
             let printed = process::run_ok(Command::new(binary).args(arguments))?;
             anyhow::Ok(printed.lines().next().unwrap_or_default().to_owned())
         };
+        let [ttl, loop_wait, retry_timeout] = self.timers();
         Ok(format!(
-            "{}: {}; {}: {}",
+            "{}: synchronous_mode={}, ttl={ttl}, loop_wait={loop_wait}, \
+             retry_timeout={retry_timeout}; {}: {}",
             run(self.bin_dir.join("patroni"), &["--version"])?,
-            run(self.bin_dir.join("python"), &["-c", PRINT_TIMERS])?,
+            self.synchronous_mode(),
             run("etcd".into(), &["--version"])?.replace(" Version:", ""),
             ETCD_TIMERS.join(" "),
         ))
@@ -175,10 +272,17 @@ impl System for Patroni {
         })
     }
 
+    fn postgres(&self, host: usize) -> anyhow::Result<Target> {
+        self.port(host)
+    }
+
     async fn healthy_primary(&self) -> anyhow::Result<usize> {
-        let client = Some(self.network.client());
-        let answer = http::get_from(client, at(0, REST_API), "/cluster").await?;
-        let Topology { members } = serde_json::from_str(&answer.body)?;
+        let members = self.members().await?;
+        let synchronous = members
+            .iter()
+            .filter(|node| node.role.ends_with("_standby"));
+        let expected = if self.setup.quorum_commit { 2 } else { 1 };
+        anyhow::ensure!(synchronous.count() == expected, "{members:?}");
         let streaming = members.iter().filter(|node| node.state == "streaming");
         anyhow::ensure!(streaming.count() == HOSTS - 1, "{members:?}");
         let is_leader = |node: &&Node| node.role == "leader" && node.state == "running";
@@ -186,7 +290,8 @@ impl System for Patroni {
         let primary = (0..HOSTS).find(|host| name(*host) == leader.name);
         let primary = primary.context("an unknown leader")?;
         // etcd has what the members wrote up to `loop_wait` ago.
-        let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+        let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
+                   HAVING bool_or(sync_state IN ('sync', 'quorum'))";
         let streaming: i64 = self.port(primary)?.value(sql).await?;
         anyhow::ensure!(streaming == 2, "{streaming} replicas stream");
         Ok(primary)
@@ -197,11 +302,14 @@ impl System for Patroni {
     }
 
     async fn switchover(&self, from: usize) -> anyhow::Result<()> {
+        let members = self.members().await?;
+        let candidate = members.iter().find(|node| node.role == "sync_standby");
+        let candidate = candidate.context("no synchronous standby")?;
         let binary = self.bin_dir.join("patronictl");
         let mut ctl = self.account.command(binary, Some(self.network.client()));
         ctl.arg("-c").arg(self.config_file(from)).current_dir("/");
         ctl.args(["switchover", "--force", "--leader", &name(from)]);
-        let printed = process::run_ok(ctl.args(["--candidate", &name((from + 1) % HOSTS)]))?;
+        let printed = process::run_ok(ctl.args(["--candidate", &candidate.name]))?;
         anyhow::ensure!(printed.contains("Successfully"), "{printed}");
         Ok(())
     }

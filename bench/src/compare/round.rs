@@ -1,6 +1,7 @@
 //! One fault under load, measured in the same way for every system.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -11,8 +12,11 @@ use pgha_harness::{checker, process, wait};
 use serde::Serialize;
 use tokio::time::sleep;
 
+use super::journal::{self, Change};
+use super::loaded::{Profile, Saturation};
 use super::scenario::{Fault, Scenario};
-use super::system::{HOSTS, System};
+use super::system::{HOSTS, Setup, System};
+use crate::{Plan, idle};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// A permanent fault is ended after this if no failover comes.
@@ -26,6 +30,8 @@ const ROWS: usize = 30;
 pub(super) struct Sample {
     /// The longest time without an acknowledged row that was kept.
     pub(super) gap_s: f64,
+    /// When that gap began, counted from the fault or the switchover command.
+    gap_from_s: f64,
     /// A permanent fault was ended without a failover, so the gap is only a lower bound.
     pub(super) timed_out: bool,
     /// The long-lived session on the primary's host was ended.
@@ -33,6 +39,15 @@ pub(super) struct Sample {
     /// Acknowledged rows that are missing afterwards.
     pub(super) lost_rows: usize,
     pub(super) primary: Primary,
+    /// pgbench's transactions per second before the fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tps: Option<f64>,
+    /// Why a switchover was refused or counts as a failover.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) switchover_error: Option<String>,
+    /// The entries that the round added to pgha's journal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<Vec<Change>>,
 }
 
 /// What became of the primary.
@@ -51,8 +66,28 @@ struct Server {
     pid: i32,
 }
 
-pub(super) async fn wait_healthy(system: &impl System) -> anyhow::Result<()> {
-    wait_for_primary(system, None).await.map(drop)
+/// Starts a cluster, and fills it if it is to be loaded.
+pub(super) async fn start<S: System>(plan: &Plan, setup: Setup) -> anyhow::Result<S> {
+    // The members inherit the limit of open files.
+    idle::raise_limits()?;
+    let system = S::start(plan, setup).await?;
+    let ready = async {
+        let primary = wait_healthy(&system).await?;
+        match setup.load {
+            Some(profile) => profile.initialize(&system, primary).await,
+            None => Ok(()),
+        }
+    };
+    if let Err(error) = ready.await {
+        system.stop(true);
+        return Err(error);
+    }
+    Ok(system)
+}
+
+/// Waits for a healthy cluster, and returns the primary's host.
+pub(super) async fn wait_healthy(system: &impl System) -> anyhow::Result<usize> {
+    Ok(wait_for_primary(system, None).await?.host)
 }
 
 /// Waits for a healthy cluster whose primary is not `former`.
@@ -141,25 +176,53 @@ impl Clients {
 pub(super) async fn run<S: System>(
     system: &mut S,
     scenario: Scenario,
+    load: Option<Profile>,
     number: i32,
 ) -> anyhow::Result<Sample> {
     let before = wait_for_primary(system, None).await?;
+    let known = system.history().await?.unwrap_or_default();
     let clients = Clients::start(system, before.host, number).await?;
-    sleep(S::PERIOD.mul_f64(rand::random())).await;
+    sleep(system.period().mul_f64(rand::random())).await;
+    let (mut saturation, mut tps) = (None, None);
+    if let Some(profile) = load {
+        let running = saturation.insert(Saturation::start(system, before.host, profile).await?);
+        sleep(Duration::from_secs(profile.warm_up_seconds)).await;
+        tps = Some(running.tps().await?);
+    }
     let (began, fault) = (Instant::now(), scenario.fault(before.host));
-    let timed_out = inject(system, fault, before, &clients).await?;
-    let must_change = matches!(fault, Fault::Crash | Fault::Switchover);
+    let is_switchover = matches!(fault, Fault::Switchover);
+    let (timed_out, mut switchover_error) = match inject(system, fault, before, &clients).await {
+        Err(error) if is_switchover => (false, Some(format!("{error:#}"))),
+        injected => (injected?, None),
+    };
+    let must_change = matches!(fault, Fault::Crash) || is_switchover && switchover_error.is_none();
     wait_for_primary(system, must_change.then_some(before)).await?;
     sleep(SETTLE_DELAY).await;
     let after = wait_for_primary(system, None).await?;
     clients.await_writes().await?;
     let session_ended = after != before || clients.session_ended().await?;
     let rows = clients.rows();
-    drop(clients);
+    drop((clients, saturation));
     let present = checker::read_rows(&system.port(after.host)?).await?;
     let (gap, lost_rows) = gap_and_loss(&rows, &present, began)?;
+    let changes = system
+        .history()
+        .await?
+        .map(|all| journal::changes_since(&known, all));
+    if is_switchover
+        && changes
+            .as_deref()
+            .is_some_and(|it| !journal::is_switchover(it))
+    {
+        switchover_error.get_or_insert_with(|| "the journal shows a failover".to_owned());
+    }
+    let seconds = |time: Duration| time.as_millis() as f64 / 1000.0;
     Ok(Sample {
-        gap_s: gap.as_millis() as f64 / 1000.0,
+        gap_s: seconds(gap.end - gap.start),
+        gap_from_s: seconds(gap.start.saturating_duration_since(began)),
+        tps,
+        switchover_error,
+        changes,
         timed_out,
         session_ended,
         lost_rows,
@@ -218,13 +281,15 @@ fn gap_and_loss(
     rows: &[(Instant, Attempt)],
     present: &BTreeSet<(i32, i64)>,
     since: Instant,
-) -> anyhow::Result<(Duration, usize)> {
+) -> anyhow::Result<(Range<Instant>, usize)> {
     let is_kept = |row: &Attempt| present.contains(&(row.writer, row.number));
     let kept = rows.iter().filter(|(_, row)| is_kept(row));
     let mut times: Vec<Instant> = kept.map(|(at, _)| *at).collect();
     times.sort_unstable();
     let later = times.windows(2).filter(|pair| pair[1] > since);
-    let gap = later.map(|pair| pair[1] - pair[0]).max();
+    let gap = later
+        .map(|pair| pair[0]..pair[1])
+        .max_by_key(|gap| gap.end - gap.start);
     Ok((gap.context("no row was kept")?, rows.len() - times.len()))
 }
 
@@ -253,7 +318,7 @@ mod tests {
         let rows = [(0, 1), (9, 2), (11, 3), (12, 4), (13, 5)].map(row);
         let present = [1, 2, 4, 5].map(|number| (1, number)).into();
         let measured = gap_and_loss(&rows, &present, at(10))?;
-        assert_eq!(measured, (Duration::from_secs(3), 1));
+        assert_eq!(measured, (at(9)..at(12), 1));
         Ok(())
     }
 }

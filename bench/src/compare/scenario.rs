@@ -33,6 +33,9 @@ pub(crate) enum Scenario {
     Latency,
     LatencyHostLoss,
     HungDisk,
+    LoadedCrash,
+    LoadedHostLoss,
+    LoadedSwitchover,
 }
 
 /// What is done to a cluster.
@@ -68,14 +71,17 @@ impl Scenario {
             Self::Latency => "round trips of 300 ms",
             Self::LatencyHostLoss => "host loss with round trips of 300 ms",
             Self::HungDisk => "primary's disk hangs",
+            Self::LoadedCrash => "crash of PostgreSQL, loaded",
+            Self::LoadedHostLoss => "loss of the primary's host, loaded",
+            Self::LoadedSwitchover => "switchover, loaded",
         }
     }
 
     pub(super) const fn fault(self, primary: usize) -> Fault {
         match self {
-            Self::Crash => Fault::Crash,
-            Self::HostLoss => Fault::HostLoss(None),
-            Self::PlannedSwitchover => Fault::Switchover,
+            Self::Crash | Self::LoadedCrash => Fault::Crash,
+            Self::HostLoss | Self::LoadedHostLoss => Fault::HostLoss(None),
+            Self::PlannedSwitchover | Self::LoadedSwitchover => Fault::Switchover,
             Self::Blip1 => Fault::Timed(Hiccup::Blip, 1_000),
             Self::Blip5 => Fault::Timed(Hiccup::Blip, 5_000),
             Self::Blip20 => Fault::Timed(Hiccup::Blip, 20_000),
@@ -94,6 +100,13 @@ impl Scenario {
 
     /// Returns true for the rows that get several rounds. The others mostly wait, and get one.
     pub(super) const fn is_repeated(self) -> bool {
-        matches!(self, Self::Crash | Self::HostLoss | Self::PlannedSwitchover)
+        matches!(self, Self::Crash | Self::HostLoss | Self::PlannedSwitchover) || self.is_loaded()
+    }
+
+    pub(crate) const fn is_loaded(self) -> bool {
+        matches!(
+            self,
+            Self::LoadedCrash | Self::LoadedHostLoss | Self::LoadedSwitchover
+        )
     }
 }

@@ -1,34 +1,91 @@
 //! The interface that the comparison needs from an HA manager, and its implementation for pgha.
 
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::ValueEnum;
 use pgha_harness::hiccup::Hosts;
 use pgha_harness::sql::Target;
+use pgha_harness::status::HistoryEntry;
 use pgha_harness::{Cluster, ClusterOptions, process};
+use serde::Serialize;
 
+use super::loaded::Profile;
 use crate::Plan;
 
 /// The number of hosts of each cluster.
 pub(super) const HOSTS: usize = 3;
 
+/// An HA manager with its settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum SystemName {
+    /// pgha with its default, synchronous replication.
+    Pgha,
+    /// pgha with `sync.mode=async`.
+    PghaAsync,
+    /// Patroni in synchronous mode, with its default timers.
+    Patroni,
+    /// Patroni in synchronous mode, with the lowest timers that it accepts.
+    PatroniFast,
+}
+
+impl fmt::Display for SystemName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
+
+/// The configuration of a new cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Setup {
+    pub(super) name: SystemName,
+    pub(super) load: Option<Profile>,
+    pub(super) loop_disks: bool,
+    /// Patroni's commits wait for either standby, as pgha's do, instead of a designated one.
+    pub(super) quorum_commit: bool,
+}
+
+impl Setup {
+    pub(super) const fn loaded(name: SystemName, plan: &Plan) -> Self {
+        Self {
+            name,
+            load: Some(plan.profile),
+            loop_disks: false,
+            quorum_commit: false,
+        }
+    }
+
+    pub(super) fn parameters(self) -> impl Iterator<Item = (&'static str, String)> {
+        self.load.into_iter().flat_map(Profile::parameters)
+    }
+}
+
 /// A cluster of three hosts, which are given by index.
 pub(super) trait System: Sized {
-    const NAME: &str;
     /// The most rounds of a crash, host loss or switchover.
     const ROUNDS_MAX: usize;
+
     /// Faults come at a random time within this, so that they meet every phase of the manager's
     /// timers.
-    const PERIOD: Duration;
-
+    fn period(&self) -> Duration;
+    /// The host to whose port pgbench and the idle sessions connect.
+    fn load_host(primary: usize) -> usize;
     /// Starts the processes of a new cluster.
-    async fn start(plan: &Plan, loop_disks: bool) -> anyhow::Result<Self>;
+    async fn start(plan: &Plan, setup: Setup) -> anyhow::Result<Self>;
     /// Versions and timers.
     async fn describe(&self) -> anyhow::Result<String>;
     fn hosts(&self) -> anyhow::Result<Hosts<'_>>;
     /// Port 5432 of a host, from the clients' namespace.
     fn port(&self, host: usize) -> anyhow::Result<Target>;
-    /// The primary's host; an error unless both replicas stream.
+    /// PostgreSQL itself on a host.
+    fn postgres(&self, host: usize) -> anyhow::Result<Target>;
+    /// pgha's journal; `None` for another system.
+    async fn history(&self) -> anyhow::Result<Option<Vec<HistoryEntry>>> {
+        Ok(None)
+    }
+    /// The primary's host; an error unless both replicas stream, synchronously if so configured.
     async fn healthy_primary(&self) -> anyhow::Result<usize>;
     fn postmaster_pid(&self, host: usize) -> anyhow::Result<i32>;
     async fn switchover(&self, from: usize) -> anyhow::Result<()>;
@@ -42,14 +99,27 @@ pub(super) trait System: Sized {
 pub(super) struct Pgha(Cluster);
 
 impl System for Pgha {
-    const NAME: &str = "pgha";
     const ROUNDS_MAX: usize = usize::MAX;
-    const PERIOD: Duration = Duration::from_millis(500);
 
-    async fn start(plan: &Plan, loop_disks: bool) -> anyhow::Result<Self> {
+    fn period(&self) -> Duration {
+        Duration::from_millis(500)
+    }
+
+    /// A replica's, as for most clients that may use any member.
+    fn load_host(primary: usize) -> usize {
+        (primary + 1) % HOSTS
+    }
+
+    async fn start(plan: &Plan, setup: Setup) -> anyhow::Result<Self> {
         let options = ClusterOptions::with_default_sizes(HOSTS).with_small_sizes();
         let mut options = options.in_namespaces().with_secret();
-        options.loop_disks = loop_disks;
+        options.loop_disks = setup.loop_disks;
+        if setup.name == SystemName::PghaAsync {
+            options = options.initial("sync.mode", "async");
+        }
+        for (name, value) in setup.parameters() {
+            options = options.initial(&format!("postgres.parameters.{name}"), value);
+        }
         if let Some(lease_ms) = plan.lease_ms {
             options = options.initial("lease_ms", lease_ms);
         }
@@ -81,11 +151,22 @@ impl System for Pgha {
         self.0.read_write(&self.0.members[host].name)
     }
 
+    fn postgres(&self, host: usize) -> anyhow::Result<Target> {
+        self.0.direct(&self.0.members[host].name)
+    }
+
+    async fn history(&self) -> anyhow::Result<Option<Vec<HistoryEntry>>> {
+        self.0.history().await.map(Some)
+    }
+
     async fn healthy_primary(&self) -> anyhow::Result<usize> {
         let status = self.0.status().await?;
         if let Some(problem) = status.unhealthy_reason(&self.0.names()) {
             anyhow::bail!(problem);
         }
+        let sync = &status.sync;
+        let is_synchronous = sync.keeps_commits && sync.standbys.len() == HOSTS - 1;
+        anyhow::ensure!(is_synchronous || sync.mode == "async", "{sync:?}");
         self.0.index(&status.primary.context("no primary")?)
     }
 

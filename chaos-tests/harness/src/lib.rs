@@ -26,6 +26,7 @@ pub mod mix;
 pub mod nemesis;
 pub mod netns;
 pub mod options;
+pub mod pgbench;
 pub mod plain;
 pub mod process;
 pub mod reader;
