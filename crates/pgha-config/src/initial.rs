@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use pgha_core::Settings;
-use pgha_core::settings::PARAMETER_PREFIX;
+use pgha_core::settings::{PARAMETER_PREFIX, ROLE_PREFIX, SyncMode, waits_for_replicas};
 use pgha_data::config::{ParameterTrust, UserParameters};
 use pgha_input::pair;
 
 use crate::error::ConfigError;
+use crate::postgres::PostgresConfig;
 use crate::resolver::Resolver;
 
 const KEY: &str = "initial";
@@ -59,6 +60,27 @@ pub(crate) fn if_given<'a>(
     let mut given = resolver.items(KEY).iter();
     let is_given = given.any(|item| item.trim_start().starts_with(key));
     initial.as_ref().ok().filter(|_| is_given)
+}
+
+/// Returns `async` if a primary would run with a `synchronous_commit` that waits for no standby.
+pub(crate) fn implied_sync_mode(initial: &Settings, postgres: &PostgresConfig) -> Option<SyncMode> {
+    const NAME: &str = "synchronous_commit";
+    let (suffix, of_replicas) = (format!(".{NAME}"), format!("{ROLE_PREFIX}replica."));
+    let scoped = initial.scoped_parameters.iter();
+    let scoped = scoped.filter(|(key, _)| key.ends_with(&suffix) && !key.starts_with(&of_replicas));
+    let shared = scoped
+        .map(|(_, value)| value)
+        .chain(initial.postgres_parameters.get(NAME));
+    // `initdb --set` writes to `postgresql.conf`.
+    let of_initdb = postgres.initdb.args.iter();
+    let of_initdb = of_initdb.filter_map(|argument| argument.split_once(NAME)?.1.strip_prefix('='));
+    let mut values = shared
+        .map(String::as_str)
+        .chain(postgres.parameters.get(NAME))
+        .chain(of_initdb);
+    values
+        .any(|value| !waits_for_replicas(value))
+        .then_some(SyncMode::Async)
 }
 
 /// Tolerates invalid initial settings if the member already has a store: an earlier release may

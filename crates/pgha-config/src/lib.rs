@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::free_space::Reserve;
-use pgha_core::settings::Sizes;
+use pgha_core::settings::{Sizes, SyncMode};
 use pgha_core::{Addresses, MemberName, Settings};
 use pgha_runtime::environment::host_name;
 use pgha_runtime::logging::LogConfig;
@@ -111,6 +111,10 @@ pub struct Config {
     pub client_addresses: Option<bool>,
     /// How a new cluster's memory settings are sized, if set explicitly.
     pub sizes: Option<Sizes>,
+    /// A new cluster's `sync.mode`, if set explicitly or implied by `synchronous_commit`.
+    pub sync_mode: Option<SyncMode>,
+    /// Whether the file was written for Patroni, which replicates asynchronously by default.
+    pub is_patroni: bool,
     /// Why the initial settings are invalid. Irrelevant once the cluster exists.
     pub initial_error: Option<String>,
     /// The lease is no longer renewed once the agent loop has stalled for this long.
@@ -150,6 +154,7 @@ impl Config {
             patroni::translate_member_slots(&mut given);
         }
         let mut config = parse::parse(given, env, path.as_deref())?;
+        config.is_patroni = content.is_patroni;
         content.overridden.retain(|key, _| !flags.contains_key(key));
         patroni::refuse_moved_data(&config, &content.overridden)?;
         if !content.irrelevant.is_empty() {

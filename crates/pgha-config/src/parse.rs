@@ -72,12 +72,14 @@ pub(crate) fn parse(
     let if_given = |key| initial::if_given(resolver, &initial, key);
     let client_addresses = if_given("proxy.client_addresses").map(|it| it.client_addresses);
     let sizes = if_given("sizes").map(|it| it.sizes);
+    let sync_mode = if_given("sync.mode").map(|it| it.sync_mode);
     let by_address = client_addresses != Some(false);
     let members = (is_new && !by_address).then_some(members.as_slice());
     postgres::check_hba(&postgres, members, is_new)?;
     let initial = initial.and_then(|new| postgres::check_initial(&new, members).map(|()| new));
     let (initial, initial_error) =
         initial::ignore_error_if_formed(initial, &data_dir.join(RAFT_DIR))?;
+    let sync_mode = sync_mode.or_else(|| initial::implied_sync_mode(&initial, &postgres));
     let (secrets, secret_file) = secret::cluster_secrets(resolver)?;
     let tls = parse_certificate(resolver, &name)?;
     let mut config = Config {
@@ -107,6 +109,8 @@ pub(crate) fn parse(
         initial,
         client_addresses,
         sizes,
+        sync_mode,
+        is_patroni: false,
         initial_error,
         agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,
         primary_hang: resolver.millis("primary_hang_ms", 1000..=600_000)?,

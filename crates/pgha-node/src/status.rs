@@ -116,6 +116,14 @@ pub fn sync_status(view: &StateView, reports: &LatestReports) -> v1::SyncStatus 
     }
 }
 
+/// Whether the cluster is in `sync` mode, but has no second data member or WAL receiver to wait for.
+/// That is the normal state of a single server.
+pub fn commits_alone(state: &ClusterState) -> bool {
+    state.settings.sync_mode == SyncMode::Sync
+        && state.data_members().count() == 1
+        && state.receiver().is_none()
+}
+
 /// Reports that the primary's `synchronous_commit` defeats `sync.mode`. `settings set` rejects such
 /// a value, but it can also come from PostgreSQL's own files or a member's configuration.
 pub fn bypassed_standbys(state: &ClusterState, reports: &LatestReports) -> Option<Finding> {
@@ -126,7 +134,8 @@ pub fn bypassed_standbys(state: &ClusterState, reports: &LatestReports) -> Optio
     let value = running
         .or_else(|| report?.own_parameters.get(NAME).cloned())
         .or_else(|| Some(state.parameter_of(primary, NAME)?.1))?;
-    (mode != SyncMode::Async && !waits_for_replicas(&value)).then(|| Finding {
+    let expects_standbys = mode != SyncMode::Async && !commits_alone(state);
+    (expects_standbys && !waits_for_replicas(&value)).then(|| Finding {
         text: format!(
             "sync.mode is {}, but commits are not waiting for any replica, because {primary} runs \
              with {NAME} = {value}",
@@ -135,7 +144,7 @@ pub fn bypassed_standbys(state: &ClusterState, reports: &LatestReports) -> Optio
         hint: format!(
             "remove {NAME} = {value} from where `pgha-ctl settings show` lists it, or else run \
              `ALTER SYSTEM RESET {NAME}` on {primary} and check its postgresql.conf; then run \
-             `pgha-ctl reload`"
+             `pgha-ctl reload`. To keep the parameter, set sync.mode=async"
         ),
     })
 }

@@ -220,3 +220,46 @@ fn usual_mistakes_are_explained() {
         sync: {mode: sync}                 => `sync` is a cluster setting";
     assert_refuses(table, |file| load(PEERS, &[], file));
 }
+
+#[test]
+fn local_commits_imply_asynchronous_replication() {
+    for (given, expected) in [
+        ("", None),
+        ("--initial sync.count=2", None),
+        ("--initial sync.mode=async", Some("async")),
+        (
+            "--initial postgres.parameters.Synchronous_Commit=OFF",
+            Some("async"),
+        ),
+        (
+            "--initial postgres.parameters.synchronous_commit=remote_apply",
+            None,
+        ),
+        (
+            "--initial postgres.role.primary.synchronous_commit=local",
+            Some("async"),
+        ),
+        (
+            "--initial postgres.role.replica.synchronous_commit=off",
+            None,
+        ),
+        (
+            "--initial postgres.member.n2.synchronous_commit=0",
+            Some("async"),
+        ),
+        ("--initdb-args=--set=synchronous_commit=off", Some("async")),
+        ("--pg-parameters synchronous_commit=off", Some("async")),
+        (
+            "--pg-parameters synchronous_commit=off --initial sync.mode=strict",
+            Some("strict"),
+        ),
+    ] {
+        let config = flags(&format!("{PEERS} {given}")).expect(given);
+        assert_eq!(
+            config.sync_mode.map(pgha_core::settings::SyncMode::as_str),
+            expected,
+            "{given}"
+        );
+        assert!(!config.is_patroni);
+    }
+}

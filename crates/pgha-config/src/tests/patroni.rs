@@ -65,6 +65,7 @@ fn patroni_file_is_translated() {
     assert_eq!(parameters["work_mem"], "8MB");
     assert_eq!(parameters.len(), 2);
     assert_eq!(config.initial.max_lag_on_failover, 1 << 20);
+    assert!(config.is_patroni);
     let own = config.postgres.parameters.get("shared_preload_libraries");
     assert_eq!(own, Some("pg_stat_statements"));
     assert_eq!(config.postgres.initdb.args, ["--encoding=UTF8"]);

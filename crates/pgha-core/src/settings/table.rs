@@ -192,7 +192,11 @@ settings! {
     #[serde(skip_serializing_if = "is_default")]
     sync_mode: SyncMode = SyncMode::Async,
         "sync.mode", Word(SyncMode::WORDS), Level::FIRST,
-        "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always)";
+        "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always). New clusters use `sync`";
+    /// Whether this cluster's default for `sync.mode` is `sync`. Fixed at formation, and needs
+    /// [`Level::FIFTH`].
+    #[serde(skip_serializing_if = "is_false")]
+    sync_by_default: bool = false;
     #[serde(skip_serializing_if = "is_default")]
     read_mode: ReadMode = ReadMode::Any,
         "read.mode", Word(ReadMode::WORDS), Level::SECOND,

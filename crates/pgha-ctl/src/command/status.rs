@@ -257,6 +257,11 @@ fn describe_sync(status: &Status) -> Option<String> {
     if matches!(sync.mode.as_str(), "" | "async") || status.primary.is_none() || !status.quorum {
         return None;
     }
+    // A single server has no standby to miss.
+    let data_members = status.members.iter().filter(|it| it.kind != "witness");
+    if sync.mode == "sync" && sync.receiver.is_none() && data_members.count() == 1 {
+        return None;
+    }
     let unconfirmed = match sync.unconfirmed {
         0 => String::new(),
         count => format!("; commits that stopped waiting and may be lost: {count}"),

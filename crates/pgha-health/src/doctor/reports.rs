@@ -100,7 +100,12 @@ pub(super) fn check(joined: &Joined, findings: &mut Findings) {
     }
     let bypassed = status::bypassed_standbys(state, &latest);
     let sync = status::sync_status(&view, &latest);
-    check_commit_durability(&sync, bypassed.as_ref(), findings);
+    if status::commits_alone(state) {
+        let text = "commits exist on one host only, because the cluster has one data member";
+        findings.add(CheckStatus::Ok, "commits", text, "");
+    } else {
+        check_commit_durability(&sync, bypassed.as_ref(), findings);
+    }
     if bypassed.is_none() {
         check_wal_receiver(state, findings);
     }

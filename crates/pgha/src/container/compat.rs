@@ -82,6 +82,13 @@ impl Compat {
         Ok(found)
     }
 
+    /// Returns true if `CONFIGS` asks for synchronous standbys. Otherwise the legacy images
+    /// replicate asynchronously.
+    pub(super) fn is_synchronous(&self) -> bool {
+        let mut parameters = self.parameters.iter();
+        parameters.any(|(name, value)| name == "synchronous_standby_names" && !value.is_empty())
+    }
+
     fn read(node: &Node<'_>) -> anyhow::Result<Option<Self>> {
         let mut compat = Self::default();
         if node::is_postdock(|name| node.var(name).is_some()) {

@@ -97,8 +97,13 @@ fn exec_sidecar(command: &[OsString], given: Vec<(String, String)>) -> anyhow::R
         let error = reexec.arg("container").args(command).exec();
         return Err(error).context("could not restart as user postgres");
     }
-    let compat = Compat::detect(&variables)?.unwrap_or_default();
+    let compat = Compat::detect(&variables)?;
+    let implies_async = compat.as_ref().is_some_and(|it| !it.is_synchronous());
+    let compat = compat.unwrap_or_default();
     variables.set_defaults(compat.variables.clone());
+    if implies_async {
+        variables.default_to_async();
+    }
     let (member_dir, lock) = directories::claim(&variables)?;
     let has_data =
         existing::move_existing_data(&variables.data(), &variables.major(), &member_dir)?;

@@ -98,6 +98,18 @@ impl Variables {
         }
     }
 
+    /// Makes a new cluster asynchronous, unless the user has chosen a mode.
+    pub(super) fn default_to_async(&mut self) {
+        let initial = match self.get("PGHA_INITIAL") {
+            Some(given) if given.contains("sync.mode") => return,
+            Some(given) => format!("{given}\nsync.mode=async"),
+            // The variable would replace the file's initial settings.
+            None if self.get("PGHA_CONFIG").is_some() => return,
+            None => "sync.mode=async".to_owned(),
+        };
+        self.0.insert("PGHA_INITIAL".to_owned(), initial);
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
         self.0.iter()
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_core::command::Create;
-use pgha_core::settings::{KEYS, Sizes};
+use pgha_core::settings::{KEYS, Sizes, SyncMode};
 use pgha_core::{Command, Level, Secret, Settings};
 use pgha_data::config::memory_tuning::Memory;
 use pgha_data::existing::RESTORED_PREFIX;
@@ -107,7 +107,20 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
             if has_third_level && agreed.adopted.is_none() {
                 settings.sizes = context.node.config.sizes.unwrap_or_else(default_sizes);
             }
-            merge_adopted_settings(&mut settings, agreed.parameters);
+            let (config, mut adopted) = (&context.node.config, agreed.parameters);
+            if config.sync_mode.is_some() {
+                // Otherwise a configured `async` would count as unset.
+                adopted.remove(&format!("{RESTORED_PREFIX}sync.mode"));
+            }
+            merge_adopted_settings(&mut settings, adopted);
+            // Adopted and restored data keep their mode. With a member of an earlier release, the
+            // mode must not depend on which member writes this entry.
+            let has_mode =
+                config.sync_mode.is_some() || config.is_patroni || agreed.adopted.is_some();
+            if !has_mode && agreed.level >= Level::FIFTH {
+                settings.sync_mode = SyncMode::Sync;
+                settings.sync_by_default = true;
+            }
             let create = Create {
                 cluster: binding.cluster,
                 cluster_id: binding.cluster_id,

@@ -72,27 +72,29 @@ pub(super) fn ask(
     Ok(secrets)
 }
 
-/// A fast failover loses the last asynchronous commits, so a new cluster with replicas is offered
-/// `sync.mode=sync`.
+/// Lets the operator of a new cluster with replicas decline synchronous replication. Either answer
+/// is written to the configuration, so that it also applies to adopted data.
 fn propose_sync(
     config: &mut ConfigArgs,
     question: &mut impl FnMut(&str, Echo) -> io::Result<String>,
 ) -> anyhow::Result<()> {
     let mut initial = config.get("initial").unwrap_or_default().to_vec();
     let has_replicas = config.get("peers").is_some_and(|peers| peers.len() > 1);
-    if !has_replicas || initial.iter().any(|it| it.contains("sync.mode")) {
+    let own = config.get("postgres.parameters").unwrap_or_default();
+    let decides = |it: &String| it.contains("sync.mode") || it.contains("synchronous_commit");
+    if !has_replicas || initial.iter().chain(own).any(decides) {
         return Ok(());
     }
     let text = "Enable synchronous replication (sync.mode=sync), so that commits wait for a \
                 replica and are not lost in a failover? [Y/n]";
-    loop {
+    let mode = loop {
         match question(text, Echo::On)?.to_ascii_lowercase().as_str() {
-            "" | "y" | "yes" => break,
-            "n" | "no" => return Ok(()),
+            "" | "y" | "yes" => break "sync",
+            "n" | "no" => break "async",
             _ => {}
         }
-    }
-    initial.push("sync.mode=sync".to_owned());
+    };
+    initial.push(format!("sync.mode={mode}"));
     config.set("initial", initial);
     Ok(())
 }
@@ -213,7 +215,7 @@ mod tests {
     fn a_new_cluster_with_replicas_is_offered_synchronous_commits() {
         for (typed, expected) in [
             ("a\na=a,b=b\n\n\n", "sync.mode=sync"),
-            ("a\na=a,b=b\n\nmaybe\nN\n", ""),
+            ("a\na=a,b=b\n\nmaybe\nN\n", "sync.mode=async"),
             ("a\na=a\n\n\n", ""),
             ("a\nb.example.com\n\n\n", ""),
         ] {

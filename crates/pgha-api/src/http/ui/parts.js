@@ -24,8 +24,9 @@ export const troubles = (data) => data.troubles.map(({ level, members, what, way
     way_out && element("p", {}, sentence(way_out)),
   ]));
 
-function commits({ mode, standbys, count: number, keeps_commits, receiver }) {
+function commits({ mode, standbys, count: number, keeps_commits, receiver }, all) {
   if (mode === "async" || mode === "") return "asynchronous";
+  if (all.filter((member) => member.kind !== "witness").length === 1) return "no replicas";
   if (!keeps_commits) return "degraded to asynchronous";
   return `synchronous, ${number} of ${standbys.join(", ")}${receiver ? ` and ${receiver}` : ""}`;
 }
@@ -36,7 +37,7 @@ const pairs = (all) => all.filter(Boolean).map(([name, value, kind]) =>
 export function facts({ status }) {
   return pairs([
     ["Quorum", status.quorum ? "yes" : `lost for ${span(status.stale_ms)}`, status.quorum ? null : "bad"],
-    status.primary && ["Replication", commits(status.sync)],
+    status.primary && ["Replication", commits(status.sync, status.members)],
     ["Timeline", dash(status.timeline)],
     ["Epoch", dash(status.epoch)],
     status.switchover_at && ["Switchover", `${status.switchover_to ? `to ${status.switchover_to} ` : ""}${moment(status.switchover_at * 1000)}`],

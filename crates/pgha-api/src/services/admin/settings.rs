@@ -202,7 +202,11 @@ async fn propose_and_wait(raft: &RaftNode, command: Command) -> Result<bool, Sta
 pub(super) fn settings(joined: &Joined) -> v1::SettingsReply {
     let view = joined.raft.state().borrow().clone();
     let settings = &view.state.settings;
-    let defaults = Settings::default().values();
+    let defaults = Settings {
+        sync_mode: resolve::default_sync_mode(settings),
+        ..Settings::default()
+    };
+    let defaults = defaults.values();
     let mut values = settings.values();
     // Members of an older version have no such setting, and it cannot be set before they are
     // upgraded.

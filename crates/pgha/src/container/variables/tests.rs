@@ -76,3 +76,16 @@ fn a_password_may_be_in_a_file_and_is_needed() {
     let trust = variables(&[("POSTGRES_HOST_AUTH_METHOD", "trust")]);
     assert!(!trust.expect("variables").needs_password());
 }
+
+#[test]
+fn a_legacy_container_is_asynchronous_unless_a_mode_is_given() {
+    for (given, expected) in [
+        ("", "sync.mode=async"),
+        ("use_slots=false", "use_slots=false\nsync.mode=async"),
+        ("sync.mode=strict", "sync.mode=strict"),
+    ] {
+        let mut found = variables(&[("PGHA_INITIAL", given)]).expect("variables");
+        found.default_to_async();
+        assert_eq!(found.get("PGHA_INITIAL"), Some(expected));
+    }
+}

@@ -18,7 +18,14 @@ pub(in crate::services::admin) async fn resolve(
 ) -> Result<Settings, Status> {
     let current = &state.settings;
     let changed = current.changed(&request.values, &request.unset);
-    let changed = changed.map_err(refused)?;
+    let mut changed = changed.map_err(refused)?;
+    let names_mode = request.values.contains_key("sync.mode");
+    if !names_mode && request.unset.iter().any(|key| key == "sync.mode") {
+        changed.sync_mode = default_sync_mode(current);
+    }
+    // The default mode never blocks commits, so it is no reason to refuse other settings. `status`
+    // and `doctor` report if commits wait for no standby.
+    let is_default_mode = !names_mode && changed.sync_mode == default_sync_mode(current);
     check_parameters(server, current, &changed).await?;
     check_scoped(server, state, &changed)
         .await
@@ -28,9 +35,12 @@ pub(in crate::services::admin) async fn resolve(
         ..state.clone()
     };
     let of_standbys = ["sync.mode", "sync.count", "sync.site"];
-    if of_standbys
-        .iter()
-        .any(|key| request.values.contains_key(*key))
+    let standbys = |it: &Settings| (it.sync_mode, it.sync_count, it.sync_site);
+    if !is_default_mode
+        && standbys(&changed) != standbys(current)
+        && of_standbys
+            .iter()
+            .any(|key| request.values.contains_key(*key))
         && let Some(lacks) = new_lines().standby_shortage()
     {
         return Err(refused(format!(
@@ -42,9 +52,11 @@ pub(in crate::services::admin) async fn resolve(
                     synchronous standby; change both together";
         return Err(refused(text));
     }
-    if let Some(why) = changed
-        .commit_conflict()
-        .filter(|_| current.commit_conflict().is_none())
+    let is_new_conflict = current.commit_conflict().is_none()
+        || current.sync_by_default && changed.sync_mode != current.sync_mode;
+    if !is_default_mode
+        && is_new_conflict
+        && let Some(why) = changed.commit_conflict()
     {
         return Err(refused(why));
     }
@@ -58,6 +70,14 @@ pub(in crate::services::admin) async fn resolve(
     }
     command(state, &changed, "")?;
     Ok(changed)
+}
+
+/// The value to which `sync.mode` is reset in this cluster.
+pub(super) const fn default_sync_mode(settings: &Settings) -> SyncMode {
+    match settings.sync_by_default {
+        true => SyncMode::Sync,
+        false => SyncMode::Async,
+    }
 }
 
 /// Why `proxy.client_addresses`, which lets HBA rules match client addresses, cannot be turned on
@@ -178,5 +198,45 @@ mod tests {
             let resolved = resolved(&current, &[set], unset).await;
             assert_eq!(resolved.is_ok(), is_valid, "{set:?}");
         }
+    }
+
+    fn with_mode(sync_mode: SyncMode, sync_by_default: bool) -> ClusterState {
+        let settings = Settings {
+            sync_mode,
+            sync_by_default,
+            ..Settings::default()
+        };
+        ClusterState {
+            settings,
+            level: pgha_core::Level::KNOWN,
+            ..ClusterState::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn the_mode_is_reset_to_the_default_that_the_cluster_was_formed_with() {
+        for (by_default, expected) in [(true, SyncMode::Sync), (false, SyncMode::Async)] {
+            let current = with_mode(SyncMode::Strict, by_default);
+            let reset = resolved(&current, &[], &["sync.mode"]).await;
+            assert_eq!(reset.expect("valid").sync_mode, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_chosen_mode_conflicts_with_local_commits() {
+        let off = ("postgres.parameters.synchronous_commit", "off");
+        for chosen in [
+            with_mode(SyncMode::Sync, false),
+            with_mode(SyncMode::Strict, true),
+        ] {
+            resolved(&chosen, &[off], &[]).await.expect_err("chosen");
+        }
+        let mut current = with_mode(SyncMode::Sync, true);
+        let both = resolved(&current, &[off, ("sync.mode", "sync")], &[]).await;
+        both.expect_err("chosen in the same change");
+        current.settings = resolved(&current, &[off], &[]).await.expect("the default");
+        assert_eq!(current.settings.sync_mode, SyncMode::Sync);
+        let strict = resolved(&current, &[("sync.mode", "strict")], &[]).await;
+        strict.expect_err("chosen afterwards");
     }
 }
