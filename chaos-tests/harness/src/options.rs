@@ -99,6 +99,12 @@ impl ClusterOptions {
         self
     }
 
+    /// With `sync.mode=async`, for tests in which a primary acknowledges commits that no replica
+    /// has.
+    pub fn asynchronous(self) -> Self {
+        self.initial("sync.mode", "async")
+    }
+
     /// With one more flag for every member.
     pub fn flag(mut self, flag: &str, value: &str) -> Self {
         self.flags.extend([flag.to_owned(), value.to_owned()]);

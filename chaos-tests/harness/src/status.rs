@@ -108,6 +108,14 @@ impl Status {
             .or_else(|| (voters != *names).then(|| format!("voters are {voters:?}, not {names:?}")))
     }
 
+    /// Returns true if the cluster is synchronous, and a replica is not a synchronous standby.
+    pub fn lacks_standby(&self) -> bool {
+        let sync = &self.sync;
+        let mut replicas = self.members.iter().filter(|it| it.role == "replica");
+        sync.mode != "async"
+            && replicas.any(|it| !sync.keeps_commits || !sync.standbys.contains(&it.name))
+    }
+
     /// Like `unhealthy_reason`, for the named members while the others are down.
     pub fn unhealthy_reason_among(&self, names: &BTreeSet<String>) -> Option<String> {
         let Some(primary) = &self.primary else {

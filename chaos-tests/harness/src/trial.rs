@@ -46,6 +46,7 @@ pub async fn assert_survives(
 ) -> anyhow::Result<()> {
     let victim = fault.victim(cluster).await?;
     let before = primary_and_timeline(cluster).await?;
+    let keeps_commits = cluster.status().await?.sync.keeps_commits;
     let targets = ports_for(cluster, fault, &victim)?;
     let load = Load::start(LoadOptions::new(writer, targets)).await?;
     load.wait_for_rows(60, RECOVERY_TIMEOUT).await?;
@@ -65,7 +66,7 @@ pub async fn assert_survives(
     let record = load.stop().await?;
     cluster.wait_converged(CONVERGE_TIMEOUT).await?;
     let after = primary_and_timeline(cluster).await?;
-    check_rows(cluster, record, before == after).await
+    check_rows(cluster, record, keeps_commits || before == after).await
 }
 
 /// Who is primary on which timeline.

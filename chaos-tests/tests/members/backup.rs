@@ -156,12 +156,12 @@ async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
     let restored = restore(&last, &["latest", "--wal", &path_string(&wal)])?;
     ensure!(restored.status.success(), "{restored:?}");
     last.members[0].start()?;
-    last.wait_healthy(TIMEOUT).await?;
+    assert_eq!(last.wait_healthy(TIMEOUT).await?.sync.mode, "sync");
     let rows = "SELECT count(*) FROM kept";
     assert_eq!(last.read_write("n1")?.value::<i64>(rows).await?, 4);
     last.finish();
 
-    let mut new = Cluster::prepare(options)?;
+    let mut new = Cluster::prepare(options.asynchronous())?;
     let restored = restore(&new, &[&target])?;
     ensure!(restored.status.success(), "{restored:?}");
     let again = restore(&new, &[&target])?;
@@ -171,7 +171,7 @@ async fn data_is_restored_after_losing_all_members() -> anyhow::Result<()> {
         "{output}"
     );
     new.members[0].start()?;
-    new.wait_healthy(TIMEOUT).await?;
+    assert_eq!(new.wait_healthy(TIMEOUT).await?.sync.mode, "async");
     let session = new.read_write("n1")?.connect(TIMEOUT).await?;
     let rows = session.rows("SELECT t FROM kept ORDER BY t").await?;
     let rows: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
@@ -444,6 +444,8 @@ async fn a_replica_follows_after_two_promotions_in_one_segment() -> anyhow::Resu
     }
     let mut cluster = cluster_with_backup("").await?;
     let ctl = cluster.ctl();
+    // The second failover comes before the only replica is a synchronous standby again.
+    set(&cluster, &["sync.mode=async"]).await?;
     let [mut primary, _, absent] = primary_first(&cluster).await?;
     let port = cluster.read_write(&absent)?;
     ctl.run_ok(&["stop", &absent, "--yes"]).await?;

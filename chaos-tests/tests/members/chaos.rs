@@ -13,16 +13,18 @@ use pgha_harness::{Cluster, netns, skip, wait};
 const SEED: u64 = 1;
 /// On a machine that is busy with other tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// For tests of fencing: a second primary that waits for standbys completes no write to detect.
+const ASYNCHRONOUS: &[&str] = &["sync.mode=async"];
 
 /// Runs one round of each kind, reusing the cluster while it is unmodified. The first round of a
 /// kind that can hit any member hits the primary.
-async fn run_kinds(test: &str, kinds: &[Kind]) -> anyhow::Result<()> {
+async fn run_kinds(test: &str, kinds: &[Kind], settings: &[&str]) -> anyhow::Result<()> {
     let drawn = |(at, kind): (usize, &Kind)| {
         let before = kinds[..at].iter().filter(|other| *other == kind);
         Schedule::generate(*kind, SEED, before.count() as u64)
     };
     let schedules: Vec<Schedule> = kinds.iter().enumerate().map(drawn).collect();
-    run_schedules(test, &schedules).await.map(drop)
+    run_schedules(test, &schedules, settings).await.map(drop)
 }
 
 /// Returns the schedules that can run here, and reports the others as skipped.
@@ -47,8 +49,13 @@ fn runnable<'a>(test: &str, schedules: &'a [Schedule]) -> Vec<&'a Schedule> {
 }
 
 /// Runs the schedules sequentially. An inconclusive round fails the test too.
-async fn run_schedules(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec<Outcome>> {
-    let (mut outcomes, mut runner) = (Vec::new(), RoundRunner::default());
+async fn run_schedules(
+    test: &str,
+    schedules: &[Schedule],
+    settings: &[&str],
+) -> anyhow::Result<Vec<Outcome>> {
+    let settings = settings.iter().map(|it| (*it).to_owned()).collect();
+    let (mut outcomes, mut runner) = (Vec::new(), RoundRunner::with_settings(settings));
     let supported = runnable(test, schedules);
     for schedule in supported {
         let kind = schedule.kind.name();
@@ -68,13 +75,13 @@ async fn run_schedules(test: &str, schedules: &[Schedule]) -> anyhow::Result<Vec
 #[ignore = "minutes: make proof"]
 async fn partial_network_partitions() -> anyhow::Result<()> {
     let kinds = [Kind::PairCut, Kind::ReplicationCut, Kind::FlappingCut];
-    run_kinds("partial_network_partitions", &kinds).await
+    run_kinds("partial_network_partitions", &kinds, &[]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frozen_processes_and_clock_drift() -> anyhow::Result<()> {
     let kinds = [Kind::GuardFrozen, Kind::PostmasterFrozen, Kind::ClockRate];
-    run_kinds("frozen_processes_and_clock_drift", &kinds).await
+    run_kinds("frozen_processes_and_clock_drift", &kinds, ASYNCHRONOUS).await
 }
 
 /// Until it is fenced, a manually promoted replica accepts direct writes alongside the primary. No
@@ -98,7 +105,7 @@ async fn a_real_split_brain_is_detected() -> anyhow::Result<()> {
         ],
     };
     let test = "a_real_split_brain_is_detected";
-    for outcome in run_schedules(test, &[schedule]).await? {
+    for outcome in run_schedules(test, &[schedule], ASYNCHRONOUS).await? {
         let seen = |what: &String| what.contains("two PostgreSQL completed writes");
         anyhow::ensure!(outcome.uncovered.iter().any(seen), "{outcome:?}");
     }
@@ -112,7 +119,7 @@ async fn disks_and_jobs_that_fail() -> anyhow::Result<()> {
         Kind::RewindInterrupted,
         Kind::WalDiskFull,
     ];
-    run_kinds("disks_and_jobs_that_fail", &kinds).await
+    run_kinds("disks_and_jobs_that_fail", &kinds, &[]).await
 }
 
 /// A full disk without WAL on it fills no other member's disk.
@@ -151,5 +158,5 @@ async fn wal_moves_back_to_the_small_disk_after_a_reclone() -> anyhow::Result<()
 #[ignore = "minutes: make proof"]
 async fn overlapping_faults() -> anyhow::Result<()> {
     let kinds = [Kind::Mixed];
-    run_kinds("overlapping_faults", &kinds).await
+    run_kinds("overlapping_faults", &kinds, &[]).await
 }

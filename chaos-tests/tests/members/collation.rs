@@ -62,6 +62,9 @@ async fn a_member_with_a_collation_mismatch_is_promoted_only_manually() -> anyho
     let first = cluster.wait_healthy(TIMEOUT).await?.primary;
     ensure!(first.as_deref() == Some("n1"), "{first:?}");
     let (ctl, port) = (cluster.ctl(), cluster.read_write("n3")?);
+    // n3 must have every commit, because it later takes over without n2.
+    ctl.run_ok(&["member", "set", "n2", "no_sync=true"]).await?;
+    ctl.run_ok(&["wait"]).await?;
     port.run(&table()).await?;
 
     // No member has checked the new index yet.

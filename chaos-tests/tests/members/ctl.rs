@@ -47,10 +47,15 @@ async fn all_members_agree_and_settings_change_atomically() -> anyhow::Result<()
     check_settings_are_atomic(&cluster).await?;
     parameters_reach_postgresql(&cluster).await?;
     usage_errors(&cluster).await?;
-    health_checks(&cluster, &primary).await?;
+    health_checks(&cluster, &primary, true).await?;
     let doctor = cluster.ctl().run_ok(&["doctor"]).await?;
     assert!(!doctor.stdout.is_empty());
     sessions_and_monitoring(&cluster).await?;
+    set(&cluster, &["sync.mode=async"]).await?;
+    for name in cluster.names() {
+        cluster.ctl_of(&name)?.run_ok(&["wait"]).await?;
+    }
+    health_checks(&cluster, &primary, false).await?;
     cluster.finish();
     Ok(())
 }
@@ -223,7 +228,7 @@ async fn usage_errors(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn health_checks(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
+async fn health_checks(cluster: &Cluster, primary: &str, is_sync: bool) -> anyhow::Result<()> {
     for member in &cluster.members {
         let is_primary = member.name == primary;
         let checks = [
@@ -233,9 +238,9 @@ async fn health_checks(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
             ("/leader", is_primary),
             ("/replica", !is_primary),
             ("/read-only", true),
-            ("/async", !is_primary),
-            ("/sync", false),
-            ("/read-only-sync", is_primary),
+            ("/async", !is_primary && !is_sync),
+            ("/sync", !is_primary && is_sync),
+            ("/read-only-sync", is_primary || is_sync),
             ("/readiness", true),
             ("/health", true),
             ("/liveness", true),

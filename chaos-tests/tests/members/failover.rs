@@ -75,7 +75,8 @@ async fn wal_lost_with_a_removed_directory_is_reported() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("wal_lost_with_a_removed_directory_is_reported") {
         return Ok(());
     }
-    let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
+    let cluster =
+        Cluster::start_with(ClusterOptions::new(3).asynchronous().in_namespaces()).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
     cut_replication(&cluster, &[(&primary, &one), (&primary, &other)])?;
@@ -102,7 +103,7 @@ async fn wal_lost_with_a_removed_directory_is_reported() -> anyhow::Result<()> {
 /// No operator is needed if their lag is within the limit (P3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_members_recover_after_a_total_outage() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(3).await?;
+    let mut cluster = Cluster::start_with(ClusterOptions::new(3).asynchronous()).await?;
     let primary = cluster.primary().await?;
     let load = start_load(cluster.read_write_except(&[&primary])?, 60).await?;
     for member in &mut cluster.members {
@@ -198,7 +199,7 @@ const ROWS: &str =
 /// before its promotion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_candidate_fetches_wal_from_an_ineligible_replica() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(3).await?;
+    let mut cluster = Cluster::start_with(ClusterOptions::new(3).asynchronous()).await?;
     let [primary, next, ineligible] = primary_first(&cluster).await?;
     let spare = ["member", "set", &ineligible, "priority=0"];
     cluster.ctl().run_ok(&spare).await?;

@@ -24,7 +24,8 @@ const PRIVATE: &str = "SELECT count(*) FROM twin WHERE note = 'private'";
 
 /// Starts a cluster with an empty table on all members.
 async fn cluster() -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start_with(ClusterOptions::new(3).in_namespaces()).await?;
+    let cluster =
+        Cluster::start_with(ClusterOptions::new(3).asynchronous().in_namespaces()).await?;
     let primary = cluster.primary().await?;
     let direct = cluster.direct(&primary)?;
     direct.run("CREATE TABLE twin (note text)").await?;

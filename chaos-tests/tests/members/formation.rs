@@ -9,7 +9,8 @@ use pgha_harness::secret_leaks;
 use pgha_harness::{Cluster, ClusterOptions, plain, wait};
 
 use crate::helpers::{
-    path_string, set, status_of, until_converged, until_logged, until_prints, until_rows,
+    assert_prints, path_string, set, status_of, until_converged, until_logged, until_prints,
+    until_rows,
 };
 
 /// How long to wait before asserting that nothing happened.
@@ -236,5 +237,70 @@ async fn a_member_tagged_nofailover_never_becomes_primary() -> anyhow::Result<()
     ctl.run_ok(&["wait", "primary", "--not", first]).await?;
     assert_eq!(cluster.status().await?.primary.as_deref(), Some(second));
     cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_is_synchronous_whenever_it_has_a_standby() -> anyhow::Result<()> {
+    let options = ClusterOptions::new(1);
+    let mut cluster = Cluster::start_with(options.clone()).await?;
+    let ctl = cluster.ctl();
+    cluster.assert_writable("n1").await?;
+    ctl.run_ok(&["wait"]).await?;
+    let status = assert_prints(&ctl, &["status"], &["replication sync"]).await?;
+    assert!(!status.contains("standby"), "{status}");
+    assert_prints(
+        &ctl,
+        &["doctor"],
+        &["ok       commits: commits exist on one host"],
+    )
+    .await?;
+
+    // The default forbids no other setting, and a file without the mode does not change it.
+    set(
+        &cluster,
+        &["sync.count=2", "postgres.parameters.synchronous_commit=off"],
+    )
+    .await?;
+    let file = path_string(&cluster.scratch.path().join("settings"));
+    std::fs::write(&file, "proxy.hold_ms=9000\n")?;
+    ctl.run_ok(&["settings", "apply", "--yes", &file]).await?;
+
+    ctl.run_ok(&["member", "add", "n2"]).await?;
+    cluster.add_member(&options)?;
+    cluster.restart_stopped()?;
+    cluster.wait_standbys(1).await?;
+    until_prints(&ctl, &["doctor"], &["will not lose acknowledged commits"]).await?;
+    cluster.set_synchronous(&["sync.mode=async"], 0).await?;
+    cluster.set_synchronous(&["--unset=sync.mode"], 1).await?;
+
+    ctl.run_ok(&["stop", "n2", "--yes"]).await?;
+    cluster.assert_writable("n1").await?;
+    let doctor = ctl.run(&["doctor"]).await?.stdout;
+    assert!(
+        doctor.contains("warning  commits: sync.mode is sync, but"),
+        "{doctor}"
+    );
+    ctl.run_ok(&["member", "remove", "n2", "--yes"]).await?;
+    until_prints(&ctl, &["doctor"], &["commits exist on one host"]).await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_configuration_can_imply_asynchronous_replication() -> anyhow::Result<()> {
+    for text in [
+        "postgresql: {}\n",
+        "postgres: {parameters: {synchronous_commit: local}}\n",
+    ] {
+        let mut cluster = Cluster::prepare(ClusterOptions::new(1))?;
+        let file = cluster.scratch.path().join("member.yml");
+        std::fs::write(&file, text)?;
+        cluster.members[0].set_flag("--config", &path_string(&file));
+        cluster.restart_stopped()?;
+        let status = cluster.wait_healthy(FORMATION_TIMEOUT).await?;
+        assert_eq!(status.sync.mode, "async", "{text}");
+        cluster.finish();
+    }
     Ok(())
 }

@@ -101,7 +101,8 @@ async fn a_primary_that_is_cut_off_soon_stops_acknowledging() -> anyhow::Result<
     if netns::skip_if_unavailable("a_primary_that_is_cut_off_soon_stops_acknowledging") {
         return Ok(());
     }
-    let cluster = Cluster::start_with(options()).await?;
+    // Only fencing may stop the commits, not the wait for a standby.
+    let cluster = Cluster::start_with(options().asynchronous()).await?;
     // A longer failover delay must not widen the loss.
     set(&cluster, &["failover_delay_ms=4000"]).await?;
     let primary = cluster.primary().await?;
@@ -128,7 +129,8 @@ async fn a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies() -> anyh
     if netns::skip_if_unavailable("a_suspended_primary_writes_nothing_when_sidecar_or_guard_dies") {
         return Ok(());
     }
-    let mut cluster = Cluster::start_with(options()).await?;
+    // Only fencing may stop the commits, not the wait for a standby.
+    let mut cluster = Cluster::start_with(options().asynchronous()).await?;
     for (number, part) in [(1, Component::Sidecar), (2, Component::Guard)] {
         let primary = cluster.primary().await?;
         // Its next insert waits in the socket, and commits if the backend runs even briefly.

@@ -165,7 +165,9 @@ async fn split_brain_from_excessive_clock_drift_is_detected() -> anyhow::Result<
             entry(Kind::HostCut, CUT, Intensity::None),
         ],
     };
-    let options = round::cluster_options().initial("lease_ms", LEASE_MS);
+    let options = round::cluster_options()
+        .asynchronous()
+        .initial("lease_ms", LEASE_MS);
     let mut cluster = Cluster::start_with(options).await?;
     let outcome = round::run(&mut cluster, &schedule, 1).await?;
     let seen = |what: &String| what.contains("two PostgreSQL completed writes");
@@ -236,7 +238,9 @@ const LONG_LEASE: Duration = Duration::from_secs(30);
 
 async fn cluster(lease: Option<Duration>) -> anyhow::Result<Cluster> {
     // Replicas lag on a busy machine, which is not under test here.
+    // Only fencing may stop the commits, not the wait for a standby.
     let mut options = ClusterOptions::new(3)
+        .asynchronous()
         .flag("--pg-direct", "true")
         .initial("on_primary_crash", "failover")
         .initial("max_lag_on_failover", "1GiB");

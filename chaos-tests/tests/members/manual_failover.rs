@@ -25,9 +25,8 @@ const LEASE_MS: u64 = 6_000;
 const LAG_MAX: u64 = 1 << 20;
 
 /// Returns a cluster with an empty table on all members, its primary and its replicas.
-async fn cluster(key: &str, value: u64) -> anyhow::Result<(Cluster, String, [String; 2])> {
-    let options = ClusterOptions::new(3).in_namespaces().initial(key, value);
-    let cluster = Cluster::start_with(options).await?;
+async fn cluster(options: ClusterOptions) -> anyhow::Result<(Cluster, String, [String; 2])> {
+    let cluster = Cluster::start_with(options.in_namespaces()).await?;
     let [primary, one, other] = primary_first(&cluster).await?;
     let port = cluster.read_write(&primary)?;
     port.run("CREATE TABLE ordered (n int, filler text)")
@@ -82,7 +81,8 @@ async fn a_healthy_or_isolated_primary_is_replaced() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("a_healthy_or_isolated_primary_is_replaced") {
         return Ok(());
     }
-    let (cluster, first, [one, other]) = cluster("lease_ms", LEASE_MS).await?;
+    let options = ClusterOptions::new(3).initial("lease_ms", LEASE_MS);
+    let (cluster, first, [one, other]) = cluster(options).await?;
     write(&cluster, &first, 1000).await?;
     let load = start_load(cluster.read_write_except(&[])?, 60).await?;
     fail_over(&cluster, &first, &one, &[], 1000).await?;
@@ -129,7 +129,8 @@ async fn loss_beyond_the_lag_limit_needs_consent_and_is_reported() -> anyhow::Re
     if netns::skip_if_unavailable(name) {
         return Ok(());
     }
-    let (mut cluster, first, [one, other]) = cluster("max_lag_on_failover", LAG_MAX).await?;
+    let options = ClusterOptions::new(3).initial("max_lag_on_failover", LAG_MAX);
+    let (mut cluster, first, [one, other]) = cluster(options.asynchronous()).await?;
     write(&cluster, &first, 1000).await?;
     cut_replication(&cluster, &[(&first, &one), (&first, &other)])?;
     let begin = write_unreplicated(&cluster, &first).await?;

@@ -142,7 +142,9 @@ async fn a_drill_names_what_would_fail_and_scripts_follow_the_role() -> anyhow::
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_primary_knows_hot_tables_and_commit_status() -> anyhow::Result<()> {
-    let options = ClusterOptions::new(3).initial("prewarm.every", "2s");
+    let options = ClusterOptions::new(3)
+        .asynchronous()
+        .initial("prewarm.every", "2s");
     let mut cluster =
         Cluster::start_with(options.initial("postgres.parameters.autovacuum_naptime", "1h"))
             .await?;

@@ -27,7 +27,8 @@ const LEASE: Duration = Duration::from_secs(3);
 /// this one's grant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_sidecar_votes_and_grants_while_the_old_postgresql_hangs() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(3).await?;
+    // Commits are the evidence of the lease, so they must not pause for the lost standbys.
+    let mut cluster = Cluster::start_with(ClusterOptions::new(3).asynchronous()).await?;
     let before = cluster.status().await?;
     let [primary, hangs, lost] = primary_first(&cluster).await?;
     let load = start_load(vec![cluster.read_write(&primary)?], 20).await?;

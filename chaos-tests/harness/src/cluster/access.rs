@@ -1,7 +1,8 @@
 //! Access to a test cluster through `pgha-ctl` and the ports, and waiting for it to report a given
 //! state.
 
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
@@ -16,6 +17,9 @@ use crate::wait;
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A lost standby may have to be re-cloned first.
 const STANDBYS_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long streaming replicas get to become synchronous standbys. Tags and settings can exclude
+/// them permanently.
+const STANDBYS_GRACE: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Fetches the status from any member.
@@ -37,12 +41,19 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the status shows a healthy cluster.
+    /// Waits until the status shows a healthy cluster. Also gives the replicas time to become
+    /// synchronous standbys, without which the next failover would wait for the old primary.
     pub async fn wait_healthy(&self, within: Duration) -> anyhow::Result<Status> {
         let names = self.names();
+        let (last_chance, grace_end) = (Instant::now() + within / 2, OnceLock::new());
+        let is_early = || {
+            let now = Instant::now();
+            now < *grace_end.get_or_init(|| last_chance.min(now + STANDBYS_GRACE))
+        };
         wait::until("a healthy cluster", within, || async {
             let status = self.status().await?;
             match status.unhealthy_reason(&names) {
+                None if status.lacks_standby() && is_early() => anyhow::bail!("{:?}", status.sync),
                 None => Ok(status),
                 Some(reason) => anyhow::bail!(reason),
             }

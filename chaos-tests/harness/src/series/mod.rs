@@ -32,7 +32,7 @@ pub struct Plan {
     )]
     #[arg(value_enum, default_values_t = Kind::value_variants().to_vec())]
     pub kinds: Vec<Kind>,
-    /// A setting of the clusters, `KEY=VALUE`; with `sync.mode=sync` or `strict` no acknowledged row may be missing.
+    /// A setting of the clusters, `KEY=VALUE`; only with `sync.mode=async` may an acknowledged row be missing.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub settings: Vec<String>,
     /// Where results are kept.

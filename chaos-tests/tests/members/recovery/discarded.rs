@@ -19,7 +19,7 @@ const MANUAL: &str = include_str!("../../../../docs/lost-commits.md");
 async fn a_former_primary_can_wait_and_saves_its_wal() -> Result<()> {
     let (mut cluster, _) = source(3).await?;
     let [old, one, other] = primary_first(&cluster).await?;
-    set(&cluster, &["on_divergence=wait"]).await?;
+    set(&cluster, &["on_divergence=wait", "sync.mode=async"]).await?;
     until_rows(&cluster, "notes", 100).await?;
     for name in [&one, &other] {
         ctl(&cluster, &format!("stop --yes {name}")).await?;
