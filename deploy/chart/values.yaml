@@ -34,6 +34,8 @@ postgres:
 settings:
   # Remove a member that is unreachable for this long, as after scaling down. It rejoins if it starts again.
   member_ttl: 2min
+  # In a new cluster, commits wait for a replica. With async they are faster, but a failover can lose the latest ones.
+  # sync.mode: async
 
 # Declarative roles, databases and other objects, which a pod applies after every change. See docs/apply.md.
 apply:
