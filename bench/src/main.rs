@@ -132,6 +132,7 @@ impl Plan {
 /// Measures every row of the plan, printing each when it is done; a row that fails is reported as
 /// such and does not keep the others from being measured.
 pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
+    let _priority = cpu_priority();
     let mut report = Report::begin(plan)?;
     for row in plan.selected::<RowName>(|_| None) {
         eprintln!("measuring {row:?} ...");
@@ -144,7 +145,6 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<Report> {
         plan.selected(|row: &Scenario| Some(if row.is_loaded() { LOADED } else { COMPARISON }));
     if !scenarios.is_empty() {
         eprintln!("comparing the systems ...");
-        let _priority = cpu_priority();
         match compare::measure(plan, &scenarios) {
             Ok(comparison) => report.comparison = Some(comparison),
             Err(error) => report.fail(COMPARISON, &error),
