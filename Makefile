@@ -5,6 +5,8 @@ CARGO ?= cargo
 ONLY ?=
 SEED ?= 1
 SET ?=
+# Further arguments for `make bench` and `make bench-sessions`.
+ARGS ?=
 # A directory with pgha, pgha-ctl and pgha-bench, which `make bench`, `make soak` and `make campaign` run instead.
 BIN ?=
 TARGET = $(or $(CARGO_TARGET_DIR),target)
@@ -21,7 +23,7 @@ MAJORS ?= 15
 ON ?= debian:bookworm-slim
 
 .DEFAULT_GOAL := help
-.PHONY: help build check fix test-quick test test-full demo demo-failover bench soak chaos campaign upgrade-test test-versions mutants proof members-long model-long deny test-deploy
+.PHONY: help build check fix test-quick test test-full demo demo-failover bench bench-sessions soak chaos campaign upgrade-test test-versions mutants proof members-long model-long deny test-deploy
 .PHONY: release programs deb rpm static images chart recipes components checksums push stage tag subjects verify test-package check-workflow docs screenshots
 .NOTPARALLEL:
 
@@ -43,10 +45,12 @@ help:
 	@echo "make test-full          run all other tests that CI runs"
 	@echo "make demo               start three members on this machine; Ctrl-C stops them"
 	@echo "make demo-failover      start the demo, kill the primary under load, and print the downtime"
-	@echo "make bench ROUNDS=20    run the benchmarks; ONLY=a,b selects rows, ONLY=patroni the comparison with Patroni"
-	@echo "make soak MINUTES=60    run pgbench under random brief outages; SEED=1, SET=sync.mode=sync"
-	@echo "                        for both, BIN=DIRECTORY runs prebuilt binaries"
-	@echo "make chaos SEED=1       inject every fault into real members, ROUNDS=3 times; ONLY=a,b, SET=sync.mode=sync"
+	@echo "make bench ROUNDS=20    run the benchmarks; ONLY=a,b selects rows, ONLY=patroni,loaded the idle and loaded"
+	@echo "                        comparison of SYSTEMS=pgha,patroni,patroni-fast (or pgha-async); ARGS=--help lists all"
+	@echo "make bench-sessions     measure kept sessions: ONLY=throughput,memory,restore, with ROUNDS=5 switchovers"
+	@echo "make soak MINUTES=60    run pgbench under random brief outages; SEED=1, SET=sync.mode=async"
+	@echo "                        for all three, BIN=DIRECTORY runs prebuilt binaries"
+	@echo "make chaos SEED=1       inject every fault into real members, ROUNDS=3 times; ONLY=a,b, SET=sync.mode=strict"
 	@echo "make campaign SEED=1    overlap operator commands and faults, with many features on; SEED=1-30, JOBS=3, MINUTES=10, ONLY=a,b"
 	@echo "make upgrade-test       upgrade a cluster FROM=$(FROM), a commit or tag, under load; ONLY=a,b selects scenarios"
 	@echo "make test-versions      run the PostgreSQL tests with VERSIONS=\"$(VERSIONS)\""
@@ -145,7 +149,14 @@ bench: ROUNDS ?= 20
 bench:
 	@scripts/install.sh bench
 	$(BUILD_RELEASE)
-	$(BENCH) run --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) --results bench/results
+	$(BENCH) run --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) $(SYSTEMS:%=--systems %) --results bench/results $(ARGS)
+
+bench-sessions: ROUNDS ?= 5
+bench-sessions:
+	@scripts/install.sh test-main
+	$(BUILD_RELEASE)
+	$(if $(filter 0,$(shell id -u)),runuser -u postgres --) bench/sessions.py $(or $(BIN),$(TARGET)/release) \
+		--switchovers $(ROUNDS) $(if $(ONLY),--only $(subst $(comma), ,$(ONLY))) $(SET:%=--initial %) $(ARGS)
 
 soak: MINUTES ?= 60
 soak:

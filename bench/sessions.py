@@ -4,7 +4,8 @@
 throughput  pgbench through the proxy and through PgBouncer in session mode, interleaved. Both accept
             plaintext on loopback, and connect to the primary's read-write port with TLS and SCRAM.
 memory      The proxy's memory per idle session. Each session has a SET and a prepared statement.
-restore     The time to restore these sessions after a switchover, and an active client's latency.
+restore     Switchovers with these sessions: a writer's downtime, the time to restore the sessions, and a
+            reader's latency. Fails if a row or a session is lost, or a switchover becomes a failover.
 
 Needs pgbench, PgBouncer, an account other than root, and about 3 MiB per session for PostgreSQL.
 """
@@ -28,10 +29,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
-from itertools import product
+from itertools import pairwise, product
 from pathlib import Path
 from statistics import median
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 HOST = "127.0.0.1"
@@ -98,7 +99,7 @@ class Session:
         self.socket = socket.create_connection((HOST, port), TIMEOUT_SECONDS + 5)
         self.reader = self.socket.makefile("rb")
         self.request(message(b"", b"\0\3\0\0user\0postgres\0\0"))
-        self.request(message(b"Q", b"SET app.tenant = %s\0" % self.tenant))
+        self.query(f"SET app.tenant = {tenant}")
         self.request(message(b"P", b"s\0SELECT current_setting('app.tenant')\0\0\0") + message(b"S"))
         self.check()
 
@@ -118,6 +119,9 @@ class Session:
                 return value
         raise ConnectionError("the proxy closed the connection")
 
+    def query(self, sql: str) -> bytes:
+        return self.request(message(b"Q", sql.encode() + b"\0"))
+
     def check(self) -> None:
         value = self.request(message(b"B", b"\0s\0" + bytes(6)) + message(b"E", bytes(5)) + message(b"S"))
         if value != self.tenant:
@@ -131,6 +135,22 @@ class Session:
             self.check()
             samples.append((start, time.monotonic()))
         return samples
+
+
+def write_rows(port: int, stop: threading.Event) -> dict[int, float]:
+    """Inserts a row every 10 ms through a kept session. Returns when each row was acknowledged."""
+    acknowledged = {}
+    session: Session | None = None
+    while not stop.wait(0.01):
+        key = time.monotonic_ns()
+        try:
+            session = session or Session(port, 0)
+            session.query(f"INSERT INTO written VALUES ({key})")
+            acknowledged[key] = time.monotonic()
+        except ConnectionError as error:
+            print(f"the writer reconnects after: {error}")
+            session = None
+    return acknowledged
 
 
 class Benchmark:
@@ -155,8 +175,19 @@ class Benchmark:
         endpoints = ",".join(f"{HOST}:{self.port(member)}" for member in MEMBERS)
         return run(self.args.build / "pgha-ctl", f"--endpoint={endpoints}", f"--secret-file={self.home}/secret", *args)
 
+    def report(self, command: str) -> Any:
+        return json.loads(self.ctl(command, "--output=json"))
+
     def primary(self) -> str:
-        return str(json.loads(self.ctl("status", "--output=json"))["primary"])
+        return str(self.report("status")["primary"])
+
+    def wait_healthy(self) -> None:
+        def has_standbys() -> bool:
+            sync = self.report("status")["sync"]
+            return bool(sync["mode"] == "async" or (sync["keeps_commits"] and len(sync["standbys"]) == 2))
+
+        self.ctl("wait", f"--timeout={TIMEOUT_SECONDS}")
+        wait_for("the synchronous standbys", has_standbys, 0.25)
 
     def start_cluster(self, stack: ExitStack) -> None:
         pgha = self.args.build / "pgha"
@@ -170,16 +201,13 @@ class Benchmark:
             f"--initial=postgres.parameters.max_connections={self.args.sessions + self.args.clients + 100}",
             "--pg-parameters=shared_buffers=256MB",
             "--disk-reserve=0",
-            # All members share one saturated machine, which must not cause a failover.
-            "--initial=lease_ms=10000",
-            "--agent-stall-ms=60000",
-            "--primary-hang-ms=60000",
+            *(f"--initial={setting}" for setting in self.args.initial),
         ]
         for member in MEMBERS:
             own = [f"--name={member}", f"--data-dir={self.home / member}"]
             own += [f"{flag}={HOST}:{self.port(member, flag)}" for flag in PORT_FLAGS]
             stack.enter_context(self.spawn(member, pgha, "run", *common, *own))
-        self.ctl("wait", f"--timeout={TIMEOUT_SECONDS}")
+        self.wait_healthy()
 
     @contextmanager
     def proxy(self) -> Iterator[int]:
@@ -248,21 +276,51 @@ class Benchmark:
                     print(f"proxy memory {when}: {(anonymous_kib(pid) - baseline) / count:.1f} KiB per idle session")
 
             report_memory("after login")
-            if "restore" in self.args.only:
-                self.measure_restore(pid, active, pool)
+            if "restore" not in self.args.only:
+                return
+            active.query("CREATE TABLE written (key bigint PRIMARY KEY)")
+            downtimes = []
+            for _ in range(self.args.switchovers):
+                downtimes.append(self.measure_switchover(pid, active, pool))
                 report_memory("after the switchover")
                 checks = [pool.submit(session.check) for session in idle]
                 if errors := [error for check in checks if (error := check.exception())]:
                     sys.exit(f"{len(errors)} of {count} sessions failed, the first with: {errors[0]}")
-                print("all sessions kept their setting and prepared statement")
+            print("all sessions kept their setting and prepared statement; no failover, no lost row")
+            print(f"downtime: median {median(downtimes):.2f} s, worst of {len(downtimes)}: {max(downtimes):.2f} s")
 
     def outcomes(self) -> dict[str, int]:
         metrics = http_get(self.metrics_port, "/metrics")[1]
         series = re.findall(r'sessions_(kept|ended)_total{reason="(\w+)"} ([1-9]\d*)', metrics)
         return {f"{outcome} {reason}": int(count) for outcome, reason, count in series}
 
+    def measure_switchover(self, pid: int, active: Session, pool: ThreadPoolExecutor) -> float:
+        """Returns the longest time without an acknowledged row, until all sessions are restored."""
+        self.wait_healthy()
+        epoch, stop = self.report("status")["epoch"], threading.Event()
+        writer = pool.submit(write_rows, self.proxy_port, stop)
+        try:
+            self.measure_restore(pid, active, pool)
+        finally:
+            stopped = time.monotonic()
+            stop.set()
+            changes = [entry for entry in self.report("history") if entry["epoch"] > epoch]
+            for entry in changes:
+                print(f"{entry['event_text']}: {entry['cause_text']}; steps in ms: {entry['steps_ms']}")
+        acknowledged = writer.result()
+        downtime = max(end - start for start, end in pairwise([*acknowledged.values(), stopped]))
+        print(f"downtime of the writer: {downtime:.2f} s", flush=True)
+        present = json.loads(active.query("SELECT json_agg(key) FROM written"))
+        if lost := acknowledged.keys() - present:
+            sys.exit(f"{len(lost)} acknowledged rows were lost")
+        moves = [entry for entry in changes if entry["primary"] != entry["previous_primary"]]
+        if [entry["cause"] for entry in moves] != ["switchover"] or moves[0]["lost_bytes"]:
+            sys.exit("the switchover became a failover")
+        return downtime
+
     def measure_restore(self, pid: int, active: Session, pool: ThreadPoolExecutor) -> None:
         replicas, stop = set(MEMBERS) - {self.primary()}, threading.Event()
+        goal = sum(self.outcomes().values()) + self.args.sessions
         latencies = pool.submit(active.sample_latency, stop)
         try:
             time.sleep(2)
@@ -270,18 +328,19 @@ class Benchmark:
             switchover = pool.submit(self.ctl, "switchover", "--yes")
 
             def is_promoted() -> bool:
+                if switchover.done():
+                    switchover.result()  # Exits if the command failed.
                 return any(http_get(self.port(name, "--http-listen"), "/primary")[0] == 200 for name in replicas)
 
             wait_for("the new primary", is_promoted, 0.02)
             promoted, proxy, machine = time.monotonic(), process_cpu(pid), machine_cpu()
-            wait_for("the sessions", lambda: sum(self.outcomes().values()) > self.args.sessions)
+            wait_for("the sessions", lambda: sum(self.outcomes().values()) > goal)
             restored, proxy, machine = time.monotonic(), process_cpu(pid) - proxy, machine_cpu() - machine
         finally:
             stop.set()
         print(f"new primary {promoted - requested:.2f} s after the switchover command")
-        # Thousands of exiting backends can outlast the fast shutdown, which then ends in a failover.
-        print(switchover.exception() or self.ctl("history"))
-        print(f"restore took {restored - promoted:.2f} s from then; with the active client: {self.outcomes()}")
+        switchover.result()
+        print(f"restore took {restored - promoted:.2f} s from then; all sessions so far: {self.outcomes()}")
         print(f"CPU during the restore: proxy {proxy:.2f} s, machine {machine:.2f} s on {os.cpu_count()} cores")
         phases = [("before", 0.0, requested), ("switchover", requested, promoted), ("restore", promoted, restored)]
         for phase, since, until in phases:
@@ -295,8 +354,10 @@ def main() -> None:
     parser.add_argument("build", type=lambda text: Path(text).absolute(), help="directory with pgha and pgha-ctl")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--logs", type=Path, metavar="DIRECTORY", help="write the logs to this existing directory")
+    parser.add_argument("--initial", action="append", default=[], metavar="KEY=VALUE", help="a cluster setting")
     for flag, default, meaning in [
         ("--sessions", 5000, "idle sessions"),
+        ("--switchovers", 5, "switchovers with the idle sessions"),
         ("--clients", 8, "pgbench clients"),
         ("--scale", 8, "pgbench scale factor"),
         ("--rounds", 4, "pgbench runs per workload and target"),
