@@ -29,18 +29,22 @@ pub(crate) enum Feature {
     /// A `pre_promote` script, with which an action can prolong a promotion.
     PromotionHook,
     NewerPostgres,
+    /// pgbench at saturation, and hundreds of idle sessions.
+    HeavyLoad,
 }
 
 const SYNC_MODES: [Feature; 3] = [Feature::Async, Feature::Sync, Feature::Strict];
 
 impl Feature {
-    /// Features that add a member are rarer, because they use the most processor time.
+    /// Features that add a member or load are rarer, because they use the most processor time.
     const fn probability(self) -> f64 {
         match self {
             Self::Async | Self::Sync | Self::Strict => 0.0,
-            Self::Witness | Self::DelayedReplica | Self::PriorityZero | Self::StandbyCluster => {
-                0.25
-            }
+            Self::Witness
+            | Self::DelayedReplica
+            | Self::PriorityZero
+            | Self::StandbyCluster
+            | Self::HeavyLoad => 0.25,
             Self::StreamingConsumer | Self::Tablespace | Self::NewerPostgres => 0.35,
             Self::Tls | Self::Backups | Self::PromotionHook => 0.5,
             Self::Secret | Self::Pooler | Self::KeptSessions | Self::Consumer => 0.6,
@@ -72,7 +76,12 @@ impl Features {
     /// The first value of `sync.mode`.
     pub(crate) fn sync_mode(&self) -> Feature {
         let mode = SYNC_MODES.into_iter().rfind(|mode| self.has(*mode));
-        mode.unwrap_or(Feature::Async)
+        mode.unwrap_or(Feature::Sync)
+    }
+
+    /// Added to every `max_connections`, for the heavy load and the backends that faults orphan.
+    pub(crate) fn extra_connections(&self) -> usize {
+        if self.has(Feature::HeavyLoad) { 500 } else { 0 }
     }
 
     /// There are always 3 voters, and 2 members that can be promoted.

@@ -110,6 +110,8 @@ async fn run_phases(
         run_actions(world, plan).await?;
         recovery::wait_recovered(world).await?;
         journal.log("the cluster has recovered");
+        // `doctor` rightly warns about a saturated server.
+        clients.stop_heavy_load(world).await?;
         journal.check("doctor", recovery::wait_doctor_clean(world).await);
         clients.wait_for_rows().await
     };

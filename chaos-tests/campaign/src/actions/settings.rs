@@ -25,13 +25,13 @@ pub(super) async fn parameter(mut actor: Actor<'_>) -> Result<()> {
         return Ok(());
     };
     let name = actor.choose(&["max_connections", "max_files_per_process"]);
-    let value = actor.choose(&["90", "110", "130", "150"]);
+    let value = actor.choose(&[90, 110, 130, 150]) + actor.world.features.extra_connections();
     let line = format!(
         "settings set --yes postgres.parameters.{name}={value} {}",
         new_value(&actor)
     );
     if actor.command(&line).await?.is_done() && actor.chance(0.8) {
-        restarts::pending(actor, name, value).await?;
+        restarts::pending(actor, name, &value.to_string()).await?;
     }
     Ok(())
 }

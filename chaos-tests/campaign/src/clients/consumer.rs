@@ -14,20 +14,24 @@ use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// Changes per query, so that a backlog from heavy load cannot make every query time out.
+const BATCH: usize = 20_000;
 
 /// Reads the slot every few seconds.
 pub(super) async fn poll(ports: Vec<Target>, slot: &str, file: PathBuf) {
     for port in ports.iter().cycle() {
-        let _retried = read_once(port, slot, &file).await;
+        while matches!(read_once(port, slot, &file).await, Ok(BATCH..)) {}
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Confirms changes only after storing them, so that a lost response loses none.
-async fn read_once(port: &Target, slot: &str, file: &Path) -> anyhow::Result<()> {
+/// Confirms changes only after storing them, so that a lost response loses none. Returns their
+/// number.
+async fn read_once(port: &Target, slot: &str, file: &Path) -> anyhow::Result<usize> {
     let session = port.connect(POLL_INTERVAL).await?;
-    let peek =
-        format!("SELECT lsn::text, data FROM pg_logical_slot_peek_changes('{slot}', NULL, NULL)");
+    let peek = format!(
+        "SELECT lsn::text, data FROM pg_logical_slot_peek_changes('{slot}', NULL, {BATCH})"
+    );
     let changes = session.rows(&peek).await?;
     let text: String = changes.iter().flat_map(|row| [row.get(1), "\n"]).collect();
     File::options()
@@ -43,7 +47,7 @@ async fn read_once(port: &Target, slot: &str, file: &Path) -> anyhow::Result<()>
             ))
             .await?;
     }
-    Ok(())
+    Ok(changes.len())
 }
 
 /// Streams the slot with `pg_recvlogical`.

@@ -1,6 +1,7 @@
-//! The applications: a writer on each route to the primary, and the logical consumers.
+//! The applications: a writer on each route to the primary, logical consumers and heavy load.
 
 mod consumer;
+mod heavy;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -32,6 +33,7 @@ pub(crate) struct Clients {
     writers: JoinSet<()>,
     stop: watch::Sender<bool>,
     consumers: JoinSet<()>,
+    heavy_load: Option<JoinSet<()>>,
     proxy: Option<KillOnDrop>,
 }
 
@@ -92,6 +94,9 @@ impl Clients {
             };
             self.writers.spawn(writer.run(self.stop.subscribe()));
         }
+        if features.has(Feature::HeavyLoad) {
+            self.heavy_load = Some(heavy::start(&ports)?);
+        }
         for (feature, slot) in features.slots() {
             let (ports, file) = (ports.clone(), changes_file(world, slot));
             let bin = world.postgres_bin.clone();
@@ -122,8 +127,23 @@ impl Clients {
         .await
     }
 
+    /// Stops the heavy load, if any. Fails if it committed nothing, because it then proves nothing.
+    pub(crate) async fn stop_heavy_load(&mut self, world: &World<'_>) -> anyhow::Result<()> {
+        if self.heavy_load.take().is_none() {
+            return Ok(());
+        }
+        let sql = "SELECT count(*) FROM pgbench_history";
+        let count: i64 = wait::until(sql, TIMEOUT, || world.hosts[0].port.value(sql)).await?;
+        world
+            .journal
+            .count("pgbench transactions", count.try_into()?);
+        anyhow::ensure!(count > 0, "pgbench committed no transaction");
+        Ok(())
+    }
+
     /// Stops the writers after their current rows. The consumers continue.
     pub(crate) async fn stop_writers(&mut self) -> anyhow::Result<()> {
+        self.heavy_load = None;
         self.stop.send_replace(true);
         while let Some(ended) = self.writers.join_next().await {
             ended?;

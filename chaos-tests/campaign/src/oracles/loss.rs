@@ -9,7 +9,7 @@ use super::evidence::Evidence;
 use crate::clients::Row;
 use crate::journal::Period;
 
-/// The default of `max_lag_on_failover`, which the light load never approaches.
+/// The default of `max_lag_on_failover`.
 const LOSS_MAX: u64 = 16 << 20;
 /// A change of settings is stamped before it is committed, and a status may be this much out of date.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(3);

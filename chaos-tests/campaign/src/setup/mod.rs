@@ -9,7 +9,7 @@ use anyhow::Context;
 use pgha_harness::account::Certificate;
 use pgha_harness::netns::Network;
 use pgha_harness::sql::Target;
-use pgha_harness::{Cluster, ClusterOptions, Member, load, plain, wait};
+use pgha_harness::{Cluster, ClusterOptions, Member, load, pgbench, plain, wait};
 
 use crate::clients::POOLER_PORT;
 use crate::features::{Feature, Features};
@@ -68,6 +68,12 @@ pub(crate) fn prepare<'a>(
         .initial("rehearse.wait", "5s");
     main.secret = features.has(Feature::Secret);
     main.tls = features.has(Feature::Tls);
+    if features.has(Feature::HeavyLoad) {
+        main = main.initial(
+            "postgres.parameters.max_connections",
+            100 + features.extra_connections(),
+        );
+    }
     for (_, slot) in features.slots() {
         main = main.initial(&format!("slots.{slot}"), "logical:postgres:test_decoding");
     }
@@ -181,7 +187,8 @@ fn configure_postgres(world: &World<'_>, label: &str, member: &mut Member) -> an
 
 fn prepare_standby(world: &World<'_>) -> anyhow::Result<Cluster> {
     // A standby cannot replay WAL with a lower limit than any that an action sets on its source.
-    let mut options = options(1).initial("postgres.parameters.max_connections", 200);
+    let limit = 200 + world.features.extra_connections();
+    let mut options = options(1).initial("postgres.parameters.max_connections", limit);
     "standby".clone_into(&mut options.cluster);
     let mut standby = Cluster::prepare(options)?;
     standby.members[0].namespace = world.cluster.borrow().client().cloned();
@@ -222,6 +229,10 @@ pub(crate) async fn start(world: &mut World<'_>) -> anyhow::Result<()> {
             .await?;
     }
     world.execute(load::TABLE).await?;
+    if world.features.has(Feature::HeavyLoad) {
+        let initialize = || async { pgbench::initialize(&world.hosts[0].port, 1) };
+        wait::until("pgbench's tables", TIMEOUT, initialize).await?;
+    }
     if world.features.has(Feature::Tablespace) {
         create_tablespace(world).await?;
     }
