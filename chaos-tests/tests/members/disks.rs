@@ -92,16 +92,21 @@ async fn is_refused(port: &Target, sql: &str) -> anyhow::Result<bool> {
 }
 
 /// Runs statements on a full disk, which slows them down beyond the usual limit. If pgha cancels
-/// them, repeats them after a checkpoint.
+/// them or terminates the session, repeats them after a checkpoint.
 async fn run_throttled(port: &Target, sql: &str) -> anyhow::Result<()> {
-    let session = port.connect(TIMEOUT).await?;
+    let mut session = port.connect(TIMEOUT).await?;
+    let interrupted = [
+        Some(&SqlState::QUERY_CANCELED),
+        Some(&SqlState::ADMIN_SHUTDOWN),
+    ];
     let attempts = async {
         loop {
             match session.client().batch_execute(sql).await {
-                Err(error) if error.code() == Some(&SqlState::QUERY_CANCELED) => {
+                Err(error) if interrupted.contains(&error.code()) => {
+                    session = port.connect(TIMEOUT).await?;
                     session.client().batch_execute("CHECKPOINT").await?;
                 }
-                done => return done,
+                done => return anyhow::Ok(done?),
             }
         }
     };

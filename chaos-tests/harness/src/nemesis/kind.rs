@@ -176,6 +176,7 @@ impl Kind {
                 | Self::WallClockRate
                 | Self::ClockRate
                 | Self::ShortCut
+                | Self::RewindInterrupted
         )
     }
 

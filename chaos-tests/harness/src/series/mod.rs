@@ -4,6 +4,7 @@ mod results;
 
 use std::path::PathBuf;
 
+use anyhow::Context;
 use clap::{Args, ValueEnum};
 use results::{RoundResult, Row};
 
@@ -140,13 +141,13 @@ impl RoundRunner {
     async fn cluster(&self, kind: Kind) -> anyhow::Result<Cluster> {
         let mut options = round::cluster_options();
         options.loop_disks = kind.needs_loop_disks();
-        let cluster = Cluster::start_with(options).await?;
-        if !self.settings.is_empty() {
-            let settings: Vec<&str> = self.settings.iter().map(String::as_str).collect();
-            let set = ["settings", "set", "--yes"];
-            cluster.ctl().run_ok(&[&set, &*settings].concat()).await?;
+        for setting in &self.settings {
+            let (key, value) = setting
+                .split_once('=')
+                .with_context(|| format!("`{setting}` is not KEY=VALUE"))?;
+            options = options.initial(key, value);
         }
-        Ok(cluster)
+        Cluster::start_with(options).await
     }
 
     /// Stops the cluster, if there is one.

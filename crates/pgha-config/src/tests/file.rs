@@ -255,11 +255,7 @@ fn local_commits_imply_asynchronous_replication() {
         ),
     ] {
         let config = flags(&format!("{PEERS} {given}")).expect(given);
-        assert_eq!(
-            config.sync_mode.map(pgha_core::settings::SyncMode::as_str),
-            expected,
-            "{given}"
-        );
+        assert_eq!(config.sync_mode.map(SyncMode::as_str), expected, "{given}");
         assert!(!config.is_patroni);
     }
 }

@@ -102,6 +102,11 @@ pub(super) async fn prepare(
         Kind::StoreDiskFull => disk::prepare(cluster, victim, disk::Volume::Store).await,
         Kind::WallClockStep | Kind::WallClockRate => clock::prepare(cluster, victim).await,
         Kind::ClockRate => rate::prepare(cluster, victims, entry.dose).await,
+        // A synchronous cluster would not replace a primary that has committed alone.
+        Kind::RewindInterrupted => {
+            let set = ["settings", "set", "--yes", "sync.mode=async"];
+            cluster.ctl().run_ok(&set).await.map(drop)
+        }
         Kind::ShortCut => {
             let set = ["settings", "set", "--yes", DELAYED_FAILOVER];
             cluster.ctl().run_ok(&set).await.map(drop)
