@@ -263,10 +263,14 @@ async fn inject(
                 active = Some(condition.begin(hosts).await?);
                 sleep(SETTLE_DELAY).await;
             }
-            // The cut comes first, because a host without power closes no connection.
+            // A host without power closes no connection, and its processes take no CPU time from the
+            // other hosts by exiting.
+            let host = hosts.network.host(primary.host);
+            let processes = host.processes();
             hosts.network.cut(Cut::Host(primary.host))?;
-            hosts.network.host(primary.host).kill_all();
+            process::signal_all(&processes, Signal::SIGSTOP);
             timed_out = clients.failover_times_out().await;
+            host.kill_all();
             active.map_or(Ok(()), |active| active.end(hosts))?;
             hosts.network.heal()?;
             system.boot(primary.host)
