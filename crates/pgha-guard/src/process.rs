@@ -27,6 +27,8 @@ pub(crate) struct Stat {
     pub(crate) parent: u32,
     pub(crate) session: u32,
     flags: u64,
+    /// The number of threads in the process.
+    pub(crate) threads: Option<u32>,
     mapped_bytes: Option<u64>,
     /// Bit mask of the signals pending for this thread.
     pub(crate) pending_signals: u64,
@@ -69,7 +71,8 @@ pub(crate) fn raw(pid: u32) -> Pid {
 
 /// The process's `stat` line; `None` once it is gone.
 pub(crate) fn stat(pid: u32) -> Option<Stat> {
-    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    let line = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    parse_stat(&String::from_utf8_lossy(&line))
 }
 
 pub(crate) fn parse_stat(line: &str) -> Option<Stat> {
@@ -87,7 +90,8 @@ pub(crate) fn parse_stat(line: &str) -> Option<Stat> {
             .nth(2)
             .and_then(|flags| flags.parse().ok())
             .unwrap_or(0),
-        mapped_bytes: fields.nth(13).and_then(|bytes| bytes.parse().ok()),
+        threads: fields.nth(10).and_then(|count| count.parse().ok()),
+        mapped_bytes: fields.nth(2).and_then(|bytes| bytes.parse().ok()),
         pending_signals: fields
             .nth(7)
             .and_then(|bits| bits.parse().ok())

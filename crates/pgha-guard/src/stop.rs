@@ -4,7 +4,7 @@ use std::{fs, io};
 
 use nix::libc;
 
-use crate::process;
+use crate::process::{self, Stat};
 
 /// Whether a process can execute its own code. The most active thread counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,16 +34,34 @@ pub(crate) fn activity(pid: u32) -> Activity {
     activities.max().unwrap_or(Activity::Stopped)
 }
 
-/// Sends SIGSTOP to each thread of `pid`. Sent to the process, it could wait for one thread's disk
-/// while the others run.
-#[allow(unsafe_code)]
+/// Whether the process was already stopped when it got its only [`send_stop`], which then stays pending.
+pub(crate) fn was_stopped_before(stat: &Stat) -> bool {
+    stat.state == 'T' && is_stop_pending(stat)
+}
+
+/// Sends SIGSTOP to the main thread of `pid`, without reading `/proc`.
 pub(crate) fn send_stop(pid: u32) {
+    stop_thread(pid, pid);
+}
+
+/// Sends SIGSTOP to each thread of `pid`. The main thread could wait for its disk while the others
+/// run.
+pub(crate) fn send_stop_to_threads(pid: u32) {
     for tid in threads(pid).unwrap_or_else(|_| vec![pid]) {
-        let (pid, tid) = (process::raw(pid).as_raw(), process::raw(tid).as_raw());
-        // SAFETY: tgkill(2) takes three numbers and touches no memory of ours. The caller checks
-        // the result in `/proc`.
-        let _ = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, libc::SIGSTOP) };
+        stop_thread(pid, tid);
     }
+}
+
+#[allow(unsafe_code)]
+fn stop_thread(pid: u32, tid: u32) {
+    let (pid, tid) = (process::raw(pid).as_raw(), process::raw(tid).as_raw());
+    // SAFETY: tgkill(2) takes three numbers and touches no memory of ours. The caller checks the
+    // result in `/proc`.
+    let _ = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, libc::SIGSTOP) };
+}
+
+const fn is_stop_pending(stat: &Stat) -> bool {
+    stat.pending_signals >> (libc::SIGSTOP - 1) & 1 == 1
 }
 
 /// The thread ids of `pid`; empty once the process is gone.
@@ -63,12 +81,12 @@ fn thread_activity(pid: u32, tid: u32) -> Activity {
 
 fn parse(line: &str) -> Option<Activity> {
     let stat = process::parse_stat(line)?;
-    let is_pending = stat.pending_signals >> (libc::SIGSTOP - 1) & 1 == 1;
+
     Some(match stat.state {
         _ if stat.is_dead() || stat.is_exiting() => Activity::Stopped,
         'T' => Activity::Stopped,
         't' => Activity::Stopping,
-        _ if is_pending => Activity::Stopping,
+        _ if is_stop_pending(&stat) => Activity::Stopping,
         _ => Activity::Running,
     })
 }

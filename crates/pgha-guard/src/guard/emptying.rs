@@ -9,10 +9,10 @@ use nix::sys::signal::{Signal, kill};
 use pgha_core::Mono;
 
 use super::{Guard, Phase, Role};
-use crate::clock;
 use crate::guard::children::Releasing;
 use crate::message::{EmptyCause, EmptyReport, Event, PostmasterStatus, ReleaseNote};
 use crate::process::{self, LivingProcess};
+use crate::{LeaseBoard, clock, stop};
 
 /// Bounds of the poll interval, which grows with the wait. SIGCHLD alone is not enough: a process
 /// whose parent dies becomes a child of the guard without any signal.
@@ -21,6 +21,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// SIGKILL takes milliseconds; a process that lives longer is reported.
 const STUCK_REPORT_DELAY: Duration = Duration::from_millis(400);
 const STUCK_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+const STUCK_REPORT_PROCESSES_MAX: usize = 20;
 
 /// A tree being emptied.
 pub(super) struct Emptying {
@@ -45,12 +46,12 @@ impl Emptying {
     /// SIGKILL pending, so the list is final; and a killed parent reaps no more, so the process ids
     /// on the list cannot have passed to others. Orphans become children of the guard, and the next
     /// round kills them.
-    fn kill_round(&mut self, postmaster: Option<u32>, spared: Option<u32>) {
+    fn kill_round(&mut self, postmaster: Option<u32>, spared: Option<u32>, board: &LeaseBoard) {
         let mut pending: Vec<u32> = postmaster.into_iter().collect();
-        let mut killed_any = self.kill_with_descendants(&mut pending);
+        let mut killed_any = self.kill_with_descendants(&mut pending, board);
         pending = process::children(std::process::id()).unwrap_or_default();
         pending.retain(|pid| Some(*pid) != spared);
-        killed_any |= self.kill_with_descendants(&mut pending);
+        killed_any |= self.kill_with_descendants(&mut pending, board);
         let now = clock::now();
         if killed_any {
             self.fenced_at = now;
@@ -60,25 +61,30 @@ impl Emptying {
     }
 
     /// Kills every process again, since a pid may have been reused by one that was never killed.
-    fn kill_again(&mut self, postmaster: Option<u32>, spared: Option<u32>) {
+    fn kill_again(&mut self, postmaster: Option<u32>, spared: Option<u32>, board: &LeaseBoard) {
         let fenced_at = self.fenced_at;
         let before = std::mem::take(&mut self.killed);
-        self.kill_round(postmaster, spared);
+        self.kill_round(postmaster, spared, board);
         if self.killed.is_subset(&before) {
             self.fenced_at = fenced_at;
         }
     }
 
-    fn kill_with_descendants(&mut self, pending: &mut Vec<u32>) -> bool {
-        let mut killed_any = false;
-        while let Some(pid) = pending.pop() {
-            if self.killed.insert(pid) {
-                killed_any = true;
-                let _ = kill(process::raw(pid), Signal::SIGKILL);
+    /// Signals a whole generation before it lists the next, which takes many times longer.
+    fn kill_with_descendants(&mut self, pending: &mut Vec<u32>, board: &LeaseBoard) -> bool {
+        let before = self.killed.len();
+        while !pending.is_empty() {
+            pending.retain(|pid| self.killed.insert(*pid));
+            for pid in pending.iter() {
+                let _ = kill(process::raw(*pid), Signal::SIGKILL);
+                board.set_guard_heartbeat(clock::now());
+            }
+            for pid in std::mem::take(pending) {
                 pending.extend(process::children(pid).unwrap_or_default());
+                board.set_guard_heartbeat(clock::now());
             }
         }
-        killed_any
+        self.killed.len() > before
     }
 
     fn report(&self, role: &Role, now: Mono) -> EmptyReport {
@@ -101,6 +107,14 @@ impl Emptying {
 impl Guard {
     /// Begins to empty the tree. On return, every process that was found has got SIGKILL.
     pub(super) fn begin_emptying(&mut self, cause: EmptyCause, seen_at: Mono) {
+        // Exiting processes would take the CPU from the guard while others can still write.
+        if let Some(pid) = self.postmaster.filter(|_| self.suspended.is_none()) {
+            stop::send_stop(pid);
+            for child in process::children(pid).unwrap_or_default() {
+                stop::send_stop(child);
+                self.board.set_guard_heartbeat(clock::now());
+            }
+        }
         let mut emptying = Emptying {
             cause,
             seen_at,
@@ -112,7 +126,7 @@ impl Guard {
         self.retiring = None;
         self.suspended = None;
         let spared = self.releasing.as_ref().map(Releasing::pid);
-        emptying.kill_round(self.postmaster, spared);
+        emptying.kill_round(self.postmaster, spared, &self.board);
         self.phase = Phase::Emptying(emptying);
     }
 
@@ -135,6 +149,7 @@ impl Guard {
 
     fn handle_child_exit(&mut self, pid: u32, status: PostmasterStatus) {
         let at = clock::now();
+        self.board.set_guard_heartbeat(at);
         if let Phase::Emptying(emptying) = &mut self.phase {
             // From here on the process id may belong to another process.
             emptying.killed.remove(&pid);
@@ -163,7 +178,7 @@ impl Guard {
             self.finish_emptying(report);
             return;
         }
-        emptying.kill_round(postmaster, spared);
+        emptying.kill_round(postmaster, spared, &self.board);
         if now >= emptying.report_stuck_at {
             emptying.report_stuck_at = now + STUCK_REPORT_INTERVAL;
             let event = Event::Stuck {
@@ -173,9 +188,10 @@ impl Guard {
                     .iter()
                     .copied()
                     .filter_map(LivingProcess::of)
+                    .take(STUCK_REPORT_PROCESSES_MAX)
                     .collect(),
             };
-            emptying.kill_again(postmaster, spared);
+            emptying.kill_again(postmaster, spared, &self.board);
             self.send_event(&event);
         }
         // The last process takes a second to free a few gigabytes of buffers. A sidecar has to wait

@@ -129,3 +129,41 @@ fn every_thread_of_a_child_is_stopped_and_the_watchdog_is_fed() {
     assert_eq!(written(), before);
     sidecar.empty(1);
 }
+
+/// Counts the guard's reads, which unlike its time do not depend on the machine.
+#[test]
+fn thousands_of_processes_are_signalled_before_they_are_inspected() {
+    const PROCESSES: usize = 5000;
+    let world = World::new();
+    let mut sidecar = world.sidecar();
+    sidecar.set_deadline(1, LONG_MS);
+    // Subshells that wait for a pipe start faster than programs.
+    let script =
+        format!("mkfifo pipe; for i in $(seq {PROCESSES}); do read x <pipe & done; : >ready; wait");
+    sidecar.start(world.shell(&script, primary(1)));
+    await_that("all processes", || world.data_dir().join("ready").exists());
+    let path = format!("/proc/{}/io", sidecar.guard);
+    let reads = || {
+        let text = std::fs::read_to_string(&path).expect("the guard runs");
+        let count = text.lines().find_map(|line| line.strip_prefix("syscr: "));
+        count
+            .and_then(|it| it.parse::<usize>().ok())
+            .expect("a count")
+    };
+    let before = reads();
+    let epoch = Epoch(1);
+    sidecar.request(&Request::Lapse {
+        epoch,
+        expires_in_ms: LONG_MS,
+    });
+    let guard = sidecar.guard;
+    sidecar.event("Suspended", |event| {
+        matches!(event, Event::Suspended { .. }).then_some(())
+    });
+    proc::signal(guard, Signal::SIGSTOP);
+    let used = reads() - before;
+    await_that("a stopped tree", || is_stopped(&world));
+    proc::signal(guard, Signal::SIGCONT);
+    assert!(used < 5 * PROCESSES, "{used} reads");
+    sidecar.empty(1);
+}
