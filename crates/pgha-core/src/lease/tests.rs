@@ -172,3 +172,13 @@ fn a_restarted_voter_honours_the_start_wait_of_the_next_holder() {
     // Control: by its own settings, 5 would cast the third vote beside 1 and 2.
     assert_eq!(asked(Duration::ZERO), Answer::Granted);
 }
+
+#[test]
+fn the_proposed_lease_leaves_time_to_fence_every_session() {
+    let timing = |lease_ms| LeaseTiming::from_millis(lease_ms).expect("valid");
+    assert_eq!(timing(1500).lease_ms_needed(6000), None);
+    for sessions in (6300..200_000).step_by(100) {
+        let needed = timing(1500).lease_ms_needed(sessions).expect("too many");
+        assert_eq!(timing(needed).lease_ms_needed(sessions), None);
+    }
+}

@@ -16,6 +16,8 @@ pub const FAILOVER_DELAY_MS_MAX: u64 = 600_000;
 
 /// How long a suspended primary waits for a quorum, on top of `failover_delay_ms`.
 const SUSPENSION_MAX: Duration = Duration::from_secs(30);
+/// The time that the guard may need to signal one process on a busy host.
+const FENCING_PER_SESSION_US: u64 = 80;
 const STALL_MARGIN: Duration = Duration::from_millis(150);
 pub(super) const STOP_MARGIN: Duration = Duration::from_millis(100);
 const KILL_MARGIN: Duration = Duration::from_millis(200);
@@ -187,6 +189,18 @@ impl LeaseTiming {
     /// From the last receipt until a voter reports the holder as silent, which starts a failover.
     pub fn failover_after(self) -> Duration {
         Duration::from_millis(self.failover_delay_ms).max(self.silent_after())
+    }
+
+    /// The `lease_ms` that the guard needs to suspend this many sessions between the lapse and the
+    /// end of the lease (P1). `None` if this lease is long enough.
+    pub fn lease_ms_needed(self, sessions: u64) -> Option<u64> {
+        let fencing_ms = sessions.saturating_mul(FENCING_PER_SESSION_US) / 1000;
+        let is_late = self.close_after() + Duration::from_millis(fencing_ms) > self.end_after();
+        is_late.then(|| {
+            (fencing_ms * 31 / 10)
+                .next_multiple_of(500)
+                .min(LEASE_MS_MAX)
+        })
     }
 
     /// For how long PostgreSQL stays suspended before it is killed.

@@ -3,6 +3,7 @@
 
 mod binaries;
 mod canceled_waits;
+mod fencing_time;
 mod synchronous_commit;
 mod takeover;
 
@@ -34,6 +35,7 @@ pub fn start(monitor: &Arc<HealthMonitor>, visits: Option<Arc<ClientMap>>) {
         node.supervise("synchronous_commit", commit);
         let waits = canceled_waits::watch(own(), session.clone());
         node.supervise("canceled waits", waits);
+        node.supervise("fencing time", fencing_time::watch(own(), session.clone()));
         node.supervise("takeover", takeover::watch(own(), session));
         node.supervise("session checks", keep_session(own(), visits, latest));
     }
