@@ -168,7 +168,9 @@ impl<'a> Summary<'a> {
         match self.old {
             _ if has_source => "any WAL that the source cluster had not sent".to_owned(),
             _ if self.last.primary.is_none() => "not known yet".to_owned(),
-            _ if is_synchronous => "none for synchronous commits".to_owned(),
+            _ if is_synchronous && !named.clone().all(JournalEntry::keeps_flushed_commits) => {
+                "none for synchronous commits".to_owned()
+            }
             None => "none".to_owned(),
             Some(_) if may_be_unflushed => "unknown, because synchronous_commit was off".to_owned(),
             Some(_) if named.all(is_safe) => "none".to_owned(),
@@ -313,7 +315,10 @@ mod tests {
             former_primary: true,
             refused: None,
         });
-        assert_eq!(last(&journal).data_loss(), "none");
+        for is_synchronous in [true, false] {
+            journal[1].is_synchronous = is_synchronous;
+            assert_eq!(last(&journal).data_loss(), "none");
+        }
         journal[1].cause = SILENT;
         for (is_final, commits, expected) in [
             (false, None, "at least 16 B of WAL"),
