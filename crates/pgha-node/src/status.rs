@@ -111,7 +111,7 @@ pub fn sync_status(view: &StateView, reports: &LatestReports) -> v1::SyncStatus 
         since: synchronous.map(|synchronous| synchronous.since.clone()),
         unconfirmed: standbys.map_or(0, |standbys| standbys.unconfirmed),
         behind_bytes: primary.and_then(|primary| best_candidate_lag(state, reports, primary)),
-        keeps_commits: synchronous.is_some_and(|synchronous| synchronous.is_guaranteed),
+        keeps_commits: synchronous.is_some_and(|it| it.is_guaranteed && it.in_force.count() > 0),
         receiver: receiver.map(|receiver| receiver.0.clone()),
     }
 }
