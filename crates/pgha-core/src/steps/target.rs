@@ -69,6 +69,8 @@ impl View<'_> {
         let end = primary.and_then(|report| report.received).max(reported_lsn);
         let end = end.unwrap_or_default();
         let lag = report.replayed.unwrap_or_default().bytes_behind(end);
+        // The replica's position can be a second older than the primary's.
+        let lag = report.lag.map_or(lag, |measured| measured.min(lag));
         let max = self.state.settings.max_lag_on_failover;
         if lag > max {
             let text = format!(
