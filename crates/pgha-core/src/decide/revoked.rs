@@ -18,6 +18,8 @@ use crate::state::{Fitness, Revoked};
 /// start just as the restart is decided.
 const FORMER_PRIMARY_TIMEOUT: Duration = TARGET_TIMEOUT.saturating_add(Duration::from_secs(2));
 
+/// How long a WAL receiver may take to exit. Killing it costs a crash recovery.
+const RECEIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between inspections of data whose replay is blocked.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPLAY_HELD: &str = "waiting to replay received WAL, which may contain a newer timeline: \
@@ -110,7 +112,8 @@ pub(super) fn restart_with_higher_settings(input: &Input<'_>, decision: &mut Dec
 }
 
 /// Stops a standby that has repeatedly failed to detach from its primary. PostgreSQL starts without
-/// a WAL receiver, whatever kept it from reloading its settings, so one restart is enough.
+/// a WAL receiver, whatever kept the old one running, so one restart is enough. The member reports
+/// no position until the guard has confirmed the exit and the data was read again (P4).
 pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> bool {
     const TRIES_MIN: u32 = 2;
     let Tree::Standby { since, .. } = input.local.tree else {
@@ -118,7 +121,7 @@ pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> b
     };
     // A standby that is not consistent yet would have to repeat its replay.
     let follows = input.local.upstream.is_some() && input.local.probe.is_some();
-    let may = input.raft.quorum && !input.state.paused && follows;
+    let may = input.raft.quorum && !input.state.paused;
     let failed = input.local.failed.as_ref().filter(|failure| {
         failure.kind == JobKind::DetachAndReadEnd
             && failure.count >= TRIES_MIN
@@ -127,7 +130,15 @@ pub(super) fn restart_to_detach(input: &Input<'_>, decision: &mut Decision) -> b
     let Some(failure) = failed.filter(|_| may && input.local.job.is_none()) else {
         return false;
     };
-    stop(input, StopMode::Fast, decision);
+    let health = &input.local.health;
+    let kill_at = |since| health.wait_start(since) + health.with_flushes(RECEIVER_EXIT_TIMEOUT);
+    let mode = match input.local.receiver_stuck_since {
+        // A shutdown would wait for the receiver, and PostgreSQL does not survive its kill.
+        Some(since) if failure.at >= kill_at(since) => StopMode::Kill,
+        None if follows => StopMode::Fast,
+        Some(_) | None => return false,
+    };
+    stop(input, mode, decision);
     decision.set_state(Role::None, MemberState::Stopping, Reason::JobFailed);
     decision.why.detail = Some(failure.detail.clone());
     true

@@ -16,6 +16,8 @@ use super::{Session, SessionError};
 use pgha_data::config::{ManagedSettings, Upstream};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
+/// How long one call waits for the receiver to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many consecutive polls must find no receiver while the startup process is busy.
 const QUIET_POLLS: u32 = 4;
 
@@ -105,8 +107,8 @@ impl Session {
         limit: Duration,
     ) -> Result<(), StopReceiverError> {
         self.set_upstream(data_dir, settings, None, limit).await?;
-        let deadline = Instant::now() + limit;
         self.reload_startup(limit).await?;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         let mut quiet_polls = 0;
         loop {
             let status = self.recovery_status(limit).await?;
@@ -124,14 +126,14 @@ impl Session {
             for pid in &status.receivers {
                 signal(*pid, Signal::SIGTERM)?;
             }
-            if Instant::now() >= deadline {
+            if quiet_polls == 0 && Instant::now() >= deadline {
                 let last = format!(
                     "PIDs {:?}, startup process wait event: {}",
                     status.receivers,
                     status.wait.as_deref().unwrap_or("none")
                 );
                 return Err(StopReceiverError::StillRunning {
-                    waited: limit,
+                    waited: EXIT_TIMEOUT,
                     last,
                 });
             }
@@ -170,16 +172,14 @@ impl Session {
     ) -> Result<RecoveryStatus, SessionError> {
         let sql = "SELECT pg_catalog.pg_last_wal_receive_lsn() AS receive, \
              pg_catalog.pg_last_wal_replay_lsn() AS replay, \
-             (SELECT pg_catalog.string_agg(pid::text, ' ') FROM pg_catalog.pg_stat_get_activity(NULL) \
-               WHERE backend_type = 'walreceiver') AS receivers, \
-             (SELECT pg_catalog.min(wait_event) FROM pg_catalog.pg_stat_get_activity(NULL) \
-               WHERE backend_type = 'startup') AS wait, \
-             (SELECT pg_catalog.bool_or(wait_event_type = 'IO') \
-               FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'startup') AS does_io, \
-             (SELECT pg_catalog.min(pid) FROM pg_catalog.pg_stat_get_activity(NULL) \
-               WHERE backend_type = 'startup') AS startup, \
+             receivers, wait, does_io, startup, \
              CASE WHEN NOT r THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_flush_lsn()) END AS walfile \
-             FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery";
+             FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery, (SELECT \
+               pg_catalog.string_agg(pid::text, ' ') FILTER (WHERE backend_type = 'walreceiver') AS receivers, \
+               pg_catalog.min(wait_event) FILTER (WHERE backend_type = 'startup') AS wait, \
+               pg_catalog.bool_or(wait_event_type = 'IO') FILTER (WHERE backend_type = 'startup') AS does_io, \
+               pg_catalog.min(pid) FILTER (WHERE backend_type = 'startup') AS startup \
+               FROM pg_catalog.pg_stat_get_activity(NULL)) AS activity";
         let rows = self.prepared_rows(("pgha_look", sql), limit).await?;
         let row = rows.one()?;
         let receivers = row.text("receivers").unwrap_or_default();

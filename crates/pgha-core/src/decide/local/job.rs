@@ -256,6 +256,7 @@ impl Local {
                 }
                 self.upstream = None;
                 self.detached_since = None;
+                self.receiver_stuck_since = None;
                 self.settled = Some(position);
             }
             JobDone::Promoted(opened, at) => {
@@ -291,6 +292,13 @@ impl Local {
             }
             JobDone::Checkpointed(handover) => self.prepared = handover.or(self.prepared),
         }
+    }
+
+    /// Records that the running job could not make the WAL receiver exit. Call this before
+    /// [`Self::fail_job`].
+    pub fn record_stuck_receiver(&mut self) {
+        let since = self.job.as_ref().map(|job| job.since);
+        self.receiver_stuck_since = self.receiver_stuck_since.or(since);
     }
 
     /// Records that the running job failed. A cancelled job does not count as a failure.

@@ -64,6 +64,8 @@ pub struct Local {
     pub left_upstream: Option<(MemberName, Mono)>,
     /// Since when the upstream is set without a streaming receiver.
     pub detached_since: Option<Mono>,
+    /// Since when the WAL receiver has ignored requests to exit.
+    pub receiver_stuck_since: Option<Mono>,
     /// The WAL receivers observed for the current upstream.
     pub receivers: Receivers,
     /// The data's position, read after the WAL receiver stopped. Invalid once more WAL is received.

@@ -258,6 +258,7 @@ impl Local {
         self.stopping = None;
         self.upstream = None;
         self.detached_since = None;
+        self.receiver_stuck_since = None;
         self.promoted = None;
     }
 

@@ -187,3 +187,15 @@ fn a_newer_history_file_makes_the_position_uncertain() {
     unreplayed.history_ahead = false;
     assert!(scene.own_report().wal_position.is_some());
 }
+
+#[test]
+fn a_receiver_that_does_not_stop_is_killed_before_the_position_is_reported() {
+    let mut scene = failing_to_detach(2);
+    // As for a standby that an earlier sidecar started.
+    scene.local.upstream = None;
+    scene.local.receiver_stuck_since = Some(NOW - Duration::from_secs(31));
+    assert!(!stops(&scene.decide()), "it was last seen after a second");
+    scene.local.receiver_stuck_since = Some(NOW - Duration::from_secs(32));
+    assert_eq!(scene.decide().actions, [Action::Stop(StopMode::Kill)]);
+    assert_eq!(scene.own_report().wal_position, None);
+}

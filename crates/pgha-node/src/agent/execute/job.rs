@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pgha_core::decide::{JobDone, JobKind};
 use pgha_guard::clock;
 use pgha_postgres::job::JobError;
+use pgha_postgres::session::StopReceiverError;
 use pgha_runtime::logging::json_only;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -136,6 +137,9 @@ impl Agent {
                     tracing::info!(detail, "{doing}: cancelled");
                 } else {
                     tracing::warn!(error = detail, "{doing} failed");
+                }
+                if let Some(StopReceiverError::StillRunning { .. }) = error.downcast_ref() {
+                    self.local.record_stuck_receiver();
                 }
                 self.local.fail_job(detail, clock::now());
                 self.inspect();
