@@ -8,14 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
+use pgha_harness::account::Account;
 use pgha_harness::member::{Component, Member};
 use pgha_harness::process::{self, signal};
+use pgha_harness::scratch::Scratch;
 use pgha_harness::{Cluster, ClusterOptions, wait};
 use tokio::time::timeout;
 
 use crate::helpers::{
-    TIMEOUT, assert_settings_refused, kill_primary, others, primary_first, read_write_ports, set,
-    start_load, stop_and_check_load, until_prints, until_value,
+    TIMEOUT, assert_settings_refused, kill_primary, others, path_string, primary_first,
+    read_write_ports, set, start_load, stop_and_check_load, until_logged, until_prints,
+    until_value,
 };
 
 /// A commit that waits for a replica does not end in this time.
@@ -33,7 +36,7 @@ async fn a_lost_primary_costs_no_acknowledged_row() -> anyhow::Result<()> {
         &["sync.count = 3", "more standbys than the 2"],
     )
     .await?;
-    cluster.set_synchronous(&["sync.mode=sync"], 2).await?;
+    cluster.wait_standbys(2).await?;
     let load = start_load(cluster.read_write_except(&[])?, 0).await?;
     for _ in 0..2 {
         load.wait_for_rows(100, TIMEOUT).await?;
@@ -119,6 +122,49 @@ async fn without_a_replica_commits_wait_or_go_on() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_a_lost_new_primary_nor_a_stuck_receiver_blocks_the_failover() -> anyhow::Result<()>
+{
+    let account = Account::detect()?;
+    let files = Scratch::new(&account)?;
+    let [hold, script, config] = ["hold", "script", "pgha.yml"].map(|it| files.path().join(it));
+    let text = format!("#!/bin/sh\nif rm '{}'; then sleep 60; fi\n", hold.display());
+    account.write_file(&script, text.as_bytes(), 0o700)?;
+    let text = format!("scripts: {{pre_promote: '{}'}}\n", script.display());
+    account.write_file(&config, text.as_bytes(), 0o600)?;
+    let options = ClusterOptions::new(3).flag("--config", &path_string(&config));
+    let mut cluster = Cluster::start_with(options).await?;
+    cluster.wait_standbys(2).await?;
+    let load = start_load(cluster.read_write_except(&[])?, 30).await?;
+
+    let [primary, one, other] = primary_first(&cluster).await?;
+    let mut receivers = cluster.member(&one)?.backends("walreceiver");
+    receivers.extend(cluster.member(&other)?.backends("walreceiver"));
+    ensure!(receivers.len() == 2, "{receivers:?}");
+    process::signal_all(&receivers, Signal::SIGSTOP);
+    let primary = kill_primary(&mut cluster, &primary).await?;
+    until_logged(cluster.member(&primary)?, "Kill").await?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    cluster.restart_stopped()?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    cluster.wait_standbys(2).await?;
+
+    // The target is lost after its election, before any standby can follow it.
+    let [_, target] = primary_first(&cluster).await?;
+    let (ctl, command) = (cluster.ctl(), ["switchover", "--yes", "--to", &target]);
+    account.write_file(&hold, b"", 0o600)?;
+    let lose_target = async {
+        wait::until_true("the promotion", TIMEOUT, || !hold.exists()).await?;
+        kill_primary(&mut cluster, &target).await
+    };
+    tokio::try_join!(ctl.run(&command), lose_target)?;
+    load.wait_for_rows(30, TIMEOUT).await?;
+    cluster.restart_stopped()?;
+    stop_and_check_load(&cluster, load, true).await?;
+    cluster.finish();
+    Ok(())
+}
+
 async fn until_unconfirmed(cluster: &Cluster, commits: u64) -> anyhow::Result<()> {
     wait::until("the journal to tell it", TIMEOUT, || async {
         let sync = cluster.status().await?.sync;
@@ -178,7 +224,7 @@ async fn commits_that_wait_for_no_replica_are_reported() -> anyhow::Result<()> {
 /// commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_find_what_was_written() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3).await?;
+    let cluster = Cluster::start_with(ClusterOptions::new(3).asynchronous()).await?;
     let primary = cluster.primary().await?;
     let writes = cluster.read_write(&primary)?.connect(TIMEOUT).await?;
     let port = cluster.read_only(&primary)?;

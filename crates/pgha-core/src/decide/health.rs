@@ -103,6 +103,7 @@ fn has_successor(input: &Input<'_>, record: &PrimaryRecord) -> bool {
             let answer = |report: &&MemberReport| SyncReport {
                 member: report.name.clone(),
                 end: Lsn::ZERO,
+                has_promotion_point: report.received >= Some(record.lsn),
                 former_primary: false,
             };
             let answers: Vec<_> = answering.iter().map(answer).collect();

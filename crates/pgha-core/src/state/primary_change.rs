@@ -2,6 +2,7 @@
 //! primary, and handovers.
 
 use super::refusal::{Applied, Refusal};
+use super::synchronous::Election;
 use super::{ClusterState, Handover, LastPrimary, Phase, PrimaryRecord, Revoked};
 use crate::command::{Opened, Primary, Revoke};
 use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry};
@@ -147,7 +148,8 @@ impl ClusterState {
         };
         // After a cutover, the epoch has no previous primary.
         let previous = previous.or_else(|| Some(self.last_primary.as_ref()?.node.clone()));
-        self.change_synchronous_primary(index, previous.as_ref(), &primary.node);
+        let election = self.election_of(primary);
+        self.change_synchronous_primary(index, previous.as_ref(), &primary.node, election);
         self.update_upgrade_for_primary(primary);
         self.phase = Phase::Primary(PrimaryRecord {
             epoch: primary.epoch,
@@ -162,6 +164,25 @@ impl ClusterState {
             index,
         });
         Ok(())
+    }
+
+    fn election_of(&self, primary: &Primary) -> Election {
+        let Phase::Revoked(Revoked {
+            cause,
+            previous: Some(former),
+            ..
+        }) = &self.phase
+        else {
+            return Election::default();
+        };
+        if self.level < Level::FIFTH {
+            return Election::default();
+        }
+        Election {
+            lossless: self.is_synchronous_election().then_some(primary.kind),
+            is_former_lost: matches!(cause, Cause::Expired { .. } | Cause::Released { .. })
+                && primary.evidence.iter().all(|it| it.member != former.node),
+        }
     }
 
     /// Whether every election since a primary last served had to keep all synchronous commits.

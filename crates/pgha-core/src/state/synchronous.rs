@@ -7,7 +7,7 @@ use super::refusal::Applied;
 use crate::command::{SyncStep, Synchronize};
 use crate::settings::{SyncMode, SyncSite};
 use crate::sync::{InForce, SyncSet};
-use crate::{Level, Member, MemberName};
+use crate::{Level, Member, MemberName, StartKind};
 
 /// The standbys that commits wait for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,12 +25,29 @@ pub struct Synchronous {
     pub since: String,
 }
 
+/// What an election has shown. Below feature level 10, the sets take no account of it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Election {
+    /// How the primary starts, if it is known to have every acknowledged commit.
+    pub(super) lossless: Option<StartKind>,
+    /// The old primary has failed, and did not report.
+    pub(super) is_former_lost: bool,
+}
+
 impl Synchronous {
     /// Puts the old primary in the new primary's place among the standbys. A receiver is removed
     /// until it reconnects, which it cannot do before the new primary has opened.
-    fn change_primary(&mut self, index: u64, from: Option<&MemberName>, to: &MemberName) {
+    fn change_primary(
+        &mut self,
+        index: u64,
+        from: Option<&MemberName>,
+        to: &MemberName,
+        election: Election,
+    ) {
         let newest = self.in_force.newest();
-        let from = from.filter(|from| *from != to && !newest.lists(from));
+        // The next election would need the report of a lost member that is listed.
+        let is_omitted = election.is_former_lost && newest.names().len() > newest.count();
+        let from = from.filter(|from| *from != to && !newest.lists(from) && !is_omitted);
         let names = newest.names().iter().filter_map(|name| match name == to {
             true => from.cloned(),
             false => Some(name.clone()),
@@ -38,7 +55,11 @@ impl Synchronous {
         let names: Vec<_> = names.collect();
         let count = newest.count().min(names.len());
         let set = SyncSet::new(names, count, newest.method()).unwrap_or_else(|_| newest.clone());
-        self.in_force = self.in_force.at_change_of_primary(set);
+        self.in_force = match election.lossless {
+            Some(StartKind::Promotion) => self.in_force.at_lossless_promotion(set),
+            Some(StartKind::Restart | StartKind::Reinstatement) => self.in_force.replace_step(set),
+            Some(StartKind::Initial) | None => self.in_force.at_change_of_primary(set),
+        };
         self.index = index;
     }
 }
@@ -118,9 +139,10 @@ impl ClusterState {
         index: u64,
         from: Option<&MemberName>,
         to: &MemberName,
+        election: Election,
     ) {
         if let Some(synchronous) = &mut self.synchronous {
-            synchronous.change_primary(index, from, to);
+            synchronous.change_primary(index, from, to, election);
         }
     }
 
@@ -246,7 +268,7 @@ mod tests {
             state.guaranteed_sets().map(InForce::reports_needed),
             Some(Some(1))
         );
-        state.change_synchronous_primary(8, Some(&"n1".into()), &"n2".into());
+        state.change_synchronous_primary(8, Some(&"n1".into()), &"n2".into(), Election::default());
         assert_eq!(state.sync_set().receiver(), None);
         assert!(
             state.may_confirm(&"wal".into()),
@@ -261,12 +283,12 @@ mod tests {
         state.synchronize(5, &begins).expect("it begins");
         let done = change(&state, SyncStep::Done);
         state.synchronize(6, &done).expect("it is done");
-        state.change_synchronous_primary(8, Some(&"n1".into()), &"n2".into());
+        state.change_synchronous_primary(8, Some(&"n1".into()), &"n2".into(), Election::default());
         assert_eq!(state.sync_set(), set(&["n1", "n3"], 1));
         // Until n1 or n3 has what n2 had, a commit may be on n2 alone.
         let in_force = state.guaranteed_sets().expect("it stays promised");
         assert_eq!((in_force.names().len(), in_force.count()), (3, 1));
-        state.change_synchronous_primary(8, Some(&"n2".into()), &"n2".into());
+        state.change_synchronous_primary(8, Some(&"n2".into()), &"n2".into(), Election::default());
         assert_eq!(state.sync_set(), set(&["n1", "n3"], 1), "it starts again");
     }
 }

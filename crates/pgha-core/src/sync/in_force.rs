@@ -13,6 +13,10 @@ use crate::Lsn;
 pub struct InForce<N> {
     before: Vec<SyncSet<N>>,
     newest: SyncSet<N>,
+    /// After a promotion that kept every commit: the sets of `before` that the promoted member has
+    /// used itself. Feature level 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    since_promotion: Option<Vec<SyncSet<N>>>,
 }
 
 /// The change is larger than a step, or another one is not done.
@@ -29,6 +33,7 @@ impl<N: Ord + Clone> InForce<N> {
         Self {
             before: Vec::new(),
             newest: set,
+            since_promotion: None,
         }
     }
 
@@ -39,11 +44,27 @@ impl<N: Ord + Clone> InForce<N> {
     /// The primary may be lost in the middle of a step, and the next one before its promotion point
     /// is safe. So there may be more than two sets.
     pub fn at_change_of_primary(&self, to: SyncSet<N>) -> Self {
-        let mut before = self.before.clone();
-        if !before.contains(&self.newest) {
-            before.push(self.newest.clone());
+        Self {
+            since_promotion: None,
+            ..self.replace_step(to)
         }
-        Self { before, newest: to }
+    }
+
+    /// The sets after the promotion of a member that has every acknowledged commit.
+    pub fn at_lossless_promotion(&self, to: SyncSet<N>) -> Self {
+        Self {
+            since_promotion: Some(Vec::new()),
+            ..self.replace_step(to)
+        }
+    }
+
+    /// The sets that may have acknowledged a commit after the last promotion point.
+    pub fn since_promotion(&self) -> Self {
+        let before = self.since_promotion.as_ref().unwrap_or(&self.before);
+        Self {
+            before: before.clone(),
+            ..self.done()
+        }
     }
 
     /// Begins a step. It has to be committed before PostgreSQL is configured for it.
@@ -51,16 +72,21 @@ impl<N: Ord + Clone> InForce<N> {
         if !self.before.is_empty() || !to.is_one_step_from(&self.newest) {
             return Err(NotOneStep);
         }
-        Ok(Self {
-            before: vec![self.newest.clone()],
-            newest: to,
-        })
+        Ok(self.replace_step(to))
     }
 
     /// Replaces an unfinished step, whose standbys may be gone. All earlier sets stay in force, so
     /// that an election needs enough reports from their union, as after a change of primary.
     pub fn replace_step(&self, to: SyncSet<N>) -> Self {
-        self.at_change_of_primary(to)
+        let with_newest = |sets: &Vec<SyncSet<N>>| {
+            let added = Some(&self.newest).filter(|it| !sets.contains(it));
+            sets.iter().chain(added).cloned().collect()
+        };
+        Self {
+            before: with_newest(&self.before),
+            newest: to,
+            since_promotion: self.since_promotion.as_ref().map(with_newest),
+        }
     }
 
     /// Whether a step is under way.

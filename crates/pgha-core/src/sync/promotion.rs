@@ -8,8 +8,10 @@ use crate::Lsn;
 pub struct SyncReport<N> {
     /// The member.
     pub member: N,
-    /// The end of its WAL, on the cluster's timeline history. Diverged members are left out.
+    /// The end of its WAL on the cluster's timeline history, or the point where it diverged.
     pub end: Lsn,
+    /// It has all WAL that the last primary had when that was promoted.
+    pub has_promotion_point: bool,
     /// It was the primary, and has been fenced: it has everything that was acknowledged.
     pub former_primary: bool,
 }
@@ -47,7 +49,7 @@ pub enum PromotionRefused {
 
 /// Whether `candidate` may be promoted without the loss of an acknowledged commit: it has the most
 /// WAL of the members that reported, and these are so many that each commit is on one of them. The
-/// fenced primary's report stands for any number of others.
+/// fenced primary's report stands for any number of others, but its unconfirmed WAL is not needed.
 pub fn may_promote<N: Ord + Clone>(
     in_force: &InForce<N>,
     reports: &[SyncReport<N>],
@@ -55,7 +57,8 @@ pub fn may_promote<N: Ord + Clone>(
 ) -> Result<(), PromotionRefused> {
     let own = reports.iter().find(|report| report.member == *candidate);
     let own = own.ok_or(PromotionRefused::NotReported)?;
-    let best = reports.iter().map(|report| report.end).max();
+    let standbys = || reports.iter().filter(|report| !report.former_primary);
+    let best = standbys().map(|report| report.end).max();
     let best = best.unwrap_or(own.end);
     if own.former_primary {
         return Ok(());
@@ -63,14 +66,22 @@ pub fn may_promote<N: Ord + Clone>(
     if own.end < best {
         return Err(PromotionRefused::Behind { end: own.end, best });
     }
-    if reports.iter().any(|report| report.former_primary) {
+    if reports
+        .iter()
+        .any(|report| report.former_primary && report.end <= own.end)
+    {
         return Ok(());
     }
+    // Such a candidate has the commits of all earlier primaries, whichever standby confirmed them.
+    let in_force = match own.has_promotion_point {
+        true => &in_force.since_promotion(),
+        false => in_force,
+    };
     let needed = in_force
         .reports_needed()
         .ok_or(PromotionRefused::OnlyLastPrimary)?;
     let names = in_force.names();
-    let counts = |name: &&&N| reports.iter().any(|report| report.member == ***name);
+    let counts = |name: &&&N| standbys().any(|report| report.member == ***name);
     let reports = names.iter().filter(counts).count();
     if reports < needed {
         return Err(PromotionRefused::TooFewReports { reports, needed });
@@ -91,6 +102,7 @@ mod tests {
         SyncReport {
             member,
             end: Lsn(end),
+            has_promotion_point: false,
             former_primary: false,
         }
     }

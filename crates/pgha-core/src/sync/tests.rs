@@ -94,6 +94,7 @@ fn some_may_be_promoted(joint: &InForce<u8>, who: u8) -> bool {
     let report = |member| SyncReport {
         member,
         end: Lsn(0),
+        has_promotion_point: false,
         former_primary: false,
     };
     let members = || (0..STANDBYS).filter(|n| who & (1 << n) != 0);

@@ -19,7 +19,7 @@ pub(crate) enum Action {
     Disconnect(usize, usize),
     /// This member connects to the newest primary, through a walsender that has loaded this set.
     Connect(usize, Set),
-    /// This member is fenced or stops receiving, and reports its position.
+    /// This member is fenced, or its WAL receiver has exited or was killed. It reports its position.
     Report(usize),
     Promote(usize, Set),
 }
@@ -90,8 +90,7 @@ impl SyncModel {
         }
         let primary = &state.members[state.primary];
         let is_member = !self.has_receiver || index != usize::from(RECEIVER);
-        // A member that has diverged does not report.
-        if is_member && member.wal.is_prefix_of(&primary.wal) {
+        if is_member {
             actions.push(Action::Report(index));
         }
         if let Some(serving) = &primary.serving
@@ -127,7 +126,7 @@ impl SyncModel {
                 let next = if self.single_steps {
                     state.in_force.begin((*set).clone()).ok()?
                 } else {
-                    state.in_force.at_change_of_primary((*set).clone())
+                    state.in_force.replace_step((*set).clone())
                 };
                 state.in_force = Arc::new(next);
                 state.change = Change::InProgress;
@@ -151,7 +150,9 @@ impl SyncModel {
             Action::Connect(index, set) => state.connect(index, set),
             Action::Report(index) => {
                 state.stop(index);
-                state.members[index].follows = None;
+                if self.rules != Rules::StuckReceiverIgnored {
+                    state.members[index].follows = None;
+                }
                 state.members[index].reported = true;
             }
             Action::Promote(index, set) => self.promote(state, index, set),

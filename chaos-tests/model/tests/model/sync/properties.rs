@@ -25,6 +25,23 @@ fn none_lost(model: &SyncModel, state: &State) -> bool {
             .all(|index| state.is_complete(*index))
 }
 
+pub(super) const NOT_BLOCKED: &str = "the loss of a new primary does not block the failover";
+
+/// If a primary's own commits have always waited for a standby, the other members can replace it,
+/// provided that one of them has its promotion point and has not diverged.
+fn not_blocked(model: &SyncModel, state: &State) -> bool {
+    let mut others = (0..model.members).filter(|index| *index != state.primary);
+    let history = &state.members[state.primary].wal;
+    let is_replaceable = state.changes_left == model.changes
+        && state.newest.count() > 0
+        && !model.lists_primary
+        && others.clone().all(|index| state.members[index].reported)
+        && others.any(|index| {
+            state.members[index].wal.is_prefix_of(history) && state.has_promotion_point(index)
+        });
+    !is_replaceable || !model.electable(state).is_empty()
+}
+
 fn promoted_after_a_change(model: &SyncModel, state: &State) -> bool {
     let changed = state.changes_left < model.changes && state.change == Change::None;
     changed && state.some_acknowledged() && !model.electable(state).is_empty()
@@ -76,6 +93,7 @@ impl SyncModel {
         if self.promotions == 0 {
             return all;
         }
+        all.push(Property::always(NOT_BLOCKED, not_blocked));
         if self.changes > 0 {
             let name = "a write is acknowledged by walsenders of different sets";
             all.push(Property::sometimes(name, acknowledged_by_mixed_sets));

@@ -33,6 +33,12 @@ pub(crate) enum Rules {
     FencedPrimaryIsEnough,
     /// Any former primary counts as the fenced one.
     EveryFormerPrimary,
+    /// The sets of earlier primaries count even for a member that has the promotion point.
+    PromotionPointIgnored,
+    /// Every member counts as having the promotion point.
+    PromotionPointAssumed,
+    /// A member whose WAL receiver does not stop reports without waiting for its kill.
+    StuckReceiverIgnored,
 }
 
 impl SyncModel {
@@ -43,10 +49,16 @@ impl SyncModel {
         }
         let members = || state.members[..self.members].iter().enumerate();
         let reported = || members().filter(|(_, one)| one.reported);
+        let history = &state.members[state.primary].wal;
         let reports: Vec<_> = reported()
             .map(|(index, one)| SyncReport {
                 member: index as u8,
-                end: Lsn(one.wal.end() as u64),
+                end: Lsn(one.wal.common_length(history) as u64),
+                has_promotion_point: match self.rules {
+                    Rules::PromotionPointIgnored => false,
+                    Rules::PromotionPointAssumed => true,
+                    _ => state.has_promotion_point(index),
+                },
                 former_primary: index == state.primary || one.was_primary,
             })
             .collect();
@@ -63,7 +75,8 @@ impl SyncModel {
             Rules::FencedPrimaryIsEnough if fenced => true,
             _ => by(&state.in_force, *candidate),
         };
-        reported().map(|(index, _)| index).filter(may).collect()
+        let on_history = reported().filter(|(_, one)| one.wal.is_prefix_of(history));
+        on_history.map(|(index, _)| index).filter(may).collect()
     }
 
     pub(super) fn at_change_of_primary(&self, state: &mut State, to: Set) {
@@ -73,7 +86,7 @@ impl SyncModel {
             Rules::UnfinishedStepForgotten => {
                 settled(state.newest).at_change_of_primary((*to).clone())
             }
-            _ => state.in_force.at_change_of_primary((*to).clone()),
+            _ => state.in_force.at_lossless_promotion((*to).clone()),
         };
         state.in_force = Arc::new(in_force);
         (state.from, state.newest) = (state.newest, to);

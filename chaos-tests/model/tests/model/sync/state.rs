@@ -205,6 +205,13 @@ impl State {
         self.acknowledged.iter().any(|acked| acked.end() > 0)
     }
 
+    /// Whether this member has all WAL that the primary had before its promotion.
+    pub(super) fn has_promotion_point(&self, index: usize) -> bool {
+        let history = &self.members[self.primary].wal;
+        let earlier = history.0.iter().filter(|it| (1..self.epoch).contains(*it));
+        self.members[index].wal.common_length(history) >= earlier.count()
+    }
+
     /// Whether this member has every acknowledged write.
     pub(super) fn is_complete(&self, index: usize) -> bool {
         let wal = &self.members[index].wal;

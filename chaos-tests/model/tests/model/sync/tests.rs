@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pgha_core::sync::Method;
 use stateright::{Expectation, Model};
 
+use super::properties::NOT_BLOCKED;
 use super::{Rules, SyncModel};
 use crate::{NONE_LOST, assert_caught, explore};
 
@@ -91,4 +92,8 @@ fn every_naive_rule_of_promotions_is_caught() {
     caught(Rules::OpensAtOnce, priority());
     caught(Rules::FencedPrimaryIsEnough, quorum());
     caught(Rules::EveryFormerPrimary, quorum());
+    caught(Rules::PromotionPointAssumed, quorum());
+    caught(Rules::StuckReceiverIgnored, quorum());
+    let (rules, world) = (Rules::PromotionPointIgnored, quorum());
+    assert_caught(rules, world.name, world.with_rules(rules), NOT_BLOCKED);
 }

@@ -90,27 +90,48 @@ fn sync_violation(
     candidate: &Candidate<'_>,
 ) -> Option<PromotionRefused> {
     let in_force = input.state.guaranteed_sets()?;
-    let on_history: Vec<_> = current_answers(input, reports, revoked)
-        .filter(|(report, position)| is_on_history(input, report, position))
+    let lineage = &input.state.lineage;
+    let answers: Vec<_> = current_answers(input, reports, revoked)
+        .filter(|(report, _)| report.system_identifier == input.state.system_identifier)
+        .map(|(report, position)| match position.former_primary {
+            true => (report, position, Fitness::OnHistory),
+            false => (
+                report,
+                position,
+                input.state.fitness(&report.name, &position.position),
+            ),
+        })
         .collect();
-    let newest = on_history
-        .iter()
-        .map(|(_, position)| position.position.timeline);
-    let newest = newest.max().unwrap_or(TimelineId(1));
-    let of = |(report, position): &(&MemberReport, &WalPosition)| SyncReport {
-        member: report.name.clone(),
+    let on_history = answers.iter().filter(|(.., it)| *it == Fitness::OnHistory);
+    let newest = on_history.map(|(_, it, _)| it.position.timeline).max();
+    let newest = newest.unwrap_or(TimelineId(1));
+    let fork = revoked
+        .previous
+        .as_ref()
+        .and_then(|it| lineage.forks.get(&it.timeline));
+    let own_end = lineage.shared_lsn(&candidate.wal_position.position, newest);
+    let of = |(report, answer, fitness): &(&MemberReport, &WalPosition, Fitness)| {
         // WAL beyond the fork point of a newer timeline is not part of that timeline.
-        end: input.state.lineage.shared_lsn(&position.position, newest),
-        former_primary: is_complete_former_primary(revoked, report, position),
+        let end = lineage.shared_lsn(&answer.position, newest);
+        let (end, former_primary) = match fitness {
+            Fitness::OnHistory => (end, is_complete_former_primary(revoked, report, answer)),
+            // It cannot be promoted, but it has confirmed no commit that the candidate lacks.
+            Fitness::Diverged { at } if *at <= own_end && report.name != candidate.report.name => {
+                (*at, false)
+            }
+            Fitness::Diverged { .. } | Fitness::Unfit { .. } => return None,
+        };
+        Some(SyncReport {
+            member: report.name.clone(),
+            end,
+            has_promotion_point: fork
+                .is_some_and(|it| shared_lsn(input, revoked, &answer.position) >= it.fork_lsn),
+            former_primary,
+        })
     };
-    let reports: Vec<_> = on_history.iter().map(of).collect();
-    may_promote(in_force, &reports, &candidate.report.name).err()
-}
+    let reports: Vec<_> = answers.iter().filter_map(of).collect();
 
-fn is_on_history(input: &Input<'_>, report: &MemberReport, position: &WalPosition) -> bool {
-    report.system_identifier == input.state.system_identifier
-        && (position.former_primary
-            || input.state.fitness(&report.name, &position.position) == Fitness::OnHistory)
+    may_promote(in_force, &reports, &candidate.report.name).err()
 }
 
 /// Whether the member was the primary, has stopped, and still has all that it wrote. A running one
