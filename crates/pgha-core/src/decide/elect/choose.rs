@@ -256,6 +256,25 @@ fn is_former_preferred(input: &Input<'_>, revoked: &Revoked, candidate: &Candida
     }
 }
 
+/// Whether a replica should replace a crashed primary that has more WAL. Synchronous standbys have
+/// every confirmed commit, so a long crash recovery would only save commits that were not confirmed.
+fn is_replica_preferred(input: &Input<'_>, revoked: &Revoked, former: &Candidate<'_>) -> bool {
+    let state = input.state;
+    match state.settings.on_primary_crash {
+        OnPrimaryCrash::Restart => false,
+        OnPrimaryCrash::Failover => state.data_members().count() > 1,
+        OnPrimaryCrash::Auto => {
+            let epoch = revoked.previous.as_ref().map(|it| it.epoch);
+            let entry = state.journal.iter().rfind(|it| Some(it.epoch) == epoch);
+            // Other clusters may rely on the restart for sessions that opt out of synchronous commit.
+            state.settings.sync_by_default
+                && state.guaranteed_sets().is_some()
+                && entry.is_some_and(|it| it.local_commits.is_none() && it.unconfirmed == 0)
+                && former.wal_position.redo_bytes > Some(QUICK_REDO_BYTES)
+        }
+    }
+}
+
 /// Whether the last restart did not come to serve. Then other members go first, if there are any.
 fn restart_failed(input: &Input<'_>, revoked: &Revoked) -> bool {
     let previous = revoked.previous.as_ref();
@@ -265,7 +284,7 @@ fn restart_failed(input: &Input<'_>, revoked: &Revoked) -> bool {
 
 /// Ranks by timeline, then end of WAL, then readiness, site and priority, then name. A timeline
 /// that is not known to have opened may still have served, and its writes are newer however far an
-/// older timeline extends. With `on_primary_crash = failover`, or if the fenced primary has just
+/// older timeline extends. Where [`is_replica_preferred`], or if the fenced primary has just
 /// failed to start, a replica within the lag limit outranks it. A former primary that runs as a
 /// replica again ranks after others with as much data.
 fn rank(
@@ -288,8 +307,7 @@ fn rank(
         .members
         .get(&name)
         .map_or(0, |member| member.priority);
-    let replica_preferred = input.state.settings.on_primary_crash == OnPrimaryCrash::Failover
-        && input.state.data_members().count() > 1;
+    let replica_preferred = is_replica_preferred(input, revoked, candidate);
     let stays = candidate.wal_position.former_primary
         && (replica_preferred || restart_failed(input, revoked));
     // The former primary may be running as a replica again before the others have reported.
