@@ -42,6 +42,9 @@ pub enum Command {
         epoch: Epoch,
         /// See [`crate::journal::JournalEntry::downtime_ms`].
         downtime_ms: Option<u64>,
+        /// See [`crate::report::Standbys::routed_ms`].
+        #[serde(skip_serializing_if = "Option::is_none")]
+        routed_ms: Option<u64>,
     },
     /// Starts a planned change of primary (switchover): the holder hands over, to the target if one
     /// is named.

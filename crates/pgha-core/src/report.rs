@@ -130,6 +130,9 @@ pub struct Standbys {
     /// read, and before release 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub synchronous_commit: Option<String>,
+    /// The time of the journal's last step, if the gate opened only after the opening was committed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub routed_ms: Option<u64>,
 }
 
 /// Everything that a member reports about itself.

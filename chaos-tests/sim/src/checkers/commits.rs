@@ -41,7 +41,9 @@ impl Checkers {
                 self.flush_positions.note_promotion(primary);
             }
             Command::Track(update) => self.check_update(world, update, before),
-            Command::Writable { epoch, downtime_ms } => {
+            Command::Writable {
+                epoch, downtime_ms, ..
+            } => {
                 self.check_downtime(world, *epoch, *downtime_ms);
             }
             Command::LowerLeaseCeiling { .. } => self.check_lowered_ceiling(world),

@@ -116,6 +116,8 @@ pub struct AppliedTimes {
     pub epoch: Mono,
     /// When this member proposed the Revoke of the current epoch, if it did.
     pub proposed: Option<Mono>,
+    /// The opening of the last primary, which its standbys wait for.
+    pub opened: Mono,
     /// The current handover.
     pub handover: Mono,
     /// The current version of the settings.
@@ -159,7 +161,7 @@ impl ReceivedReport {
     }
 
     /// Whether the member answered `within` this time, and has not refused connections since.
-    fn has_answered(&self, now: Mono, within: Duration) -> bool {
+    pub(super) fn has_answered(&self, now: Mono, within: Duration) -> bool {
         now < self.at + within && self.refused_at.is_none_or(|at| at < self.at)
     }
 

@@ -10,6 +10,7 @@ pub struct PhaseTracker {
     since: AppliedTimes,
     epoch: Epoch,
     phase: u64,
+    opened: Option<Epoch>,
     handover: u64,
     settings: u64,
     /// The epoch that the last Revoke proposed here was to end, and when it was proposed.
@@ -36,6 +37,11 @@ impl PhaseTracker {
             self.since.epoch = now;
             let own = self.revoke.filter(|(ended, _)| ended.next() == state.epoch);
             self.since.proposed = own.map(|(_, at)| at);
+        }
+        let opened = state.last_primary.as_ref().map(|it| it.epoch);
+        if self.opened != opened {
+            self.opened = opened;
+            self.since.opened = now;
         }
         let handover = state.handover.as_ref().map_or(0, |handover| handover.index);
         if self.handover != handover {

@@ -1,13 +1,14 @@
 //! Synchronous replication: configures which standbys PostgreSQL waits for, and decides when a
 //! primary may open.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Action, Decision, Input, Tree};
+use super::{Action, Decision, Input, Probe, Tree};
 use crate::report::Standbys;
 use crate::state::PrimaryRecord;
 use crate::sync::may_open;
-use crate::{Level, StartKind};
+use crate::{Level, MemberName, StartKind};
 
 /// A walsender that may still use an older set this long after a change is restarted, because a
 /// changed count is not visible in its status.
@@ -90,9 +91,36 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     let is_open = input.local.gate_open == Some(input.state.epoch);
     Some(Standbys {
         done: done.map(|synchronous| synchronous.index),
-        caught_up: local.caught_up.clone(),
+        caught_up: standbys_to_wait_for(input, probe),
         connected: (input.state.level >= Level::FIFTH).then(|| local.connected(probe)),
         unconfirmed: if is_open { local.unconfirmed } else { 0 },
         synchronous_commit: local.synchronous_commit.clone(),
+        routed_ms: routed_ms(input).filter(|_| is_open),
     })
+}
+
+/// The standbys that keep up. If load makes all synchronous standbys fall behind, commits still wait
+/// for those that advance: without any, no automatic failover is possible.
+fn standbys_to_wait_for(input: &Input<'_>, probe: &Probe) -> BTreeSet<MemberName> {
+    let (local, set) = (&input.local.synchronous, input.state.sync_set());
+    let mut standbys = local.caught_up.clone();
+    if set.count() > 0 && !standbys.iter().any(|name| set.lists(name)) {
+        let lease = input.state.settings.lease().lease();
+        let is_slow = |name: &&MemberName| {
+            local.is_advancing(name, probe, input.local.latency)
+                && input
+                    .peers
+                    .get(*name)
+                    .is_some_and(|it| it.has_answered(input.now, lease))
+        };
+        standbys.extend(set.names().iter().filter(is_slow).cloned());
+    }
+    standbys
+}
+
+fn routed_ms(input: &Input<'_>) -> Option<u64> {
+    let entry = input.state.journal.last().filter(|it| it.awaits_writes)?;
+    let revoked = entry.steps.iter().find(|it| it.name == "revoked")?;
+    let took = input.local.gate_opened_at?.since(input.since.epoch);
+    Some(revoked.ms + u64::try_from(took.as_millis()).ok()?)
 }

@@ -19,7 +19,11 @@ impl ClusterState {
             Command::Revoke(revoke) => self.revoke(index, revoke),
             Command::Primary(primary) => self.name_primary(index, primary),
             Command::Opened(opened) => self.apply_opened(opened),
-            Command::Writable { epoch, downtime_ms } => self.record_writable(*epoch, *downtime_ms),
+            Command::Writable {
+                epoch,
+                downtime_ms,
+                routed_ms,
+            } => self.record_writable(*epoch, *downtime_ms, *routed_ms),
             Command::Handover {
                 epoch,
                 target,

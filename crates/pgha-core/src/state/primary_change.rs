@@ -5,7 +5,7 @@ use super::refusal::{Applied, Refusal};
 use super::synchronous::Election;
 use super::{ClusterState, Handover, LastPrimary, Phase, PrimaryRecord, Revoked};
 use crate::command::{Opened, Primary, Revoke};
-use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry};
+use crate::journal::{Cause, JOURNAL_ENTRIES_MAX, JournalEntry, TimedStep};
 use crate::lineage::{Fork, Lineage};
 use crate::{Epoch, Level, MemberName, StartKind};
 
@@ -283,11 +283,22 @@ impl ClusterState {
         self.journal.last().is_some_and(|entry| entry.awaits_writes)
     }
 
-    pub(super) fn record_writable(&mut self, epoch: Epoch, downtime_ms: Option<u64>) -> Applied {
+    pub(super) fn record_writable(
+        &mut self,
+        epoch: Epoch,
+        downtime_ms: Option<u64>,
+        routed_ms: Option<u64>,
+    ) -> Applied {
         let Some(entry) = self.journal_entry(epoch).filter(|it| it.awaits_writes) else {
             return Err(self.out_of_phase("record the downtime"));
         };
         (entry.awaits_writes, entry.downtime_ms) = (false, downtime_ms);
+        let name = "routed".to_owned();
+        if let Some(ms) = routed_ms
+            && entry.steps.iter().all(|it| it.name != name)
+        {
+            entry.steps.push(TimedStep { name, ms });
+        }
         Ok(())
     }
 

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long the held clients get to log in.
 pub const CLIENTS_FIRST_DELAY: Duration = Duration::from_millis(100);
 /// A promotion that takes longer may be failing, and the next election needs the waiting member.
-const PROMOTION_TIMEOUT: Duration = Duration::from_millis(300);
+const PROMOTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// A gate that stays closed longer may be waiting for a standby that needs a checkpoint to rewind.
-const OPENING_TIMEOUT: Duration = Duration::from_millis(300);
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Delays a new primary's checkpoint so that its clients can log in. With synchronous replication,
@@ -37,8 +37,9 @@ pub(crate) async fn wait_for_promotion(
 ) {
     let must_wait = |view: &Arc<StateView>| {
         let record = view.state.primary();
-        record.is_some_and(|record| record.kind == StartKind::Promotion && !record.opened)
-            && !view.state.sync_set().always_waits_for(own)
+        record.is_some_and(|record| {
+            record.kind == StartKind::Promotion && (!record.opened || view.state.awaits_writes())
+        }) && !view.state.sync_set().always_waits_for(own)
     };
     if must_wait(&state.borrow()) {
         let _ = timeout(PROMOTION_TIMEOUT, state.wait_for(|view| !must_wait(view))).await;

@@ -1,6 +1,6 @@
 //! Which synchronous standbys the PostgreSQL of this member waits for, and which of them keep up.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::{Probe, Sender};
@@ -10,6 +10,8 @@ use crate::{Lsn, MemberName, Mono};
 /// A standby is caught up while it has flushed what the primary had this long ago. Otherwise it is
 /// removed from the set, so that commits stop waiting for it.
 const STANDBY_LAG_MAX: Duration = Duration::from_millis(700);
+/// A standby that is behind counts as stalled once it has flushed nothing for this long.
+const STANDBY_STALL_MAX: Duration = Duration::from_secs(3);
 /// How long a standby has to reconnect after its walsender was restarted. If it counted as lost at
 /// once, it would be removed from the set, and adding it back would restart its walsender again,
 /// endlessly.
@@ -39,6 +41,8 @@ pub struct Synchronized {
     recent_lsns: VecDeque<(Mono, Lsn)>,
     /// The standbys that keep up.
     pub(in crate::decide) caught_up: BTreeSet<MemberName>,
+    /// How far each connected standby has flushed, and when it last advanced or had all WAL.
+    progress: BTreeMap<MemberName, (Lsn, Mono)>,
     /// The standbys whose walsenders this member terminated, and their deadline to reconnect.
     reconnecting: (BTreeSet<MemberName>, Mono),
     /// See [`crate::report::Standbys::unconfirmed`].
@@ -135,6 +139,7 @@ impl Synchronized {
     /// caught-up status.
     pub(super) fn record_probe(&mut self, probe: &Probe, is_interrupted: bool, latency: Duration) {
         self.begun_at.get_or_insert(probe.received);
+        self.record_progress(probe, is_interrupted);
         self.recent_lsns.push_back((probe.at, probe.received));
         while let Some((at, _)) = self.recent_lsns.get(1)
             && probe.at.since(*at) >= STANDBY_LAG_MAX + latency
@@ -170,6 +175,30 @@ impl Synchronized {
             let past = self.loaded.len().saturating_sub(2);
             self.loaded.drain(..past);
         }
+    }
+
+    fn record_progress(&mut self, probe: &Probe, is_interrupted: bool) {
+        let progress = |sender: &Sender| {
+            let is_awaited = sender.flushed < probe.received && !is_interrupted;
+            let before = self.progress.get(&sender.standby).copied();
+            let unchanged = before.filter(|(flushed, _)| is_awaited && *flushed >= sender.flushed);
+            (
+                sender.standby.clone(),
+                unchanged.unwrap_or((sender.flushed, probe.at)),
+            )
+        };
+        self.progress = probe.senders.iter().map(progress).collect();
+    }
+
+    /// Whether `standby` is connected and not stalled, however far behind it is.
+    pub(in crate::decide) fn is_advancing(
+        &self,
+        standby: &MemberName,
+        probe: &Probe,
+        latency: Duration,
+    ) -> bool {
+        let progress = self.progress.get(standby);
+        progress.is_some_and(|(_, at)| probe.at < *at + STANDBY_STALL_MAX + latency)
     }
 
     /// The standbys whose walsenders may still use an older set, and whose status will not show

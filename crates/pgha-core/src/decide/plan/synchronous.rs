@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::Reports;
 use crate::command::{SyncStep, Synchronize};
 use crate::decide::{Decision, Input};
 use crate::report::{MemberReport, MemberState, Standbys};
@@ -19,6 +20,7 @@ pub(super) fn reconcile(
     input: &Input<'_>,
     record: &PrimaryRecord,
     holder: Option<&MemberReport>,
+    reports: &Reports<'_>,
     decision: &mut Decision,
 ) {
     if !input.state.supports_synchronous() {
@@ -27,7 +29,7 @@ pub(super) fn reconcile(
     let Some(standbys) = holder.and_then(|report| report.standbys.as_ref()) else {
         return;
     };
-    if let Some(step) = plan_step(input, record, standbys, decision) {
+    if let Some(step) = plan_step(input, reports, record, standbys, decision) {
         let change = Synchronize {
             epoch: record.epoch,
             from: input.state.synchronous.as_ref().map(|s| s.index),
@@ -69,6 +71,7 @@ fn unconfirmed(input: &Input<'_>, record: &PrimaryRecord, standbys: &Standbys) -
 
 fn plan_step(
     input: &Input<'_>,
+    reports: &Reports<'_>,
     record: &PrimaryRecord,
     standbys: &Standbys,
     decision: &mut Decision,
@@ -88,8 +91,14 @@ fn plan_step(
             return None;
         }
         // A primary that has just begun has no standby yet.
-        let until = input.since.phase + ATTACH_TIMEOUT + input.local.latency * 2;
-        if input.now < until {
+        let is_expected = |(name, member): (&MemberName, &Member)| {
+            *name != record.node
+                && member.can_be_sync_standby()
+                && !there(&name)
+                && reports.fresh(name).is_some()
+        };
+        let until = input.since.opened + ATTACH_TIMEOUT + input.local.latency * 2;
+        if input.now < until && state.data_members().any(is_expected) {
             decision.wake(input.now, until);
             return None;
         }

@@ -61,7 +61,7 @@ pub(super) fn watch(
         return;
     }
     journal_losses(input, reports, decision);
-    synchronous::reconcile(input, record, holder, decision);
+    synchronous::reconcile(input, record, holder, reports, decision);
     journal_downtime(input, reports, decision);
     manage_handover(input, reports, record, holder, decision);
     major_upgrade::advance(input, record, decision);
@@ -89,7 +89,13 @@ fn journal_downtime(input: &Input<'_>, reports: &Reports<'_>, decision: &mut Dec
         epoch, downtime_ms, ..
     }) = reported.find(is_awaited)
     {
-        decision.propose(Command::Writable { epoch, downtime_ms });
+        let holder = reports.all_fresh().find(|it| it.gate_open == Some(epoch));
+        let routed_ms = holder.and_then(|it| it.standbys.as_ref()?.routed_ms);
+        decision.propose(Command::Writable {
+            epoch,
+            downtime_ms,
+            routed_ms,
+        });
     }
 }
 

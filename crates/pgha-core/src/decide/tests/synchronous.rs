@@ -4,6 +4,7 @@ use super::fixtures::{at, expired, held, name, report_of, serving_primary};
 use super::scene::{NOW, Scene};
 use crate::command::{Command, SyncStep, Synchronize};
 use crate::decide::*;
+use crate::journal::Cause;
 use crate::report::{MemberReport, Standbys};
 use crate::settings::{DeclaredSlot, SyncMode, SyncSite};
 use crate::sync::{Method, SyncSet};
@@ -139,13 +140,13 @@ fn a_step_whose_standby_left_is_replaced() {
     let mut scene = synchronous(SyncMode::Sync);
     apply_step(&mut scene, SyncStep::To(set(&[3], 1)));
     report_caught_up(&mut scene, &[], None);
-    scene.since.phase = NOW;
+    scene.since.opened = NOW;
     assert_eq!(
         proposed(&scene),
         None,
         "it may be on its way to a new primary"
     );
-    scene.since.phase = NOW - Duration::from_secs(2);
+    scene.since.opened = NOW - Duration::from_secs(2);
     assert_eq!(proposed(&scene), Some(SyncStep::To(set(&[3], 0))));
 }
 
@@ -449,4 +450,123 @@ fn a_reconnected_standby_counts_once_its_own_probe_has_shown_that() {
     };
     assert_eq!(connected(1_900), [name(3)]);
     assert_eq!(connected(2_000), [name(1), name(3)]);
+}
+
+#[test]
+fn a_new_primary_does_not_wait_for_a_standby_that_is_down() {
+    let mut scene = synchronous(SyncMode::Sync);
+    scene
+        .state
+        .members
+        .get_mut(&name(1))
+        .expect("known")
+        .tags
+        .no_sync = true;
+    apply_step(&mut scene, SyncStep::To(set(&[3], 1)));
+    report_caught_up(&mut scene, &[], None);
+    scene.since.opened = NOW;
+    assert_eq!(proposed(&scene), Some(SyncStep::To(set(&[3], 0))));
+    scene.receive(report_of(3));
+    assert_eq!(proposed(&scene), None);
+}
+
+/// n3 replaced n2 at 0x1000 for this cause, and was lost before a standby had followed it.
+fn after_second_failure(level: Level, cause: Cause) -> Scene {
+    let mut scene = synchronous(SyncMode::Sync);
+    scene.state.level = level;
+    scene.revoke(cause);
+    scene.apply(super::fixtures::primary(
+        2,
+        3,
+        StartKind::Promotion,
+        2,
+        1,
+        0x1000,
+    ));
+    scene.apply(super::fixtures::opened(2, 2, Some(0x1000)));
+    scene.revoke(expired());
+    scene
+}
+
+#[test]
+fn a_member_with_the_promotion_point_replaces_a_new_primary() {
+    for (level, own, former, is_elected) in [
+        (Level::FIFTH, 0x1000, Some(0x1000), true),
+        // n2 has diverged, so it has confirmed no commit of n3.
+        (Level::FIFTH, 0x1000, Some(0x1500), true),
+        (Level::FIFTH, 0x1000, None, false),
+        (Level::FIFTH, 0xfff, Some(0x1500), false),
+        (Level::FIFTH, 0xfff, Some(0xfff), false),
+        (Level::FOURTH, 0x1000, Some(0x1000), false),
+    ] {
+        let mut scene = after_second_failure(level, Cause::Switchover);
+        scene.run_detached_standby(at(1, own, &[]));
+        if let Some(end) = former {
+            scene.receive_position(2, at(1, end, &[]), false);
+        }
+        let expected = is_elected.then(|| (name(1), StartKind::Promotion));
+        assert_eq!(scene.elected(), expected, "{level} {own} {former:?}");
+    }
+}
+
+#[test]
+fn a_lost_primary_is_no_standby_of_its_successor() {
+    let mut scene = after_second_failure(Level::FIFTH, expired());
+    assert_eq!(scene.state.sync_set(), set(&[1], 1));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
+}
+
+#[test]
+fn the_last_standbys_stay_while_they_advance() {
+    let mut scene = restarted();
+    let timing = scene.state.settings.lease();
+    scene.local.lease.hold =
+        crate::lease::Hold::Held(timing.deadlines(NOW + Duration::from_secs(60)));
+    scene.receive(report_of(2));
+    scene.receive(report_of(3));
+    let awaited = |scene: &mut Scene, second: u64, flushed: [u64; 2]| {
+        scene.local.record_probe(Probe {
+            at: NOW + Duration::from_secs(second),
+            timeline: TimelineId(2),
+            received: Lsn(100 * (second + 1)),
+            senders: vec![sender(2, flushed[0]), sender(3, flushed[1])],
+            ..Probe::default()
+        });
+        Vec::from_iter(scene.own_report().standbys.expect("a primary").caught_up)
+    };
+    assert_eq!(awaited(&mut scene, 0, [100, 1]), [name(2)]);
+    assert_eq!(awaited(&mut scene, 1, [100, 2]), [name(2)]);
+    assert_eq!(awaited(&mut scene, 2, [100, 3]), [name(2), name(3)]);
+    assert_eq!(awaited(&mut scene, 9, [100, 4]), [name(3)]);
+    scene.peers.remove(&name(3));
+    assert_eq!(awaited(&mut scene, 10, [100, 4]), [], "its host is lost");
+}
+
+#[test]
+fn a_standby_with_every_confirmed_commit_spares_a_long_crash_recovery() {
+    let (promoted, restarted) = (
+        (name(1), StartKind::Promotion),
+        (name(2), StartKind::Restart),
+    );
+    for (redo_mib, has_n3, local_commits, expected) in [
+        (500, true, None, &promoted),
+        (5, true, None, &restarted),
+        (500, false, None, &restarted),
+        (500, true, Some("local"), &restarted),
+    ] {
+        let mut scene = synchronous(SyncMode::Sync);
+        scene.state.level = Level::FIFTH;
+        scene.state.settings.sync_by_default = true;
+        scene.state.journal[0].local_commits = local_commits.map(str::to_owned);
+        scene.revoke(Cause::Released { why: String::new() });
+        scene.run_detached_standby(at(1, 0x1000, &[]));
+        scene.receive_position(2, at(1, 0x1500, &[]), true);
+        let former = &mut scene.peers.get_mut(&name(2)).expect("received").report;
+        former.wal_position.as_mut().expect("reported").redo_bytes = Some(redo_mib << 20);
+        if has_n3 {
+            scene.receive_position(3, at(1, 0x900, &[]), false);
+        }
+        assert_eq!(scene.elected().as_ref(), Some(expected));
+    }
 }

@@ -210,6 +210,7 @@ pub(super) fn command(state: &ClusterState, draw: Draw) -> Command {
             change: Change::Upgrade(step(state, draw, epoch)),
         }),
         21 if state.awaits_writes() => Command::Writable {
+            routed_ms: None,
             epoch,
             downtime_ms: u64::from(draw.small).checked_sub(1),
         },

@@ -185,6 +185,7 @@ fn next(before: Option<&Command>, number: u64, text: &str, yes: bool) -> Option<
             commits: number,
         },
         Some(Command::Unconfirmed { .. }) => Command::Writable {
+            routed_ms: Some(number),
             epoch,
             downtime_ms: yes.then_some(number),
         },
