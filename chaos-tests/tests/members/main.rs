@@ -8,6 +8,7 @@ mod apply;
 mod background_tasks;
 mod backup;
 mod bad_start;
+mod busy;
 mod chaos;
 mod client_rules;
 mod collation;

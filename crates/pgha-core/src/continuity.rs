@@ -13,7 +13,7 @@ pub const CHANGES_MAX: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberStatus {
-    /// Changes whenever `server` or `drain` does.
+    /// Changes whenever `server`, `drain` or `drains_idle` does.
     pub version: u64,
     /// The cluster id and generation. Epochs are comparable only while this stays the same.
     pub cluster: String,
@@ -21,6 +21,9 @@ pub struct MemberStatus {
     pub server: Option<Server>,
     /// Set while sessions should leave this member. Identifies the request.
     pub drain: Option<u64>,
+    /// Set while idle sessions should leave this member until their clients need it again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drains_idle: bool,
     /// On the primary: its WAL positions, if they were read after the request arrived.
     pub wal: Option<WalSample>,
     /// On the primary: the latest primary changes. Omitted if the caller has seen this version.

@@ -55,7 +55,7 @@ pub struct HealthReport {
     /// The last test login failed with a system error, or a replica was restarted for that and is
     /// not tested yet.
     pub logins_fail: bool,
-    /// It is becoming primary, and has made progress within the time allowed.
+    /// It is becoming primary or handing over, and has made progress within the time allowed.
     pub advances: bool,
 }
 

@@ -140,7 +140,7 @@ reasons! {
     /// PostgreSQL does not answer, its disk hangs, or logins fail with a system error.
     Hung => "hung", "PostgreSQL has not responded, flushed to disk or accepted logins for primary_hang_ms: check the member's disks and run/postgres.log; pgha restarts or replaces a primary if that can help";
     /// Handover in progress.
-    Handover => "handover", "a switchover is in progress, and new connections wait";
+    Handover => "handover", "a switchover is in progress";
     /// The member cannot be reached.
     Unreachable => "unreachable", "pgha is not responding: check that pgha is running on NAME and that its Raft port is reachable";
     /// An operator removed the member.

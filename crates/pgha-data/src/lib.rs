@@ -19,6 +19,7 @@ pub mod removal_watch;
 pub mod restored;
 pub mod segment;
 pub mod shadow_directory;
+mod shutdown;
 pub mod signal_files;
 pub mod swap;
 pub mod tablespaces;
@@ -36,12 +37,11 @@ pub use installation::{BINARIES, Installation, InstallationError, ParseVersionEr
 pub use layout::{Layout, effective_user_name, is_mount_point, mount_points};
 pub use marker::{JobKind, LeftoverError, Marker, MarkerError, MarkerGuard};
 
-pub use postmaster::{
-    IGNORED_PID, recovery_activity, replayed_segment, stale_postmaster_pid, terminate_wal_consumers,
-};
+pub use postmaster::{IGNORED_PID, recovery_activity, replayed_segment, stale_postmaster_pid};
 pub use removal_watch::{wait_for_recovery_exit, wait_for_removal};
 pub use restored::{restored_dir, roll_back_restore, swap_in_restored, truncate_wal_at};
 pub use segment::{WAL_PAGE_BYTES, commits_between, segment_name, wal_before, wal_between};
+pub use shutdown::{ShutdownProgress, terminate_wal_consumers};
 pub use signal_files::{clear_rewound, mark_rewound, prepare_primary, prepare_standby, rewound_to};
 pub use swap::{ADOPTED_FILE, before_pgha_dir, check_replaceable, staging_dir};
 pub use wal_end::{WalEndError, end_of_wal};

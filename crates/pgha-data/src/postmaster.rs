@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -72,14 +71,24 @@ fn status(data_dir: &Path) -> Option<String> {
 
 /// The processes of a postmaster, each with its title.
 pub fn processes(postmaster: u32) -> Vec<(i32, String)> {
-    // proc(5): the children of the postmaster's only thread.
-    let children = fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"));
-    let titled = |pid: &str| {
-        let title = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        Some((pid.parse().ok()?, String::from_utf8_lossy(&title).into()))
-    };
-    let children = children.unwrap_or_default();
-    children.split_whitespace().filter_map(titled).collect()
+    children(postmaster)
+        .into_iter()
+        .filter_map(with_title)
+        .collect()
+}
+
+/// The children of the postmaster's only thread, oldest first (proc(5)).
+pub(crate) fn children(postmaster: u32) -> Vec<i32> {
+    let list = fs::read_to_string(format!("/proc/{postmaster}/task/{postmaster}/children"));
+    list.unwrap_or_default()
+        .split_whitespace()
+        .filter_map(|pid| pid.parse().ok())
+        .collect()
+}
+
+pub(crate) fn with_title(pid: i32) -> Option<(i32, String)> {
+    let title = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    Some((pid, String::from_utf8_lossy(&title).into()))
 }
 
 /// Line 1 is the process id, negative for a single-user server; line 2 is the data directory.
@@ -105,39 +114,8 @@ fn is_postmaster(pid: u32, data_dir: &Path) -> bool {
         && link("cwd") == data_dir.canonicalize().ok()
 }
 
-/// An active consumer receives the remaining WAL and disconnects within this time.
-const CONSUMER_DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After this time the clean shutdown becomes an immediate one, which does not wait for consumers.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Terminates the WAL senders of consumers during shutdown. The `spared` roles receive all WAL
-/// first. Consumers reconnect and resume where they left off.
-pub async fn terminate_wal_consumers(data_dir: &Path, spared: &[&str]) {
-    let Some(postmaster) = running_postmaster(data_dir) else {
-        return;
-    };
-    tokio::time::sleep(CONSUMER_DRAIN_TIMEOUT).await;
-    let polls = STOP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
-    for _ in 0..polls {
-        if running_postmaster(data_dir) != Some(postmaster) {
-            return;
-        }
-        for (pid, title) in processes(postmaster) {
-            if spared.iter().all(|role| is_consumer(&title, role)) {
-                tracing::info!(
-                    pid,
-                    "terminating a WAL sender whose client is blocking PostgreSQL shutdown"
-                );
-                let _gone = kill(Pid::from_raw(pid), Signal::SIGTERM);
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// PostgreSQL titles its processes `postgres: CLUSTER: walsender ROLE HOST(PORT) STATE`.
-fn is_consumer(title: &str, member_role: &str) -> bool {
+pub(crate) fn is_consumer(title: &str, member_role: &str) -> bool {
     let role = title.split_once(": walsender ").map(|(_, rest)| rest);
     role.is_some_and(|rest| {
         let is_member = rest.strip_prefix(member_role);
@@ -189,11 +167,15 @@ pub fn recovery_activity(data_dir: &Path) -> Option<u64> {
 /// The bytes that a process has read and written, plus how often it has waited, as it does for each
 /// flush (proc(5)).
 pub fn activity(pid: i32) -> u64 {
+    counters(pid, &["rchar", "wchar", "voluntary_ctxt_switches"])
+}
+
+/// The sum of these fields of the process's `io` and `status` files.
+pub(crate) fn counters(pid: i32, names: &[&str]) -> u64 {
     let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let text = read("io") + &read("status");
     let fields = text.lines().filter_map(|line| line.split_once(':'));
-    let counted =
-        fields.filter(|(name, _)| ["rchar", "wchar", "voluntary_ctxt_switches"].contains(name));
+    let counted = fields.filter(|(name, _)| names.contains(name));
     counted
         .filter_map(|(_, value)| value.trim().parse::<u64>().ok())
         .sum()

@@ -72,7 +72,8 @@ const RARE_OUTCOMES: [(&str, u64); 3] = [
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const REQUIRED_OUTCOMES: [&str; 99] = [
+const REQUIRED_OUTCOMES: [&str; 100] = [
+    "WAL receiver does not stop",
     "commits discarded",
     "outcome of restore_accept: done",
     "outcome of restore_accept: failed",

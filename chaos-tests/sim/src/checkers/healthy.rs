@@ -154,7 +154,10 @@ fn upgrade_problem(world: &World) -> Option<String> {
 fn level_problem(world: &World) -> Option<String> {
     let lowest = world.nodes.iter().map(|node| node.supported_level).min()?;
     let level = world.truth.level;
-    let stays = level < lowest && world.broken_member.is_none() && world.transcript.is_none();
+    // A broken member may still report, once its leftover processes are gone.
+    let can_rise =
+        world.broken_member.is_none() || world.nodes.iter().any(|it| it.cleanup.is_some());
+    let stays = level < lowest && can_rise && world.transcript.is_none();
     stays.then(|| format!("the feature level is {level} and every program knows {lowest}"))
 }
 

@@ -52,8 +52,11 @@ pub struct Profile {
     pub operations: bool,
     /// The cluster starts with one voter, which then makes the others voters.
     pub begins_alone: bool,
-    /// Some standbys ignore new settings until they are restarted.
+    /// Some standbys ignore new settings until they are restarted, or keep their WAL receiver until
+    /// they are killed.
     pub ignores_reloads: bool,
+    /// Servers have so many sessions that a fast shutdown takes long.
+    pub is_large: bool,
     /// Users consume changes through a slot, run bulk loads, and connect through poolers.
     pub user_workloads: bool,
     /// Disks fill up and are freed again.
@@ -91,6 +94,7 @@ impl Profile {
             operations: false,
             begins_alone: false,
             ignores_reloads: false,
+            is_large: false,
             user_workloads: false,
             full_disks: false,
             integrity_problems: false,
@@ -175,6 +179,7 @@ impl Profile {
                 Self {
                     user_workloads,
                     full_disks: seed % 8 == 5,
+                    is_large: seed % 11 == 4,
                     integrity_problems,
                     // The model of a shadow instance has neither user slots nor pages.
                     upgrades: seed % 7 == 3 && !user_workloads && !integrity_problems,
@@ -260,6 +265,7 @@ impl Profile {
             operations: rng.random_range(0..4) == 0,
             begins_alone: rng.random_range(0..10) == 0,
             ignores_reloads: rng.random_range(0..6) == 0,
+            is_large: false,
             user_workloads: false,
             full_disks: false,
             integrity_problems: false,

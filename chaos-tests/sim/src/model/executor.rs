@@ -46,6 +46,7 @@ impl World {
             Action::DropLease => self.drop_lease(node),
             Action::OpenGate(epoch) => self.open_gate(node, epoch),
             Action::DrainGate(epoch) => self.drain_gate(node, epoch),
+            Action::DisconnectIdle => self.disconnect_idle(node),
             Action::CloseGate => self.close_gate(node),
             Action::StartStandby { pinned } => {
                 let since = self.nodes[node].now(self.now);

@@ -36,6 +36,12 @@ impl World {
             return;
         };
         sidecar.local.health.tick(now, suspended, &io);
+        if n.postgres
+            .as_ref()
+            .is_some_and(|it| self.now < it.shuts_down_until)
+        {
+            sidecar.local.record_shutdown_progress(now);
+        }
         if self.now < n.health.replays_until {
             sidecar.local.health.record_progress(None, now);
         }

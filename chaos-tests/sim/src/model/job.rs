@@ -10,6 +10,7 @@ use rand::Rng;
 use crate::kinds::Kind;
 use crate::model::World;
 use crate::model::event::NodeEvent;
+use crate::model::settle::STUCK_RECEIVER_STEP;
 use crate::model::sidecar::RunningJob;
 use crate::model::wal::{DataDirectory, RecordKind};
 use crate::time::{Nanos, SECOND};
@@ -75,6 +76,7 @@ impl World {
         match (kind, step) {
             (JobKind::Initialize, _) => self.initialize(node),
             (JobKind::DetachAndReadEnd, 1) => self.stop_receiver(node, job),
+            (JobKind::DetachAndReadEnd, STUCK_RECEIVER_STEP) => self.give_up_on_receiver(node),
             (JobKind::DetachAndReadEnd, _) => self.settle(node, job, step),
             (JobKind::Promote { .. }, 1) => self.promote(node, job),
             (JobKind::Promote { epoch }, 2) => self.store_fork_id(node, epoch),

@@ -240,6 +240,7 @@ impl World {
             restart_pending: Vec::new(),
             settings_too_low: false,
             awaits_flush: false,
+            processes: postgres.idle_sessions,
             history_ahead: Some(data.newest_history)
                 .filter(|newest| receiver.is_none() && *newest > data.timeline()),
             paused: false,

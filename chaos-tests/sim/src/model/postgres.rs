@@ -14,7 +14,11 @@ use crate::model::observation::Observation;
 use crate::model::tree::Postgres;
 use crate::model::wal::RecordKind;
 use crate::mutant::Mutant;
-use crate::time::SECOND;
+use crate::time::{MS, Nanos, SECOND};
+
+/// With these, the fast shutdown of a large server outlasts its timeout.
+const SESSION_EXIT: Nanos = 10 * MS;
+const RECONNECTING_SESSIONS: u32 = 700;
 
 impl World {
     /// Starts the tree.
@@ -49,6 +53,9 @@ impl World {
             blocks_at_fork: false,
             ignores_probes: false,
             ignores_reloads: self.profile.ignores_reloads && id.is_multiple_of(3),
+            has_stuck_receiver: self.profile.ignores_reloads && id % 3 == 1,
+            idle_sessions: if self.profile.is_large { 1000 } else { 0 },
+            shuts_down_until: 0,
             flush_sample: None,
             postmaster_dead: false,
             receiver: None,
@@ -116,7 +123,15 @@ impl World {
             return;
         };
         postgres.stopping = Some(mode);
-        let (id, hung, epoch) = (postgres.id, postgres.hung, postgres.epoch);
+        let (id, epoch) = (postgres.id, postgres.epoch);
+        let hung = postgres.hung || (postgres.has_stuck_receiver && postgres.receiver.is_some());
+        let busy_for = match mode {
+            StopMode::Fast if postgres.writable && !hung => {
+                Nanos::from(postgres.idle_sessions) * SESSION_EXIT
+            }
+            StopMode::Fast | StopMode::Immediate | StopMode::Kill => 0,
+        };
+        postgres.shuts_down_until = self.now + busy_for;
         let secret = n.guard.secret.filter(|(of, _)| Some(*of) == epoch);
         if let (Some((epoch, secret)), true) = (secret, self.is_mutant(Mutant::ReleasedEarly)) {
             self.release_by_guard(node, epoch, secret, why);
@@ -130,7 +145,14 @@ impl World {
             StopMode::Fast => self.random_delay(20, 200),
         };
         let exit = NodeEvent::PostgresExits(id, mode, why.to_owned());
-        self.schedule_tree(node, delay, exit);
+        self.schedule_tree(node, busy_for + delay, exit);
+    }
+
+    /// Terminates the idle sessions, except for those that reconnect at once.
+    pub(crate) fn disconnect_idle(&mut self, node: usize) {
+        if let Some(postgres) = &mut self.nodes[node].postgres {
+            postgres.idle_sessions = postgres.idle_sessions.min(RECONNECTING_SESSIONS);
+        }
     }
 
     /// The tree is proven empty.

@@ -5,10 +5,13 @@ use pgha_core::decide::JobDone;
 use crate::model::World;
 use crate::model::reader::REPLAY_BLOCKED;
 use crate::mutant::Mutant;
+use crate::time::SECOND;
 
 /// How long a job tries to open a session.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
+/// The step in which the job gives up on a WAL receiver.
+pub(super) const STUCK_RECEIVER_STEP: u8 = 4;
 /// The outcome name for a standby that did not detach from its primary.
 pub(crate) const RELOAD_IGNORED: &str = "a standby clings to its primary";
 
@@ -24,6 +27,12 @@ impl World {
             self.count(RELOAD_IGNORED);
             return self.job_failed(node, "PostgreSQL takes no other settings");
         }
+        if n.postgres
+            .as_ref()
+            .is_some_and(|p| p.has_stuck_receiver && p.receiver.is_some())
+        {
+            return self.schedule_job_step(node, job, STUCK_RECEIVER_STEP, SECOND);
+        }
         let runs = self.is_mutant(Mutant::ReceiverRuns) || (believed && !has_upstream);
         let n = &mut self.nodes[node];
         if let Some(postgres) = &mut n.postgres
@@ -34,6 +43,15 @@ impl World {
         let after = self.random_delay(2, 60);
         self.schedule_job_step(node, job, 2, after);
         self.mark_dirty(node);
+    }
+
+    /// The job has waited for the WAL receiver in vain.
+    pub(super) fn give_up_on_receiver(&mut self, node: usize) {
+        if let Some(sidecar) = &mut self.nodes[node].sidecar {
+            sidecar.local.record_stuck_receiver();
+        }
+        self.count("WAL receiver does not stop");
+        self.job_failed(node, "the WAL receiver did not stop");
     }
 
     pub(super) fn settle(&mut self, node: usize, job: u64, step: u8) {

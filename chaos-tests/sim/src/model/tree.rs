@@ -42,6 +42,12 @@ pub struct Postgres {
     pub ignores_probes: bool,
     /// It ignores configuration reloads, and so stays attached to its primary.
     pub ignores_reloads: bool,
+    /// Its WAL receiver exits only when killed.
+    pub has_stuck_receiver: bool,
+    /// The number of idle sessions, whose exit slows down a fast shutdown.
+    pub idle_sessions: u32,
+    /// Until when its fast shutdown makes progress.
+    pub shuts_down_until: Nanos,
     /// The flush position that its sidecar read last, and when.
     pub flush_sample: Option<(Nanos, Lsn)>,
     /// Its postmaster is dead, and its backends work on until they are killed.

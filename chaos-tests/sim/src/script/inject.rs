@@ -3,9 +3,10 @@
 use pgha_core::decide::StopMode;
 
 use crate::faults::fault::Heal;
+use crate::model::tree::Postgres;
 use crate::model::wal::RecordKind;
 use crate::script::play::{DirectiveResult, ScriptRunner};
-use crate::script::{Component, Directive, ScriptJob};
+use crate::script::{Component, Directive, MemberRef, ScriptJob};
 
 impl ScriptRunner {
     pub(super) fn inject_fault(&mut self, directive: Directive) -> DirectiveResult {
@@ -61,6 +62,8 @@ impl ScriptRunner {
                 let node = self.resolve(&who)?;
                 self.simulation.world.hang(node);
             }
+            Directive::HangReceiver(who) => self.postgres(&who)?.has_stuck_receiver = true,
+            Directive::Sessions(who, count) => self.postgres(&who)?.idle_sessions = count,
             Directive::Unhang(who) => {
                 let node = self.resolve(&who)?;
                 if let Some(id) = self.simulation.world.nodes[node]
@@ -78,6 +81,14 @@ impl ScriptRunner {
             other => return self.inject_disk_fault(other),
         }
         Ok(Vec::new())
+    }
+
+    fn postgres(&mut self, who: &MemberRef) -> Result<&mut Postgres, String> {
+        let node = self.resolve(who)?;
+        self.simulation.world.nodes[node]
+            .postgres
+            .as_mut()
+            .ok_or_else(|| format!("PostgreSQL is not running on {who}"))
     }
 
     fn inject_disk_fault(&mut self, directive: Directive) -> DirectiveResult {

@@ -146,6 +146,10 @@ enum Directive {
     Backlog(MemberRef, Nanos),
     /// This member sends its standbys history files, and no WAL.
     WithholdWal(MemberRef),
+    /// This member's WAL receiver exits only when killed.
+    HangReceiver(MemberRef),
+    /// This member's PostgreSQL has this many idle sessions.
+    Sessions(MemberRef, u32),
     HealDataDisk(MemberRef),
     /// Sets the free space on PostgreSQL's disks.
     SetFreeSpace(MemberRef, FreeSpace),

@@ -102,6 +102,10 @@ fn parse_directive(words: &[&str]) -> Option<Directive> {
         ["free", "disk", "of", who] => Directive::SetFreeSpace(own(who), FreeSpace::Enough),
         ["promote", "twin", "by", "hand"] => Directive::ForkTimeline,
         ["promote", who, "by", "hand"] => Directive::PromoteManually(own(who)),
+        ["hang", "receiver", "of", who] => Directive::HangReceiver(own(who)),
+        ["open", count, "sessions", "on", who] => {
+            Directive::Sessions(own(who), count.parse().ok()?)
+        }
         ["hang", who] => Directive::Hang(own(who)),
         ["answer", who] => Directive::Unhang(own(who)),
         ["lead", who] => Directive::TransferLeadership(own(who)),

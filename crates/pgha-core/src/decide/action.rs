@@ -92,6 +92,8 @@ pub enum Action {
     RequestFetch(Fetch),
     /// Ask the poolers of all members to hold their clients for this handover.
     PausePools(u64),
+    /// Terminate a batch of idle sessions, ahead of a planned stop.
+    DisconnectIdle,
     /// Prove to the other members that no process of this epoch's PostgreSQL is left.
     Release {
         /// The epoch.
@@ -135,6 +137,8 @@ pub struct Decision {
     pub why: Rationale,
     /// Whether proxies should detach their sessions, because PostgreSQL is about to stop.
     pub drains_proxies: bool,
+    /// Whether idle sessions should leave, while the others continue.
+    pub drains_idle: bool,
     /// The planned work that is blocked, for [`crate::steps::BlockedTimes`].
     pub blocked: Vec<u64>,
 }
@@ -147,6 +151,7 @@ impl Decision {
             wake_at,
             why: Rationale::default(),
             drains_proxies: false,
+            drains_idle: false,
             blocked: Vec::new(),
         }
     }

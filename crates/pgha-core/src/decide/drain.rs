@@ -9,6 +9,8 @@ use crate::Mono;
 
 /// How long a planned stop waits for running transactions before it disconnects them.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A session that has been idle for this long may leave the primary ahead of the active ones.
+pub const IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// Asks the proxies to detach their sessions. Returns true while the stop has to wait for that.
 pub(super) fn wait_for_proxies(input: &Input<'_>, decision: &mut Decision) -> bool {
@@ -32,6 +34,9 @@ pub(super) fn stop_when_drained(input: &Input<'_>, decision: &mut Decision) {
 impl Local {
     /// Starts or ends the drain as decided. A drain lasts through the stop that it preceded.
     pub fn record_drain(&mut self, decision: &Decision, now: Mono) {
+        if decision.drains_idle {
+            self.record_idle_drain(now);
+        }
         if decision.drains_proxies {
             self.draining_since.get_or_insert(now);
         } else if self.stopping.is_none() {

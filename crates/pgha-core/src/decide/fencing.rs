@@ -12,7 +12,7 @@ use crate::{Epoch, Level, Phase, Reason, StartKind};
 
 /// The files of a stopped PostgreSQL have to be read within this time. Otherwise the release is
 /// sent without the end of WAL, as there is no primary meanwhile.
-const SHUTDOWN_READ_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stops a PostgreSQL that must not serve. Returns true if nothing else is to be decided.
 pub(super) fn fence(input: &Input<'_>, decision: &mut Decision) -> bool {

@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use super::drain::{DRAIN_TIMEOUT, wait_for_proxies};
-use super::local::{JobKind, StopMode};
-use super::{Action, Decision, Input, Local, begin_job, shadows, stop};
+use super::local::StopMode;
+use super::{Action, Decision, Input, Local, is_mine, preparation, shadows, stop, synchronous};
 use crate::major_upgrade::ShadowState;
 use crate::report::{MemberReport, MemberState, PoolReport, Role};
 use crate::state::{Handover, PrimaryRecord};
-use crate::{MemberName, Reason};
+use crate::{Level, MemberName, Mono, Reason};
 
 /// How long a handover that cannot be refused waits for copies of the declared slots.
 const SLOT_COPY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,36 +33,23 @@ pub(super) fn hand_over(
     decision: &mut Decision,
 ) -> bool {
     let local = input.local;
-    let deadline = input.since.handover + Duration::from_millis(handover.deadline_ms);
-    decision.wake(input.now, deadline);
-    if local.prepared != Some(handover.index) {
-        if input.now >= deadline {
-            return false;
-        }
-        let kind = JobKind::Checkpoint {
-            handover: Some(handover.index),
-        };
-        let other = local.job.as_ref().is_some_and(|job| job.kind != kind);
-        if other {
-            decision.act(Action::CancelJob);
-        }
-        begin_job(input, kind, decision);
-        decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
-        return local.gate_open == Some(handover.epoch);
-    }
     if local.stopping.is_none() {
+        let deadline = deadline(input, handover);
+        decision.wake(input.now, deadline);
         if input.now >= deadline {
+            // Later progress must not revive a handover that the Raft leader is aborting.
+            if local.awaits_shutdown_progress() {
+                decision.act(Action::CancelJob);
+            }
             return false;
         }
-        if !local.shutting_down && !has_successor(input, record, handover) {
+        if prepare(input, record, handover, decision) {
             decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
-            decision.why.detail = Some("no reachable replica can be promoted right now".to_owned());
-            return local.gate_open == Some(handover.epoch);
-        }
-        // Both start to drain at once.
-        if wait_for_poolers(input, handover, decision) | wait_for_proxies(input, decision) {
-            decision.set_state(Role::Primary, MemberState::Running, Reason::Handover);
-            return local.gate_open == Some(handover.epoch);
+            let serves = local.gate_open == Some(handover.epoch);
+            if serves {
+                synchronous::configure(input, decision);
+            }
+            return serves;
         }
     }
     decision.act(Action::DrainGate(handover.epoch));
@@ -71,25 +58,83 @@ pub(super) fn hand_over(
     true
 }
 
-/// Whether a reachable replica could take over. Without this check, the primary could stop although
-/// no replica answers the election in time, and be re-elected after an outage.
-fn has_successor(input: &Input<'_>, record: &PrimaryRecord, handover: &Handover) -> bool {
-    if let Some(upgrade) = input.state.cutover_in_progress() {
-        return shadows::all_in_state(input, upgrade, ShadowState::Ready(handover.index));
-    }
-    if handover.target.as_ref() == Some(&input.me.name) || input.state.source.is_some() {
-        // An operator requested a restart in place, or the cluster is to have no primary.
+/// When the primary gives up a handover for which it has not begun to stop. A Raft leader of an
+/// earlier release would abort it regardless of progress.
+fn deadline(input: &Input<'_>, handover: &Handover) -> Mono {
+    let since = match input.state.level >= Level::FIFTH {
+        true => input.since.handover.max(input.local.shutdown_progress_at),
+        false => input.since.handover,
+    };
+    since + Duration::from_millis(handover.deadline_ms)
+}
+
+/// Whether this member is the primary, and has not given up the current handover.
+pub(super) fn is_advancing(input: &Input<'_>) -> bool {
+    let handover = input.state.handover.as_ref();
+    input
+        .state
+        .primary()
+        .is_some_and(|record| record.opened && is_mine(input, record))
+        && handover.is_some_and(|it| input.now < deadline(input, it))
+}
+
+/// Returns true until the primary is ready to stop.
+fn prepare(
+    input: &Input<'_>,
+    record: &PrimaryRecord,
+    handover: &Handover,
+    decision: &mut Decision,
+) -> bool {
+    let local = input.local;
+    if local.prepared != Some(handover.index) {
+        preparation::checkpoint(input, handover, decision);
         return true;
     }
+    // Idle sessions that have left stay away.
+    decision.drains_idle =
+        local.preparation.fewest_processes.is_some() && local.draining_since.is_none();
+    let successors = successors(input, record, handover);
+    // Without a successor, the primary would stop only to be re-elected after an outage.
+    let can_hand_over = match input.state.cutover_in_progress() {
+        Some(upgrade) => shadows::all_in_state(input, upgrade, ShadowState::Ready(handover.index)),
+        // An operator may have requested a restart in place, or a cluster without a primary.
+        None => {
+            !successors.is_empty()
+                || handover.target.as_ref() == Some(&input.me.name)
+                || input.state.source.is_some()
+        }
+    };
+    let pending = if !can_hand_over && !local.shutting_down {
+        Some("no reachable replica can be promoted right now")
+    } else if local.draining_since.is_none() {
+        preparation::advance(input, handover, &successors, decision)
+    } else {
+        None
+    };
+    if let Some(text) = pending {
+        decision.why.detail = Some(text.to_owned());
+        return true;
+    }
+    // Both start to drain at once.
+    wait_for_poolers(input, handover, decision) | wait_for_proxies(input, decision)
+}
+
+/// The reachable replicas that could take over.
+fn successors<'a>(
+    input: &Input<'a>,
+    record: &PrimaryRecord,
+    handover: &Handover,
+) -> Vec<&'a MemberReport> {
     let may = |name: &MemberName| handover.target.as_ref().is_none_or(|target| target == name);
     let slots = input.state.operations.required_slots(record.epoch);
-    let mut others = input.peers.keys().filter_map(|name| input.fresh(name));
-    others.any(|report| {
+    let others = input.peers.keys().filter_map(|name| input.fresh(name));
+    let able = others.filter(|report| {
         let follows =
             report.state == MemberState::Streaming && report.timeline == Some(record.timeline);
         let has_slots = slots.is_none_or(|slots| report.missing_slot(slots).is_none());
         follows && has_slots && report.promotion_blocker().is_none() && may(&report.name)
-    })
+    });
+    able.collect()
 }
 
 impl Local {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::local::StopMode;
-use super::{Action, Decision, Input, Local, Tree, is_mine, stop};
+use super::{Action, Decision, Input, Local, Tree, handover, is_mine, stop};
 use crate::health::{DiskState, HealthReport};
 use crate::journal::{Cause, JournalEntry};
 use crate::report::{MemberReport, MemberState, Role};
@@ -213,7 +213,7 @@ pub(super) fn report(input: &Input<'_>) -> HealthReport {
     HealthReport {
         disk: health.disk(),
         logins_fail: health.logins_fail() || local.down_for_logins,
-        advances: becoming_primary(input).is_some_and(advances),
+        advances: becoming_primary(input).is_some_and(advances) || handover::is_advancing(input),
     }
 }
 

@@ -24,6 +24,7 @@ mod local;
 mod maintenance;
 mod phase_tracker;
 mod plan;
+mod preparation;
 mod primary;
 mod raft_view;
 mod read;
@@ -47,14 +48,14 @@ use std::time::Duration;
 pub use action::{Action, Decision, Rationale};
 pub use declared_slots::slot_finding;
 pub use downtime::last_writable;
-pub use drain::DRAIN_TIMEOUT;
+pub use drain::{DRAIN_TIMEOUT, IDLE_MIN};
 pub use handover::pools_paused_for;
 pub use input::{AppliedTimes, ExternalValues, Input, Me, ReceivedReport};
 pub use latency::latency;
 pub use local::{
     Data, DataCluster, Failures, Job, JobDone, JobFailure, JobKind, LeaseView, Local, LocalGrant,
-    ObservedSource, Probe, Receivers, Releasable, Requests, Sender, SlotComparison, SlotCopies,
-    SlotError, StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
+    ObservedSource, Preparation, Probe, Receivers, Releasable, Requests, Sender, SlotComparison,
+    SlotCopies, SlotError, StopMode, Synchronized, Tree, Unreplayed, Upstream, UserSlot,
 };
 pub use phase_tracker::PhaseTracker;
 pub use plan::unsettled_replication;
@@ -70,7 +71,7 @@ use crate::{MemberKind, Mono, Phase, Reason, TimelineId};
 
 /// The longest time between two decisions if no event occurs.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A fast stop that takes longer becomes an immediate one. On slow disks its checkpoint gets more
+/// A fast stop that makes no progress for this long becomes an immediate one. Slow disks get more
 /// time.
 const FAST_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// An immediate stop that takes longer becomes a kill.
@@ -249,17 +250,23 @@ fn stop_for_shutdown(input: &Input<'_>, decision: &mut Decision) -> bool {
 fn stop(input: &Input<'_>, mode: StopMode, decision: &mut Decision) {
     let mut mode = mode;
     if let Some((requested, at)) = input.local.stopping {
-        let (harder, timeout) = match requested {
-            StopMode::Fast => (
-                StopMode::Immediate,
-                input.local.health.with_flushes(FAST_STOP_TIMEOUT) + input.local.latency,
-            ),
-            StopMode::Immediate => (StopMode::Kill, IMMEDIATE_STOP_TIMEOUT),
-            StopMode::Kill => (StopMode::Kill, IMMEDIATE_STOP_TIMEOUT),
+        let (local, health) = (input.local, &input.local.health);
+        let (harder, deadline) = match requested {
+            StopMode::Fast => {
+                let since = health.wait_start(at.max(local.shutdown_progress_at));
+                (
+                    StopMode::Immediate,
+                    since + health.with_flushes(FAST_STOP_TIMEOUT) + local.latency,
+                )
+            }
+            StopMode::Immediate | StopMode::Kill => (StopMode::Kill, at + IMMEDIATE_STOP_TIMEOUT),
         };
-        let overdue = input.now >= at + timeout;
-        mode = mode.max(if overdue { harder } else { requested });
-        decision.wake(input.now, at + timeout);
+        mode = mode.max(if input.now >= deadline {
+            harder
+        } else {
+            requested
+        });
+        decision.wake(input.now, deadline);
     }
     decision.act(Action::Stop(mode));
 }

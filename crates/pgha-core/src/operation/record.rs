@@ -111,7 +111,7 @@ pub struct Record {
     pub steps: Vec<Step>,
     /// Whether a switchover may promote a member that lacks a declared slot.
     pub allow_slot_loss: bool,
-    /// How long the primary may take to begin its shutdown for a switchover.
+    /// How long the preparation of a switchover may make no progress.
     pub handover_ms: Option<u64>,
     /// The text for a successful outcome, if not that of the last step.
     pub success: Option<String>,

@@ -8,7 +8,7 @@ use crate::journal::{Cause, JournalEntry};
 use crate::major_upgrade::Stage;
 use crate::operation::{Attempt, Change, Obstacle, Record, RefusalCode, Transition};
 use crate::report::Processes;
-use crate::{Epoch, MemberName, StartKind};
+use crate::{Epoch, MemberName, Reason, StartKind};
 
 /// Replaces the primary of `from`, and never a later one.
 pub(super) fn change(
@@ -41,9 +41,7 @@ pub(super) fn hand_over(view: &View<'_>, record: &Record, to: Option<&MemberName
     };
     if state.epoch == *epoch {
         return Ok(match &state.handover {
-            Some(_) => {
-                Progress::Working("running a checkpoint, then stopping the old primary".to_owned())
-            }
+            Some(_) => Progress::Working(preparation(view).to_owned()),
             None => fail(
                 RefusalCode::Failed,
                 "the switchover was aborted; the primary is unchanged",
@@ -101,6 +99,15 @@ pub(super) fn hand_over(view: &View<'_>, record: &Record, to: Option<&MemberName
     } else {
         fail(RefusalCode::SlotLost, text)
     })
+}
+
+/// What the primary is doing for its handover.
+fn preparation<'a>(view: &'a View<'_>) -> &'a str {
+    let report = view.primary().and_then(|name| view.report(name));
+    let detail = report
+        .filter(|it| it.reason == Some(Reason::Handover))
+        .and_then(|it| it.detail.as_deref());
+    detail.unwrap_or("running a checkpoint, then stopping the old primary")
 }
 
 /// Completes a change of primary, with its downtime once that is known.

@@ -22,6 +22,8 @@ pub(super) const DIFFERENCES_FINDING: &str = "differences";
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(15);
 /// A primary that hangs must not hold up the command that replaces it.
 const FAILOVER_WARNINGS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Default timeout for a switchover. A large server can take minutes to prepare for it.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Options for a step of a longer command: already confirmed, and it must finish before the next.
 pub(super) const WAIT_FOR_COMPLETION: WaitArgs = WaitArgs {
@@ -170,6 +172,7 @@ pub(super) async fn hand_over(
     to: Handover,
     wait: &WaitArgs,
 ) -> Result<Change> {
+    let session = &session.with_timeout(session.timeout_or(HANDOVER_TIMEOUT));
     let request = handover_request(session, &contact, to);
     let done = follow_operation(
         session,

@@ -51,6 +51,7 @@ pub struct Agent {
     /// None on a witness.
     worker: Option<Worker>,
     shutdown: watch::Receiver<bool>,
+    shutdown_progress: watch::Sender<Mono>,
     state: watch::Receiver<Arc<StateView>>,
     role: watch::Receiver<RoleView>,
     events: (mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<Event>),
@@ -139,6 +140,7 @@ struct Handled {
 #[derive(Default)]
 struct InFlight {
     proposing: bool,
+    disconnecting: bool,
     replication_tasks: BTreeSet<ReplicationTask>,
     /// The epoch for which the replication role is being created, and whether the first attempt has
     /// finished.
@@ -204,6 +206,7 @@ impl Agent {
             lease,
             worker: context.node.server.clone().map(Worker::new),
             shutdown,
+            shutdown_progress: watch::Sender::default(),
             role: joined.raft.role(),
             state,
             events: mpsc::unbounded_channel(),
@@ -247,6 +250,11 @@ impl Agent {
             context,
             joined,
         }
+    }
+
+    /// Changes whenever a planned stop of PostgreSQL advances.
+    pub fn shutdown_progress(&self) -> watch::Receiver<Mono> {
+        self.shutdown_progress.subscribe()
     }
 
     /// A sender for the agent's event channel.
@@ -328,6 +336,9 @@ impl Agent {
         self.update_read_deadline(report.as_ref(), arrives);
         self.publish(report, &decision, &state, &peers);
         self.local.record_drain(&decision, clock::now());
+        let progress_at = self.local.shutdown_progress_at;
+        self.shutdown_progress
+            .send_if_modified(|at| std::mem::replace(at, progress_at) != progress_at);
         self.local.blocked.record(&decision.blocked, clock::now());
         self.publish_session_status(&state.state, &decision);
         decision

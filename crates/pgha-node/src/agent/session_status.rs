@@ -16,7 +16,9 @@ impl Agent {
         let server = self.published_server(state, decision, &run);
         let drain = self.local.draining_since.map(Mono::as_nanos);
         node.session_proxies.status.send_if_modified(|status| {
-            if (status.server, status.drain) == (server, drain) {
+            if (status.server, status.drain, status.drains_idle)
+                == (server, drain, decision.drains_idle)
+            {
                 return false;
             }
             *status = MemberStatus {
@@ -24,6 +26,7 @@ impl Agent {
                 cluster: format!("{}/{}", state.cluster_id, state.generation),
                 server,
                 drain,
+                drains_idle: decision.drains_idle,
                 wal: None,
                 changes: match server.is_some_and(|server| server.id.is_primary) {
                     true => changes(state, run.recovery_end),

@@ -45,6 +45,8 @@ pub enum Event {
     Synchronized(StandbysApplied),
     /// Standbys were asked to connect again.
     Reconnected,
+    /// A batch of idle sessions was terminated.
+    IdleDisconnected,
     /// The outcome of creating and dropping replication slots.
     Slots(Result<(), String>),
     /// User-declared logical slots were created.

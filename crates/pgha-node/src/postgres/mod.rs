@@ -18,6 +18,7 @@ mod prober;
 mod recovery;
 mod scoped_parameters;
 mod settings;
+mod shutdown;
 mod sizes;
 mod slot_comparison;
 mod slot_copies;

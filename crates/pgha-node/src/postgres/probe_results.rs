@@ -124,6 +124,7 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         restart_pending: Vec::new(),
         settings_too_low,
         awaits_flush: probe.awaits_flush,
+        processes: probe.processes,
         history_ahead: None,
         paused: probe.replay_paused && !settings_too_low,
         is_delayed: probe.startup_wait.as_deref() == Some(APPLY_DELAY_WAIT),

@@ -15,7 +15,7 @@ use pgha_guard::clock;
 use pgha_postgres::session::WalPositions;
 use pgha_postgres::{Session, SessionError};
 use pgha_runtime::tick;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::logins::{LoginHang, LoginProbe};
@@ -23,6 +23,7 @@ use super::probe_results::{
     Detached, PROBE_INTERVAL, PROBE_TIMEOUT, lag, reportable_lag, terminate_impostors, translate,
 };
 use super::recovery::Recovery;
+use super::shutdown::watch_shutdown;
 use super::slot_copies::SLOT_SYNC_MIN_VERSION;
 use super::{CurrentRun, LocalPostgres};
 use crate::lease::HolderShared;
@@ -57,6 +58,8 @@ pub enum ProbeReport {
     Login(Option<String>),
     /// PostgreSQL does not accept sessions yet, and its recovery has advanced to this step.
     RecoveryProgress(String),
+    /// A shutdown, or the checkpoint before it, has advanced.
+    ShutdownProgress,
     /// `standby.signal` is gone: PostgreSQL is being promoted, or was no standby.
     LeftRecovery,
     /// The data directory is gone.
@@ -69,6 +72,7 @@ type ReportCallback = Arc<dyn Fn(ProbeReport) + Send + Sync>;
 /// A running prober. It stops when dropped.
 pub struct Prober {
     _tasks: JoinSet<()>,
+    watches_shutdown: watch::Sender<bool>,
     shared: Arc<Shared>,
 }
 
@@ -100,7 +104,7 @@ impl Prober {
             probe_requested: Notify::new(),
             tail: Arc::new(Mutex::new(WalTail::new(&server.layout))),
             flush_interval: AtomicU64::new(nanos(flush_interval)),
-            probe_interval: AtomicU64::new(nanos(PROBE_INTERVAL)),
+            probe_interval: AtomicU64::new(u64::MAX),
             flush_read_at: AtomicU64::default(),
         });
         let mut tasks = JoinSet::new();
@@ -109,6 +113,13 @@ impl Prober {
             wait_for_removal(&watched.layout.data_dir).await;
             report(ProbeReport::Removed);
         });
+        let (watches_shutdown, is_wanted) = watch::channel(false);
+        let report = Arc::clone(&reports);
+        tasks.spawn(watch_shutdown(
+            server.layout.data_dir.clone(),
+            is_wanted,
+            move || report(ProbeReport::ShutdownProgress),
+        ));
         let report = Arc::clone(&reports);
         let run = ProbeLoop {
             logins: LoginProbe::start(Arc::clone(server), move |error| {
@@ -129,17 +140,23 @@ impl Prober {
         }));
         Self {
             _tasks: tasks,
+            watches_shutdown,
             shared,
         }
     }
 
-    /// Sets how often a primary is probed for its standbys' positions. Commits may be waiting on
-    /// the result.
+    /// Probes more often than usual, because commits or a handover wait for the result.
     pub fn set_probe_interval(&self, interval: Option<Duration>) {
-        let interval = nanos(interval.unwrap_or(PROBE_INTERVAL));
+        let interval = nanos(interval.unwrap_or(Duration::MAX));
         if self.shared.probe_interval.swap(interval, Ordering::AcqRel) > interval {
             self.probe_now();
         }
+    }
+
+    /// Turns [`ProbeReport::ShutdownProgress`] on or off.
+    pub fn watch_shutdown(&self, is_wanted: bool) {
+        self.watches_shutdown
+            .send_if_modified(|it| std::mem::replace(it, is_wanted) != is_wanted);
     }
 
     /// Sets the lease renewal interval. The flush position that a primary reports to its voters
@@ -342,7 +359,7 @@ impl ProbeLoop {
                 .poll_for_receiver(DETACHED_INTERVAL, &session)
                 .await
             {
-                self.pause(tick::until_next(interval)).await;
+                self.pause(tick::until_next(self.interval(interval))).await;
             }
         }
     }
@@ -366,8 +383,7 @@ impl ProbeLoop {
         let began = clock::now();
         loop {
             let interval = Duration::from_nanos(self.shared.flush_interval.load(Ordering::Acquire));
-            let until =
-                began + Duration::from_nanos(self.shared.probe_interval.load(Ordering::Acquire));
+            let until = began + self.interval(PROBE_INTERVAL);
             let rest = until.since(clock::now());
             // The probe reads the position, too.
             if self.pause(interval.min(rest)).await || rest <= interval {
@@ -383,6 +399,13 @@ impl ProbeLoop {
                 }
             }
         }
+    }
+
+    /// The `usual` interval, unless the agent has asked for a shorter one.
+    fn interval(&self, usual: Duration) -> Duration {
+        usual.min(Duration::from_nanos(
+            self.shared.probe_interval.load(Ordering::Acquire),
+        ))
     }
 
     /// Waits for `span`, or until another probe is asked for. Returns true in the second case.

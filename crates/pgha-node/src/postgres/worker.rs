@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use pgha_core::decide::IDLE_MIN;
 use pgha_core::report::RejectedParameter;
 use pgha_core::sync::SyncSet;
 use pgha_core::{ClusterState, Lsn, MemberName, Source};
 use pgha_data::config::{ManagedSettings, UserParameters};
 use pgha_postgres::session::{SIDECAR_ROLE, SessionFilter, SlotSpec};
 use pgha_postgres::slot_sync::SlotFile;
-use pgha_postgres::{Session, SessionError};
+use pgha_postgres::{CHECKPOINT_TIMEOUT, Session, SessionError};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard, watch};
 
 use super::slot_comparison::SlotComparison;
@@ -169,6 +170,18 @@ impl Worker {
         }
     }
 
+    /// Runs a checkpoint without blocking other changes: commits may be waiting for a new list of
+    /// standbys. It borrows the existing session, as a full server may admit no other.
+    pub async fn checkpoint(&self) -> anyhow::Result<()> {
+        let mut exclusive = self.exclusive().await;
+        exclusive.session().await?;
+        let session = exclusive.session.take().context("no session")?;
+        drop(exclusive);
+        session.checkpoint(CHECKPOINT_TIMEOUT).await?;
+        self.exclusive().await.session.get_or_insert(session);
+        Ok(())
+    }
+
     /// Returns once all backends are guaranteed to wait for synchronous standbys. The checkpoint
     /// that proves this may be slow, so it uses a separate session: in a failover, a standby has to
     /// stop its receiver immediately.
@@ -219,6 +232,14 @@ impl ExclusiveSession {
             session.advance_slot(name, *to, STATEMENT_TIMEOUT).await?;
         }
         Ok(())
+    }
+
+    /// Terminates up to `count` idle sessions.
+    pub async fn terminate_idle(&mut self, count: u32) -> Result<u64, SessionError> {
+        self.session()
+            .await?
+            .terminate_idle(IDLE_MIN, count, STATEMENT_TIMEOUT)
+            .await
     }
 
     /// The addresses from which clients are logged in.

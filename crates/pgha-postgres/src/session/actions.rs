@@ -45,6 +45,15 @@ impl Session {
         self.query("CHECKPOINT", limit).await.map(|_| ())
     }
 
+    /// Switches to a new WAL segment if more than a third of the current one is used. A promotion
+    /// copies the used part of the last segment, and each standby then streams it twice.
+    pub async fn leave_filled_segment(&self, limit: Duration) -> Result<(), SessionError> {
+        let sql = "SELECT pg_catalog.pg_switch_wal() \
+             FROM pg_catalog.pg_walfile_name_offset(pg_catalog.pg_current_wal_lsn()) \
+             WHERE file_offset > pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')) / 3";
+        self.query(sql, limit).await.map(drop)
+    }
+
     /// The size of the data, excluding user tablespaces, which may be on other disks.
     pub async fn data_bytes(&self, limit: Duration) -> Result<u64, SessionError> {
         let sql = "SELECT pg_catalog.sum(pg_catalog.pg_tablespace_size(oid))::pg_catalog.int8 AS bytes \
@@ -117,6 +126,27 @@ impl Session {
             "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid)) \
              FROM pg_catalog.pg_stat_get_activity(NULL) \
              WHERE pid <> pg_catalog.pg_backend_pid() AND {condition}"
+        );
+        self.count(&sql, limit).await
+    }
+
+    /// Terminates up to `count` TCP sessions that have been outside a transaction for `idle`. Spares
+    /// the holders of advisory locks, which may protect the work of other sessions.
+    pub async fn terminate_idle(
+        &self,
+        idle: Duration,
+        count: u32,
+        limit: Duration,
+    ) -> Result<u64, SessionError> {
+        let sql = format!(
+            "SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(pid)) FROM ( \
+             SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) \
+             WHERE backend_type = 'client backend' AND client_port > 0 AND state = 'idle' \
+             AND state_change < pg_catalog.now() - interval '{} ms' \
+             AND pid NOT IN (SELECT pid FROM pg_catalog.pg_lock_status() \
+               WHERE locktype = 'advisory' AND pid IS NOT NULL) \
+             ORDER BY state_change LIMIT {count}) AS idle",
+            idle.as_millis()
         );
         self.count(&sql, limit).await
     }

@@ -36,6 +36,8 @@ pub struct Probe {
     /// PostgreSQL hides some processes from the session, including WAL senders: its role may have
     /// lost its privileges.
     pub has_hidden_processes: bool,
+    /// The number of its processes.
+    pub processes: u32,
     /// Standby: its WAL receiver.
     pub receiver: Option<Receiver>,
     /// All WAL senders of this server.
@@ -261,6 +263,7 @@ fn parse_base(row: &Row) -> Result<Probe, SessionError> {
         startup_wait: row.text("startup_wait").map(str::to_owned),
         awaits_flush: row.flag("awaits_flush"),
         has_hidden_processes: row.flag("misses_processes"),
+        processes: row.required("processes")?,
         receiver: None,
         walsenders: Vec::new(),
         slots: Vec::new(),
@@ -320,6 +323,8 @@ fn parse_slot(row: &Row) -> Result<Slot, SessionError> {
 // They use functions rather than views: the session views join `pg_authid` and `pg_database`, so a
 // lock on either would make a healthy PostgreSQL seem hung. Versions 13 to 19 all have these
 // columns; those added in 17 are read as JSON fields of the row.
+//
+// They skip idle sessions: `pg_stat_get_activity(NULL)` searches all processes for each of its rows.
 
 /// Role, positions and control data. `pg_is_in_recovery` is evaluated once, as it may change
 /// between two calls.
@@ -337,13 +342,20 @@ SELECT r AS in_recovery,
  (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_identifier,
  (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()) AS control_timeline,
  (SELECT min_recovery_end_timeline FROM pg_catalog.pg_control_recovery()) AS recovery_timeline,
- startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush
+ processes, startup_wait, misses_processes, NOT r AND awaits_flush AS awaits_flush
 FROM (SELECT pg_catalog.pg_is_in_recovery() AS r OFFSET 0) AS recovery,
  (SELECT min(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_wait,
    bool_or(lower(wait_event) IN ('walwrite', 'walsync'))
     AND NOT bool_or(lower(wait_event) IN ('walinitwrite', 'walinitsync')) AS awaits_flush,
    bool_or(backend_type IS NULL) AS misses_processes
-  FROM pg_catalog.pg_stat_get_activity(NULL)) AS activity";
+  FROM (SELECT backend_type, wait_event
+    FROM (SELECT pg_catalog.pg_stat_get_backend_pid(id) AS own FROM pg_catalog.pg_stat_get_backend_idset() AS id
+      WHERE pg_catalog.pg_stat_get_backend_dbid(id) = 0 OFFSET 0) AS background,
+      pg_catalog.pg_stat_get_activity(own)
+    UNION ALL SELECT '', pg_catalog.pg_stat_get_backend_wait_event(id)
+    FROM pg_catalog.pg_stat_get_backend_idset() AS id
+    WHERE pg_catalog.pg_stat_get_backend_xact_start(id) IS NOT NULL) AS working) AS activity,
+  (SELECT count(*) AS processes FROM pg_catalog.pg_stat_get_backend_idset()) AS total";
 
 const RECEIVER_COLUMNS: &str = "\
 pid, status, received_tli, latest_end_lsn, sender_port,
@@ -353,7 +365,7 @@ const SENDERS: &str = "\
 SELECT w.pid, a.application_name, w.state, w.flush_lsn, w.sync_priority,
  (extract(epoch FROM a.backend_start) * 1000000)::bigint AS started_at
 FROM pg_catalog.pg_stat_get_wal_senders() AS w
-JOIN pg_catalog.pg_stat_get_activity(NULL) AS a ON a.pid = w.pid
+CROSS JOIN pg_catalog.pg_stat_get_activity(w.pid) AS a
 ORDER BY w.pid";
 
 const SLOTS: &str = "\

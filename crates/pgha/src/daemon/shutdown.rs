@@ -5,14 +5,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use pgha_core::Mono;
 use pgha_node::agent::Agent;
 use pgha_node::context::{Context, Event};
 use pgha_proxy::Gate;
 use pgha_raft::{RaftFailure, RaftNode};
+use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-/// After this long, a sidecar that is shutting down exits even if it could not hand over.
+use crate::service_manager::ServiceManager;
+
+/// A sidecar whose shutdown makes no progress for this long exits even if it could not hand over.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the agent's task to finish.
@@ -76,11 +80,12 @@ pub(super) async fn run_until_exit(
     misplaced: impl Future<Output = String>,
 ) -> anyhow::Result<()> {
     let mut fatal = raft.fatal();
+    let progress = agent.shutdown_progress();
     let mut agent = tokio::spawn(agent.run());
     let outcome = tokio::select! {
         outcome = &mut agent => return outcome.context("the agent exited unexpectedly")?,
-        () = async { wait_for_shutdown(shutdown).await; tokio::time::sleep(SHUTDOWN_TIMEOUT).await } => {
-            tracing::warn!("switchover or PostgreSQL shutdown did not complete within {SHUTDOWN_TIMEOUT:?}: exiting anyway");
+        () = wait_for_stalled_shutdown(shutdown, progress) => {
+            tracing::warn!("switchover or PostgreSQL shutdown made no progress for {SHUTDOWN_TIMEOUT:?}: exiting anyway");
             Ok(())
         }
         why = wait_for_fatal_error(&mut fatal) => Err(anyhow!("{why}")),
@@ -93,6 +98,25 @@ pub(super) async fn run_until_exit(
     agent.abort();
     let _ended = tokio::time::timeout(AGENT_EXIT_TIMEOUT, agent).await;
     outcome
+}
+
+/// Waits until a requested shutdown has stalled. While it advances, systemd is asked to wait too.
+async fn wait_for_stalled_shutdown(
+    shutdown: watch::Receiver<bool>,
+    mut progress: watch::Receiver<Mono>,
+) {
+    wait_for_shutdown(shutdown).await;
+    let manager = ServiceManager::from_env();
+    let extension = u32::try_from((SHUTDOWN_TIMEOUT * 2).as_micros()).unwrap_or(u32::MAX);
+    loop {
+        tokio::select! {
+            Ok(()) = progress.changed() => {}
+            () = tokio::time::sleep(SHUTDOWN_TIMEOUT) => return,
+        }
+        if let Some(manager) = &manager {
+            manager.notify(&NotifyState::ExtendTimeoutUsec(extension));
+        }
+    }
 }
 
 /// Waits for a fatal Raft error. Never returns if Raft was stopped deliberately, because this

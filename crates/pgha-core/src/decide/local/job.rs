@@ -222,6 +222,9 @@ impl Local {
         if let (JobKind::DetachAndReadEnd, Some(upstream)) = (&kind, &self.upstream) {
             self.left_upstream = Some((upstream.node.clone(), now));
         }
+        if let (JobKind::Checkpoint { .. }, Some(probe)) = (&kind, &self.probe) {
+            self.preparation.redo = probe.received;
+        }
         self.job = Some(Job {
             kind,
             since: now,
@@ -290,7 +293,8 @@ impl Local {
                 self.start_failures.count = 0;
                 self.left_stopped = false;
             }
-            JobDone::Checkpointed(handover) => self.prepared = handover.or(self.prepared),
+            JobDone::Checkpointed(Some(handover)) => self.record_handover_checkpoint(handover),
+            JobDone::Checkpointed(None) => {}
         }
     }
 

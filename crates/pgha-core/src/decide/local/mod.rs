@@ -3,6 +3,7 @@
 mod job;
 mod lease;
 mod observed;
+mod preparation;
 mod probe;
 mod receiver;
 mod requests;
@@ -30,6 +31,7 @@ use crate::{Epoch, Lsn, MemberName, Mono, Reason, SourceStatus, SystemIdentifier
 
 pub use job::{Job, JobDone, JobFailure, JobKind};
 pub use lease::{LeaseView, LocalGrant};
+pub use preparation::Preparation;
 pub use probe::{Probe, Sender, SlotError, UserSlot};
 pub use receiver::Receivers;
 pub use requests::Requests;
@@ -149,6 +151,10 @@ pub struct Local {
     pub promoted: Option<(Opened, Mono)>,
     /// The handover (by its Raft index) for which the checkpoint was made.
     pub prepared: Option<u64>,
+    /// How far the rest of that handover's preparation is.
+    pub preparation: Preparation,
+    /// When a fast shutdown, or the preparation of a handover, last advanced.
+    pub shutdown_progress_at: Mono,
     /// The extra time that one distributed step takes, compared with a fast network and disk.
     pub latency: Duration,
     /// What this member knows as a voter about the newest epoch.

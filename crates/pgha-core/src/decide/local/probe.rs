@@ -16,6 +16,8 @@ pub struct Probe {
     pub received: Lsn,
     /// End of the WAL that a standby has replayed, or a primary has flushed.
     pub replayed: Lsn,
+    /// The number of its processes, most of which are sessions.
+    pub processes: u32,
     /// Whether its receiver streams.
     pub streaming: bool,
     /// Identifies its receiver, if one runs.

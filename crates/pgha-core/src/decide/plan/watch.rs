@@ -132,8 +132,9 @@ fn manage_handover(
             let overdue =
                 input.since.handover + Duration::from_millis(handover.deadline_ms) + TRANSFER_DELAY;
             // A stop cannot be withdrawn. Aborting the handover now would wrongly suggest that the
-            // primary stays.
-            if holder.is_some_and(|report| report.state == MemberState::Stopping) {
+            // primary stays. A busy primary may be late with its report.
+            let holder = holder.or_else(|| input.live_report(&record.node));
+            if holder.is_some_and(|it| it.state == MemberState::Stopping || it.health.advances) {
                 return;
             }
             decision.wake(input.now, overdue);

@@ -161,7 +161,7 @@ fn a_stop_is_deferred_until_the_start_is_confirmed() {
 }
 
 /// n2 is the primary, and is to hand over to n3.
-fn handing_over() -> (Scene, u64) {
+pub(super) fn handing_over() -> (Scene, u64) {
     let mut scene = Scene::new();
     scene.me.name = name(2);
     scene.me.nonce = Nonce(2);
@@ -199,7 +199,7 @@ fn receive_target_report(scene: &mut Scene, read_only: bool, paused: Option<u64>
     scene.receive(target);
 }
 
-fn stops(scene: &Scene) -> bool {
+pub(super) fn stops(scene: &Scene) -> bool {
     let actions = scene.decide().actions;
     actions.contains(&Action::Stop(StopMode::Fast))
 }
@@ -330,7 +330,11 @@ fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
     scene.state.journal[0].awaits_writes = true;
     scene.promote_n3(false);
     scene.since.phase = NOW;
-    let expected = Action::Propose(Box::new(Command::Writable { epoch, downtime_ms }));
+    let expected = Action::Propose(Box::new(Command::Writable {
+        epoch,
+        downtime_ms,
+        routed_ms: None,
+    }));
     for (basis, is_journaled) in [(Basis::LastContact, false), (Basis::Stopped, true)] {
         let mut former = report_of(2);
         former.last_writable = Some(LastWritable {

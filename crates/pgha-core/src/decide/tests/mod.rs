@@ -22,6 +22,7 @@ mod lost_wal;
 mod maintenance;
 mod major_upgrade;
 mod operations;
+mod preparation;
 mod primary;
 mod read;
 mod readiness;

@@ -91,6 +91,7 @@ impl Agent {
                 self.handle_slot_comparison(upstream, outcome);
             }
             Event::RolesTried(epoch) => self.in_flight.roles = Some((epoch, true)),
+            Event::IdleDisconnected => self.in_flight.disconnecting = false,
             Event::Proposed => self.in_flight.proposing = false,
             Event::Adopted(epoch) => {
                 if self.in_flight.adopting == Some(epoch) {

@@ -52,6 +52,7 @@ impl Agent {
             ProbeReport::RecoveryProgress(step) => {
                 self.local.health.record_progress(Some(step), clock::now());
             }
+            ProbeReport::ShutdownProgress => self.local.record_shutdown_progress(clock::now()),
             ProbeReport::LeftRecovery => {
                 self.local.record_recovery_exit(clock::now());
                 self.probe_now();
@@ -111,11 +112,11 @@ impl Agent {
         self.tick_health();
         let is_primary = matches!(self.local.tree, Tree::Primary { .. });
         // Only a response clears the hung state.
-        if self
-            .local
-            .health
-            .is_silent_too_long(since, is_primary, clock::now())
-        {
+        if self.local.health.is_silent_too_long(
+            self.local.silent_since(since),
+            is_primary,
+            clock::now(),
+        ) {
             self.local.set_hung(true);
             self.publish_hung(error);
         }

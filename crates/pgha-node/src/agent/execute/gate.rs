@@ -25,6 +25,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Only a client stalled mid-handshake takes longer.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Idle sessions are terminated in batches, so that their exit leaves CPU time for the active ones.
+const IDLE_BATCH: u32 = 25;
+const IDLE_BATCH_DELAY: Duration = Duration::from_millis(20);
 
 impl Agent {
     pub(super) fn open_gate(&mut self, epoch: Epoch) {
@@ -150,6 +153,22 @@ impl Agent {
             tracing::info!("no longer accepting writes");
         }
         self.local.gate_opened_at = None;
+    }
+
+    pub(super) fn disconnect_idle(&mut self) {
+        let Some(worker) = self.worker.clone() else {
+            return;
+        };
+        if std::mem::replace(&mut self.in_flight.disconnecting, true) {
+            return;
+        }
+        self.spawn_task(async move {
+            if let Err(error) = worker.exclusive().await.terminate_idle(IDLE_BATCH).await {
+                tracing::debug!(%error, "could not terminate idle sessions");
+            }
+            tokio::time::sleep(IDLE_BATCH_DELAY).await;
+            Event::IdleDisconnected
+        });
     }
 
     /// Sends the stop command once all sessions and logins have finished or timed out.

@@ -44,6 +44,8 @@ impl Agent {
             worker,
             state: self.state.borrow().state.clone(),
             holder: Arc::clone(&self.context.holder),
+            prepared: self.local.prepared,
+            free_space: self.local.free_space,
             settled: self
                 .local
                 .settled

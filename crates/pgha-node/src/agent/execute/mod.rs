@@ -41,6 +41,7 @@ impl Agent {
             Action::DrainGate(epoch) => {
                 self.context.gate.drain_idle(*epoch);
             }
+            Action::DisconnectIdle => self.disconnect_idle(),
             Action::CloseGate => self.close_gate(),
             Action::StartStandby { pinned } => self.start_standby(*pinned, None),
             Action::StartAttached(upstream) => self.start_standby(None, Some(upstream)),

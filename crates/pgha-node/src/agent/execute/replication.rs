@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pgha_core::decide::{Probe, SlotComparison, Upstream};
+use pgha_core::decide::{JobKind, Probe, SlotComparison, Tree, Upstream};
 use pgha_core::sync::SyncSet;
 use pgha_core::{Lsn, MemberName};
 use pgha_data::files::blocking_io;
@@ -28,6 +28,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Probe interval under synchronous replication, so that a stalled standby is dropped within a
 /// second.
 const SYNC_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// Probe interval during a handover, which waits for the WAL positions of both sides.
+const HANDOVER_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Probe interval while clients wait for a primary to open or for the synchronous standbys to
 /// change.
 const URGENT_PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -71,7 +73,10 @@ impl Agent {
         let Some(worker) = self.worker.clone() else {
             return;
         };
-        if self.local.job.is_some() || !self.in_flight.replication_tasks.insert(task) {
+        let is_exclusive = |kind: &JobKind| !matches!(kind, JobKind::Checkpoint { .. });
+        if self.job_kind().is_some_and(is_exclusive)
+            || !self.in_flight.replication_tasks.insert(task)
+        {
             return;
         }
         let work = work(self, worker);
@@ -258,14 +263,14 @@ impl Agent {
         }
     }
 
-    /// Adjusts how often a primary is probed for its standbys, depending on what is waiting for
-    /// them.
+    /// Adjusts how often PostgreSQL is probed, depending on what is waiting for the result.
     pub(in crate::agent) fn update_probe_interval(&self) {
         let Some(prober) = &self.prober else {
             return;
         };
         let view = self.state.borrow();
-        let synchronous = view.state.synchronous.as_ref();
+        let is_primary = matches!(self.local.tree, Tree::Primary { .. });
+        let synchronous = view.state.synchronous.as_ref().filter(|_| is_primary);
         let interval = synchronous.map(|synchronous| {
             let awaits = self.local.gate_open.is_none() || synchronous.in_force.is_changing();
             if awaits {
@@ -274,9 +279,13 @@ impl Agent {
                 SYNC_PROBE_INTERVAL
             }
         });
-        // The downtime begins with the last commit of a drain.
-        let draining = self.local.draining_since.map(|_| SYNC_PROBE_INTERVAL);
-        prober.set_probe_interval(interval.or(draining));
+        let handover = view
+            .state
+            .handover
+            .as_ref()
+            .map(|_| HANDOVER_PROBE_INTERVAL);
+        prober.set_probe_interval(interval.into_iter().chain(handover).min());
+        prober.watch_shutdown(self.local.awaits_shutdown_progress());
     }
 
     pub(in crate::agent) fn handle_synchronized(&mut self, applied: StandbysApplied) {

@@ -12,13 +12,15 @@ use futures_util::future::BoxFuture;
 use pgha_config::InitdbConfig;
 use pgha_core::ClusterState;
 use pgha_core::decide::{JobDone, JobKind, SlotCopies};
+use pgha_core::free_space::FreeSpace;
 use pgha_core::lineage::{Position, WalRange};
 use pgha_data::files::blocking_io;
 use pgha_postgres::job::RestoredCopy;
-use pgha_postgres::{CHECKPOINT_TIMEOUT, InitdbOptions, PostInit, initdb};
+use pgha_postgres::{InitdbOptions, PostInit, initdb};
 use pgha_runtime::scripts::ScriptHook;
 use tokio_util::sync::CancellationToken;
 
+use super::STATEMENT_TIMEOUT;
 use super::Worker;
 use super::clients_first::wait_for_opening;
 use crate::lease::HolderShared;
@@ -39,6 +41,9 @@ pub struct JobContext {
     pub state: ClusterState,
     /// Shows whether the gate is open.
     pub holder: Arc<HolderShared>,
+    /// The last handover for which a checkpoint has completed.
+    pub prepared: Option<u64>,
+    pub free_space: FreeSpace,
     /// The data's position before the job, if known.
     pub settled: Option<Position>,
     /// The WAL that the data has beyond the cluster's timeline history.
@@ -81,31 +86,34 @@ pub async fn run_job(kind: JobKind, context: JobContext) -> anyhow::Result<JobDo
         JobKind::RevertRestore => blocking_io(|| replace::revert_restore(&context)),
         JobKind::Exchange => replace::swap_data_directories(&context).await,
         JobKind::Checkpoint { handover } => {
-            if handover.is_some() {
-                let ran = context.worker.server().run_script(ScriptHook::BeforeStop);
-                if let Err(error) = ran.await {
-                    let error = format!("{error:#}");
-                    tracing::warn!(
-                        error,
-                        "the before_stop script failed: continuing with the switchover"
-                    );
-                }
-            } else {
-                wait_for_opening(&context.holder.open_epoch).await;
+            match handover {
+                Some(index) => prepare_handover(&context, index).await?,
+                None => wait_for_opening(&context.holder.open_epoch).await,
             }
-            let mut exclusive = context.worker.exclusive().await;
-            let session = exclusive.session().await?;
-            if handover.is_some() {
-                context
-                    .worker
-                    .server()
-                    .update_collation_record(session)
-                    .await;
-            }
-            session.checkpoint(CHECKPOINT_TIMEOUT).await?;
+            context.worker.checkpoint().await?;
             Ok(JobDone::Checkpointed(handover))
         }
     }
+}
+
+async fn prepare_handover(context: &JobContext, index: u64) -> anyhow::Result<()> {
+    let (worker, is_first) = (&context.worker, context.prepared != Some(index));
+    if is_first && let Err(error) = worker.server().run_script(ScriptHook::BeforeStop).await {
+        let error = format!("{error:#}");
+        tracing::warn!(
+            error,
+            "the before_stop script failed: continuing with the switchover"
+        );
+    }
+    let mut exclusive = worker.exclusive().await;
+    let session = exclusive.session().await?;
+    if is_first {
+        worker.server().update_collation_record(session).await;
+    }
+    if context.free_space.is_enough() {
+        session.leave_filled_segment(STATEMENT_TIMEOUT).await?;
+    }
+    Ok(())
 }
 
 async fn initialize(context: &JobContext) -> anyhow::Result<JobDone> {

@@ -1,0 +1,90 @@
+//! The slow parts of a handover, which are done while clients still write (decision 0057).
+
+use std::time::Duration;
+
+use super::{Action, Decision, Input, JobKind, begin_job};
+use crate::report::MemberReport;
+use crate::state::Handover;
+
+/// Replaying this much WAL, or writing the buffers that it has dirtied, takes only milliseconds.
+const NEGLIGIBLE_WAL_BYTES: u64 = 1 << 20;
+/// Each checkpoint is shorter than the one before, but on a busy server none is the last.
+const CHECKPOINTS_MAX: u32 = 4;
+/// How long to wait for a replay backlog that `max_lag_on_failover` allows.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The exit of fewer processes does not delay a shutdown noticeably.
+const MANY_PROCESSES: u32 = 150;
+/// Once the number of processes has not fallen for this long, no idle session is left.
+const IDLE_DRAIN_STALL: Duration = Duration::from_millis(1500);
+
+/// Begins a checkpoint, so that the shutdown has less to write.
+pub(super) fn checkpoint(input: &Input<'_>, handover: &Handover, decision: &mut Decision) {
+    let kind = JobKind::Checkpoint {
+        handover: Some(handover.index),
+    };
+    if input.local.job.as_ref().is_some_and(|job| job.kind != kind) {
+        decision.act(Action::CancelJob);
+    }
+    begin_job(input, kind, decision);
+}
+
+/// Does the work that follows the first checkpoint. Returns a description while any is left.
+pub(super) fn advance(
+    input: &Input<'_>,
+    handover: &Handover,
+    successors: &[&MemberReport],
+    decision: &mut Decision,
+) -> Option<&'static str> {
+    let (local, preparation) = (input.local, &input.local.preparation);
+    let probe = local.probe.as_ref()?;
+
+    if wait_for_replay(input, successors, decision) {
+        return Some("waiting for a replica to catch up");
+    }
+    let has_idle = match preparation.fewest_processes {
+        Some((fewest, at)) => probe.processes < fewest || probe.at < at + IDLE_DRAIN_STALL,
+        None => probe.processes > MANY_PROCESSES,
+    };
+    if has_idle {
+        decision.drains_idle = true;
+        // PostgreSQL does not show which sessions belong to a proxy or pooler, whose clients must
+        // see no error.
+        let mut pools = input
+            .peers
+            .values()
+            .flat_map(|it| &it.report.pools)
+            .chain(&local.pools);
+        if !local.has_proxy_sessions && pools.all(|pool| pool.read_only) {
+            decision.act(Action::DisconnectIdle);
+        }
+        return Some("closing idle sessions");
+    }
+    let is_dirty = preparation.redo.bytes_behind(probe.received) > NEGLIGIBLE_WAL_BYTES;
+    if local.awaits_shutdown_progress() || (is_dirty && preparation.checkpoints < CHECKPOINTS_MAX) {
+        checkpoint(input, handover, decision);
+        return Some("running another checkpoint");
+    }
+    None
+}
+
+/// Returns true while every successor would keep clients waiting for its replay. One that receives
+/// no WAL could not be promoted at all, so the primary does not stop for it unless it has to.
+fn wait_for_replay(
+    input: &Input<'_>,
+    successors: &[&MemberReport],
+    decision: &mut Decision,
+) -> bool {
+    let (since, end) = input.local.preparation.checkpointed;
+    decision.wake(input.now, since + REPLAY_TIMEOUT);
+    let backlog_max = match input.now < since + REPLAY_TIMEOUT {
+        true => NEGLIGIBLE_WAL_BYTES,
+        false if input.local.shutting_down => return false,
+        false => NEGLIGIBLE_WAL_BYTES.max(input.state.settings.max_lag_on_failover),
+    };
+    let is_ready = |report: &&MemberReport| {
+        let received = report.received.unwrap_or_default();
+        let backlog = report.replayed.unwrap_or_default().bytes_behind(received);
+        received >= end && report.lag.unwrap_or(backlog) <= backlog_max
+    };
+    !successors.is_empty() && !successors.iter().any(is_ready)
+}
