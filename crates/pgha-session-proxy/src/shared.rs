@@ -19,6 +19,8 @@ use crate::view::View;
 /// How many sessions move at a time. All at once would starve the new primary.
 const MOVING_IDLE_MAX: usize = 32;
 const MOVING_WAITING_MAX: usize = 32;
+/// Fewer leave ahead of a switchover, because the other sessions still need the primary.
+const LEAVING_EARLY_MAX: usize = 4;
 const CACHE_ENTRIES_MAX: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -62,6 +64,7 @@ pub(crate) struct Shared {
     /// Separate, so that sessions whose clients wait do not queue behind idle ones.
     pub(crate) idle_turns: Arc<Semaphore>,
     pub(crate) waiting_turns: Arc<Semaphore>,
+    pub(crate) early_turns: Arc<Semaphore>,
     pub(crate) functions: Cache<DatabaseKey, Arc<Functions>>,
     /// Whether a server is shutting down.
     pub(crate) shutdowns: Cache<ServerId, bool>,
@@ -85,6 +88,7 @@ impl Shared {
             metrics,
             idle_turns: Arc::new(Semaphore::new(MOVING_IDLE_MAX)),
             waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
+            early_turns: Arc::new(Semaphore::new(LEAVING_EARLY_MAX)),
             functions: Cache(Mutex::default()),
             shutdowns: Cache(Mutex::default()),
         }

@@ -97,13 +97,14 @@ impl Sockets {
         }
     }
 
-    /// Closes the server connection, after sending what fits into the socket.
-    pub(crate) fn close_server(&mut self, session: &mut Session) {
-        if let Some(mut server) = self.server.take() {
+    /// Gives up the server connection, after sending what fits into the socket.
+    pub(crate) fn close_server(&mut self, session: &mut Session) -> Option<Stream> {
+        if let Some(server) = &mut self.server {
             let mut cx = Context::from_waker(std::task::Waker::noop());
-            write(&mut cx, &mut server, session.for_server());
+            write(&mut cx, server, session.for_server());
         }
         session.sent_to_server(usize::MAX);
+        self.server.take()
     }
 
     /// Sends the session's last bytes.
@@ -119,8 +120,13 @@ impl Sockets {
 /// destroy the last error.
 pub(crate) async fn linger(mut client: TcpStream) {
     if client.shutdown().await.is_ok() {
-        let _ = timeout(CLOSE_TIMEOUT, copy(&mut client, &mut sink())).await;
+        wait_for_close(client).await;
     }
+}
+
+/// Discards what the peer sends until it closes, or takes too long.
+pub(crate) async fn wait_for_close(mut stream: impl AsyncRead + Unpin) {
+    let _ = timeout(CLOSE_TIMEOUT, copy(&mut stream, &mut sink())).await;
 }
 
 /// Returns no bytes at the end of the stream, and after an error.

@@ -44,6 +44,7 @@ pub(crate) struct Member {
     /// Its latest response had that server.
     is_serving: bool,
     is_draining: bool,
+    drains_idle: bool,
     /// Since when its host does not answer, after it had published a server.
     failing_since: Option<Mono>,
     is_gone: bool,
@@ -82,6 +83,7 @@ impl View {
                     server: None,
                     is_serving: false,
                     is_draining: false,
+                    drains_idle: false,
                     failing_since: None,
                     is_gone: false,
                 });
@@ -112,6 +114,7 @@ impl View {
             self.switching_since = Some(now);
         }
         (member.is_serving, member.is_draining) = (server.is_some(), is_draining);
+        member.drains_idle = status.is_some_and(|status| status.drains_idle);
         let is_failing = status.is_none() && member.server.is_some();
         member.failing_since = is_failing.then(|| member.failing_since.unwrap_or(now));
         member.is_gone = member
@@ -140,6 +143,11 @@ impl View {
 
     pub(crate) fn is_draining(&self, server: ServerId) -> bool {
         self.member_of(server).is_some_and(|it| it.is_draining)
+    }
+
+    /// Whether idle sessions should do without a server, because the primary prepares to stop.
+    pub(crate) fn drains_idle(&self, port: PortKind) -> bool {
+        port == PortKind::ReadWrite && self.serving_primary().is_some_and(|it| it.drains_idle)
     }
 
     /// The members that a connection may go to now. A new one falls back to `routes`, so that

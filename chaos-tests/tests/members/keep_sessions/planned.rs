@@ -1,6 +1,7 @@
 //! Switchovers and restarts.
 
 use anyhow::{Context, ensure};
+use pgha_core::decide::IDLE_MIN;
 use pgha_harness::{Cluster, wait};
 use serde_json::{Value, json};
 
@@ -32,6 +33,41 @@ async fn sessions_survive_a_switchover_and_a_restart() -> anyhow::Result<()> {
         cluster.wait_healthy(TIMEOUT).await?;
     }
     rehearse(&cluster, &proxy).await?;
+    cluster.finish();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_sessions_leave_early_and_return_when_they_are_used() -> anyhow::Result<()> {
+    let options = options(2, LONG_LEASE_MS).initial("postgres.parameters.max_connections", 200);
+    let mut cluster = Cluster::start_with(options).await?;
+    let proxy = Proxy::start(&mut cluster, &[]).await?;
+    let direct = cluster.direct(&cluster.primary().await?)?;
+    direct.run(SCHEMA).await?;
+    let mut used = Tenant::connect(&proxy.read_write, "used").await?;
+    let mut unused = Tenant::connect(&proxy.read_write, "unused").await?;
+    let backend = used.client.run("SELECT pg_backend_pid()").await?;
+    let mut crowd = Vec::new();
+    for _ in 0..180 {
+        crowd.push(direct.connect(TIMEOUT).await?);
+    }
+    tokio::time::sleep(IDLE_MIN).await;
+    let meanwhile = async {
+        let attached = format!("SELECT {backend} IN (SELECT pid FROM pg_stat_activity)");
+        until_value(&direct, &attached, &false).await?;
+        // A falling number of sessions prolongs this stage.
+        crowd.truncate(170);
+        let port = used.client.run("SHOW port").await?;
+        ensure!(
+            port == direct.address.port().to_string(),
+            "it waited for the next primary"
+        );
+        used.client.run(INSERT).await
+    };
+    let ctl = cluster.ctl();
+    tokio::try_join!(ctl.run_ok(&["switchover", "--yes"]), meanwhile)?;
+    used.assert_intact(1).await?;
+    unused.assert_intact(0).await?;
     cluster.finish();
     Ok(())
 }

@@ -57,6 +57,8 @@ pub(crate) struct Driver {
     connected_at: Mono,
     /// See [`Session::set_grace`].
     has_grace: bool,
+    /// It has had its turn in the current drain of idle sessions.
+    had_idle_turn: bool,
     established: Option<Established>,
     search: Option<Search>,
     /// The permission to move.
@@ -87,6 +89,7 @@ impl Driver {
             member: None,
             connected_at: Mono::ZERO,
             has_grace: false,
+            had_idle_turn: false,
             established: None,
             search: None,
             turn: None,
@@ -108,7 +111,7 @@ impl Driver {
             if task.as_ref() != running.as_ref().map(|(task, _)| task) {
                 running = task.map(|task| (task.clone(), self.start(task)));
             }
-            let is_queued = matches!(running, Some((Task::TakeTurn { .. }, _)));
+            let is_queued = matches!(running, Some((Task::TakeTurn(_), _)));
             let deadline = self
                 .search
                 .as_ref()

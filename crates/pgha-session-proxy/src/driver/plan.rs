@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pgha_core::decide::IDLE_MIN;
 use pgha_proxy::PortKind;
-use pgha_session::{EndReason, Need};
+use pgha_session::{EndReason, Leave, Need};
 
-use super::task::Task;
+use super::task::{Queue, Task};
 use super::{Driver, Search};
 use crate::metrics::Counted;
 use crate::shared::now;
+use crate::sockets::wait_for_close;
 use crate::view::{Location, Stage, View};
 
 /// A change of the view ends this wait early.
@@ -46,7 +48,12 @@ impl Driver {
             Stage::Stopping => self.session.end(EndReason::ProxyShutdown),
         }
         if let Some(location) = location {
-            let leave = view.leave(self.port, &location);
+            let leaves_early = self.turn.is_some() && self.may_leave_early(&view);
+            self.had_idle_turn =
+                view.drains_idle(self.port) && (self.had_idle_turn || leaves_early);
+            let leave = view
+                .leave(self.port, &location)
+                .or_else(|| leaves_early.then_some(Leave::IfPossible));
             self.has_grace = leave.is_some()
                 && (self.session.is_client_waiting() || now() < self.session.answered_at() + GRACE);
             self.session.set_grace(self.has_grace);
@@ -59,6 +66,14 @@ impl Driver {
             }
         }
         view
+    }
+
+    /// Whether the session is idle, and its backend should exit before the primary stops writes.
+    fn may_leave_early(&self, view: &View) -> bool {
+        view.drains_idle(self.port)
+            && self.session.is_attached()
+            && !self.session.is_client_waiting()
+            && now() >= self.session.answered_at() + IDLE_MIN
     }
 
     /// Returns the task that the session needs, if any.
@@ -76,6 +91,9 @@ impl Driver {
                 if self.has_grace && self.session.is_attached() && !self.session.is_asking() =>
             {
                 Some(Task::Sleep(GRACE))
+            }
+            Need::Nothing if !self.had_idle_turn && self.may_leave_early(view) => {
+                Some(Task::TakeTurn(Queue::LeavingEarly))
             }
             Need::Nothing | Need::Close => None,
             Need::Server => self.plan_connection(view),
@@ -106,17 +124,32 @@ impl Driver {
     fn after_turn(&self, task: Task) -> Task {
         match self.turn.is_some() || self.established.is_none() {
             true => task,
-            false => Task::TakeTurn {
-                is_client_waiting: self.session.is_client_waiting(),
-            },
+            false if self.session.is_client_waiting() => Task::TakeTurn(Queue::Waiting),
+            false => Task::TakeTurn(Queue::Idle),
         }
     }
 
     fn plan_connection(&mut self, view: &View) -> Option<Task> {
+        let stays_away = self.had_idle_turn
+            && view.drains_idle(self.port)
+            && self.search.is_none()
+            && self.session.lost_server().is_none()
+            && !self.session.is_client_waiting();
         if self.member.take().is_some() {
-            self.sockets.close_server(&mut self.session);
+            let server = self.sockets.close_server(&mut self.session);
+            if let Some(server) = server.filter(|_| stays_away) {
+                // Thousands of backends that exit at once would starve the active ones.
+                let turn = self.turn.take();
+                tokio::spawn(async move {
+                    wait_for_close(server).await;
+                    drop(turn);
+                });
+            }
             self.shared.registry.set_location(self.id, None);
             self.search.iter_mut().for_each(Search::count_failure);
+        }
+        if stays_away {
+            return None;
         }
         let (config, is_new) = (&self.shared.config, self.established.is_none());
         let search = self.search.get_or_insert_with(|| Search {

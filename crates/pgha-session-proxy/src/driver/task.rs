@@ -23,10 +23,18 @@ const FUNCTIONS_AGE_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Task {
     Sleep(Duration),
-    TakeTurn { is_client_waiting: bool },
+    TakeTurn(Queue),
     Connect(Arc<MemberAddress>),
     CheckShutdown(ServerId),
     LockFunctions,
+}
+
+/// The sessions among which one waits for its turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Queue {
+    Waiting,
+    Idle,
+    LeavingEarly,
 }
 
 pub(super) enum Done {
@@ -48,11 +56,11 @@ impl Driver {
                 tokio::time::sleep(duration).await;
                 Done::Slept
             }),
-            Task::TakeTurn { is_client_waiting } => Box::pin(async move {
-                let turns = if is_client_waiting {
-                    &shared.waiting_turns
-                } else {
-                    &shared.idle_turns
+            Task::TakeTurn(queue) => Box::pin(async move {
+                let turns = match queue {
+                    Queue::Waiting => &shared.waiting_turns,
+                    Queue::Idle => &shared.idle_turns,
+                    Queue::LeavingEarly => &shared.early_turns,
                 };
                 Done::Turn(Arc::clone(turns).acquire_owned().await.ok())
             }),
