@@ -3,43 +3,18 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use pgha_harness::sql::{Session, Target};
 use pgha_harness::{pgbench, wait};
 
+use super::profile::Profile;
 use super::system::{HOSTS, System};
 use crate::pgbench::Pgbench;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const CONCURRENT_LOGINS: usize = 4;
 
-/// The size of the load.
-#[derive(Debug, Clone, Copy, Args, serde::Serialize)]
-pub(crate) struct Profile {
-    /// pgbench's scale factor in the loaded rows.
-    #[arg(long, default_value_t = 50)]
-    scale: u32,
-    /// Idle sessions in the loaded rows.
-    #[arg(long, default_value_t = 1000)]
-    sessions: usize,
-    /// How long pgbench dirties buffers before each fault.
-    #[arg(long, default_value_t = 20)]
-    pub(super) warm_up_seconds: u64,
-    /// How long the row sync-standbys runs.
-    #[arg(long, default_value_t = 300)]
-    pub(super) saturation_seconds: u64,
-}
-
 impl Profile {
-    /// PostgreSQL's parameters, the same for every system.
-    pub(super) fn parameters(self) -> [(&'static str, String); 2] {
-        [
-            ("shared_buffers", "1GB".to_owned()),
-            ("max_connections", (self.sessions + 100).to_string()),
-        ]
-    }
-
     /// Creates pgbench's tables, and flushes them so that the first round does not pay for that.
     pub(super) async fn initialize(
         self,

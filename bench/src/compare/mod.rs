@@ -3,6 +3,7 @@
 mod journal;
 mod loaded;
 mod patroni;
+mod profile;
 mod round;
 mod scenario;
 pub(crate) mod standbys;
@@ -19,7 +20,7 @@ use patroni::Patroni;
 use system::{Pgha, Setup, System};
 use table::Row;
 
-pub(crate) use loaded::Profile;
+pub(crate) use profile::Profile;
 pub(crate) use scenario::Scenario;
 pub(crate) use system::SystemName;
 pub(crate) use table::Comparison;

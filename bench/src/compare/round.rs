@@ -13,7 +13,8 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::journal::{self, Change};
-use super::loaded::{Profile, Saturation};
+use super::loaded::Saturation;
+use super::profile::Profile;
 use super::scenario::{Fault, Scenario};
 use super::system::{HOSTS, Setup, System};
 use crate::{Plan, idle};

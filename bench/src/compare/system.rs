@@ -11,7 +11,7 @@ use pgha_harness::status::HistoryEntry;
 use pgha_harness::{Cluster, ClusterOptions, process};
 use serde::Serialize;
 
-use super::loaded::Profile;
+use super::profile::Profile;
 use crate::Plan;
 
 /// The number of hosts of each cluster.
