@@ -100,6 +100,18 @@ mod tests {
     }
 
     #[test]
+    fn a_list_without_a_count_needs_no_new_walsender() {
+        let loaded = loaded_sets(&[(&[], 0), (&[1, 2], 0), (&[1, 2], 1)]);
+        for (newest, priority) in [(1, None), (2, Some(1))] {
+            let status = walsender_status(&1, priority, 15);
+            assert_eq!(
+                effective_set(&loaded[..=newest], &status),
+                Some(&loaded[newest].set)
+            );
+        }
+    }
+
+    #[test]
     fn a_count_shows_only_in_a_walsender_that_began_later() {
         let loaded = loaded_sets(&[(&[1, 2], 2), (&[1, 2], 1)]);
         let acts = |status: WalsenderStatus<'_, u8>| {

@@ -163,6 +163,10 @@ impl<N: Ord + Clone> SyncSet<N> {
     /// The priority that a walsender with this configuration gives to its own standby: the lower,
     /// the earlier it is chosen. `None`: it does not count.
     pub fn priority(&self, name: &N) -> Option<usize> {
+        // PostgreSQL cannot list standbys without waiting for one, so it gets an empty list.
+        if self.confirmations() == 0 {
+            return None;
+        }
         let mut listed = self.receiver.iter().chain(&self.names);
         let at = listed.position(|listed| listed == name)?;
         match self.method {

@@ -22,9 +22,6 @@ pub struct Walsender<'a, N> {
 pub fn released_by<N: Ord + Clone>(sender: usize, walsenders: &[Walsender<'_, N>]) -> Option<Lsn> {
     let own = walsenders.get(sender)?.set;
     own.priority(walsenders[sender].standby)?;
-    if own.confirmations() == 0 {
-        return None;
-    }
     let prioritized = walsenders.iter().enumerate().filter_map(|(index, one)| {
         let priority = one.set.priority(one.standby)?;
         Some((priority, index, one.flushed))
