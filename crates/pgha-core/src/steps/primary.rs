@@ -7,7 +7,7 @@ use super::view::View;
 use crate::journal::{Cause, JournalEntry};
 use crate::major_upgrade::Stage;
 use crate::operation::{Attempt, Change, Obstacle, Record, RefusalCode, Transition};
-use crate::report::Processes;
+use crate::report::{MemberState, Processes};
 use crate::{Epoch, MemberName, Reason, StartKind};
 
 /// Replaces the primary of `from`, and never a later one.
@@ -105,7 +105,7 @@ pub(super) fn hand_over(view: &View<'_>, record: &Record, to: Option<&MemberName
 fn preparation<'a>(view: &'a View<'_>) -> &'a str {
     let report = view.primary().and_then(|name| view.report(name));
     let detail = report
-        .filter(|it| it.reason == Some(Reason::Handover))
+        .filter(|it| it.state == MemberState::Running && it.reason == Some(Reason::Handover))
         .and_then(|it| it.detail.as_deref());
     detail.unwrap_or("running a checkpoint, then stopping the old primary")
 }
