@@ -179,7 +179,7 @@ impl Profile {
                 Self {
                     user_workloads,
                     full_disks: seed % 8 == 5,
-                    is_large: seed % 11 == 4,
+                    is_large: seed % 13 == 4,
                     integrity_problems,
                     // The model of a shadow instance has neither user slots nor pages.
                     upgrades: seed % 7 == 3 && !user_workloads && !integrity_problems,
