@@ -54,9 +54,20 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
             last = Some(seen);
         }
     }
-    let serves = |epoch: &Epoch| stopped_at(input, why, *epoch).is_none();
-    let Some(epoch) = local.gate_open.filter(serves) else {
+    let Some(epoch) = local.gate_open else {
         return last;
+    };
+    // A standby that returns during a shutdown releases the blocked commits. Their sessions had not
+    // been terminated yet, because the probe's had not.
+    let unblocked_at = local.synchronous.unblocked_at;
+    let was_unblocked = local
+        .stopping
+        .is_some_and(|(_, since)| since < unblocked_at)
+        && last.is_none_or(|it| it.at < unblocked_at);
+    let (at, basis) = match stopped_at(input, why, epoch) {
+        None => (input.now, Basis::Serving),
+        Some(_) if was_unblocked => (unblocked_at, Basis::Stopped),
+        Some(_) => return last,
     };
     let downtime_ms = match last {
         Some(own) if own.epoch == epoch => own.downtime_ms,
@@ -64,8 +75,8 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
     };
     Some(LastWritable {
         epoch,
-        at: input.now,
-        basis: Basis::Serving,
+        at,
+        basis,
         downtime_ms,
     })
 }

@@ -43,6 +43,8 @@ pub struct Synchronized {
     pub(in crate::decide) caught_up: BTreeSet<MemberName>,
     /// How far each connected standby has flushed, and when it last advanced or had all WAL.
     progress: BTreeMap<MemberName, (Lsn, Mono)>,
+    /// When enough standbys last reconnected to release the waiting commits.
+    pub(in crate::decide) unblocked_at: Mono,
     /// The standbys whose walsenders this member terminated, and their deadline to reconnect.
     reconnecting: (BTreeSet<MemberName>, Mono),
     /// See [`crate::report::Standbys::unconfirmed`].
@@ -187,7 +189,16 @@ impl Synchronized {
                 unchanged.unwrap_or((sender.flushed, probe.at)),
             )
         };
+        let was_blocked = self.lacks_standbys();
         self.progress = probe.senders.iter().map(progress).collect();
+        if was_blocked && !self.lacks_standbys() {
+            self.unblocked_at = probe.at;
+        }
+    }
+
+    fn lacks_standbys(&self) -> bool {
+        let set = self.newest();
+        self.progress.keys().filter(|name| set.lists(name)).count() < set.count()
     }
 
     /// Whether `standby` is connected and not stalled, however far behind it is.

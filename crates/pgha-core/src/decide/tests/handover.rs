@@ -9,7 +9,8 @@ use crate::decide::*;
 use crate::downtime::{Basis, LastWritable};
 use crate::journal::Cause;
 use crate::report::{MemberState, PoolReport};
-use crate::{Epoch, Mono, Nonce, StartKind, TimelineId};
+use crate::sync::{Method, SyncSet};
+use crate::{Epoch, Lsn, Mono, Nonce, StartKind, TimelineId};
 
 #[test]
 fn a_holder_that_dies_during_a_handover_is_failed_over_at_once() {
@@ -309,6 +310,29 @@ fn commits_after_a_stop_request_are_no_downtime() {
     scene.local.wal_advanced_at = NOW + Duration::from_secs(1);
     let last = scene.own_report().last_writable.map(|it| it.at);
     assert_eq!(last, Some(requested), "no session is left by then");
+}
+
+#[test]
+fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
+    let (mut scene, _) = handing_over();
+    scene.state.level = crate::Level::FIFTH;
+    let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
+    scene.local.synchronous.record_start(set, true);
+    scene.local.stopping = Some((StopMode::Fast, NOW - Duration::from_secs(1)));
+    let returned = Sender {
+        standby: name(3),
+        flushed: Lsn::ZERO,
+        priority: Some(1),
+        since: 0,
+    };
+    for (senders, expected) in [(vec![], None), (vec![returned], Some(NOW))] {
+        scene.local.record_probe(Probe {
+            at: NOW,
+            senders,
+            ..Probe::default()
+        });
+        assert_eq!(scene.own_report().last_writable.map(|it| it.at), expected);
+    }
 }
 
 #[test]
