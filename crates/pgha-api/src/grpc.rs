@@ -26,8 +26,8 @@ use pgha_proto::v1::upgrade_server::UpgradeServer;
 use pgha_raft::RaftService;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
@@ -136,10 +136,15 @@ fn routes(
 
 /// Runs the handler on the main runtime. The lease thread only does its IO.
 async fn on_main(State(main): State<Handle>, request: Request, next: Next) -> Response {
-    match main.spawn(next.run(request)).await {
+    join_handler(main.spawn(next.run(request))).await
+}
+
+/// A handler is canceled or panics only when the process exits. Its change may have taken effect,
+/// so the caller gets a closed connection: it would take an error for a refusal.
+async fn join_handler<T>(handler: JoinHandle<T>) -> T {
+    match handler.await {
         Ok(answer) => answer,
-        // The process is exiting, or the handler panicked, which also terminates it.
-        Err(error) => Status::unavailable(error.to_string()).into_http(),
+        Err(_) => std::future::pending().await,
     }
 }
 
@@ -153,4 +158,17 @@ async fn serve(
         .add_routes(routes)
         .serve_with_incoming(ReceiverStream::new(connections))
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_canceled_handler_gives_no_answer() {
+        let handler = tokio::spawn(std::future::pending::<()>());
+        handler.abort();
+        let answer = tokio::time::timeout(Duration::from_millis(50), join_handler(handler));
+        assert!(answer.await.is_err());
+    }
 }

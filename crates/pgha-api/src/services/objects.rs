@@ -34,7 +34,7 @@ impl Objects for ObjectsService {
             // Continue even if the caller disconnects, because an interrupted statement has an
             // unknown outcome.
             let applied = tokio::spawn(apply(Arc::clone(&self.0.node), request)).await;
-            return applied.map_err(|error| Status::unavailable(error.to_string()))?;
+            return applied.map_err(|error| Status::unknown(error.to_string()))?;
         }
         let joined = self.0.node.require_joined()?;
         let view = joined.raft.state().borrow().clone();

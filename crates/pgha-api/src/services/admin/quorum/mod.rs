@@ -135,7 +135,7 @@ pub(super) async fn recover(
         outcome
     });
     let outcome = work.await;
-    let outcome = outcome.map_err(|error| Status::internal(error.to_string()))?;
+    let outcome = outcome.map_err(|error| Status::unknown(error.to_string()))?;
     match outcome {
         Ok(recovered) => {
             let (generation, epoch) = (recovered.generation, recovered.epoch);
