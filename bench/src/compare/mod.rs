@@ -25,14 +25,16 @@ pub(crate) use scenario::Scenario;
 pub(crate) use system::SystemName;
 pub(crate) use table::Comparison;
 
-/// Measures idle clusters at the same time, and loaded ones in turn: each saturates the machine.
+/// Timed rows get the machine to themselves. The others mostly wait, so all systems run at once.
 pub(crate) fn measure(plan: &Plan, scenarios: &[Scenario]) -> anyhow::Result<Comparison> {
     if let Some(obstacle) = netns::unavailable_reason() {
         anyhow::bail!(obstacle);
     }
-    let (loaded, idle): (Vec<Scenario>, _) = scenarios.iter().partition(|it| it.is_loaded());
-    let mut rows = measure_at_once(plan, &plan.systems, &idle)?;
+    let (timed, others): (Vec<Scenario>, _) = scenarios.iter().partition(|it| it.is_repeated());
+    let (loaded, idle): (Vec<Scenario>, _) = timed.iter().partition(|it| it.is_loaded());
+    let mut rows = measure_at_once(plan, &plan.systems, &others)?;
     for &name in &plan.systems {
+        rows.extend(measure_at_once(plan, &[name], &idle)?);
         rows.extend(measure_at_once(plan, &[name], &loaded)?);
     }
     rows.sort_by_key(|row| scenarios.iter().position(|it| it.title() == row.fault));
