@@ -110,6 +110,34 @@ pub fn wal_between(
     Some(bytes)
 }
 
+/// Builds a `pg_waldump` command that reads from `from` to `to`, with piped output.
+pub(crate) fn waldump(
+    installation: &Installation,
+    wal_dir: &Path,
+    timeline: TimelineId,
+    (from, to): (Lsn, Lsn),
+    options: &[&str],
+) -> std::process::Command {
+    let mut command = std::process::Command::new(installation.binary("pg_waldump"));
+    command
+        .arg("--path")
+        .arg(wal_dir)
+        .arg(format!("--timeline={timeline}"))
+        .arg(format!("--start={from}"))
+        .arg(format!("--end={to}"))
+        .env("LC_ALL", "C")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command.args(options);
+    // Without file names, it reads the segment size from any segment, even a preallocated one.
+    if let Some(bytes) = segment_bytes(wal_dir) {
+        let last = Lsn(to.0.saturating_sub(1)).max(from);
+        command.args([from, last].map(|at| segment_name(timeline, at, bytes)));
+    }
+    command
+}
+
 /// Matches `COMMIT_PREPARED` as well.
 const COMMIT: &str = "desc: COMMIT";
 /// The message of `pg_waldump` if WAL ends inside the last page of the range.
@@ -132,25 +160,9 @@ pub async fn commits_between(
     if first_missing(&wal_dir, timeline, from).is_some_and(|missing| missing < to) {
         return None;
     }
-    // Without a file name it reads the segment size from any file in the directory, even an empty
-    // one.
-    let bytes = segment_bytes(&wal_dir)?;
-    let segments = [from, Lsn(to.0 - 1)].map(|at| segment_name(timeline, at, bytes));
-    let mut dump = Command::new(installation.binary("pg_waldump"))
-        .arg("--path")
-        .arg(wal_dir)
-        .arg("--rmgr=Transaction")
-        .arg(format!("--timeline={timeline}"))
-        .arg(format!("--start={from}"))
-        .arg(format!("--end={to}"))
-        .args(segments)
-        .env("LC_ALL", "C")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .ok()?;
+    let options = ["--rmgr=Transaction"];
+    let dump = waldump(installation, &wal_dir, timeline, (from, to), &options);
+    let mut dump = Command::from(dump).kill_on_drop(true).spawn().ok()?;
     let (records, mut errors) = (dump.stdout.take()?, dump.stderr.take()?);
     let count = async {
         let mut records = BufReader::new(records).lines();

@@ -4,13 +4,12 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use pgha_core::{Lsn, TimelineId};
 
 use crate::Installation;
 use crate::files::{At as _, FileError};
-use crate::segment::{WAL_PAGE_BYTES, first_missing, segment_bytes, segment_name};
+use crate::segment::{WAL_PAGE_BYTES, first_missing, segment_bytes, segment_name, waldump};
 
 /// Each page begins with a header, the first page of a segment with a longer one
 /// (`xlog_internal.h`).
@@ -63,19 +62,16 @@ pub fn end_of_wal_in(
 ) -> Result<Lsn, WalEndError> {
     // `pg_waldump` waits five seconds for a missing segment. This member would not answer
     // meanwhile, and the cluster would promote another one.
-    let beyond = first_missing(wal_dir, timeline, from);
-    if let Some(beyond) = beyond
-        && beyond <= from
-    {
-        // Either the last segment was full to its end, or flushed WAL is missing.
-        let is_end = beyond == from;
-        return is_end
-            .then_some(from)
-            .ok_or_else(|| WalEndError::UnexpectedOutput {
-                timeline,
-                from,
-                answer: format!("no WAL segment at or after {beyond}"),
-            });
+    let beyond = first_missing(wal_dir, timeline, from)
+        .filter(|beyond| *beyond >= from)
+        .ok_or_else(|| WalEndError::UnexpectedOutput {
+            timeline,
+            from,
+            answer: "its WAL segment is missing".into(),
+        })?;
+    if beyond == from {
+        // The last segment was full to its end.
+        return Ok(from);
     }
     let mut last = last_record(installation, wal_dir, timeline, from, beyond)?;
     if last == LastRecord::Nothing
@@ -128,25 +124,24 @@ fn last_record(
     wal_dir: &Path,
     timeline: TimelineId,
     from: Lsn,
-    beyond: Option<Lsn>,
+    beyond: Lsn,
 ) -> Result<LastRecord, WalEndError> {
-    let program = installation.binary("pg_waldump");
-    let output = Command::new(&program)
-        .args(beyond.map(|beyond| format!("--end={beyond}")))
-        .arg("--quiet")
-        .arg("--path")
-        .arg(wal_dir)
-        .arg(format!("--timeline={timeline}"))
-        .arg(format!("--start={from}"))
-        .env("LC_ALL", "C")
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| format!("{error}; install the PostgreSQL server package"))
-        .map_err(io::Error::other)
-        .at("run", &program)?;
-    if let Some(beyond) = beyond
-        && output.status.success()
-    {
+    // `pg_waldump` cannot begin in a preallocated segment.
+    if read_u32(wal_dir, timeline, from, PAGE_SIZE_OFFSET) == Some(0) {
+        return Ok(LastRecord::Nothing);
+    }
+    let output = waldump(
+        installation,
+        wal_dir,
+        timeline,
+        (from, beyond),
+        &["--quiet"],
+    )
+    .output()
+    .map_err(|error| format!("{error}; install the PostgreSQL server package"))
+    .map_err(io::Error::other)
+    .at("run", &installation.binary("pg_waldump"))?;
+    if output.status.success() {
         return Ok(LastRecord::BeforeMissing(beyond));
     }
     let answer = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -177,16 +172,19 @@ fn parse(answer: &str) -> Option<LastRecord> {
 /// (`XLogRecord.xl_tot_len`).
 fn record_end(wal_dir: &Path, timeline: TimelineId, record: Lsn) -> Option<Lsn> {
     let segment_bytes = segment_bytes(wal_dir)?;
-    let name = segment_name(timeline, record, segment_bytes);
-    let file = File::open(wal_dir.join(name)).ok()?;
-    let number = |at| {
-        let mut bytes = [0; 4];
-        file.read_exact_at(&mut bytes, at).ok()?;
-        Some(u32::from_ne_bytes(bytes))
-    };
+    let number = |offset| read_u32(wal_dir, timeline, record, offset);
     let in_our_pages = u64::from(number(PAGE_SIZE_OFFSET)?) == WAL_PAGE_BYTES;
     let length = number(record.0 % segment_bytes)?;
     in_our_pages.then(|| position_after(record, length, segment_bytes))
+}
+
+/// Reads the number at `offset` in the segment that contains `position`.
+fn read_u32(wal_dir: &Path, timeline: TimelineId, position: Lsn, offset: u64) -> Option<u32> {
+    let name = segment_name(timeline, position, segment_bytes(wal_dir)?);
+    let mut bytes = [0; 4];
+    let file = File::open(wal_dir.join(name)).ok()?;
+    file.read_exact_at(&mut bytes, offset).ok()?;
+    Some(u32::from_ne_bytes(bytes))
 }
 
 /// The end of a record of that length, including the page headers inside it.

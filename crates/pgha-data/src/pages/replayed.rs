@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use pgha_core::{Lsn, TimelineId};
 
 use super::RelationFile;
 use crate::Installation;
 use crate::files::{At, FileError};
+use crate::segment::waldump;
 
 /// The WAL that a standby has replayed since its last restartpoint.
 #[derive(Clone, Copy, Debug)]
@@ -34,17 +34,8 @@ pub fn replayed_blocks(
     // pg_waldump has no filter by relation before version 15.
     let reference = format!("/{}/{} blk ", file.database, file.filenode);
     let scan = || {
-        let mut child = Command::new(installation.binary("pg_waldump"))
-            .arg("--path")
-            .arg(&wal_dir)
-            .arg(format!("--timeline={}", wal.timeline))
-            .arg(format!("--start={}", wal.start))
-            .arg(format!("--end={}", wal.end))
-            .env("LC_ALL", "C")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()?;
+        let range = (wal.start, wal.end);
+        let mut child = waldump(installation, &wal_dir, wal.timeline, range, &[]).spawn()?;
         let lines = child
             .stdout
             .take()

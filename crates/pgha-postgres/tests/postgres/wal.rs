@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::Signal;
 use pgha_core::{Lsn, TimelineId};
+use pgha_data::segment::{segment_bytes, segment_name};
 use pgha_data::{
     ControlData, WAL_PAGE_BYTES, WalFiles, WalTail, commits_between, end_of_wal,
     remove_lock_records,
@@ -120,6 +121,34 @@ fn wal_that_ends_with_a_full_segment_is_read_at_once() {
             assert!(end.unwrap() >= known, "from {from}");
             assert!(begun.elapsed() < Duration::from_secs(4), "from {from}");
         }
+    });
+}
+
+/// Unless it is given a segment, pg_waldump takes the segment size from the first one it finds.
+#[test]
+fn preallocated_segments_do_not_hide_wal() {
+    common::run(async {
+        let (mut node, session) = Node::primary("a").await;
+        let start = session.flush_lsn(LIMIT).await.unwrap();
+        let create = "CREATE TABLE t (id int)";
+        execute(&node.client().await, create).await;
+        let flushed = session.flush_lsn(LIMIT).await.unwrap();
+        drop(session);
+        node.stop(Signal::SIGQUIT).await;
+        let (data_dir, timeline) = (&node.layout.data_dir, TimelineId(1));
+        let wal_dir = data_dir.join("pg_wal");
+        let bytes = segment_bytes(&wal_dir).unwrap();
+        let unused = (flushed.0 / bytes + 2) * bytes;
+        for n in 0..200 {
+            let name = segment_name(timeline, Lsn(unused + n * bytes), bytes);
+            File::create(wal_dir.join(name))
+                .unwrap()
+                .set_len(bytes)
+                .unwrap();
+        }
+        let read = |from| end_of_wal(&installation(), data_dir, timeline, from).unwrap();
+        assert!(read(start) >= flushed);
+        assert_eq!(read(Lsn(unused)), Lsn(unused));
     });
 }
 
