@@ -8,6 +8,8 @@ use std::num::NonZeroU32;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::{digest, hmac, pbkdf2};
+use stringprep::tables;
+use unicode_normalization::UnicodeNormalization as _;
 use zeroize::Zeroizing;
 
 /// The server chooses the count, and hashing delays the other sessions of the thread.
@@ -32,9 +34,7 @@ impl Password {
         self.salted.take_if(|(known, _)| *known != salt);
         let (_, hash) = self.salted.get_or_insert_with(|| {
             // Like PostgreSQL, use the raw bytes if they cannot be normalized.
-            let normal = str::from_utf8(&self.text)
-                .ok()
-                .and_then(|it| stringprep::saslprep(it).ok());
+            let normal = str::from_utf8(&self.text).ok().and_then(saslprep);
             let text = normal.as_ref().map_or(&self.text[..], |it| it.as_bytes());
             let mut hash = Zeroizing::new([0; 32]);
             pbkdf2::derive(
@@ -48,6 +48,37 @@ impl Password {
         });
         key(&**hash)
     }
+}
+
+/// SASLprep (RFC 4013) as PostgreSQL does it: the checks apply before the normalization.
+fn saslprep(text: &str) -> Option<Zeroizing<String>> {
+    const PROHIBITED: [fn(char) -> bool; 9] = [
+        tables::ascii_control_character,
+        tables::non_ascii_control_character,
+        tables::private_use,
+        tables::non_character_code_point,
+        tables::inappropriate_for_plain_text,
+        tables::inappropriate_for_canonical_representation,
+        tables::change_display_properties_or_deprecated,
+        tables::tagging_character,
+        tables::unassigned_code_point,
+    ];
+    let mapped = || {
+        text.chars()
+            .map(|it| {
+                if tables::non_ascii_space_character(it) {
+                    ' '
+                } else {
+                    it
+                }
+            })
+            .filter(|it| !tables::commonly_mapped_to_nothing(*it))
+    };
+    let ends = [mapped().next()?, mapped().next_back()?];
+    let mixes_directions = mapped().any(tables::bidi_r_or_al)
+        && (mapped().any(tables::bidi_l) || !ends.into_iter().all(tables::bidi_r_or_al));
+    let is_prohibited = PROHIBITED.iter().any(|test| mapped().any(test));
+    (!is_prohibited && !mixes_directions).then(|| Zeroizing::new(mapped().nfkc().collect()))
 }
 
 fn key(bytes: &[u8]) -> hmac::Key {
@@ -128,6 +159,20 @@ mod tests {
     use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 
     use super::*;
+
+    #[test]
+    fn passwords_are_checked_before_they_are_normalized() {
+        for (text, expected) in [
+            ("a\u{2122}\u{200b}", Some("aTM ")),
+            ("a\u{32ff}", None),
+            ("a\u{2135}", Some("a\u{5d0}")),
+            ("\u{5d0}\u{2122}\u{5d1}", Some("\u{5d0}TM\u{5d1}")),
+            ("\u{5d0}a\u{5d1}", None),
+            ("\u{ad}", None),
+        ] {
+            assert_eq!(saslprep(text).as_deref().map(String::as_str), expected);
+        }
+    }
 
     #[test]
     fn proofs_match_the_library_also_after_the_salt_has_changed() {
