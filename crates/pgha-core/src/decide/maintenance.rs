@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::drain::stop_when_drained;
+use super::drain::{stop_when_drained, wait_for_proxies};
 use super::local::{JobKind, StopMode};
 use super::{Action, Data, Decision, Input, Tree, stop};
 use crate::operation::Maintenance;
@@ -67,6 +67,11 @@ pub(super) fn keep_stopped(input: &Input<'_>, decision: &mut Decision) -> bool {
             decision.set_state(Role::None, MemberState::Stopping, reason);
         }
         Tree::Primary { epoch, .. } => {
+            let may_wait = reason == Reason::StoppedByOperator && input.local.gate_open.is_some();
+            if may_wait && wait_for_proxies(input, decision) {
+                decision.set_state(Role::Primary, MemberState::Running, reason);
+                return true;
+            }
             // Sessions receive the shutdown message before they are closed.
             decision.act(Action::DrainGate(*epoch));
             stop(input, StopMode::Fast, decision);

@@ -36,6 +36,19 @@ fn a_replica_that_shuts_down_waits_for_proxies() {
     }
 }
 
+#[test]
+fn a_primary_that_an_operator_stops_waits_for_proxies() {
+    let (mut scene, _) = super::handover::handing_over();
+    scene.state.handover = None;
+    for member in scene.state.members.values_mut() {
+        member.tags.stopped = true;
+    }
+    for has_sessions in [true, false] {
+        scene.local.has_proxy_sessions = has_sessions;
+        assert_eq!(super::handover::stops(&scene), !has_sessions);
+    }
+}
+
 fn operation(change: Change) -> Command {
     Command::Operation(Operation {
         by: "an operator".to_owned(),
