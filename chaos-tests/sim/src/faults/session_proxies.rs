@@ -28,6 +28,11 @@ impl SessionProxies {
         }
     }
 
+    /// The transaction that never ends holds an advisory lock.
+    pub(crate) fn lock_holders(self) -> Vec<String> {
+        Vec::from_iter((self == Self::NeverConfirm).then(|| "a session".to_owned()))
+    }
+
     /// Until when the proxies have sessions on this member.
     pub(crate) fn attached_until(self, local: &Local) -> Mono {
         match (self, local.draining_since) {

@@ -241,6 +241,7 @@ impl World {
             settings_too_low: false,
             awaits_flush: false,
             processes: postgres.idle_sessions,
+            lock_holders: Some(self.profile.session_proxies.lock_holders()),
             history_ahead: Some(data.newest_history)
                 .filter(|newest| receiver.is_none() && *newest > data.timeline()),
             paused: false,

@@ -100,7 +100,11 @@ async fn stop_primary(cluster: &Cluster, proxy: &Proxy, command: &[&str]) -> any
         finishing.client.run("COMMIT").await
     };
     let ctl = cluster.ctl();
-    tokio::try_join!(ctl.run_ok(command), during_drain)?;
+    let (output, _) = tokio::try_join!(ctl.run(command), during_drain)?;
+    let names_holders = ["the advisory locks of process", "(application \"kept\")"]
+        .iter()
+        .all(|text| output.stderr.contains(text));
+    ensure!(output.code == 0 && names_holders, "{output:?}");
 
     cases.check(proxy, Stop::Planned).await?;
     finishing.assert_intact(2).await?;

@@ -105,14 +105,14 @@ fn prepare(
         }
     };
     let pending = if !can_hand_over && !local.shutting_down {
-        Some("no reachable replica can be promoted right now")
+        Some("no reachable replica can be promoted right now".to_owned())
     } else if local.draining_since.is_none() {
         preparation::advance(input, handover, &successors, decision)
     } else {
         None
     };
-    if let Some(text) = pending {
-        decision.why.detail = Some(text.to_owned());
+    if pending.is_some() {
+        decision.why.detail = pending;
         return true;
     }
     // Both start to drain at once.

@@ -16,6 +16,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
 const MANY_PROCESSES: u32 = 150;
 /// Once the number of processes has not fallen for this long, no idle session is left.
 const IDLE_DRAIN_STALL: Duration = Duration::from_millis(1500);
+const NAMED_HOLDERS_MAX: usize = 3;
 
 /// Begins a checkpoint, so that the shutdown has less to write.
 pub(super) fn checkpoint(input: &Input<'_>, handover: &Handover, decision: &mut Decision) {
@@ -34,12 +35,15 @@ pub(super) fn advance(
     handover: &Handover,
     successors: &[&MemberReport],
     decision: &mut Decision,
-) -> Option<&'static str> {
+) -> Option<String> {
     let (local, preparation) = (input.local, &input.local.preparation);
     let probe = local.probe.as_ref()?;
 
     if wait_for_replay(input, successors, decision) {
-        return Some("waiting for a replica to catch up");
+        return Some("waiting for a replica to catch up".to_owned());
+    }
+    if let Some(text) = wait_for_lock_holders(input, handover, decision) {
+        return Some(text);
     }
     let has_idle = match preparation.fewest_processes {
         Some((fewest, at)) => probe.processes < fewest || probe.at < at + IDLE_DRAIN_STALL,
@@ -57,14 +61,42 @@ pub(super) fn advance(
         if !local.has_proxy_sessions && pools.all(|pool| pool.read_only) {
             decision.act(Action::DisconnectIdle);
         }
-        return Some("closing idle sessions");
+        return Some("closing idle sessions".to_owned());
     }
     let is_dirty = preparation.redo.bytes_behind(probe.received) > NEGLIGIBLE_WAL_BYTES;
     if local.awaits_shutdown_progress() || (is_dirty && preparation.checkpoints < CHECKPOINTS_MAX) {
         checkpoint(input, handover, decision);
-        return Some("running another checkpoint");
+        return Some("running another checkpoint".to_owned());
     }
     None
+}
+
+/// An application may hold a lock on one connection and work on another. A proxy would end the
+/// first and keep the second, so the holders get a third of the handover's time to finish.
+fn wait_for_lock_holders(
+    input: &Input<'_>,
+    handover: &Handover,
+    decision: &mut Decision,
+) -> Option<String> {
+    let (local, limit) = (input.local, Duration::from_millis(handover.deadline_ms / 3));
+    let until = local.preparation.checkpointed.0 + limit;
+    if !local.has_proxy_sessions || local.shutting_down || input.now >= until {
+        return None;
+    }
+    decision.wake(input.now, until);
+    let Some(holders) = &local.probe.as_ref()?.lock_holders else {
+        return Some("checking for advisory locks".to_owned());
+    };
+    let named = holders.chunks(NAMED_HOLDERS_MAX).next()?;
+    let others = match holders.len() - named.len() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!(
+        "waiting up to {} s for the advisory locks of {}{others}",
+        limit.as_secs(),
+        named.join(", ")
+    ))
 }
 
 /// Returns true while every successor would keep clients waiting for its replay. One that receives

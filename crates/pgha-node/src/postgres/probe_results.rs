@@ -125,9 +125,26 @@ pub(super) fn translate(probe: session::Probe, settings_too_low: bool) -> Probe 
         settings_too_low,
         awaits_flush: probe.awaits_flush,
         processes: probe.processes,
+        lock_holders: None,
         history_ahead: None,
         paused: probe.replay_paused && !settings_too_low,
         is_delayed: probe.startup_wait.as_deref() == Some(APPLY_DELAY_WAIT),
+    }
+}
+
+/// The sessions that held advisory locks at the previous probe.
+#[derive(Default)]
+pub(super) struct LockHolders(Option<Vec<String>>);
+
+impl LockHolders {
+    /// Returns the sessions that still hold one. PostgreSQL does not show whether a lock belongs to
+    /// a session or to a transaction, and this leaves out the short transactions.
+    pub(super) async fn poll(&mut self, session: &Session) -> Option<Vec<String>> {
+        let mut holders = session.advisory_lock_holders(PROBE_TIMEOUT).await.ok()?;
+        if let Some(before) = self.0.replace(holders.clone()) {
+            holders.retain(|it| before.contains(it));
+        }
+        Some(holders)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,7 +20,8 @@ use tokio::task::JoinSet;
 
 use super::logins::{LoginHang, LoginProbe};
 use super::probe_results::{
-    Detached, PROBE_INTERVAL, PROBE_TIMEOUT, lag, reportable_lag, terminate_impostors, translate,
+    Detached, LockHolders, PROBE_INTERVAL, PROBE_TIMEOUT, lag, reportable_lag, terminate_impostors,
+    translate,
 };
 use super::recovery::Recovery;
 use super::shutdown::watch_shutdown;
@@ -83,6 +84,7 @@ struct Shared {
     tail: Arc<Mutex<WalTail>>,
     flush_interval: AtomicU64,
     probe_interval: AtomicU64,
+    watches_locks: AtomicBool,
     /// When the primary last reported how far it has flushed.
     flush_read_at: AtomicU64,
 }
@@ -105,6 +107,7 @@ impl Prober {
             tail: Arc::new(Mutex::new(WalTail::new(&server.layout))),
             flush_interval: AtomicU64::new(nanos(flush_interval)),
             probe_interval: AtomicU64::new(u64::MAX),
+            watches_locks: AtomicBool::default(),
             flush_read_at: AtomicU64::default(),
         });
         let mut tasks = JoinSet::new();
@@ -151,6 +154,13 @@ impl Prober {
         if self.shared.probe_interval.swap(interval, Ordering::AcqRel) > interval {
             self.probe_now();
         }
+    }
+
+    /// Turns [`Probe::lock_holders`] on or off.
+    pub fn watch_locks(&self, is_wanted: bool) {
+        self.shared
+            .watches_locks
+            .store(is_wanted, Ordering::Release);
     }
 
     /// Turns [`ProbeReport::ShutdownProgress`] on or off.
@@ -283,6 +293,7 @@ impl ProbeLoop {
         let catches_up_until = clock::now() + CATCH_UP_TIMEOUT;
         let mut replayed = None;
         let mut detached = Detached::default();
+        let mut locks = LockHolders::default();
         loop {
             let mut interval = PROBE_INTERVAL;
             let sent_at = clock::now();
@@ -339,6 +350,10 @@ impl ProbeLoop {
                             blocking_io(|| timeline::history_ahead(data_dir, own));
                     }
                     answer.lag = reportable_lag(answer.lag, is_idle);
+                    match primary.is_some() && self.shared.watches_locks.load(Ordering::Acquire) {
+                        true => answer.lock_holders = locks.poll(&session).await,
+                        false => locks = LockHolders::default(),
+                    }
                     (self.reports)(ProbeReport::Answer(answer, login_hang));
                     primary
                 }

@@ -151,6 +151,24 @@ impl Session {
         self.count(&sql, limit).await
     }
 
+    /// Describes up to 1,000 sessions that hold advisory locks.
+    pub async fn advisory_lock_holders(
+        &self,
+        limit: Duration,
+    ) -> Result<Vec<String>, SessionError> {
+        let sql = "SELECT holder, application_name FROM ( \
+             SELECT DISTINCT pid AS holder FROM pg_catalog.pg_lock_status() \
+             WHERE locktype = 'advisory' AND granted AND pid IS NOT NULL ORDER BY 1 LIMIT 1000 \
+             ) AS holders, pg_catalog.pg_stat_get_activity(holder) WHERE client_port > 0";
+        let rows = self.rows(sql, limit).await?;
+        let described = rows.iter().map(|row| {
+            let [pid, application] =
+                ["holder", "application_name"].map(|it| row.text(it).unwrap_or_default());
+            format!("process {pid} (application {application:?})")
+        });
+        Ok(described.collect())
+    }
+
     /// Runs one statement that returns a number.
     pub(super) async fn count(&self, sql: &str, limit: Duration) -> Result<u64, SessionError> {
         let count = self.value(sql, limit).await?;

@@ -18,6 +18,8 @@ pub struct Probe {
     pub replayed: Lsn,
     /// The number of its processes, most of which are sessions.
     pub processes: u32,
+    /// During a handover with kept sessions: describes the sessions that hold advisory locks.
+    pub lock_holders: Option<Vec<String>>,
     /// Whether its receiver streams.
     pub streaming: bool,
     /// Identifies its receiver, if one runs.

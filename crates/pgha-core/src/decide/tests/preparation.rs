@@ -102,3 +102,28 @@ fn idle_sessions_leave_first_for_as_long_as_their_number_falls() {
     probe(&mut scene).processes = 4000;
     assert!(!scene.decide().drains_proxies);
 }
+
+#[test]
+fn holders_of_advisory_locks_delay_the_drain_for_a_bounded_time() {
+    let (mut scene, _) = handing_over();
+    report_target(&mut scene, 0, 0);
+    (
+        scene.local.has_proxy_sessions,
+        scene.local.preparation.checkpointed.0,
+    ) = (true, NOW);
+    assert!(!scene.decide().drains_proxies, "the locks are not known");
+    probe(&mut scene).lock_holders = Some(Vec::new());
+    assert!(scene.decide().drains_proxies);
+    probe(&mut scene).lock_holders = Some(["a", "b", "c", "d"].map(String::from).into());
+    let decision = scene.decide();
+    assert!(!decision.drains_proxies);
+    assert!(
+        decision
+            .why
+            .detail
+            .is_some_and(|it| it.ends_with("a, b, c and 1 more"))
+    );
+    let deadline_ms = scene.state.handover.as_ref().expect("begun").deadline_ms;
+    scene.local.preparation.checkpointed.0 = NOW - Duration::from_millis(deadline_ms / 3);
+    assert!(scene.decide().drains_proxies);
+}

@@ -284,6 +284,7 @@ impl Agent {
             .handover
             .as_ref()
             .map(|_| HANDOVER_PROBE_INTERVAL);
+        prober.watch_locks(handover.is_some() && self.local.has_proxy_sessions);
         prober.set_probe_interval(interval.into_iter().chain(handover).min());
         prober.watch_shutdown(self.local.awaits_shutdown_progress());
     }
