@@ -96,6 +96,9 @@ pub struct Change {
     pub wal_end: Option<Lsn>,
     /// See [`RecoveryEnd::first_xid`].
     pub first_xid: Option<u64>,
+    /// False if an operator chose the data or the new primary, and from members before 0.5.
+    #[serde(default)]
+    pub allows_replay: bool,
 }
 
 /// The latest primary changes, oldest first. `recovery` belongs to the current primary.
@@ -129,6 +132,9 @@ pub fn changes(state: &ClusterState, recovery: Option<RecoveryEnd>) -> Vec<Chang
             retained: elected().map(retained).min().unwrap_or(Retained::Unknown),
             wal_end: wal_end.filter(|_| is_direct),
             first_xid: recovery.filter(|_| is_direct).map(|it| it.first_xid),
+            allows_replay: attempts
+                .iter()
+                .all(|it| it.cause == Cause::Switchover || !it.cause.is_manual()),
         });
     }
     changes.split_off(changes.len().saturating_sub(CHANGES_MAX))
@@ -240,6 +246,18 @@ mod tests {
         assert_eq!(summary(&state), [(Retained::Unknown, None, None)]);
         elect(&mut state, StartKind::Promotion, (1, 4));
         assert_eq!(summary(&state)[1], (Retained::Unknown, None, None));
+    }
+
+    #[test]
+    fn a_forced_promotion_allows_no_replay() {
+        let mut state = formed();
+        elect(&mut state, StartKind::Promotion, (1, 2));
+        assert!(changes(&state, None)[0].allows_replay);
+        state.journal[1].cause = Cause::OperatorFailover {
+            target: crate::MemberName::default(),
+            allow_data_loss: true,
+        };
+        assert!(!changes(&state, None)[0].allows_replay);
     }
 
     #[test]

@@ -263,6 +263,7 @@ mod tests {
             retained,
             wal_end: Some(Lsn(200)),
             first_xid: Some(70),
+            allows_replay: true,
         });
         history.record(&next, Mono::from_millis(5000));
         history

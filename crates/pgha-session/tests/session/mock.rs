@@ -37,6 +37,7 @@ impl Cluster {
                 retained,
                 wal_end: None,
                 first_xid,
+                allows_replay: true,
             }],
             ..MemberStatus::default()
         };
