@@ -52,6 +52,9 @@ impl Relay {
         }
         match self.admit(message, out) {
             Ok(pending) => {
+                // Some drivers send a Sync before ROLLBACK, so it fails only once.
+                self.request.is_ping =
+                    tag == b'S' && !self.is_busy() && self.transaction.owes_error;
                 self.request.is_open |= !matches!(tag, b'P' | b'D' | b'C');
                 self.request.is_sent = matches!(tag, b'Q' | b'F' | b'S');
                 self.request.is_settled &= matches!(tag, b'S' | b'C');

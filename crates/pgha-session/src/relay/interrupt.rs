@@ -99,6 +99,9 @@ impl Relay {
             } else if fails || request.has_failed {
                 // A client that expects no response would take an error for a notice.
                 self.fail_locally((fails && !is_waiting).then_some(Failure::RolledBack));
+            } else if is_in_block {
+                // The Sync after a successful `COMMIT AND CHAIN` is no ping.
+                self.request = request;
             }
         }
         if fails || is_in_block {

@@ -128,6 +128,8 @@ struct Request {
     is_sent: bool,
     /// The client has received an error. Messages up to Sync are skipped.
     has_failed: bool,
+    /// It is an empty query or a lone Sync, which succeeds even in an aborted transaction.
+    is_ping: bool,
     /// The server knows nothing of it, so the proxy answers its Sync.
     is_local: bool,
     /// The answer to the client's next message.

@@ -29,7 +29,17 @@ impl Relay {
                 false
             }
             b'N' => true,
-            _ => {
+            b'I' if self.transaction.is_lost
+                && matches!(self.pending.front(), Some(Pending::Query(_))) =>
+            {
+                self.request.is_ping = true;
+                false
+            }
+            tag => {
+                if tag == b'Z' && self.request.is_ping {
+                    Failure::RolledBack.write(to);
+                    self.transaction.owes_error = false;
+                }
                 self.request.is_unrepeatable = true;
                 self.handle_response(message)?;
                 true

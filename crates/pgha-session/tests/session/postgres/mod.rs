@@ -2,8 +2,10 @@
 
 mod client;
 mod cuts;
+mod dialogue;
 mod driver;
 mod ledger;
 mod random;
+mod scenarios;
 mod script;
 mod server;
