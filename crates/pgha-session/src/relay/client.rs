@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Doubt, Failure, Handled, Pending, Relay, Status, Transaction};
+use crate::reason::EndReason;
 use crate::sql::{Changes, Effects, Kind, Summary};
 use crate::state::{Statement, significant};
 use crate::wire::{
@@ -274,6 +275,9 @@ impl Relay {
     fn run(&mut self, summary: &Summary, is_simple: bool, out: &mut Output) -> Result<(), Handled> {
         if summary.commits_first && self.transaction.is_lost {
             return Err(self.refuse_commit(is_simple, out));
+        }
+        if summary.chains && self.transaction.is_lost && self.transaction.modes.is_unknown {
+            return Err(Handled::Refused(EndReason::UnknownState));
         }
         if let Some(name) = &summary.deallocates {
             self.prepare_deallocation(name, &mut out.server)?;

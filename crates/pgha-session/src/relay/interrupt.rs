@@ -2,7 +2,7 @@
 
 use super::{Doubt, Failure, Pending, Relay, Request, Status, Transaction};
 use crate::reason::{EndReason, KeepReason};
-use crate::sql::Effects;
+use crate::sql::{Effects, Modes};
 use crate::wire::{Message, Reader, Writer};
 
 impl Relay {
@@ -61,10 +61,14 @@ impl Relay {
             self.acknowledge(to);
         }
         let is_waiting = self.awaits_response();
-        let opens_block = |it: &Pending| matches!(it, Pending::Execute(it) | Pending::Query(it) if it.opens_block);
-        let opens_block = self.pending.iter().any(opens_block);
+        let (mut opens_block, mut modes) = (false, self.transaction.modes);
+        for pending in self.pending.drain(..) {
+            if let Pending::Execute(summary) | Pending::Query(summary) = pending {
+                opens_block |= summary.opens_block;
+                modes.apply(&summary.changes.modes);
+            }
+        }
         let request = std::mem::take(&mut self.request);
-        self.pending.clear();
         let fails = request.is_unrepeatable && !request.has_failed && !request.is_settled;
         let is_in_block = match request.doubt {
             Some(Doubt::Commit(_)) => false,
@@ -80,6 +84,7 @@ impl Relay {
         self.transaction = Transaction {
             is_lost: is_in_block,
             owes_error: is_in_block && is_unaware && !fails,
+            modes: if is_in_block { modes } else { Modes::default() },
             ..Transaction::default()
         };
         self.status = if is_in_block {

@@ -11,7 +11,8 @@ mod server;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::sql::{Effects, Kind, Summary};
+use crate::reason::EndReason;
+use crate::sql::{Effects, Kind, Modes, Summary};
 use crate::state::{State, Statement};
 use crate::wire::Writer;
 
@@ -32,6 +33,8 @@ pub(crate) enum Handled {
     Dropped,
     /// It has to be offered again after the next response.
     Held,
+    /// The session has to end.
+    Refused(EndReason),
 }
 
 /// A commit that was sent and not answered.
@@ -172,6 +175,7 @@ struct Transaction {
     is_lost: bool,
     /// It was lost, and the client has not received the error yet.
     owes_error: bool,
+    modes: Modes,
     portals: BTreeMap<Vec<u8>, Arc<Statement>>,
 }
 
@@ -206,6 +210,11 @@ impl Relay {
 
     pub(crate) fn is_in_block(&self) -> bool {
         self.status != Status::Idle
+    }
+
+    /// The statement that begins a block like the open one.
+    pub(crate) fn begin_statement(&self) -> String {
+        self.transaction.modes.begin()
     }
 
     /// Whether the server works on one of the client's messages.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Doubt, Failure, Pending, Relay, Request, Status, Transaction};
+use super::{Doubt, Failure, Pending, Relay, Request, Status};
 use crate::batch::column_hash;
 use crate::reason::EndReason;
 use crate::sql::{Kind, Summary};
@@ -131,6 +131,7 @@ impl Relay {
 
     fn complete_statement(&mut self, summary: &Summary, tag: &[u8]) {
         self.has_just_inserted = tag.starts_with(b"INSERT");
+        self.transaction.modes.apply(&summary.changes.modes);
         match (tag, &summary.deallocates) {
             (b"DEALLOCATE ALL" | b"DISCARD ALL", _) => self.state.prepared.remove_all_named(),
             (b"DEALLOCATE", Some(name)) => self.state.prepared.remove(name),
@@ -150,7 +151,10 @@ impl Relay {
             } else {
                 Status::Idle
             };
-            self.transaction = Transaction::default();
+            let modes = std::mem::take(&mut self.transaction).modes;
+            if summary.chains {
+                self.transaction.modes = modes;
+            }
             self.state.end_transaction();
             self.request.doubt.take_if(|it| *it != Doubt::Unknown);
             self.request.is_settled = true;

@@ -266,10 +266,13 @@ impl Session {
                 }
             }
             Ok(Some(message)) if can_answer => {
-                let handled = self.relay.handle_client(message, &mut self.out);
-                if handled != Handled::Held {
-                    self.input.consume(handled == Handled::Forwarded);
-                    return true;
+                match self.relay.handle_client(message, &mut self.out) {
+                    Handled::Held => {}
+                    Handled::Refused(reason) => self.end(reason),
+                    handled => {
+                        self.input.consume(handled == Handled::Forwarded);
+                        return true;
+                    }
                 }
             }
             Ok(_) => {}

@@ -195,7 +195,11 @@ impl Session {
         let mut batch = self.relay.state.restore(&self.connection.parameters);
         if self.relay.is_in_block() {
             // The server then rejects the rest of the transaction, as after any error.
-            batch.requests.execute(b"BEGIN", &[]);
+            batch
+                .requests
+                .execute(self.relay.begin_statement().as_bytes(), &[]);
+            // An error reverts the modes that `BEGIN` has set, but not inherited ones.
+            batch.requests.execute(b"COMMIT AND CHAIN", &[]);
             batch.requests.execute(ABORT, &[]);
         }
         batch.sync();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::lexer::{Dialect, Lexer, Token};
+use super::modes::Modes;
 
 bitflags::bitflags! {
     /// What a statement may do to its session.
@@ -57,6 +58,7 @@ pub(crate) struct Changes {
     pub(crate) names: BTreeSet<Vec<u8>>,
     /// The parameters that hold the name of a setting, each with whether the change is local.
     pub(crate) name_parameters: BTreeSet<(usize, bool)>,
+    pub(crate) modes: Modes,
 }
 
 impl Changes {
@@ -86,6 +88,9 @@ impl Changes {
         match &name[..] {
             b"synchronous_commit" if !waits => self.effects |= Effects::ASYNC_COMMIT,
             b"seed" => self.effects |= Effects::UNTRACKED,
+            b"transaction_isolation" | b"transaction_read_only" | b"transaction_deferrable" => {
+                self.modes.is_unknown = true;
+            }
             _ => {}
         }
         if !is_local {
@@ -162,6 +167,9 @@ impl<'a> Scanner<'a> {
                     }
                     let word = lowercase(word, &mut buffer);
                     if is_first {
+                        if depth == 0 && matches!(word, b"begin" | b"start") {
+                            self.changes.modes.scan(lexer.clone());
+                        }
                         self.scan_command(word, lexer.clone());
                         runs_strings |= word == b"do";
                         has_bind &= word != b"prepare";
@@ -226,7 +234,8 @@ impl<'a> Scanner<'a> {
             name = setting_name(&mut rest);
         }
         let name: &[u8] = match &name[..] {
-            b"transaction" | b"constraints" => return,
+            b"transaction" => return self.changes.modes.scan(rest),
+            b"constraints" => return,
             b"time" => b"timezone",
             b"authorization" => b"session_authorization",
             // Any other special form is no known name, so all of `pg_settings` is read.

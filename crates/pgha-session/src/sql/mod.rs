@@ -3,11 +3,13 @@
 
 mod effects;
 mod lexer;
+mod modes;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use effects::{Changes, Effects, is_custom_setting, name_hash};
 pub(crate) use lexer::Dialect;
+pub(crate) use modes::Modes;
 
 use effects::Scanner;
 use lexer::{Lexer, Token};
@@ -43,6 +45,8 @@ pub(crate) struct Summary {
     pub(crate) kind: Kind,
     /// The first statement is `BEGIN`, or ends with `AND CHAIN`.
     pub(crate) opens_block: bool,
+    /// The first statement ends with `AND CHAIN`.
+    pub(crate) chains: bool,
     /// The first statement is `COMMIT` or `PREPARE TRANSACTION`.
     pub(crate) commits_first: bool,
     /// The string is exactly one `PREPARE` statement.
@@ -90,6 +94,7 @@ pub(crate) fn analyze(text: &[u8], dialect: Dialect, on_call: &mut dyn FnMut(u32
         changes: scanner.changes,
         ..summary.unwrap_or_default()
     };
+    summary.changes.modes.is_unknown |= summary.kind == Kind::Unpredictable;
     if summary.deallocates.is_some() {
         summary.changes.effects -= Effects::PREPARED;
     }
@@ -113,6 +118,7 @@ fn append(before: &Summary, next: Kind) -> Summary {
             _ => Kind::Utility,
         },
         opens_block: before.opens_block,
+        chains: before.chains,
         commits_first: before.commits_first,
         ..Summary::default()
     }
@@ -131,7 +137,8 @@ fn classify(first: Token<'_>, mut rest: Lexer<'_>) -> Summary {
         Kind::Harmless
     } else if first.is_any(&["commit", "end", "rollback", "abort"]) && !rest.accept(&["prepared"]) {
         rest.accept(&["work", "transaction"]);
-        summary.opens_block = rest.accept(&["and"]) && rest.accept(&["chain"]);
+        summary.chains = rest.accept(&["and"]) && rest.accept(&["chain"]);
+        summary.opens_block = summary.chains;
         summary.commits_first = first.is_any(&["commit", "end"]);
         match summary.commits_first {
             true => Kind::Commit,

@@ -99,7 +99,7 @@ impl Backend {
     fn execute(&mut self) -> Vec<u8> {
         let command = self.statement.split(' ').next().unwrap_or_default();
         if let "COMMIT" | "ROLLBACK" = command {
-            (self.is_in_block, self.is_aborted) = (false, false);
+            (self.is_in_block, self.is_aborted) = (self.statement.ends_with("AND CHAIN"), false);
         } else if self.is_aborted || self.statement.contains("::pg_catalog.int4") {
             (self.is_aborted, self.skips_to_sync) = (self.is_in_block, true);
             return message(b'E', "VERROR\0C22P02\0\0");

@@ -18,3 +18,38 @@ fn a_ping_fails_in_a_lost_transaction() {
         assert_eq!(client.run(&["ROLLBACK", ";"]), "I() Z(I)");
     }
 }
+
+#[test]
+fn a_chain_keeps_the_modes_of_a_lost_transaction_or_ends_the_session() {
+    let server = Server::start();
+    let mut client = Dialogue::new(&server, Options::default());
+    let modes = "SELECT current_setting('transaction_isolation') || ' ' || current_setting('transaction_read_only')";
+    for (statements, expected) in [
+        (
+            [
+                "BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY",
+                "COMMIT AND CHAIN",
+            ],
+            "D(serializable on)",
+        ),
+        (["BEGIN", "SELECT 1"], "D(read committed off)"),
+        (
+            [
+                "BEGIN NOT DEFERRABLE",
+                "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+            ],
+            "D(repeatable read off)",
+        ),
+    ] {
+        client.run(&statements);
+        client.fail_over();
+        assert_eq!(
+            client.run(&["ROLLBACK AND CHAIN", modes]),
+            format!("{expected} C(SELECT 1) Z(T)")
+        );
+        client.run(&["ROLLBACK"]);
+    }
+    client.run(&["BEGIN", "SET LOCAL transaction_isolation = serializable"]);
+    client.fail_over();
+    assert_eq!(client.run(&["ROLLBACK AND CHAIN"]), "E(57P01)");
+}
