@@ -66,6 +66,22 @@ impl Relay {
         }
     }
 
+    /// Whether the client may be about to ask for the ID of a new row. PDO frees its statement first.
+    pub(crate) fn may_ask_for_inserted_id(&self, next: Option<Message<'_>>) -> bool {
+        let Some(next) = next.filter(|it| !matches!(it.tag(), b'C' | b'S')) else {
+            return self.has_just_inserted;
+        };
+        let mut body = next.body();
+        let (_portal, name) = (body.string(), body.string());
+        let bound = self.state.prepared.get(name).filter(|_| next.tag() == b'B');
+        let text = bound.map_or(next.bytes, |it| &it.text);
+        let has = |word: &str| {
+            text.windows(word.len())
+                .any(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+        };
+        self.has_just_inserted && ["lastval", "currval", "deallocate"].into_iter().any(has)
+    }
+
     /// Whether the meaning of the next message depends on a pending response.
     fn must_wait(&self, tag: u8) -> bool {
         let depends = match self.pending.back() {

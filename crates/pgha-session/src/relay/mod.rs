@@ -193,8 +193,8 @@ pub(crate) struct Relay {
     is_flushed: bool,
     /// The request in progress is being repeated. If it crashes servers, it must not reach a third.
     is_repeating: bool,
-    /// The last statement was an `INSERT`.
-    pub(crate) has_just_inserted: bool,
+    /// The last statement that read or wrote was an `INSERT`.
+    has_just_inserted: bool,
 }
 
 impl Relay {

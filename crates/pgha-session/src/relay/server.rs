@@ -130,7 +130,9 @@ impl Relay {
     }
 
     fn complete_statement(&mut self, summary: &Summary, tag: &[u8]) {
-        self.has_just_inserted = tag.starts_with(b"INSERT");
+        if !matches!(summary.kind, Kind::Harmless | Kind::Commit) {
+            self.has_just_inserted = tag.starts_with(b"INSERT");
+        }
         self.transaction.modes.apply(&summary.changes.modes);
         match (tag, &summary.deallocates) {
             (b"DEALLOCATE ALL" | b"DISCARD ALL", _) => self.state.prepared.remove_all_named(),

@@ -282,15 +282,8 @@ impl Session {
     }
 
     fn may_ask_for_inserted_id(&self) -> bool {
-        let is_function = |word: &[u8]| {
-            [b"lastval", b"currval"]
-                .iter()
-                .any(|it| word.eq_ignore_ascii_case(*it))
-        };
         let next = self.input.peek().unwrap_or_default();
-        self.connection.has_grace
-            && self.relay.has_just_inserted
-            && next.is_none_or(|next| next.bytes.windows(7).any(is_function))
+        self.connection.has_grace && self.relay.may_ask_for_inserted_id(next)
     }
 
     fn act_while_idle(&mut self) {

@@ -22,7 +22,7 @@ pub(crate) fn significant(name: &[u8]) -> &[u8] {
 pub(crate) struct Statement {
     pub(crate) name: Vec<u8>,
     pub(crate) summary: Arc<Summary>,
-    text: Vec<u8>,
+    pub(crate) text: Vec<u8>,
     /// The parameter types in the Parse message. `None` if the text is an SQL `PREPARE`.
     declared_types: Option<Vec<u8>>,
     /// The ParameterDescription that the client received.

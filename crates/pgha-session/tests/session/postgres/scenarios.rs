@@ -1,6 +1,6 @@
 //! What particular drivers and applications rely on.
 
-use pgha_session::Options;
+use pgha_session::{Leave, Options};
 
 use super::dialogue::{Dialogue, extended, simple};
 use super::server::Server;
@@ -52,4 +52,23 @@ fn a_chain_keeps_the_modes_of_a_lost_transaction_or_ends_the_session() {
     client.run(&["BEGIN", "SET LOCAL transaction_isolation = serializable"]);
     client.fail_over();
     assert_eq!(client.run(&["ROLLBACK AND CHAIN"]), "E(57P01)");
+}
+
+#[test]
+fn a_planned_move_waits_for_the_id_of_a_new_row() {
+    let server = Server::start();
+    server.log_in().query("CREATE TABLE t (id serial)");
+    let close = [message(b'C', "Ss\0"), message(b'S', "")].concat();
+    for (id, free) in [(1, simple("DEALLOCATE s")), (2, close)] {
+        let mut client = Dialogue::new(&server, Options::default());
+        client.run(&["PREPARE s AS INSERT INTO t DEFAULT VALUES", "EXECUTE s"]);
+        client.session.set_grace(true);
+        client.session.set_leave(Some(Leave::Required));
+        client.request(&free);
+        assert_eq!(
+            client.run(&["SELECT lastval()"]),
+            format!("D({id}) C(SELECT 1) Z(I)")
+        );
+        assert_eq!(client.events, ["idle"]);
+    }
 }
