@@ -9,6 +9,8 @@ pub(crate) const STATEMENT_BYTES_MAX: usize = 16 << 20;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// No more input is read while this much waits in a buffer.
 pub(crate) const BUFFER_BYTES: usize = 64 << 10;
+/// The size of PostgreSQL's send buffer.
+pub(crate) const SERVER_BUFFER_BYTES: usize = 8192;
 const HEADER_BYTES: usize = 5;
 
 /// The peer does not speak the protocol.

@@ -41,6 +41,8 @@ impl Relay {
             return Handled::Dropped;
         }
         if tag == b'H' {
+            self.release(&mut out.client);
+            self.request.flushed = self.pending.len();
             if !self.pending.is_empty() {
                 self.forward(message, &mut out.server);
             }

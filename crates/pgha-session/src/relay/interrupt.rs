@@ -9,6 +9,7 @@ impl Relay {
     /// Gives the client the responses to a commit that turned out to have succeeded.
     pub(crate) fn confirm_commit(&mut self, to: &mut Writer) {
         self.acknowledge(to);
+        self.release(to);
         (self.request.doubt, self.request.is_settled) = (None, true);
         self.state.end_transaction();
     }
@@ -60,7 +61,7 @@ impl Relay {
         if self.request.is_settled {
             self.acknowledge(to);
         }
-        let is_waiting = self.awaits_response();
+        let is_waiting = self.discard(to) || self.awaits_response();
         let (mut opens_block, mut modes) = (false, self.transaction.modes);
         for pending in self.pending.drain(..) {
             if let Pending::Execute(summary) | Pending::Query(summary) = pending {

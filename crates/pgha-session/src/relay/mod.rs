@@ -7,6 +7,7 @@
 mod client;
 mod interrupt;
 mod server;
+mod withhold;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use crate::reason::EndReason;
 use crate::sql::{Effects, Kind, Modes, Summary};
 use crate::state::{State, Statement};
 use crate::wire::Writer;
+use withhold::Withheld;
 
 /// The transaction status in ReadyForQuery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -139,6 +141,8 @@ struct Request {
     failure: Option<Failure>,
     /// Its last statement ended the transaction and was answered.
     is_settled: bool,
+    /// How many of the pending messages precede the client's last Flush.
+    flushed: usize,
     /// The server expects COPY data.
     is_copying: bool,
     /// The transaction status if all messages sent so far succeed. `None` if it is unchanged.
@@ -189,6 +193,7 @@ pub(crate) struct Relay {
     transaction: Transaction,
     request: Request,
     pending: VecDeque<Pending>,
+    withheld: Option<Withheld>,
     /// The server will answer all pending messages without another Flush.
     is_flushed: bool,
     /// The request in progress is being repeated. If it crashes servers, it must not reach a third.
@@ -245,8 +250,7 @@ impl Relay {
             .filter(|_| self.is_primary != Some(false))
     }
 
-    /// Whether an autocommit statement has its results, but not its commit. PostgreSQL would not
-    /// have sent those results yet.
+    /// Whether an autocommit statement has its results, but not its commit.
     pub(crate) fn is_autocommitting(&self) -> bool {
         self.status == Status::Idle && matches!(self.request.doubt, Some(Doubt::Commit(_)))
     }

@@ -18,13 +18,19 @@ impl Relay {
         message: Message<'_>,
         to: &mut Writer,
     ) -> Result<bool, EndReason> {
+        let is_own = self.pending.front().is_some_and(Pending::is_own)
+            && !matches!(message.tag(), b'S' | b'A' | b'E');
+        if !is_own {
+            self.update_withholding(message, to);
+        }
+        let unflushed = self.pending.len().saturating_sub(self.request.flushed);
         let is_forwarded = match message.tag() {
             b'S' | b'A' => {
                 self.state.observe(message);
                 true
             }
             b'E' => self.handle_error(message, to)?,
-            _ if self.pending.front().is_some_and(Pending::is_own) => {
+            _ if is_own => {
                 self.handle_own_response(message);
                 false
             }
@@ -45,9 +51,10 @@ impl Relay {
                 true
             }
         };
+        self.request.flushed = self.pending.len().saturating_sub(unflushed);
         match (is_forwarded, message.tag()) {
             (true, b'Z') => self.write_ready(to),
-            (true, _) => to.raw(message.bytes),
+            (true, _) => self.pass_on(message.bytes, to),
             (false, _) => {}
         }
         Ok(is_forwarded)

@@ -5,10 +5,7 @@ use pgha_core::Mono;
 use super::{Event, Leave, Phase, Question, Session};
 use crate::reason::EndReason;
 use crate::relay::Handled;
-use crate::wire::{Malformed, Message};
-
-/// The size of PostgreSQL's send buffer, which holds results until their commit.
-const WITHHELD_BYTES_MAX: usize = 8192;
+use crate::wire::{Malformed, Message, SERVER_BUFFER_BYTES};
 
 /// Why the server closes the connection.
 enum Closing {
@@ -81,8 +78,9 @@ impl Session {
     /// The bytes to send to the client.
     pub fn for_client(&self) -> &[u8] {
         let bytes = self.out.client.bytes();
-        let withholds = self.relay.is_autocommitting() && !matches!(self.phase, Phase::Closed);
-        if withholds && bytes.len() < WITHHELD_BYTES_MAX {
+        // Saves a write, and a wakeup of the client.
+        let waits = self.relay.is_autocommitting() && !matches!(self.phase, Phase::Closed);
+        if waits && bytes.len() < SERVER_BUFFER_BYTES {
             &[]
         } else {
             bytes

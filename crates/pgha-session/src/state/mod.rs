@@ -8,7 +8,7 @@ mod settings;
 
 use std::collections::BTreeMap;
 
-pub(crate) use prepared::{Statement, significant};
+pub(crate) use prepared::{PreparedStatements, Statement, significant};
 pub(crate) use settings::Parameters;
 
 use crate::batch::{Batch, Response};
@@ -16,7 +16,6 @@ use crate::functions::{Calls, Functions};
 use crate::reason::EndReason;
 use crate::sql::{Changes, Effects, Kind, Summary, analyze};
 use crate::wire::{Message, OWN_NAME, Writer};
-use prepared::PreparedStatements;
 use settings::Settings;
 
 /// The state that cannot move, each kind with the rows that show it.

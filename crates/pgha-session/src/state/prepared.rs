@@ -94,30 +94,39 @@ impl Statement {
     }
 }
 
-#[derive(Default)]
+/// Cheap to clone, so that the changes of a lost request can be undone.
+#[derive(Clone, Default)]
 pub(crate) struct PreparedStatements {
-    by_name: BTreeMap<Vec<u8>, Arc<Statement>>,
+    unnamed: Option<Arc<Statement>>,
+    by_name: Arc<BTreeMap<Vec<u8>, Arc<Statement>>>,
     bytes: usize,
     has_overflowed: bool,
 }
 
 impl PreparedStatements {
     pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Statement>> {
-        self.by_name.get(significant(name))
+        match name {
+            b"" => self.unnamed.as_ref(),
+            _ => self.by_name.get(significant(name)),
+        }
     }
 
     pub(crate) fn insert(&mut self, statement: Arc<Statement>) {
         self.remove(&statement.name);
-        if self.bytes + statement.size() > BYTES_MAX && !statement.name.is_empty() {
+        if statement.name.is_empty() {
+            self.unnamed = Some(statement);
+        } else if self.bytes + statement.size() > BYTES_MAX {
             self.has_overflowed = true;
         } else {
             self.bytes += statement.size();
-            self.by_name.insert(statement.name.clone(), statement);
+            Arc::make_mut(&mut self.by_name).insert(statement.name.clone(), statement);
         }
     }
 
     pub(crate) fn remove(&mut self, name: &[u8]) {
-        if let Some(statement) = self.by_name.remove(significant(name)) {
+        if name.is_empty() {
+            self.unnamed = None;
+        } else if let Some(statement) = Arc::make_mut(&mut self.by_name).remove(significant(name)) {
             self.bytes -= statement.size();
         }
     }
@@ -128,12 +137,16 @@ impl PreparedStatements {
     }
 
     fn retain_named(&mut self, keep: impl Fn(&Statement) -> bool) {
-        self.by_name.retain(|name, it| name.is_empty() || keep(it));
+        Arc::make_mut(&mut self.by_name).retain(|_, it| keep(it));
         self.bytes = self.by_name.values().map(|it| it.size()).sum();
     }
 
     fn named(&self) -> impl Iterator<Item = &Arc<Statement>> {
-        self.by_name.values().filter(|it| !it.name.is_empty())
+        self.by_name.values()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Arc<Statement>> {
+        self.named().chain(&self.unnamed)
     }
 
     pub(crate) fn has_missing(&self) -> bool {
@@ -141,13 +154,13 @@ impl PreparedStatements {
     }
 
     pub(super) fn can_restore(&self) -> bool {
-        let mut all = self.by_name.values();
+        let mut all = self.all();
         !self.has_overflowed && !all.any(|it| it.is_unrepeatable.load(Ordering::Relaxed))
     }
 
     /// Marks the statements with bytes whose meaning a setting has just changed.
     pub(super) fn invalidate(&self, is_affected: impl Fn(&u8) -> bool) {
-        for statement in self.by_name.values() {
+        for statement in self.all() {
             if statement
                 .text
                 .iter()
@@ -178,7 +191,7 @@ impl PreparedStatements {
     /// next use, because it may depend on the settings or tables of that transaction.
     pub(super) fn restore(&self, batch: &mut Batch) {
         const NO_WAIT: &[u8] = b"SELECT pg_catalog.set_config('lock_timeout', '100', true)";
-        for statement in self.by_name.values() {
+        for statement in self.all() {
             statement.is_missing.store(true, Ordering::Relaxed);
         }
         for statement in self.named() {

@@ -22,6 +22,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("begin insert sync . commit sync", RESOLVED),
     ("insert sync select sync", RESOLVED),
     ("insert flush . sync", RESOLVED),
+    ("insert parse sync . parse bind sync", RESOLVED),
     ("begin insert commit insert commit sync", RESOLVED),
     ("BEGIN . INSERT . commit close sync", RESOLVED),
     (

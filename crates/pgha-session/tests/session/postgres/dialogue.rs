@@ -55,6 +55,15 @@ impl<'a> Dialogue<'a> {
         self.finish()
     }
 
+    /// Sends a request, and loses the server after `steps`. Returns `None` if it was answered before.
+    pub(super) fn interrupt(&mut self, request: &[u8], steps: usize) -> Option<String> {
+        self.session.receive_from_client(request);
+        for _ in 0..steps {
+            self.step();
+        }
+        self.session.is_client_waiting().then(|| self.fail_over())
+    }
+
     /// Loses the server, with whatever has not been exchanged yet.
     pub(super) fn cut(&mut self) {
         self.connection.take().map(Connection::close);

@@ -72,3 +72,23 @@ fn a_planned_move_waits_for_the_id_of_a_new_row() {
         assert_eq!(client.events, ["idle"]);
     }
 }
+
+#[test]
+fn no_result_of_a_lost_autocommit_reaches_the_client() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE TABLE t (id int)");
+    for request in [extended].map(|it| it("INSERT INTO t VALUES (7) RETURNING id")) {
+        for steps in 0.. {
+            admin.query("DELETE FROM t");
+            let mut client = Dialogue::new(&server, Options::default());
+            let Some(answer) = client.interrupt(&request, steps) else {
+                break;
+            };
+            match admin.query("TABLE t")[..] {
+                [7] => assert_eq!(answer, "D(7) C(INSERT 0 1) Z(I)"),
+                _ => assert_eq!(answer, "E(40001) Z(I)"),
+            }
+        }
+    }
+}
