@@ -8,18 +8,19 @@ use crate::sql::{Changes, Effects, analyze_function, is_custom_setting, name_has
 
 /// A longer function may do anything.
 const SOURCE_BYTES_MAX: usize = 1_000_000;
-/// Returns each function's name, its source, and what runs it without naming it: `t` for a trigger,
-/// `o` for another object such as a view. A row without a name means that there are foreign tables.
-/// Text is read as bytes, because the client's encoding may lack some characters.
+/// Returns each function's name, source and language, and what runs it without naming it: `t` for
+/// a trigger, `o` for another object such as a view. A row without a name means that there are
+/// foreign tables. Text is read as bytes, because the client's encoding may lack characters.
 const SOURCES: &str = "/* pgha proxy */ \
 SELECT pg_catalog.convert_to(proname, 'SQL_ASCII'), pg_catalog.substr(pg_catalog.convert_to(
   CASE WHEN prosrc = '' THEN pg_catalog.pg_get_functiondef(p.oid) ELSE prosrc END, 'SQL_ASCII'), 1, $1),
+ (SELECT lanname FROM pg_catalog.pg_language WHERE oid = prolang),
  (SELECT CASE WHEN classid = 'pg_catalog.pg_trigger'::pg_catalog.regclass THEN 't' ELSE 'o' END
   FROM pg_catalog.pg_depend WHERE refclassid = p.tableoid AND refobjid = p.oid
    AND classid <> p.tableoid AND classid <> 'pg_catalog.pg_event_trigger'::pg_catalog.regclass LIMIT 1)
 FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = pronamespace
 WHERE p.oid >= 16384 AND prolang NOT IN (12, 13) AND nspname <> 'pgha_commits'
-UNION ALL (SELECT NULL, NULL, NULL FROM pg_catalog.pg_foreign_table LIMIT 1)";
+UNION ALL (SELECT NULL, NULL, NULL, NULL FROM pg_catalog.pg_foreign_table LIMIT 1)";
 
 /// The functions that a session may have called: a Bloom filter of their name hashes.
 pub(crate) struct Calls([u64; 64]);
@@ -100,11 +101,11 @@ impl Functions {
         let mut callers: HashMap<u32, Vec<usize>> = HashMap::new();
         for row in &response.rows {
             found.has_foreign_tables |= row.first() == Some(&None);
-            let [Some(name), Some(source), user] = &row[..] else {
+            let [Some(name), Some(source), Some(language), user] = &row[..] else {
                 continue;
             };
             let index = all.len();
-            let mut changes = analyze_function(source, &mut |hash| {
+            let mut changes = analyze_function(source, language, &mut |hash| {
                 callers.entry(hash).or_default().push(index);
             });
             if source.len() >= SOURCE_BYTES_MAX {
@@ -112,8 +113,7 @@ impl Functions {
             }
             all.push(Function {
                 name: String::from_utf8_lossy(name).into_owned(),
-                // In PL/pgSQL, `EXECUTE` runs a string and not a prepared statement.
-                effects: std::mem::take(&mut changes.effects) - Effects::EXECUTE,
+                effects: std::mem::take(&mut changes.effects),
                 hash: name_hash(name),
                 is_implicit: user.is_some(),
             });
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn effects_reach_callers_and_triggers_reach_every_session() {
         let row = |name, source, user: Option<&str>| {
-            [Some(name), Some(source), user]
+            [Some(name), Some(source), Some("plpgsql"), user]
                 .map(|it| it.map(Vec::from))
                 .to_vec()
         };

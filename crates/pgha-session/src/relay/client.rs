@@ -281,8 +281,8 @@ impl Relay {
             {
                 bound.add_setting(name, *is_local);
                 // The name lies beyond the buffered part of a long message.
-                if bind.0.is_empty() && !is_local {
-                    bound.effects |= Effects::UNTRACKED;
+                if bind.0.is_empty() {
+                    bound.add_computed_setting(*is_local);
                 }
             }
         }

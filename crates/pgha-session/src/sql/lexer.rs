@@ -30,6 +30,13 @@ impl<'a> Token<'a> {
         }
     }
 
+    pub(super) const fn text(self) -> Option<&'a [u8]> {
+        match self {
+            Self::String(text) | Self::Dollar(text) => Some(text),
+            _ => self.identifier(),
+        }
+    }
+
     /// Like [`Self::is_any`], but also accepts a string with one of the words.
     pub(super) fn has_value(self, words: &[&str]) -> bool {
         match self {
@@ -53,7 +60,7 @@ pub(super) struct Lexer<'a> {
     rest: &'a [u8],
     dialect: Dialect,
     /// The next string has backslash escapes: it follows `E`, or continues such a string.
-    is_escaped: bool,
+    pub(super) is_escaped: bool,
     /// The tokens may differ from those that PostgreSQL sees.
     pub(super) is_ambiguous: bool,
 }

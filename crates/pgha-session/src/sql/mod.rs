@@ -1,9 +1,11 @@
 //! Tells from the words of a statement whether it can commit, and which session state it may
 //! change. There is no grammar here: the words only say what to read back from the server.
 
+mod dynamic;
 mod effects;
 mod lexer;
 mod modes;
+mod scanner;
 #[cfg(test)]
 mod tests;
 
@@ -11,8 +13,8 @@ pub(crate) use effects::{Changes, Effects, is_custom_setting, name_hash};
 pub(crate) use lexer::Dialect;
 pub(crate) use modes::Modes;
 
-use effects::Scanner;
 use lexer::{Lexer, Token};
+use scanner::Scanner;
 
 /// What a statement can do to the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,9 +104,13 @@ pub(crate) fn analyze(text: &[u8], dialect: Dialect, on_call: &mut dyn FnMut(u32
 }
 
 /// Finds the changes that the body of a function may make.
-pub(crate) fn analyze_function(source: &[u8], on_call: &mut dyn FnMut(u32)) -> Changes {
+pub(crate) fn analyze_function(
+    source: &[u8],
+    language: &[u8],
+    on_call: &mut dyn FnMut(u32),
+) -> Changes {
     let mut scanner = Scanner::new(Dialect::default(), on_call);
-    scanner.scan_code(source, 1);
+    scanner.scan_body(source, language, 1);
     scanner.changes
 }
 

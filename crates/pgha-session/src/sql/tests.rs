@@ -81,7 +81,7 @@ fn words_show_which_state_may_change() {
         ("DEALLOCATE a", none, ""),
         (
             "DO $$BEGIN EXECUTE 'UPDATE ' || t || ' SET n = 1'; END$$",
-            Effects::EXECUTE,
+            none,
             "",
         ),
         ("SELECT 1; DEALLOCATE a", Effects::PREPARED, ""),
@@ -93,6 +93,58 @@ fn words_show_which_state_may_change() {
             (effects, names.as_bytes()),
             "{text}"
         );
+    }
+}
+
+#[test]
+fn code_that_is_not_understood_may_change_anything() {
+    let (none, opaque) = (Effects::empty(), Effects::OPAQUE);
+    for (body, effects) in [
+        ("SELECT a INTO temp FROM t", none),
+        ("CREATE TEMP TABLE t (a int) ON COMMIT DROP", none),
+        (
+            "CREATE TEMP TABLE t (a int) ON COMMIT DELETE ROWS",
+            Effects::TEMPORARY,
+        ),
+        ("EXECUTE 'UPDATE t '\n'SET i = 1'", none),
+        (
+            "EXECUTE format('INSERT INTO %I.%s (%I) VALUES (%L)', a, f(b), c, d) USING e",
+            none,
+        ),
+        (
+            "EXECUTE 'DELETE FROM t_' || to_char(a, 'YY') || ' WHERE b = ' || quote_literal(b)",
+            none,
+        ),
+        ("GRANT EXECUTE ON FUNCTION f TO a", none),
+        (
+            "EXECUTE 'SELECT pg_advisory' || '_lock(1)'",
+            Effects::ADVISORY_LOCKS,
+        ),
+        ("EXECUTE E'-- a\\nLISTEN c'", Effects::LISTEN),
+        ("EXECUTE format('SET %I = 1', a)", Effects::UNTRACKED),
+        ("EXECUTE command", opaque),
+        ("EXECUTE ('LISTEN c')", opaque),
+        ("EXECUTE 'SELECT ' || a INTO b", opaque),
+        ("EXECUTE format('SELECT * FROM a.%I()', b)", opaque),
+        ("EXECUTE E'\\x4cISTEN c'", opaque),
+        ("PERFORM U&\"\\0066\"()", opaque),
+        ("DO 'pass' LANGUAGE plpython3u", opaque),
+    ] {
+        let changes = summary(&format!("DO $$BEGIN {body}; END$$")).changes;
+        assert_eq!(changes.effects, effects, "{body}");
+    }
+    for source in [
+        "# it's\nplpy.execute(\"SET a.b = 1\")",
+        "plpy.execute('SELECT set_config(\\'a.b\\', $1, false)')",
+        "spi_exec {SET a.b = 1}",
+    ] {
+        let changes = analyze_function(source.as_bytes(), b"other", &mut |_| ());
+        assert_eq!(
+            changes.effects - Effects::EXECUTE,
+            opaque | Effects::NAMED_SETTINGS,
+            "{source}"
+        );
+        assert!(changes.names.contains(&b"a.b"[..]));
     }
 }
 

@@ -110,6 +110,9 @@ impl State {
         if effects.contains(Effects::RESET) && !self.settings.is_empty() {
             effects |= Effects::NAMED_SETTINGS;
         }
+        if effects.contains(Effects::OPAQUE) {
+            effects |= Effects::READABLE;
+        }
         if effects.contains(Effects::RELEASE) {
             effects |= self.held;
         }
@@ -155,7 +158,10 @@ impl State {
         if (self.settings.get("search_path")).is_some_and(|it| it.starts_with(b"pg_temp")) {
             effects |= Effects::TEMPORARY;
         }
-        let is_certain = |kind: Effects| !self.is_unreadable || self.held.contains(kind);
+        let is_guess = self.is_unreadable
+            || self.stale == Effects::READABLE
+            || self.uncommitted.contains(Effects::OPAQUE);
+        let is_certain = |kind: Effects| !is_guess || self.held.contains(kind);
         let mut immovable = IMMOVABLE.iter();
         if let Some((_, reason, _)) =
             immovable.find(|it| effects.contains(it.0) && is_certain(it.0))

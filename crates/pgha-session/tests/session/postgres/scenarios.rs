@@ -92,3 +92,18 @@ fn no_result_of_a_lost_autocommit_reaches_the_client() {
         }
     }
 }
+
+#[test]
+fn a_function_with_computed_sql_ends_a_session_only_in_a_failover() {
+    let server = Server::start();
+    server.log_in().query(
+        "CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'",
+    );
+    let mut client = Dialogue::new(&server, Options::default());
+    client.run(&["SELECT run('SET work_mem = 99')"]);
+    client.session.set_leave(Some(Leave::Required));
+    assert_eq!(client.run(&["SHOW work_mem"]), "D(99kB) C(SHOW) Z(I)");
+    client.run(&["SELECT run('LISTEN jobs')"]);
+    assert_eq!(client.fail_over(), "E(57P01)");
+    assert_eq!(client.events, ["idle", "function_state"]);
+}
