@@ -56,7 +56,7 @@ pub(crate) struct Function {
     pub(crate) effects: Effects,
     hash: u32,
     /// A trigger, view or similar object can run it in any session.
-    is_implicit: bool,
+    pub(crate) is_implicit: bool,
 }
 
 /// What the functions of one database may do to a session. Sessions can share it.

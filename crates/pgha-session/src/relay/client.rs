@@ -329,6 +329,9 @@ impl Relay {
             self.request.expected = Some(Status::Idle);
         }
         self.state.note(&summary.changes);
+        if self.request.doubt == Some(Doubt::Unknown) {
+            self.state.note_unchecked_commit();
+        }
         Ok(())
     }
 
@@ -343,12 +346,27 @@ impl Relay {
             return Err(self.wait(to));
         }
         self.request.is_unrepeatable = true;
-        self.request.commits_writes |= self.transaction.xid.is_some();
+        if self.transaction.xid.is_some() {
+            self.request.commits_writes = true;
+            self.request_durability(is_simple, to);
+        }
         self.request.doubt = Some(match self.is_primary {
             Some(_) => Doubt::Commit(self.transaction.xid),
             None => Doubt::Unknown,
         });
         Ok(())
+    }
+
+    /// Asks whether the commit that follows will wait for the standbys. This needs no round trip.
+    fn request_durability(&mut self, uses_fast_path: bool, to: &mut Writer) {
+        if uses_fast_path {
+            to.call(Builtin::CurrentSetting, &[b"synchronous_commit"]);
+            self.pending.push_back(Pending::Durability(b'Z'));
+        } else {
+            to.execute(b"/* pgha proxy */ SHOW synchronous_commit", &[]);
+            self.pending
+                .extend(EXECUTE_RESPONSES.map(Pending::Durability));
+        }
     }
 
     /// Asks for the transaction's ID unless it is known. The cheaper fast-path call is possible

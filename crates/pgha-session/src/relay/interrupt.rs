@@ -16,6 +16,8 @@ impl Relay {
 
     /// Answers the pending messages around a successful commit.
     fn acknowledge(&mut self, to: &mut Writer) {
+        self.pending
+            .retain(|it| !matches!(it, Pending::Durability(_)));
         while let Some(pending) = self.pending.front() {
             let mut response = Writer::default();
             match (pending.acknowledgment(), pending) {

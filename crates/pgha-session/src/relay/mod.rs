@@ -100,13 +100,18 @@ enum Pending {
     /// The proxy's own message, which a response of this type completes. Any value in the response
     /// is the transaction's ID.
     Own(u8),
+    /// Likewise, but the value is that of `synchronous_commit`.
+    Durability(u8),
     /// The proxy prepares a statement that the server lacks.
     Reprepare(Arc<Statement>),
 }
 
 impl Pending {
     const fn is_own(&self) -> bool {
-        matches!(self, Self::Own(_) | Self::Reprepare(_))
+        matches!(
+            self,
+            Self::Own(_) | Self::Durability(_) | Self::Reprepare(_)
+        )
     }
 
     /// The type of the response, if that has no content and so is known in advance.
@@ -229,7 +234,10 @@ impl Relay {
 
     /// Returns true if a cancel request has to go to the server.
     pub(crate) fn forward_cancel(&mut self) -> bool {
-        let is_running = self.pending.iter().any(|it| !matches!(it, Pending::Own(_)));
+        let is_running = self
+            .pending
+            .iter()
+            .any(|it| !matches!(it, Pending::Own(_) | Pending::Durability(_)));
         self.request.was_canceled |= is_running;
         is_running
     }

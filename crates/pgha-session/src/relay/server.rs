@@ -63,12 +63,17 @@ impl Relay {
     fn handle_own_response(&mut self, message: Message<'_>) {
         let mut body = message.body();
         match (self.pending.front(), message.tag()) {
-            (Some(Pending::Own(_)), tag @ (b'D' | b'V')) => {
+            (Some(pending @ (Pending::Own(_) | Pending::Durability(_))), tag @ (b'D' | b'V')) => {
                 body.take(if tag == b'D' { 2 } else { 0 });
-                self.transaction.xid = body.value().and_then(number);
+                match pending {
+                    Pending::Own(_) => self.transaction.xid = body.value().and_then(number),
+                    _ => self
+                        .state
+                        .note_synchronous_commit(body.value().unwrap_or_default()),
+                }
                 return;
             }
-            (Some(Pending::Own(last)), tag) if *last == tag => {}
+            (Some(Pending::Own(last) | Pending::Durability(last)), tag) if *last == tag => {}
             (Some(Pending::Reprepare(statement)), b'T' | b'n') => {
                 self.request.has_changed_result = !statement.confirm(column_hash(message));
             }
@@ -181,7 +186,9 @@ impl Relay {
         let (mut is_commit, mut is_deallocate) = (false, false);
         match self.pending.front() {
             // After a failed fast-path call, the client's COMMIT would roll back without an error.
-            None | Some(Pending::Own(b'Z')) => return Err(EndReason::ProtocolError),
+            None | Some(Pending::Own(b'Z') | Pending::Durability(b'Z')) => {
+                return Err(EndReason::ProtocolError);
+            }
             Some(Pending::Parse(statement)) if statement.name.is_empty() => {
                 self.state.prepared.remove(b"");
             }

@@ -28,7 +28,7 @@ bitflags::bitflags! {
         const EXECUTE = 1 << 10;
         /// Sends a notification, for which a transaction ID is assigned only at commit.
         const NOTIFY = 1 << 11;
-        /// Lowers `synchronous_commit`.
+        /// May lower `synchronous_commit`. This counts only where the server cannot be asked.
         const ASYNC_COMMIT = 1 << 12;
         /// May commit on another server, like `dblink`.
         const REMOTE_WRITE = 1 << 13;
@@ -40,6 +40,7 @@ bitflags::bitflags! {
 impl Effects {
     /// All state that can be read back.
     pub(crate) const READABLE: Self = Self::from_bits_retain(Self::UNTRACKED.bits() - 1);
+    pub(crate) const MAY_LOWER_DURABILITY: Self = Self::ASYNC_COMMIT.union(Self::OPAQUE);
 }
 
 /// How many setting names are tracked.
@@ -82,9 +83,11 @@ impl Changes {
 
     /// Records the change of a setting whose name is not known.
     pub(crate) fn add_computed_setting(&mut self, is_local: bool) {
-        if !is_local {
-            self.effects |= Effects::UNTRACKED;
-        }
+        self.effects |= if is_local {
+            Effects::ASYNC_COMMIT
+        } else {
+            Effects::UNTRACKED
+        };
     }
 
     pub(super) fn add_setting_to(&mut self, name: &[u8], value: Option<Token<'_>>, is_local: bool) {

@@ -68,6 +68,8 @@ pub(crate) struct State {
     /// What `EXECUTE` may do: the changes of everything that was ever prepared.
     executable: Changes,
     calls: Calls,
+    /// A commit could not be preceded by a query for `synchronous_commit`.
+    has_unchecked_commits: bool,
     /// A statement has run since all state was last read, so a function may have changed it.
     pub(crate) has_run: bool,
     /// A function that may have changed state that is not known.
@@ -98,7 +100,7 @@ impl State {
         for name in &changes.names {
             effects |= self.settings.track(name);
         }
-        self.permanent |= effects & (Effects::UNTRACKED | Effects::ASYNC_COMMIT);
+        self.permanent |= effects & Effects::UNTRACKED;
         self.uncommitted |= effects;
         if effects.contains(Effects::EXECUTE) {
             self.note(&self.executable.clone());
@@ -186,11 +188,22 @@ impl State {
         }
     }
 
+    /// Records that the open transaction may commit before `synchronous_commit` can be read.
+    pub(crate) fn note_unchecked_commit(&mut self) {
+        self.has_unchecked_commits = true;
+        if self.uncommitted.intersects(Effects::MAY_LOWER_DURABILITY) {
+            self.permanent |= Effects::ASYNC_COMMIT;
+        }
+    }
+
     /// Accounts for the functions that may have run. The session cannot move if one of them has an
     /// effect in `unknowable`.
     pub(crate) fn note_functions(&mut self, functions: &Functions, unknowable: Effects) {
         for function in functions.reachable(&self.calls) {
-            self.permanent |= function.effects & Effects::ASYNC_COMMIT;
+            // A deferred trigger runs after the setting was read.
+            if self.has_unchecked_commits || function.is_implicit {
+                self.permanent |= function.effects & Effects::ASYNC_COMMIT;
+            }
             self.uncommitted |= function.effects & (Effects::NOTIFY | Effects::REMOTE_WRITE);
             if self.resolve(function.effects).intersects(unknowable) {
                 self.suspect = Some(function.name.clone());

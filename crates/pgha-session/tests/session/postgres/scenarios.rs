@@ -107,3 +107,30 @@ fn a_function_with_computed_sql_ends_a_session_only_in_a_failover() {
     assert_eq!(client.fail_over(), "E(57P01)");
     assert_eq!(client.events, ["idle", "function_state"]);
 }
+
+#[test]
+fn durability_is_read_from_the_server() {
+    let server = Server::start();
+    server.log_in().query("CREATE TABLE t (a text); CREATE VIEW hurry AS SELECT set_config('synchronous_commit', 'off', true)");
+    let insert = "INSERT INTO t TABLE hurry";
+    let computed = "INSERT INTO t SELECT set_config('work' || '_mem', '99', true)";
+    let unchecked = "DO $$BEGIN PERFORM set_config('synchronous' || '_commit', 'off', true); INSERT INTO t VALUES (1); END$$";
+    for (requests, expected) in [
+        (
+            ["BEGIN", insert, "SELECT 1", "COMMIT"].map(simple).concat(),
+            "possible_data_loss",
+        ),
+        (
+            ["BEGIN", insert, "COMMIT"].map(extended).concat(),
+            "possible_data_loss",
+        ),
+        (extended(insert), "possible_data_loss"),
+        (simple(unchecked), "possible_data_loss"),
+        (extended(computed), "idle"),
+    ] {
+        let mut client = Dialogue::new(&server, Options::default());
+        client.request(&requests);
+        client.fail_over();
+        assert_eq!(client.events, [expected], "{}", requests.escape_ascii());
+    }
+}
