@@ -108,7 +108,7 @@ type Case = (
 );
 
 #[rustfmt::skip]
-const CASES: [Case; 18] = [
+const CASES: [Case; 19] = [
     (&[], None, [Idle; 2]),
     (&["SELECT pg_advisory_lock(3)", "SELECT pg_advisory_unlock(3)"], None, [Idle; 2]),
     (&["BEGIN", INSERT], None, [Aborted; 2]),
@@ -118,7 +118,8 @@ const CASES: [Case; 18] = [
     (&["BEGIN", LATE], Some(Extended("COMMIT")), [Committed, RolledBack]),
     (&[], Some(Extended(EARLY)), [Committed; 2]),
     (&[], Some(Extended(LATE)), [Committed, RolledBack]),
-    (&[], Some(Simple(EARLY)), [Committed, IN_DOUBT]),
+    (&[], Some(Simple(EARLY)), [Committed; 2]),
+    (&[], Some(Simple(LATE)), [Committed, RolledBack]),
     (&[], Some(Extended("CALL add_note()")), [Committed, IN_DOUBT]),
     (&[], Some(Extended("DO 'BEGIN CALL add_note(); END'")), [Committed, IN_DOUBT]),
     (&["SELECT choose_region()"], None, [Idle, HIDDEN]),

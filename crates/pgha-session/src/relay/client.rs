@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Doubt, Failure, Handled, Pending, Relay, Status, Transaction};
+use super::{Doubt, Handled, Pending, Relay, Status};
 use crate::reason::EndReason;
 use crate::sql::{Changes, Effects, Kind, Summary};
 use crate::state::{Statement, significant};
-use crate::wire::{
-    BUFFER_BYTES, Builtin, EXECUTE_RESPONSES, Fields, Message, Output, STATEMENT_BYTES_MAX, Writer,
-};
+use crate::wire::{BUFFER_BYTES, Fields, Message, Output, STATEMENT_BYTES_MAX, Writer};
 
-const CURRENT_XID: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.pg_current_xact_id_if_assigned()";
 const CHANGED_RESULT: &[u8] =
     b"SELECT 'pgha proxy: the result type of a prepared statement has changed'::pg_catalog.int4";
 /// The statement behind a further portal counts as unknown.
@@ -99,7 +96,7 @@ impl Relay {
     }
 
     /// Holds the client's message until the pending ones are answered.
-    fn wait(&mut self, to: &mut Writer) -> Handled {
+    pub(super) fn wait(&mut self, to: &mut Writer) -> Handled {
         if !std::mem::replace(&mut self.is_flushed, true) {
             to.message(b'H', &[]);
         }
@@ -192,12 +189,20 @@ impl Relay {
             }
             b'S' => {
                 if self.expected_status() == Status::Idle && !self.is_ending_transaction() {
-                    self.prepare_commit(false, &mut out.server)?;
+                    self.prepare_autocommit(&mut out.server)?;
                 }
                 Pending::Sync
             }
             b'Q' => {
-                let summary = self.state.analyze(message, b"", body.string());
+                let text = body.string();
+                let summary = self.state.analyze(message, b"", text);
+                if self.should_convert(&summary)
+                    && body.0.is_empty()
+                    && message.bytes.ends_with(&[0])
+                {
+                    self.convert(text, summary, out)?;
+                    return Err(Handled::Dropped);
+                }
                 self.run(&summary, true, out)?;
                 self.state.prepared.remove(b"");
                 Pending::Query(Arc::new(summary))
@@ -290,7 +295,12 @@ impl Relay {
     }
 
     /// Records a statement that is about to run, from a Query if `is_simple`.
-    fn run(&mut self, summary: &Summary, is_simple: bool, out: &mut Output) -> Result<(), Handled> {
+    pub(super) fn run(
+        &mut self,
+        summary: &Summary,
+        is_simple: bool,
+        out: &mut Output,
+    ) -> Result<(), Handled> {
         if summary.commits_first && self.transaction.is_lost {
             return Err(self.refuse_commit(is_simple, out));
         }
@@ -309,8 +319,14 @@ impl Relay {
             // A Query also commits the extended-protocol statements before it.
             _ => is_simple && status == Status::Idle && self.transaction.has_work,
         };
+        let is_read = is_autocommit && summary.is_plain_read();
         if may_commit_unseen {
-            self.request.doubt = Some(Doubt::Unknown);
+            let is_only_read = is_read && self.is_idle() && !self.is_repeating;
+            self.request.doubt = Some(if is_only_read {
+                Doubt::Read
+            } else {
+                Doubt::Unknown
+            });
         }
         match summary.kind {
             Kind::Commit if status != Status::Failed => {
@@ -320,7 +336,8 @@ impl Relay {
             Kind::Atomic | Kind::Utility | Kind::Copy | Kind::Unpredictable => {
                 self.transaction.has_work = true;
                 self.transaction.is_xid_current = false;
-                self.request.is_unrepeatable |= self.is_primary != Some(false) || self.is_repeating;
+                let may_write = !is_read && self.is_primary != Some(false);
+                self.request.is_unrepeatable |= may_write || self.is_repeating;
             }
         }
         if summary.opens_block || summary.kind == Kind::RollbackToSavepoint {
@@ -333,83 +350,5 @@ impl Relay {
             self.state.note_unchecked_commit();
         }
         Ok(())
-    }
-
-    /// Holds a commit until its outcome could be reported without the server's response.
-    fn prepare_commit(&mut self, is_simple: bool, to: &mut Writer) -> Result<(), Handled> {
-        let is_needed = self.transaction.has_work && self.is_primary != Some(false);
-        if !is_needed || self.request.doubt.is_some() {
-            return Ok(());
-        }
-        self.request_xid(is_simple, to);
-        if !self.pending.iter().all(|it| it.acknowledgment().is_some()) {
-            return Err(self.wait(to));
-        }
-        self.request.is_unrepeatable = true;
-        if self.transaction.xid.is_some() {
-            self.request.commits_writes = true;
-            self.request_durability(is_simple, to);
-        }
-        self.request.doubt = Some(match self.is_primary {
-            Some(_) => Doubt::Commit(self.transaction.xid),
-            None => Doubt::Unknown,
-        });
-        Ok(())
-    }
-
-    /// Asks whether the commit that follows will wait for the standbys. This needs no round trip.
-    fn request_durability(&mut self, uses_fast_path: bool, to: &mut Writer) {
-        if uses_fast_path {
-            to.call(Builtin::CurrentSetting, &[b"synchronous_commit"]);
-            self.pending.push_back(Pending::Durability(b'Z'));
-        } else {
-            to.execute(b"/* pgha proxy */ SHOW synchronous_commit", &[]);
-            self.pending
-                .extend(EXECUTE_RESPONSES.map(Pending::Durability));
-        }
-    }
-
-    /// Asks for the transaction's ID unless it is known. The cheaper fast-path call is possible
-    /// only inside a block and between requests.
-    fn request_xid(&mut self, uses_fast_path: bool, to: &mut Writer) {
-        let transaction = &mut self.transaction;
-        if transaction.xid.is_some() || transaction.is_xid_current || self.is_primary != Some(true)
-        {
-            return;
-        }
-        transaction.is_xid_current = true;
-        if uses_fast_path {
-            to.call(Builtin::CurrentXactIdIfAssigned, &[]);
-            self.pending.push_back(Pending::Own(b'Z'));
-            self.is_flushed = true;
-        } else {
-            self.execute(CURRENT_XID, to);
-        }
-    }
-
-    fn execute(&mut self, sql: &[u8], to: &mut Writer) {
-        to.execute(sql, &[]);
-        self.pending.extend(EXECUTE_RESPONSES.map(Pending::Own));
-        self.is_flushed = false;
-    }
-
-    /// Fails the commit of a lost transaction. The server would end its aborted transaction without
-    /// an error.
-    fn refuse_commit(&mut self, is_simple: bool, out: &mut Output) -> Handled {
-        if !self.pending.is_empty() {
-            return self.wait(&mut out.server);
-        }
-        Failure::RolledBack.write(&mut out.client);
-        self.execute(b"ROLLBACK", &mut out.server);
-        (self.status, self.transaction) = (Status::Idle, Transaction::default());
-        let request = &mut self.request;
-        (request.is_open, request.has_failed, request.is_unrepeatable) = (true, true, true);
-        request.expected = None;
-        if is_simple {
-            request.is_sent = true;
-            out.server.message(b'S', &[]);
-            self.pending.push_back(Pending::Sync);
-        }
-        Handled::Dropped
     }
 }

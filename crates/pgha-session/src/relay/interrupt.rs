@@ -2,7 +2,7 @@
 
 use super::{Doubt, Failure, Pending, Relay, Request, Status, Transaction};
 use crate::reason::{EndReason, KeepReason};
-use crate::sql::{Effects, Modes};
+use crate::sql::Modes;
 use crate::wire::{Message, Reader, Writer};
 
 impl Relay {
@@ -10,6 +10,7 @@ impl Relay {
     pub(crate) fn confirm_commit(&mut self, to: &mut Writer) {
         self.acknowledge(to);
         self.release(to);
+        self.complete_conversion(to);
         (self.request.doubt, self.request.is_settled) = (None, true);
         self.state.end_transaction();
     }
@@ -40,8 +41,12 @@ impl Relay {
     /// Answers a commit whose outcome stays unknown. This is an ordinary error: some drivers drop
     /// the SQLSTATE of a fatal one, and Go's lib/pq runs the statement again.
     pub(crate) fn report_doubt(&self, detail: &str, to: &mut Writer) {
-        if self.doubt().is_some() {
-            let text = "it is unknown whether the transaction has committed";
+        let is_ping = self.doubt() != Some(Doubt::Unknown)
+            && self.transaction.xid.is_none()
+            && self.state.work.is_empty();
+        if self.doubt().is_some() && !is_ping {
+            // SQLAlchemy discards a connection whose error begins like this.
+            let text = "terminating connection because it is unknown whether the transaction has committed";
             to.error("ERROR", EndReason::CommitUnknown.sqlstate(), text, detail);
             if self.request.is_sent {
                 to.message(b'Z', &[&[Status::Idle as u8]]);
@@ -51,7 +56,10 @@ impl Relay {
 
     /// Records that a commit in flight has not succeeded. Returns true if there was one.
     pub(crate) fn deny_commit(&mut self) -> bool {
-        self.request.doubt.take().is_some()
+        self.request
+            .doubt
+            .take()
+            .is_some_and(|it| it != Doubt::Read)
     }
 
     /// Fails whatever was in progress, which is known not to have committed. A request that had no
@@ -71,7 +79,12 @@ impl Relay {
                 modes.apply(&summary.changes.modes);
             }
         }
-        let request = std::mem::take(&mut self.request);
+        let mut request = std::mem::take(&mut self.request);
+        // A view may have made a plain read do more.
+        request.is_unrepeatable |= !self.is_in_block()
+            && self.is_primary != Some(false)
+            && self.transaction.has_work
+            && !self.state.work.only_reads();
         let fails = request.is_unrepeatable && !request.has_failed && !request.is_settled;
         let is_in_block = match request.doubt {
             Some(Doubt::Commit(_)) => false,
@@ -82,7 +95,7 @@ impl Relay {
             // Only on a replica, where nothing but session state can have been committed.
             self.state.end_transaction();
         }
-        self.state.uncommitted = Effects::empty();
+        self.state.forget_transaction();
         let is_unaware = self.status == Status::InBlock || self.transaction.owes_error;
         self.transaction = Transaction {
             is_lost: is_in_block,
@@ -97,6 +110,7 @@ impl Relay {
         };
         if !request.is_unrepeatable {
             self.is_repeating |= !request.messages.is_empty();
+            self.must_not_write |= request.doubt == Some(Doubt::Read);
             input.unread(&request.messages);
         } else {
             if fails && is_waiting {

@@ -2,9 +2,12 @@
 //!
 //! A *request* is a Query or FunctionCall, or the messages up to a Sync. Only one is in flight at a
 //! time, and the message that commits is held until the transaction's ID is known. So at any
-//! moment, at most one commit has an unknown outcome, and its ID can be looked up later.
+//! moment, at most one commit has an unknown outcome, and its ID can be looked up later. Plain reads
+//! are not held: the new server's catalog shows whether they can have written.
 
 mod client;
+mod commit;
+mod convert;
 mod interrupt;
 mod server;
 mod withhold;
@@ -13,9 +16,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::reason::EndReason;
-use crate::sql::{Effects, Kind, Modes, Summary};
+use crate::sql::{Effects, Kind, Modes, Summary, Work};
 use crate::state::{State, Statement};
 use crate::wire::Writer;
+use convert::Conversion;
 use withhold::Withheld;
 
 /// The transaction status in ReadyForQuery.
@@ -44,6 +48,8 @@ pub(crate) enum Handled {
 pub(crate) enum Doubt {
     /// The commit of the transaction with this ID, or of one that had written nothing.
     Commit(Option<u64>),
+    /// Plain reads were committed without asking for their ID.
+    Read,
     /// Anything may have committed.
     Unknown,
 }
@@ -153,6 +159,7 @@ struct Request {
     /// The transaction status if all messages sent so far succeed. `None` if it is unchanged.
     expected: Option<Status>,
     doubt: Option<Doubt>,
+    conversion: Option<Conversion>,
     /// Its messages, while they can be sent again.
     messages: Vec<u8>,
     /// It may have written, is too large, or the client has part of its response.
@@ -203,6 +210,12 @@ pub(crate) struct Relay {
     is_flushed: bool,
     /// The request in progress is being repeated. If it crashes servers, it must not reach a third.
     is_repeating: bool,
+    /// It was [`Doubt::Read`], so a write would show that its first attempt may have committed.
+    must_not_write: bool,
+    /// How many plain reads were held for their ID, and had none.
+    held_reads: u8,
+    /// Whether plain reads may write in this database. `None` until the server was asked.
+    pub(crate) has_hidden_writes: Option<bool>,
     /// The last statement that read or wrote was an `INSERT`.
     has_just_inserted: bool,
 }
@@ -229,7 +242,7 @@ impl Relay {
 
     /// Whether the server works on one of the client's messages.
     pub(crate) fn awaits_response(&self) -> bool {
-        self.pending.iter().any(|it| !it.is_own())
+        self.owes_sync() || self.pending.iter().any(|it| !it.is_own())
     }
 
     /// Returns true if a cancel request has to go to the server.
@@ -286,11 +299,11 @@ impl Relay {
             self.transaction.owes_error &= status == Status::Failed;
             let effects = self.state.uncommitted;
             self.state.end_transaction();
-            self.state.uncommitted = effects;
+            (self.state.uncommitted, self.state.work) = (effects, Work::UNKNOWN);
         }
         self.status = status;
         self.request = Request::default();
-        self.is_repeating = false;
+        (self.is_repeating, self.must_not_write) = (false, false);
         self.pending.shrink_to(16);
     }
 
@@ -307,5 +320,6 @@ impl Relay {
     fn finish_locally(&mut self, to: &mut Writer) {
         self.write_ready(to);
         self.request = Request::default();
+        (self.is_repeating, self.must_not_write) = (false, false);
     }
 }

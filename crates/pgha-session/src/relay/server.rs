@@ -23,6 +23,7 @@ impl Relay {
         if !is_own {
             self.update_withholding(message, to);
         }
+        let is_expected = is_own || self.convert_response(message, to);
         let unflushed = self.pending.len().saturating_sub(self.request.flushed);
         let is_forwarded = match message.tag() {
             b'S' | b'A' => {
@@ -52,7 +53,7 @@ impl Relay {
             }
         };
         self.request.flushed = self.pending.len().saturating_sub(unflushed);
-        match (is_forwarded, message.tag()) {
+        match (is_forwarded && is_expected, message.tag()) {
             (true, b'Z') => self.write_ready(to),
             (true, _) => self.pass_on(message.bytes, to),
             (false, _) => {}
@@ -178,9 +179,6 @@ impl Relay {
     fn handle_error(&mut self, message: Message<'_>, to: &mut Writer) -> Result<bool, EndReason> {
         let code = message.field(b'C');
         if code == NO_SUCH_STATEMENT && self.state.prepared.has_missing() {
-            if matches!(self.pending.front(), Some(Pending::Query(it)) if it.kind == Kind::Atomic) {
-                self.request.doubt = None;
-            }
             return Err(EndReason::PreparedStatement);
         }
         let (mut is_commit, mut is_deallocate) = (false, false);

@@ -3,9 +3,12 @@
 //! PostgreSQL has them in its send buffer meanwhile, and drivers rely on that: many report success
 //! at CommandComplete. The proxy receives them earlier, because it asks for the transaction's ID.
 
-use super::{Pending, Relay, Status};
+use super::{Doubt, Pending, Relay, Status};
+use crate::sql::Work;
 use crate::state::PreparedStatements;
 use crate::wire::{Message, Reader, SERVER_BUFFER_BYTES, Writer};
+
+const WRITE_RESULT_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Withheld {
     responses: Writer,
@@ -28,8 +31,13 @@ impl Relay {
         let is_uncommitted_result = matches!(front, Some(Pending::Execute(_)))
             && self.status == Status::Idle
             && self.transaction.has_work
+            && self.request.doubt != Some(Doubt::Read)
             && self.is_primary != Some(false);
-        let limit = SERVER_BUFFER_BYTES;
+        // The rows of a slow query must not arrive much later than from PostgreSQL.
+        let limit = match self.state.work.contains(Work::WRITE) {
+            true => WRITE_RESULT_BYTES_MAX,
+            false => SERVER_BUFFER_BYTES,
+        };
         let is_full = |it: &Withheld| it.responses.bytes().len() >= limit;
         if !may_withhold || self.withheld.as_ref().is_some_and(is_full) {
             self.release(to);

@@ -3,6 +3,7 @@
 use pgha_core::Mono;
 
 use super::{Event, Leave, Phase, Question, Session};
+use crate::functions::Functions;
 use crate::reason::EndReason;
 use crate::relay::Handled;
 use crate::wire::{Malformed, Message, SERVER_BUFFER_BYTES};
@@ -162,7 +163,7 @@ impl Session {
         if self.is_client_gone {
             let has_more = matches!(self.input.peek(), Ok(Some(next)) if next.tag() != b'X');
             // A client that gave up on a held statement may already be retrying it elsewhere.
-            if !has_more || !self.is_attached() {
+            if !(has_more || self.relay.owes_sync()) || !self.is_attached() {
                 self.close();
             }
         }
@@ -253,6 +254,11 @@ impl Session {
         if self.startup.is_some() || matches!(self.phase, Phase::Passing) {
             return false;
         }
+        if matches!(self.phase, Phase::Relaying)
+            && let Err(Handled::Refused(reason)) = self.relay.send_owed_sync(&mut self.out.server)
+        {
+            self.end(reason);
+        }
         if self.relay.is_idle() && !self.input.is_forwarding() {
             self.act_while_idle();
         }
@@ -308,6 +314,8 @@ impl Session {
                 Some(reason) => self.end(reason),
                 None => self.disconnect(),
             }
+        } else if self.relay.should_ask_for_hidden_writes() {
+            self.ask(Question::HiddenWrites, Functions::query_hidden_writes());
         }
     }
 }

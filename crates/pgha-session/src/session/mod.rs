@@ -90,6 +90,7 @@ enum Phase {
 enum Question {
     Identity,
     Functions,
+    HiddenWrites,
     /// Parts of the session's state, and whether the session reads them in order to leave.
     State(Effects, bool),
     CommitStatus {

@@ -60,6 +60,11 @@ impl Session {
                     self.events.push_back(Event::ReadFunctions(functions));
                 }
             },
+            Question::HiddenWrites => {
+                self.relay.has_hidden_writes =
+                    Some(first.error.is_some() || !first.rows.is_empty());
+                self.phase = Phase::Relaying;
+            }
             Question::State(parts, is_leaving) => {
                 self.relay.state.update(parts, first);
                 self.relay.state.has_run &= !is_leaving;
@@ -139,6 +144,9 @@ impl Session {
         let effects = self.relay.state.uncommitted;
         match self.relay.doubt() {
             None => self.settle(false, may_have_lost),
+            Some(Doubt::Read) if self.relay.state.work.only_reads() => {
+                self.settle(false, may_have_lost);
+            }
             Some(Doubt::Commit(Some(xid))) if xid >= xids.lost_from => {
                 self.settle(false, may_have_lost);
             }
@@ -156,7 +164,8 @@ impl Session {
             }
             // Both outcomes are true of a transaction that changed only its session, if anything.
             Some(Doubt::Commit(None))
-                if !effects.contains(Effects::NOTIFY) && !self.has_foreign_tables =>
+                if self.relay.state.work.only_reads()
+                    || !(effects.contains(Effects::NOTIFY) || self.has_foreign_tables) =>
             {
                 self.settle(
                     !may_have_lost && !effects.intersects(Effects::READABLE),
@@ -167,14 +176,18 @@ impl Session {
         }
     }
 
+    fn may_have_committed_remotely(&self) -> bool {
+        let is_foreign_commit = self.relay.doubt().is_some() && self.has_foreign_tables;
+        !self.relay.state.work.only_reads()
+            && (is_foreign_commit || self.relay.may_have_written_remotely())
+    }
+
     /// Reports the outcome of the request in flight, and starts to restore the session.
     fn settle(&mut self, has_committed: bool, may_have_lost: bool) {
         if has_committed {
             self.relay.confirm_commit(&mut self.out.client);
             (self.outcome, self.answered_at) = (KeepReason::Committed, self.received_at);
-        } else if (self.relay.doubt().is_some() && self.has_foreign_tables)
-            || self.relay.may_have_written_remotely()
-        {
+        } else if self.may_have_committed_remotely() {
             return self.end(EndReason::CommitUnknown);
         } else if let Some(reason) = may_have_lost
             .then_some(EndReason::PossibleDataLoss)

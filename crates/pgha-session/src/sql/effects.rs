@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use super::calls::Calls;
 use super::lexer::Token;
 use super::modes::Modes;
+use super::work::Work;
 
 bitflags::bitflags! {
     /// What a statement may do to its session.
@@ -58,11 +60,15 @@ pub(crate) struct Changes {
     /// The parameters that hold the name of a setting, each with whether the change is local.
     pub(crate) name_parameters: BTreeSet<(usize, bool)>,
     pub(crate) modes: Modes,
+    pub(crate) work: Work,
+    pub(crate) calls: Calls,
 }
 
 impl Changes {
     pub(crate) fn merge(&mut self, other: &Self) {
         self.effects |= other.effects;
+        self.work |= other.work;
+        self.calls.merge(&other.calls);
         for name in &other.names {
             self.add_name(name.clone());
         }

@@ -1,6 +1,7 @@
 //! Tells from the words of a statement whether it can commit, and which session state it may
 //! change. There is no grammar here: the words only say what to read back from the server.
 
+mod calls;
 mod dynamic;
 mod effects;
 mod lexer;
@@ -8,10 +9,13 @@ mod modes;
 mod scanner;
 #[cfg(test)]
 mod tests;
+mod work;
 
+pub(crate) use calls::Calls;
 pub(crate) use effects::{Changes, Effects, is_custom_setting, name_hash};
 pub(crate) use lexer::Dialect;
 pub(crate) use modes::Modes;
+pub(crate) use work::Work;
 
 use lexer::{Lexer, Token};
 use scanner::Scanner;
@@ -55,14 +59,24 @@ pub(crate) struct Summary {
     pub(crate) is_prepare: bool,
     /// The string is exactly one `DEALLOCATE` of this name.
     pub(crate) deallocates: Option<Vec<u8>>,
+    /// The text has a placeholder such as `$1`.
+    pub(crate) has_parameters: bool,
     pub(crate) changes: Changes,
 }
 
 impl Summary {
+    /// Whether only a view, a policy or an overloaded name could make the statement do more than read.
+    pub(crate) fn is_plain_read(&self) -> bool {
+        self.kind == Kind::Atomic
+            && self.changes.effects.is_empty()
+            && Work::TABLES.contains(self.changes.work)
+    }
+
     /// The summary of a statement whose text is not available.
     pub(crate) fn opaque(kind: Kind, effects: Effects) -> Self {
         let changes = Changes {
             effects,
+            work: Work::UNKNOWN,
             ..Changes::default()
         };
         Self {
@@ -73,8 +87,10 @@ impl Summary {
     }
 }
 
-/// Analyzes a query string. `on_call` gets the [`name_hash`] of each function that it may call.
-pub(crate) fn analyze(text: &[u8], dialect: Dialect, on_call: &mut dyn FnMut(u32)) -> Summary {
+/// Analyzes a query string.
+pub(crate) fn analyze(text: &[u8], dialect: Dialect) -> Summary {
+    let mut calls = Calls::default();
+    let on_call = &mut |hash| calls.insert(hash);
     let (mut lexer, mut scanner) = (Lexer::new(text, dialect), Scanner::new(dialect, on_call));
     let mut summary: Option<Summary> = None;
     loop {
@@ -93,9 +109,11 @@ pub(crate) fn analyze(text: &[u8], dialect: Dialect, on_call: &mut dyn FnMut(u32
         return Summary::opaque(Kind::Unpredictable, Effects::UNTRACKED);
     }
     let mut summary = Summary {
-        changes: scanner.changes,
+        has_parameters: scanner.has_parameters,
+        changes: scanner.finish(),
         ..summary.unwrap_or_default()
     };
+    summary.changes.calls = calls;
     summary.changes.modes.is_unknown |= summary.kind == Kind::Unpredictable;
     if summary.deallocates.is_some() {
         summary.changes.effects -= Effects::PREPARED;
@@ -103,7 +121,8 @@ pub(crate) fn analyze(text: &[u8], dialect: Dialect, on_call: &mut dyn FnMut(u32
     summary
 }
 
-/// Finds the changes that the body of a function may make.
+/// Finds the changes that the body of a function may make. `on_call` gets the [`name_hash`] of each
+/// function that it may call.
 pub(crate) fn analyze_function(
     source: &[u8],
     language: &[u8],
@@ -111,7 +130,7 @@ pub(crate) fn analyze_function(
 ) -> Changes {
     let mut scanner = Scanner::new(Dialect::default(), on_call);
     scanner.scan_body(source, language, 1);
-    scanner.changes
+    scanner.finish()
 }
 
 /// The summary of a query string with one more statement.

@@ -3,6 +3,7 @@
 use super::dynamic::{self, IDENTIFIER_GAP, TEXT_GAP};
 use super::effects::{Changes, Effects, IDENTIFIER_BYTES_MAX, is_custom_setting, name_hash};
 use super::lexer::{Dialect, Lexer, Token};
+use super::work::Work;
 
 /// How deep code inside strings is followed.
 const DEPTH_MAX: u8 = 3;
@@ -21,7 +22,8 @@ fn lowercase<'a>(word: &[u8], buffer: &'a mut [u8; IDENTIFIER_BYTES_MAX]) -> &'a
 }
 
 pub(super) struct Scanner<'a> {
-    pub(super) changes: Changes,
+    changes: Changes,
+    pub(super) has_parameters: bool,
     dialect: Dialect,
     /// In PL/pgSQL, `INTO` names a variable, and `EXECUTE` runs a string.
     is_plpgsql: bool,
@@ -32,10 +34,22 @@ impl<'a> Scanner<'a> {
     pub(super) fn new(dialect: Dialect, on_call: &'a mut dyn FnMut(u32)) -> Self {
         Self {
             changes: Changes::default(),
+            has_parameters: false,
             dialect,
             is_plpgsql: false,
             on_call,
         }
+    }
+
+    pub(super) fn finish(mut self) -> Changes {
+        if self
+            .changes
+            .effects
+            .intersects(Effects::OPAQUE | Effects::UNTRACKED)
+        {
+            self.changes.work |= Work::UNKNOWN;
+        }
+        self.changes
     }
 
     /// Scans the body of a function or `DO` block.
@@ -84,6 +98,7 @@ impl<'a> Scanner<'a> {
         let (mut previous, mut buffer) = (START, [0; IDENTIFIER_BYTES_MAX]);
         // The token before the current, possibly qualified, name.
         let mut before_name = START;
+        let mut is_copy = false;
         let (mut effects, mut has_bind, mut updates) = (Effects::empty(), depth == 0, false);
         while let Some(token) = lexer.next().filter(|it| *it != START) {
             if ![token, previous].contains(&Token::Other(b'.')) {
@@ -104,8 +119,10 @@ impl<'a> Scanner<'a> {
                     if is_first {
                         self.scan_command(word, lexer.clone(), depth);
                         has_bind &= word != b"prepare";
+                        is_copy |= word == b"copy";
                     }
                     updates |= word == b"update";
+                    self.changes.work |= Work::of_word(word, previous, self.is_plpgsql);
                     match word {
                         b"execute" if self.is_plpgsql => self.scan_execute(lexer.clone(), depth),
                         b"temp" | b"temporary" if self.is_plpgsql && previous.is_any(&["into"]) => {
@@ -117,12 +134,21 @@ impl<'a> Scanner<'a> {
                 Token::Other(b'(') => {
                     if let Some(name) = previous.identifier() {
                         (self.on_call)(name_hash(name));
-                        match lowercase(name, &mut buffer) {
+                        let name = lowercase(name, &mut buffer);
+                        self.changes.work |= Work::of_call(name);
+                        match name {
                             b"set_config" => self.scan_set_config(lexer.clone(), has_bind),
                             name => self.changes.effects |= function_effects(name),
                         }
                     }
                 }
+                // A file or a program on the server.
+                Token::String(_) | Token::Dollar(_) | Token::Parameter(_)
+                    if is_copy && previous.is_any(&["to", "from", "program"]) =>
+                {
+                    self.changes.work |= Work::EXTERNAL;
+                }
+                Token::Parameter(_) => self.has_parameters = true,
                 _ => {}
             }
             previous = token;
@@ -154,6 +180,7 @@ impl<'a> Scanner<'a> {
     }
 
     fn scan_command(&mut self, command: &[u8], mut rest: Lexer<'_>, depth: u8) {
+        self.changes.work |= Work::of_command(command);
         let effects = match command {
             b"begin" | b"start" if depth == 0 => return self.changes.modes.scan(rest),
             b"do" => return self.scan_do(rest, depth),

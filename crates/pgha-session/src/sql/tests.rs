@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn summary(text: &str) -> Summary {
-    analyze(text.as_bytes(), Dialect::default(), &mut |_| ())
+    analyze(text.as_bytes(), Dialect::default())
 }
 
 #[test]

@@ -12,9 +12,9 @@ pub(crate) use prepared::{PreparedStatements, Statement, significant};
 pub(crate) use settings::Parameters;
 
 use crate::batch::{Batch, Response};
-use crate::functions::{Calls, Functions};
+use crate::functions::Functions;
 use crate::reason::EndReason;
-use crate::sql::{Changes, Effects, Kind, Summary, analyze};
+use crate::sql::{Calls, Changes, Effects, Kind, Summary, Work, analyze};
 use crate::wire::{Message, OWN_NAME, Writer};
 use settings::Settings;
 
@@ -59,6 +59,8 @@ pub(crate) struct State {
     held: Effects,
     /// What the open transaction may have done.
     pub(crate) uncommitted: Effects,
+    pub(crate) work: Work,
+    transaction_calls: Calls,
     /// What earlier transactions may have changed since it was read.
     stale: Effects,
     /// The last attempt to read `stale` failed, and nothing has changed since.
@@ -83,9 +85,8 @@ impl State {
             self.permanent |= Effects::UNTRACKED;
             return Summary::opaque(Kind::Unpredictable, Effects::empty());
         }
-        let summary = analyze(text, self.settings.dialect, &mut |hash| {
-            self.calls.insert(hash);
-        });
+        let summary = analyze(text, self.settings.dialect);
+        self.calls.merge(&summary.changes.calls);
         if !name.is_empty() || summary.changes.effects.contains(Effects::PREPARED) {
             self.executable.merge(&summary.changes);
             self.executable.effects -= Effects::PREPARED | Effects::EXECUTE;
@@ -96,6 +97,8 @@ impl State {
     /// Records what a statement that is being sent may change.
     pub(crate) fn note(&mut self, changes: &Changes) {
         self.has_run = true;
+        self.work |= changes.work;
+        self.transaction_calls.merge(&changes.calls);
         let mut effects = self.resolve(changes.effects);
         for name in &changes.names {
             effects |= self.settings.track(name);
@@ -138,8 +141,17 @@ impl State {
 
     /// Marks the changes of the open transaction as possibly permanent.
     pub(crate) fn end_transaction(&mut self) {
-        let effects = std::mem::take(&mut self.uncommitted);
-        self.mark_stale(effects);
+        self.mark_stale(self.uncommitted);
+        self.forget_transaction();
+    }
+
+    pub(crate) fn forget_transaction(&mut self) {
+        (self.uncommitted, self.work, self.transaction_calls) = Default::default();
+    }
+
+    /// See [`Summary::is_plain_read`].
+    pub(crate) const fn has_only_plain_reads(&self) -> bool {
+        self.uncommitted.is_empty() && Work::TABLES.contains(self.work)
     }
 
     /// Like [`Self::end_transaction`], once the server has reported all of its settings.
@@ -199,6 +211,7 @@ impl State {
     /// Accounts for the functions that may have run. The session cannot move if one of them has an
     /// effect in `unknowable`.
     pub(crate) fn note_functions(&mut self, functions: &Functions, unknowable: Effects) {
+        self.work = functions.total_work(self.work, &self.transaction_calls);
         for function in functions.reachable(&self.calls) {
             // A deferred trigger runs after the setting was read.
             if self.has_unchecked_commits || function.is_implicit {

@@ -47,7 +47,7 @@ impl Statement {
     }
 
     fn from_sql(name: &[u8], text: &[u8], dialect: Dialect) -> Self {
-        let summary = analyze(text, dialect, &mut |_| ());
+        let summary = analyze(text, dialect);
         Self {
             // PostgreSQL keeps the whole query string, which may contain other statements.
             is_unrepeatable: (!summary.is_prepare).into(),

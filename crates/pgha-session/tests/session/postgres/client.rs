@@ -114,6 +114,7 @@ impl Client {
             all @ [_, _, ..] if all.iter().any(ends) => true,
             [Action::Begin | Action::Commit { .. } | Action::Rollback, ..] => false,
             [Action::Utility(_) | Action::Notify | Action::Savepoint] => is_autocommit,
+            [Action::Insert(_) | Action::Show(_)] => false,
             _ => is_autocommit && sent.tag() == b'Q',
         });
         self.request.is_opaque |= is_opaque || self.ledger.open.contains(&Action::Notify);

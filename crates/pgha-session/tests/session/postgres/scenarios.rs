@@ -78,7 +78,7 @@ fn no_result_of_a_lost_autocommit_reaches_the_client() {
     let server = Server::start();
     let mut admin = server.log_in();
     admin.query("CREATE TABLE t (id int)");
-    for request in [extended].map(|it| it("INSERT INTO t VALUES (7) RETURNING id")) {
+    for request in [simple, extended].map(|it| it("INSERT INTO t VALUES (7) RETURNING id")) {
         for steps in 0.. {
             admin.query("DELETE FROM t");
             let mut client = Dialogue::new(&server, Options::default());
@@ -125,6 +125,7 @@ fn durability_is_read_from_the_server() {
             "possible_data_loss",
         ),
         (extended(insert), "possible_data_loss"),
+        (simple(insert), "possible_data_loss"),
         (simple(unchecked), "possible_data_loss"),
         (extended(computed), "idle"),
     ] {
@@ -133,4 +134,54 @@ fn durability_is_read_from_the_server() {
         client.fail_over();
         assert_eq!(client.events, [expected], "{}", requests.escape_ascii());
     }
+}
+
+#[test]
+fn a_plain_read_is_repeated_and_soon_needs_no_extra_round_trip() {
+    let server = Server::start();
+    server.log_in().query("CREATE TABLE t AS SELECT 5 a");
+    let (read, answer) = (
+        "SELECT max(a) FROM t WHERE a IN (5)",
+        "D(5) C(SELECT 1) Z(I)",
+    );
+    let mut client = Dialogue::new(&server, Options::default());
+    for _ in 0..8 {
+        assert_eq!(client.interrupt(&extended(read), 1).unwrap(), answer);
+    }
+    for request in [simple(read), extended(read)] {
+        client.session.receive_from_client(&request);
+        assert_eq!(client.session.for_server(), request);
+        assert_eq!(client.fail_over(), answer);
+    }
+}
+
+#[test]
+fn a_write_that_looks_like_a_read_is_not_repeated() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE TABLE t (a int); CREATE TABLE one AS SELECT 1;
+         CREATE FUNCTION bump(one) RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (1) RETURNING a'");
+    let unknown = "E(08007) Z(I) E(08007)";
+    // Only the transaction ID of the second attempt reveals this call.
+    let mut client = Dialogue::new(&server, Options::default());
+    assert_eq!(
+        client
+            .interrupt(&simple("SELECT one.bump FROM one"), 1)
+            .unwrap(),
+        unknown
+    );
+    assert_eq!(admin.query("DELETE FROM t RETURNING a"), [1]);
+
+    // A second attempt would not write.
+    admin.query("CREATE VIEW once AS SELECT bump(one) FROM one WHERE NOT EXISTS (TABLE t)");
+    let mut client = Dialogue::new(&server, Options::default());
+    assert_eq!(client.interrupt(&simple("TABLE once"), 1).unwrap(), unknown);
+    let mut client = Dialogue::new(&server, Options::default());
+    client.request(&extended("TABLE once").repeat(10));
+    assert_eq!(admin.query("DELETE FROM t RETURNING a"), [1]);
+    assert_eq!(
+        client.interrupt(&extended("TABLE once"), 1).unwrap(),
+        "E(40001) Z(I)"
+    );
+    assert_eq!(admin.query("TABLE t"), []);
 }

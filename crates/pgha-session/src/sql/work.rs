@@ -1,0 +1,89 @@
+//! What a statement may do besides changing its session. That decides whether it may run again.
+
+use super::lexer::Token;
+
+bitflags::bitflags! {
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub(crate) struct Work: u8 {
+        /// Reads tables, and so may run the functions of views and policies.
+        const TABLES = 1;
+        /// Calls a function that is not known to be harmless.
+        const CALL = 1 << 1;
+        const WRITE = 1 << 2;
+        /// Takes an advisory lock or an explicit table lock.
+        const LOCK = 1 << 3;
+        /// Has an effect that a rollback does not undo.
+        const EXTERNAL = 1 << 4;
+        /// Runs code that is not understood, or that was lost with the DDL of its transaction.
+        const UNKNOWN = 1 << 5;
+    }
+}
+
+/// Keywords and built-in functions that often precede a parenthesis in a query. Sorted.
+#[rustfmt::skip]
+const HARMLESS: &[&[u8]] = &[
+    b"abs", b"all", b"and", b"any", b"array", b"array_agg", b"array_to_json", b"as", b"avg",
+    b"between", b"bool_and", b"bool_or", b"by", b"case", b"cast", b"char", b"coalesce", b"concat",
+    b"count", b"current_database", b"current_schema", b"current_setting", b"date_part",
+    b"date_trunc", b"decimal", b"dense_rank", b"distinct", b"else", b"except", b"exists",
+    b"extract", b"filter", b"from", b"greatest", b"group", b"having", b"ilike", b"in", b"intersect",
+    b"join", b"json_agg", b"json_build_array", b"json_build_object", b"jsonb_agg",
+    b"jsonb_build_array", b"jsonb_build_object", b"lateral", b"least", b"length", b"like", b"limit",
+    b"lower", b"materialized", b"max", b"min", b"not", b"now", b"nullif", b"numeric", b"offset",
+    b"on", b"or", b"over", b"rank", b"round", b"row", b"row_number", b"row_to_json", b"select",
+    b"some", b"string_agg", b"substring", b"sum", b"then", b"to_char", b"to_json", b"to_jsonb",
+    b"trim", b"union", b"unnest", b"upper", b"using", b"values", b"varchar", b"version", b"when",
+    b"where",
+];
+
+/// By the beginning of a built-in function's name.
+#[rustfmt::skip]
+const FUNCTIONS: [(Work, &[&str]); 3] = [
+    (Work::LOCK, &["pg_advisory_", "pg_try_advisory_"]),
+    (Work::EXTERNAL, &[
+        "dblink", "lo_export", "lo_import", "pg_backup_", "pg_cancel_backend", "pg_copy_",
+        "pg_create_", "pg_drop_", "pg_export_snapshot", "pg_file_", "pg_log", "pg_promote",
+        "pg_reload_conf", "pg_replication_", "pg_rotate_logfile", "pg_stat_reset",
+        "pg_stat_statements_reset", "pg_switch_wal", "pg_terminate_backend", "pg_wal_replay_",
+        "setval",
+    ]),
+    (Work::WRITE, &["lo_", "lowrite", "nextval", "pg_notify"]),
+];
+
+impl Work {
+    pub(crate) const fn only_reads(self) -> bool {
+        Self::TABLES.union(Self::CALL).contains(self)
+    }
+
+    /// For the first word of a statement.
+    pub(super) fn of_command(word: &[u8]) -> Self {
+        match word {
+            b"lock" => Self::LOCK,
+            b"create" | b"alter" | b"drop" | b"import" | b"refresh" => Self::UNKNOWN,
+            b"copy" | b"truncate" | b"notify" | b"listen" | b"explain" | b"grant" | b"revoke"
+            | b"comment" => Self::WRITE,
+            _ => Self::empty(),
+        }
+    }
+
+    pub(super) fn of_word(word: &[u8], previous: Token<'_>, is_plpgsql: bool) -> Self {
+        match word {
+            b"from" | b"table" => Self::TABLES,
+            b"insert" | b"update" | b"delete" | b"merge" => Self::WRITE,
+            b"into" if !is_plpgsql => Self::WRITE,
+            b"share" if previous.is_any(&["for", "key"]) => Self::WRITE,
+            _ => Self::empty(),
+        }
+    }
+
+    pub(super) fn of_call(name: &[u8]) -> Self {
+        if HARMLESS.binary_search(&name).is_ok() {
+            return Self::empty();
+        }
+        let matches = |prefix: &&str| name.starts_with(prefix.as_bytes());
+        let known = FUNCTIONS
+            .iter()
+            .find(|(_, names)| names.iter().any(matches));
+        known.map_or(Self::CALL, |(work, _)| *work)
+    }
+}
