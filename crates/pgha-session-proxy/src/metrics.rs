@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use pgha_core::drill::SessionCounts;
-use pgha_session::{EndReason, KeepReason};
+use pgha_session::{EndReason, KeepReason, ReplayOutcome};
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts};
@@ -18,6 +18,7 @@ pub struct Metrics {
     pub(crate) held: IntGauge,
     kept: IntCounterVec,
     ended: IntCounterVec,
+    replays: IntCounterVec,
 }
 
 impl Metrics {
@@ -39,19 +40,30 @@ impl Metrics {
                 "pgha_proxy_sessions_ended_total",
                 "Sessions that could not continue.",
             )?,
+            replays: IntCounterVec::new(
+                Opts::new(
+                    "pgha_proxy_replays_total",
+                    "Lost transactions, by the outcome of their replay.",
+                ),
+                &["outcome"],
+            )?,
         };
         // Creates every series, so that the first increase is visible.
         metrics.counts();
+        for outcome in ReplayOutcome::ALL {
+            metrics.replays(*outcome);
+        }
         Ok(metrics)
     }
 
     pub fn collect(&self) -> Vec<MetricFamily> {
-        let all: [&dyn Collector; 5] = [
+        let all: [&dyn Collector; 6] = [
             &self.sessions,
             &self.sessions_total,
             &self.held,
             &self.kept,
             &self.ended,
+            &self.replays,
         ];
         all.into_iter().flat_map(Collector::collect).collect()
     }
@@ -62,6 +74,10 @@ impl Metrics {
 
     pub(crate) fn ended(&self, reason: EndReason) -> IntCounter {
         self.ended.with_label_values(&[reason.code()])
+    }
+
+    pub(crate) fn replays(&self, outcome: ReplayOutcome) -> IntCounter {
+        self.replays.with_label_values(&[outcome.code()])
     }
 
     pub(crate) fn counts(&self) -> SessionCounts {
@@ -84,8 +100,15 @@ impl Metrics {
             .iter()
             .map(|it| (it.code(), self.ended(*it), 0))
             .collect();
+        let mut replays: Vec<_> = ReplayOutcome::ALL
+            .iter()
+            .map(|it| (it.code(), self.replays(*it), 0))
+            .collect();
         loop {
             tokio::time::sleep(LOG_INTERVAL).await;
+            if let Some(replays) = increase(&mut replays) {
+                tracing::info!("transactions to replay: {replays}");
+            }
             let increases = [increase(&mut kept), increase(&mut ended)];
             if increases != [None, None] {
                 let [kept, ended] = increases.map(|it| it.unwrap_or_else(|| "0".to_owned()));

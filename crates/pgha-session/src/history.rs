@@ -52,6 +52,7 @@ pub(crate) enum Verdict {
     Descends {
         may_have_lost: bool,
         xids: XidRange,
+        allows_replay: bool,
     },
 }
 
@@ -143,11 +144,12 @@ impl History {
             lost_from: u64::MAX,
             is_exact: true,
         };
-        let mut may_have_lost = false;
+        let (mut may_have_lost, mut allows_replay) = (false, true);
         if old.server == new {
             return Verdict::Descends {
                 may_have_lost,
                 xids,
+                allows_replay,
             };
         }
         let Some(mut epoch) = self.epoch_of(old.server) else {
@@ -162,6 +164,7 @@ impl History {
             let Some(change) = self.changes.get(&epoch) else {
                 return Verdict::Unrelated;
             };
+            allows_replay &= change.allows_replay;
             may_have_lost |= !self.keeps(change, old);
             if change.retained != Retained::All {
                 xids.lost_from = xids.lost_from.min(change.first_xid.unwrap_or(u64::MAX));
@@ -182,6 +185,7 @@ impl History {
             true => Verdict::Descends {
                 may_have_lost,
                 xids,
+                allows_replay,
             },
             false => Verdict::Wait,
         }

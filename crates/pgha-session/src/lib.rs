@@ -3,7 +3,8 @@
 //! [`Session`] is a state machine without sockets or a clock: bytes and events go in, and bytes and
 //! a [`Need`] come out. It upholds guarantee P16:
 //!
-//! - A request that may have written is never sent again.
+//! - A write is never committed twice.
+//! - A replayed transaction continues only if the client would have received the same results.
 //! - The outcome of a commit is reported only if it is certain.
 //! - A session continues only with all of its state, on a server that has everything that the
 //!   session wrote or read.
@@ -13,6 +14,7 @@ mod functions;
 mod history;
 mod login;
 mod reason;
+mod recording;
 mod relay;
 mod scram;
 mod session;
@@ -23,5 +25,5 @@ mod wire;
 pub use functions::Functions;
 pub use history::History;
 pub use login::Encryption;
-pub use reason::{EndReason, KeepReason};
+pub use reason::{EndReason, KeepReason, ReplayOutcome};
 pub use session::{Event, Leave, Need, Options, Session};

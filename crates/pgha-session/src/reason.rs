@@ -60,11 +60,18 @@ pub enum KeepReason {
     RolledBack,
     /// Its commit was in flight, and had succeeded.
     Committed,
+    /// Its transaction was lost, and ran again with the same results.
+    Replayed,
 }
 
 impl KeepReason {
     /// Every reason.
-    pub const ALL: &[Self] = &[Self::Idle, Self::RolledBack, Self::Committed];
+    pub const ALL: &[Self] = &[
+        Self::Idle,
+        Self::RolledBack,
+        Self::Committed,
+        Self::Replayed,
+    ];
 
     /// The label in metrics.
     pub const fn code(self) -> &'static str {
@@ -72,6 +79,60 @@ impl KeepReason {
             Self::Idle => "idle",
             Self::RolledBack => "rolled_back",
             Self::Committed => "committed",
+            Self::Replayed => "replayed",
+        }
+    }
+}
+
+/// What became of a lost transaction with replay enabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplayOutcome {
+    /// It ran again, with the results that the client had received.
+    Succeeded,
+    /// It ran again, and was rolled back because a result differed.
+    DifferentResult,
+    /// A cancel request, a timeout or another failure came in between.
+    Interrupted,
+    /// Its requests exceeded 1 MiB.
+    TooLarge,
+    /// It may have held an advisory lock or an explicit table lock.
+    Lock,
+    /// It may have had an effect that a rollback does not undo.
+    ExternalEffect,
+    /// It ran DDL, or code that the proxy does not understand.
+    UnknownEffect,
+    /// It was chained, shared a request with another one, or was being rolled back.
+    NotRecorded,
+    /// An operator restored the data or forced the promotion, or a member is too old to say.
+    Forced,
+}
+
+impl ReplayOutcome {
+    /// Every outcome.
+    pub const ALL: &[Self] = &[
+        Self::Succeeded,
+        Self::DifferentResult,
+        Self::Interrupted,
+        Self::TooLarge,
+        Self::Lock,
+        Self::ExternalEffect,
+        Self::UnknownEffect,
+        Self::NotRecorded,
+        Self::Forced,
+    ];
+
+    /// The label in metrics and the log.
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Succeeded => "succeeded",
+            Self::DifferentResult => "different_result",
+            Self::Interrupted => "interrupted",
+            Self::TooLarge => "too_large",
+            Self::Lock => "lock",
+            Self::ExternalEffect => "external_effect",
+            Self::UnknownEffect => "unknown_effect",
+            Self::NotRecorded => "not_recorded",
+            Self::Forced => "forced",
         }
     }
 }

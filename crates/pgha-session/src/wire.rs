@@ -162,6 +162,10 @@ impl Reader {
         to.raw(&std::mem::take(&mut self.buffer));
     }
 
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.buffer
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
@@ -215,6 +219,12 @@ impl Writer {
 
     pub(crate) fn advance(&mut self, count: usize) {
         advance(&mut self.0, count);
+    }
+
+    pub(crate) fn split_off(&mut self, start: usize) -> Vec<u8> {
+        let rest = self.0[start..].to_vec();
+        self.0.truncate(start);
+        rest
     }
 
     pub(crate) fn is_full(&self) -> bool {

@@ -125,9 +125,7 @@ impl Driver {
                 _ = self.view.changed() => {}
                 Some(request) = async { established?.cancels.recv().await } => self.cancel(request).await,
                 () = self.sockets.transfer(&mut self.session) => {}
-                Some(()) = async { sleep(deadline?.since(now())).await; Some(()) } => {
-                    self.session.end(EndReason::Timeout);
-                }
+                Some(()) = async { sleep(deadline?.since(now())).await; Some(()) } => self.time_out(),
                 Some(done) = async { Some(task?.1.as_mut().await) } => {
                     running = None;
                     self.complete(done);
@@ -149,6 +147,15 @@ impl Driver {
         }
         self.sockets.flush(&self.session).await;
         self.sockets.client
+    }
+
+    fn time_out(&mut self) {
+        if self.session.is_replaying() {
+            self.session.cancel_replay();
+            self.search = None;
+        } else {
+            self.session.end(EndReason::Timeout);
+        }
     }
 
     async fn cancel(&mut self, request: CancelRequest) {
@@ -181,6 +188,7 @@ impl Driver {
                         *entry = Some((since, functions));
                     }
                 }
+                Event::Replay(outcome) => metrics.replays(outcome).inc(),
                 Event::Kept(reason) => {
                     metrics.kept(reason).inc();
                     self.search = None;

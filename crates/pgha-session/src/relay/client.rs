@@ -320,6 +320,11 @@ impl Relay {
             _ => is_simple && status == Status::Idle && self.transaction.has_work,
         };
         let is_read = is_autocommit && summary.is_plain_read();
+        if may_commit_unseen && self.holds_commits {
+            return Err(Handled::Held);
+        }
+        self.transaction.is_recorded &=
+            (is_read || !may_commit_unseen) && summary.kind != Kind::Rollback;
         if may_commit_unseen {
             let is_only_read = is_read && self.is_idle() && !self.is_repeating;
             self.request.doubt = Some(if is_only_read {

@@ -40,6 +40,9 @@ impl Relay {
             self.request.doubt = Some(Doubt::Unknown);
             return Err(Handled::Refused(EndReason::CommitUnknown));
         }
+        if self.holds_commits {
+            return Err(Handled::Held);
+        }
         if self.status == Status::Idle && self.state.has_only_plain_reads() {
             match self.transaction.xid {
                 Some(_) => self.has_hidden_writes = Some(true),

@@ -3,7 +3,7 @@
 use super::{Doubt, Failure, Pending, Relay, Request, Status, Transaction};
 use crate::reason::{EndReason, KeepReason};
 use crate::sql::Modes;
-use crate::wire::{Message, Reader, Writer};
+use crate::wire::{Message, Writer};
 
 impl Relay {
     /// Gives the client the responses to a commit that turned out to have succeeded.
@@ -63,8 +63,8 @@ impl Relay {
     }
 
     /// Fails whatever was in progress, which is known not to have committed. A request that had no
-    /// effect goes back into `input` instead.
-    pub(crate) fn roll_back(&mut self, input: &mut Reader, to: &mut Writer) -> KeepReason {
+    /// effect goes into `repeated` instead.
+    pub(crate) fn roll_back(&mut self, repeated: &mut Vec<u8>, to: &mut Writer) -> KeepReason {
         if self.request.is_local {
             return KeepReason::Idle;
         }
@@ -111,7 +111,7 @@ impl Relay {
         if !request.is_unrepeatable {
             self.is_repeating |= !request.messages.is_empty();
             self.must_not_write |= request.doubt == Some(Doubt::Read);
-            input.unread(&request.messages);
+            *repeated = request.messages;
         } else {
             if fails && is_waiting {
                 Failure::RolledBack.write(to);

@@ -9,6 +9,7 @@ mod client;
 mod commit;
 mod convert;
 mod interrupt;
+mod rewind;
 mod server;
 mod withhold;
 
@@ -192,6 +193,8 @@ struct Transaction {
     /// It was lost, and the client has not received the error yet.
     owes_error: bool,
     modes: Modes,
+    /// The recording of the session has this transaction from its start, and no other.
+    is_recorded: bool,
     portals: BTreeMap<Vec<u8>, Arc<Statement>>,
 }
 
@@ -212,6 +215,8 @@ pub(crate) struct Relay {
     is_repeating: bool,
     /// It was [`Doubt::Read`], so a write would show that its first attempt may have committed.
     must_not_write: bool,
+    /// A replay has yet to reproduce what the client has received.
+    pub(crate) holds_commits: bool,
     /// How many plain reads were held for their ID, and had none.
     held_reads: u8,
     /// Whether plain reads may write in this database. `None` until the server was asked.

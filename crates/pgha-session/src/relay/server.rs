@@ -94,6 +94,12 @@ impl Relay {
             }),
             (Pending::Query(summary), b'C') => {
                 self.complete_statement(&Arc::clone(summary), body.string());
+                // A simple query commits before its CommandComplete.
+                self.request.is_settled |= self
+                    .request
+                    .doubt
+                    .take_if(|it| *it == Doubt::Read)
+                    .is_some();
                 return Ok(());
             }
             (Pending::Execute(summary), b'C') => {

@@ -22,6 +22,8 @@ impl Relay {
         let front = self.pending.front();
         let may_withhold = match (front, next.tag()) {
             _ if next.missing > 0 || self.request.flushed > 0 => false,
+            // The client already has these.
+            _ if self.holds_commits => false,
             // PostgreSQL empties its buffer for these.
             (_, b'E' | b'G' | b'Z') | (Some(Pending::Execute(_)), b'N') => false,
             (Some(Pending::Execute(it)), _) => !it.opens_block && !it.kind.ends_transaction(),

@@ -56,7 +56,7 @@ impl Session {
                 && self.out.client.is_full())
     }
 
-    const fn has_connection(&self) -> bool {
+    pub(super) const fn has_connection(&self) -> bool {
         !matches!(
             self.phase,
             Phase::Disconnected | Phase::Terminated(_) | Phase::Closed
@@ -163,7 +163,7 @@ impl Session {
         if self.is_client_gone {
             let has_more = matches!(self.input.peek(), Ok(Some(next)) if next.tag() != b'X');
             // A client that gave up on a held statement may already be retrying it elsewhere.
-            if !(has_more || self.relay.owes_sync()) || !self.is_attached() {
+            if !(has_more || self.relay.owes_sync()) || !self.is_attached() || self.is_replaying() {
                 self.close();
             }
         }
@@ -171,7 +171,9 @@ impl Session {
 
     /// Returns true if it has consumed a message.
     fn process_server_message(&mut self) -> bool {
+        let start = self.out.client.bytes().len();
         self.connection.input.continue_message(&mut self.out.client);
+        self.record_responses(start);
         let message = match self.connection.input.peek() {
             _ if matches!(self.phase, Phase::Passing) => return false,
             Ok(Some(message)) => message,
@@ -195,6 +197,7 @@ impl Session {
                 closing,
             );
         }
+        let start = self.out.client.bytes().len();
         match self.relay.handle_server(message, &mut self.out.client) {
             Ok(is_forwarded) => {
                 if is_forwarded {
@@ -204,6 +207,7 @@ impl Session {
                 self.connection.input.consume(is_forwarded);
                 self.connection.is_congested = self.relay.is_busy()
                     && (self.connection.is_congested || self.out.client.is_full());
+                self.record_responses(start);
             }
             Err(reason) => {
                 let detail = (message.tag() == b'E').then(|| message.error_text());
@@ -259,6 +263,9 @@ impl Session {
         {
             self.end(reason);
         }
+        if self.is_replaying() {
+            return self.continue_replay();
+        }
         if self.relay.is_idle() && !self.input.is_forwarding() {
             self.act_while_idle();
         }
@@ -270,11 +277,19 @@ impl Session {
                 }
             }
             Ok(Some(message)) if can_answer => {
+                if self.options.replays && self.relay.is_idle() {
+                    self.recording = Some(Box::new(self.relay.start_recording()));
+                }
+                let start = self.out.client.bytes().len();
                 match self.relay.handle_client(message, &mut self.out) {
                     Handled::Held => {}
                     Handled::Refused(reason) => self.end(reason),
                     handled => {
+                        if let Some(recording) = &mut self.recording {
+                            recording.add_request(message);
+                        }
                         self.input.consume(handled == Handled::Forwarded);
+                        self.record_responses(start);
                         return true;
                     }
                 }

@@ -2,6 +2,7 @@
 
 mod connect;
 mod forward;
+mod replay;
 mod restore;
 
 use std::collections::VecDeque;
@@ -13,11 +14,13 @@ use pgha_core::{Lsn, Mono};
 use crate::batch::Batch;
 use crate::functions::Functions;
 use crate::login::{Credentials, Login};
-use crate::reason::{EndReason, KeepReason};
+use crate::reason::{EndReason, KeepReason, ReplayOutcome};
+use crate::recording::Recording;
 use crate::relay::Relay;
 use crate::sql::Effects;
 use crate::state::Parameters;
 use crate::wire::{Output, Reader, Writer};
+use replay::Replay;
 
 /// The proxy's options that affect a session.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,6 +31,8 @@ pub struct Options {
     pub falls_back_to_plaintext: bool,
     /// Assume that functions leave no session state that matters.
     pub trusts_functions: bool,
+    /// Run a lost transaction again.
+    pub replays: bool,
     /// Move to a new connection at every idle point, for testing.
     pub always_reconnects: bool,
 }
@@ -67,6 +72,8 @@ pub enum Event {
     ReadFunctions(Arc<Functions>),
     /// The session continues on a new connection.
     Kept(KeepReason),
+    /// A lost transaction was replayed, or was not.
+    Replay(ReplayOutcome),
     /// The session was terminated. The text is a detail, and may be empty.
     Ended(EndReason, String),
 }
@@ -115,6 +122,8 @@ struct Connection {
     /// It has the session's state, and serves the client.
     is_attached: bool,
     has_answered: bool,
+    /// Whether the changes that led to this server allow a replay.
+    allows_replay: bool,
     leave: Option<Leave>,
     /// See [`Session::set_grace`].
     has_grace: bool,
@@ -143,6 +152,8 @@ pub struct Session {
     out: Output,
     connection: Connection,
     relay: Relay,
+    recording: Option<Box<Recording>>,
+    replay: Option<Box<Replay>>,
     /// The server that has everything that the session wrote and read.
     home: Option<ServerId>,
     /// The connection to `home` broke, so its backend may have been terminated or may still run.
@@ -174,6 +185,8 @@ impl Session {
             out: Output::default(),
             connection: Connection::default(),
             relay: Relay::default(),
+            recording: None,
+            replay: None,
             home: None,
             is_interrupted: false,
             has_foreign_tables: false,
@@ -245,7 +258,7 @@ impl Session {
 
     /// Whether the client waits for a response.
     pub fn is_client_waiting(&self) -> bool {
-        !self.input.is_empty() || self.relay.is_busy()
+        !self.input.is_empty() || self.relay.is_busy() || self.is_replaying()
     }
 
     /// When the last response for the client arrived.
@@ -273,6 +286,10 @@ impl Session {
 
     /// Handles a cancel request. Returns the key to send to the server, if the statement is there.
     pub fn cancel(&mut self) -> Option<&[u8]> {
+        self.cancel_replay();
+        if let Some(recording) = self.recording.as_mut().filter(|_| self.relay.is_busy()) {
+            **recording = Recording::refused(ReplayOutcome::Interrupted);
+        }
         let is_passing = matches!(self.phase, Phase::Passing);
         if self.is_attached() && (self.relay.forward_cancel() || is_passing) {
             return Some(&self.connection.cancel_key);
@@ -312,6 +329,10 @@ _ => std::mem::take(&mut self.last_error),
             // A member's own refusal starts the same way.
             const PREFIX: &str = "pgha cannot serve this connection now: ";
             return self.refuse("57P03", &[PREFIX, why.trim_start_matches(PREFIX)].concat());
+        }
+        if self.replay.take().is_some() {
+            self.events
+                .push_back(Event::Replay(ReplayOutcome::Interrupted));
         }
         // An error in the middle of a message would be read as its content.
         if !self.connection.input.is_forwarding() && !matches!(self.phase, Phase::Passing) {

@@ -6,7 +6,7 @@ use super::{Event, Phase, Question, Session};
 use crate::batch::{Batch, Response};
 use crate::functions::Functions;
 use crate::history::{Exposure, History, Verdict, XidRange};
-use crate::reason::{EndReason, KeepReason};
+use crate::reason::{EndReason, KeepReason, ReplayOutcome};
 use crate::relay::Doubt;
 use crate::sql::Effects;
 use crate::wire::Builtin;
@@ -39,6 +39,7 @@ impl Session {
         if matches!(self.phase, Phase::Passing) {
             return self.close();
         }
+        self.fall_back(ReplayOutcome::Interrupted);
         if self.is_attached() {
             if let Some(reason) = self.obstacle() {
                 return self.end(reason);
@@ -135,7 +136,11 @@ impl Session {
             Verdict::Descends {
                 may_have_lost,
                 xids,
-            } => self.resolve_commit(may_have_lost, xids),
+                allows_replay,
+            } => {
+                self.connection.allows_replay = allows_replay;
+                self.resolve_commit(may_have_lost, xids);
+            }
         }
         self.advance();
     }
@@ -198,13 +203,12 @@ impl Session {
             }
             return self.end(reason);
         }
-        let outcome = self.relay.roll_back(&mut self.input, &mut self.out.client);
-        self.outcome = self.outcome.max(outcome);
+        self.relay.state.has_run = false;
+        self.replay_or_roll_back();
         if let Some(reason) = self.obstacle() {
             return self.end(reason);
         }
         (self.home, self.is_interrupted) = (self.server(), false);
-        self.relay.state.has_run = false;
         let mut batch = self.relay.state.restore(&self.connection.parameters);
         if self.relay.is_in_block() {
             // The server then rejects the rest of the transaction, as after any error.
@@ -227,6 +231,10 @@ impl Session {
         match self.relay.state.confirm(state) {
             Ok(()) if last.status == expected => {
                 self.attach(Phase::Relaying);
+                if self.is_replaying() {
+                    // The client may have received nothing.
+                    return self.record_responses(self.out.client.bytes().len());
+                }
                 self.events
                     .push_back(Event::Kept(std::mem::take(&mut self.outcome)));
             }

@@ -51,7 +51,7 @@ const PREPARED: &[u8] = b"/* pgha proxy */ SELECT 'prepared', name, \
 const ANY_SETTINGS: Effects = Effects::NAMED_SETTINGS.union(Effects::SETTINGS);
 const SURVIVES_ROLLBACK: Effects = Effects::ADVISORY_LOCKS.union(Effects::PREPARED);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct State {
     settings: Settings,
     pub(crate) prepared: PreparedStatements,
@@ -147,6 +147,17 @@ impl State {
 
     pub(crate) fn forget_transaction(&mut self) {
         (self.uncommitted, self.work, self.transaction_calls) = Default::default();
+    }
+
+    /// The state before the open transaction, which began with the statements in `prepared`.
+    pub(crate) fn rewound(&self, prepared: PreparedStatements) -> Self {
+        let mut state = Self {
+            prepared,
+            ..self.clone()
+        };
+        state.forget_transaction();
+        state.settings.rewind();
+        state
     }
 
     /// See [`Summary::is_plain_read`].

@@ -44,7 +44,7 @@ const SET: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.set_config($1, $2, false
 const SET_IF_DIFFERENT: &[u8] = b"/* pgha proxy */ SELECT pg_catalog.set_config($1, $2, false) \
     WHERE (pg_catalog.current_setting($1, true) OPERATOR(pg_catalog.=) $2) IS NOT TRUE";
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Settings {
     /// By lowercase name. A custom setting has no value until it is read.
     values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -107,6 +107,15 @@ impl Settings {
             }
         }
         effects
+    }
+
+    /// Forgets what the open transaction has reported and named.
+    pub(super) fn rewind(&mut self) {
+        for (name, before) in std::mem::take(&mut self.replaced) {
+            self.report(&name, &before);
+        }
+        self.replaced.clear();
+        self.values.retain(|_, value| value.is_some());
     }
 
     /// Reads the known settings, or only those that [`BUILT_IN`] does not show.

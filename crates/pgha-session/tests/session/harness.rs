@@ -188,6 +188,7 @@ pub(crate) fn run(bytes: &[u8]) -> Vec<Event> {
     let mut rig = Rig::new(Options {
         trusts_functions: flags & 1 != 0,
         always_reconnects: flags & 2 != 0,
+        replays: flags & 4 != 0,
         ..Options::default()
     });
     while !input.0.is_empty() && rig.session.need() != Need::Close {

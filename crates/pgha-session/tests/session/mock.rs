@@ -12,6 +12,7 @@ const YEAR_2000_MICROS: i64 = 946_684_800_000_000;
 #[derive(Default)]
 pub(crate) struct Cluster {
     pub(crate) history: History,
+    pub(crate) is_forced: bool,
     epoch: u64,
 }
 
@@ -37,7 +38,7 @@ impl Cluster {
                 retained,
                 wal_end: None,
                 first_xid,
-                allows_replay: true,
+                allows_replay: !self.is_forced,
             }],
             ..MemberStatus::default()
         };

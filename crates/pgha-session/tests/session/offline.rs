@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use pgha_core::Mono;
-use pgha_session::{EndReason, Event, Leave, Need, Options, Session};
+use pgha_session::{EndReason, Event, KeepReason, Leave, Need, Options, Session};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -65,7 +65,7 @@ fn arbitrary_input_causes_no_panic_or_endless_exchange() {
         restores.update(|sum| {
             sum + events
                 .iter()
-                .filter(|it| matches!(it, Event::Kept(_)))
+                .filter(|it| matches!(it, Event::Kept(KeepReason::Replayed)))
                 .count()
         });
         Ok(())
@@ -73,7 +73,7 @@ fn arbitrary_input_causes_no_panic_or_endless_exchange() {
     result.unwrap();
     assert!(
         restores.get() > 0,
-        "the mock server cannot restore a session"
+        "the mock server cannot restore a session and replay its transaction"
     );
 }
 

@@ -17,6 +17,10 @@ pub(super) struct SessionArgs {
     /// the Unix socket without TLS, and the proxy logs in with their passwords.
     #[arg(long, env = "PGHA_KEEP_SESSIONS", value_parser = BoolishValueParser::new())]
     pub(super) keep_sessions: bool,
+    /// Run a transaction again if it was lost with its server, and continue if the application has
+    /// seen the same results.
+    #[arg(long, env = "PGHA_REPLAY", value_parser = BoolishValueParser::new(), requires = "keep_sessions")]
+    replay: bool,
     /// TLS mode for the connections to PostgreSQL, as in libpq. The default is prefer, or
     /// verify-full with --sslrootcert.
     #[arg(
@@ -88,6 +92,7 @@ impl SessionArgs {
                 requires_channel_binding: self.require_channel_binding,
                 falls_back_to_plaintext: self.sslmode() == SslMode::Prefer,
                 trusts_functions: self.trust_functions,
+                replays: self.replay,
                 always_reconnects: self.test_reconnect,
             },
             tls: self.tls()?,

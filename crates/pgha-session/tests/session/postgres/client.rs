@@ -86,6 +86,7 @@ impl Client {
             b'S' if text.starts_with(REPORTED) => {
                 self.reported = text.split('\0').nth(1).map(Into::into);
             }
+            b'S' if text.starts_with("TimeZone") => {}
             b'N' => {}
             b'E' if field('V') == Some("FATAL") => self.is_terminated = true,
             b'E' => self.handle_error(field('C').unwrap()),

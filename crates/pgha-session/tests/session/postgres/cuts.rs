@@ -170,3 +170,31 @@ fn a_restore_can_be_cut_at_any_message() {
     );
     assert_eq!(distinct(&outcomes), RESOLVED);
 }
+
+#[test]
+fn with_replay_a_cut_at_any_message_changes_no_response() {
+    let mut database = Database::start();
+    let is_replayable =
+        |script: &str| !script.contains("CHAIN") && !script.contains("commit insert");
+    let resolved = SCRIPTS
+        .iter()
+        .filter(|it| it.1 == RESOLVED && is_replayable(it.0));
+    for script in resolved
+        .map(|it| it.0)
+        .chain(["BEGIN . LOCAL . INSERT . FAIL . ROLLBACK"])
+    {
+        let expected = database.run_directly(script);
+        for step in 0.. {
+            let plan = Plan {
+                faults: vec![(step, Fault::LostCommit)],
+                replays: true,
+                ..Plan::default()
+            };
+            let report = database.run(script, plan);
+            assert_eq!(report.responses, expected, "{script}: step {step}");
+            if report.has_unused_faults {
+                break;
+            }
+        }
+    }
+}

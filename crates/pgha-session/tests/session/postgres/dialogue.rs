@@ -55,13 +55,21 @@ impl<'a> Dialogue<'a> {
         self.finish()
     }
 
-    /// Sends a request, and loses the server after `steps`. Returns `None` if it was answered before.
-    pub(super) fn interrupt(&mut self, request: &[u8], steps: usize) -> Option<String> {
+    /// Sends a request, and loses the server after `steps`. Returns false if it was answered before.
+    pub(super) fn cut_during(&mut self, request: &[u8], steps: usize) -> bool {
         self.session.receive_from_client(request);
         for _ in 0..steps {
             self.step();
         }
-        self.session.is_client_waiting().then(|| self.fail_over())
+        self.session
+            .is_client_waiting()
+            .then(|| self.cut())
+            .is_some()
+    }
+
+    /// Like [`Self::cut_during`], and returns the responses.
+    pub(super) fn interrupt(&mut self, request: &[u8], steps: usize) -> Option<String> {
+        self.cut_during(request, steps).then(|| self.finish())
     }
 
     /// Loses the server, with whatever has not been exchanged yet.
@@ -131,6 +139,7 @@ impl<'a> Dialogue<'a> {
             match event {
                 Event::Kept(reason) => self.events.push(reason.code()),
                 Event::Ended(reason, _) => self.events.push(reason.code()),
+                Event::Replay(outcome) => self.events.push(outcome.code()),
                 Event::Started(_) | Event::ReadFunctions(_) => {}
             }
         }

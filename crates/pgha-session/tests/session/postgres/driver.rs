@@ -37,6 +37,7 @@ pub(super) struct Plan {
     /// The client does not send while the session is restored or reads its state.
     pub(super) is_client_slow: bool,
     pub(super) always_reconnects: bool,
+    pub(super) replays: bool,
 }
 
 pub(super) struct Report {
@@ -81,6 +82,7 @@ impl Database {
         self.admin.query("DELETE FROM ledger");
         let options = Options {
             always_reconnects: plan.always_reconnects,
+            replays: plan.replays,
             ..Options::default()
         };
         let mut run = Run {
@@ -163,6 +165,7 @@ impl Run<'_> {
             match event {
                 Event::Started(_) => self.is_started = true,
                 Event::ReadFunctions(functions) => self.database.functions = Some(functions),
+                Event::Replay(outcome) => self.trace.push(format!("replay: {outcome:?}")),
                 Event::Kept(reason) => self.outcomes.push(reason.code()),
                 Event::Ended(reason, _) => self.outcomes.push(reason.code()),
             }
@@ -188,7 +191,7 @@ impl Run<'_> {
             return true;
         }
         let chunk = self.plan.chunk.unwrap_or(usize::MAX);
-        let is_busy = !session.is_attached() || session.is_asking();
+        let is_busy = !session.is_attached() || session.is_asking() || session.is_replaying();
         if self.is_started && !(is_busy && self.plan.is_client_slow) {
             self.unsent.extend(self.client.send().unwrap_or_default());
             if !self.unsent.is_empty() {

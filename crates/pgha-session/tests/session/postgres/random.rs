@@ -63,20 +63,24 @@ fn scripts() -> impl Strategy<Value = String> {
 
 fn plans() -> impl Strategy<Value = Plan> {
     let faults = vec((0..45_usize, select(FAULTS)), 1..5);
-    (faults, proptest::option::of(3..80_usize), any::<bool>()).prop_map(
-        |(faults, chunk, is_client_slow)| Plan {
+    (
+        faults,
+        proptest::option::of(3..80_usize),
+        any::<[bool; 2]>(),
+    )
+        .prop_map(|(faults, chunk, [is_client_slow, replays])| Plan {
             faults,
             chunk,
             is_client_slow,
             always_reconnects: false,
-        },
-    )
+            replays,
+        })
 }
 
 #[test]
 fn responses_are_true_for_random_scripts_and_faults() {
     let database = RefCell::new(Database::start());
-    let result = crate::runner(40).run(&(scripts(), plans()), |(script, plan)| {
+    let result = crate::runner(80).run(&(scripts(), plans()), |(script, plan)| {
         let mut database = database.borrow_mut();
         let mut planned = plan.clone();
         planned.faults.retain(|(_, fault)| *fault == Fault::Leave);
@@ -89,7 +93,7 @@ fn responses_are_true_for_random_scripts_and_faults() {
         for outcome in database.run(&script, plan).outcomes {
             match outcome {
                 // The client has checked the reason for an unknown outcome.
-                "idle" | "rolled_back" | "committed" | "commit_unknown" => {}
+                "idle" | "replayed" | "rolled_back" | "committed" | "commit_unknown" => {}
                 "unknown_state" if has_state => {}
                 // A cancel request may end a commit's wait for the standbys.
                 "possible_data_loss" if cancels => {}

@@ -81,6 +81,7 @@ fn statement(word: &str, id: u64) -> (Action, String) {
         ),
         "execute" => (Action::Insert(id), "EXECUTE s(#)"),
         "deallocate" => (Action::Deallocate, "DEALLOCATE s"),
+        "local" => (Action::Other, "SET LOCAL TimeZone = 'Asia/Tokyo'"),
         "fail" => (Action::Other, "SELECT 1 / 0"),
         "violate" => (Action::Other, "INSERT INTO deferred VALUES (1), (1)"),
         "create" => (Action::Other, "CREATE VIEW v AS SELECT 1 a"),

@@ -1,0 +1,156 @@
+//! When a lost transaction runs again, and when it must not.
+
+use pgha_session::Options;
+
+use super::dialogue::{Dialogue, extended, simple};
+use super::server::Server;
+
+fn connect(server: &Server) -> Dialogue<'_> {
+    Dialogue::new(
+        server,
+        Options {
+            replays: true,
+            trusts_functions: true,
+            ..Options::default()
+        },
+    )
+}
+
+/// At each cut, another session deposits money before the replay.
+#[test]
+fn a_transfer_commits_only_with_the_balance_that_its_client_has_read() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE TABLE accounts AS SELECT id, 0 balance FROM generate_series(1, 2) id");
+    let mut outcomes = Vec::new();
+    let read = "SELECT balance FROM accounts WHERE id = 1";
+    for (begin, read, protocol) in [
+        (
+            "BEGIN ISOLATION LEVEL SERIALIZABLE",
+            read,
+            simple as fn(&str) -> _,
+        ),
+        ("BEGIN", &format!("{read} FOR UPDATE"), extended),
+    ] {
+        // The new balance has as many digits, fewer, or more.
+        for deposit in [0, 5, -45, 500] {
+            for steps in 0.. {
+                admin.query("UPDATE accounts SET balance = 50");
+                let mut client = connect(&server);
+                client.run(&[begin, read]);
+                let transfer =
+                    "UPDATE accounts SET balance = CASE id WHEN 1 THEN 49 ELSE balance + 1 END";
+                if !client.cut_during(&[transfer, "COMMIT"].map(protocol).concat(), steps) {
+                    break;
+                }
+                admin.query(&format!(
+                    "UPDATE accounts SET balance = balance + {deposit} WHERE id = 1"
+                ));
+                let moved = i64::from(client.finish().contains("C(COMMIT)"));
+                assert_eq!(
+                    admin.query("SELECT balance FROM accounts ORDER BY id"),
+                    [50 + deposit - moved, 50 + moved].map(|it| it as u64),
+                    "{begin}, step {steps}"
+                );
+                assert!(moved == 1 || deposit != 0);
+                outcomes.extend(&client.events);
+            }
+        }
+    }
+    for outcome in ["succeeded", "different_result", "committed"] {
+        assert!(outcomes.contains(&outcome), "{outcome}");
+    }
+}
+
+#[test]
+fn a_commit_waits_for_results_that_the_replay_does_not_produce() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE TABLE t AS SELECT generate_series(1, 100) a");
+    let mut client = connect(&server);
+    client.run(&["BEGIN", "TABLE t", "INSERT INTO t VALUES (0)", "SELECT 1"]);
+    client.cut_during(&simple("COMMIT"), 0);
+    admin.query("DELETE FROM t");
+    assert_eq!(client.finish(), "E(40001) Z(I)");
+    assert_eq!(admin.query("TABLE t"), []);
+}
+
+#[test]
+fn a_replay_is_attempted_once_and_can_be_cut_at_any_message() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE TABLE t (a int)");
+    for steps in 1.. {
+        let mut client = connect(&server);
+        client.run(&["BEGIN", "INSERT INTO t VALUES (1)", "SELECT 1"]);
+        client.cut_during(&simple("COMMIT"), 0);
+        let Some(answer) = client.interrupt(&[], steps) else {
+            break;
+        };
+        match admin.query("DELETE FROM t RETURNING a")[..] {
+            [] => assert_eq!(answer, "E(40001) Z(I)"),
+            ref rows => assert_eq!((rows, &*answer), (&[1][..], "C(COMMIT) Z(I)")),
+        }
+        assert!(
+            client
+                .events
+                .iter()
+                .filter(|it| **it == "succeeded")
+                .count()
+                <= 1
+        );
+    }
+}
+
+#[test]
+fn transactions_with_other_effects_are_not_replayed() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    admin.query("CREATE EXTENSION \"uuid-ossp\"; CREATE EXTENSION file_fdw;
+         CREATE TABLE t (a serial, b uuid DEFAULT uuid_generate_v4());
+         CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END';
+         CREATE FUNCTION claim() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_xact_lock(1)';
+         CREATE FUNCTION guard() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM claim(); RETURN NULL; END'");
+    let mut client = connect(&server);
+    let check = |client: &mut Dialogue<'_>, sql: &str, expected| {
+        assert!(client.run(&["BEGIN", sql]).ends_with("Z(T)"), "{sql}");
+        client.fail_over();
+        assert_eq!(std::mem::take(&mut client.events)[0], expected, "{sql:.80}");
+        assert_eq!(
+            client.run(&["COMMIT"]) == "E(40001) Z(I)",
+            expected != "succeeded"
+        );
+    };
+    let insert = "INSERT INTO t DEFAULT VALUES";
+    for (sql, expected) in [
+        ("SELECT pg_try_advisory_xact_lock(1)", "lock"),
+        ("SELECT claim()", "lock"),
+        ("LOCK t", "lock"),
+        ("COPY t TO PROGRAM 'cat >/dev/null'", "external_effect"),
+        ("SELECT setval('t_a_seq', 5)", "external_effect"),
+        ("SELECT file_fdw_validator('{}', 0)", "external_effect"),
+        ("SELECT run('SELECT 1')", "unknown_effect"),
+        ("CREATE TABLE u ()", "unknown_effect"),
+        ("COMMIT AND CHAIN", "not_recorded"),
+        (&format!("SELECT 1{}", " ".repeat(1 << 20)), "too_large"),
+        ("SELECT now()", "different_result"),
+        (
+            "INSERT INTO t DEFAULT VALUES RETURNING a",
+            "different_result",
+        ),
+        ("SELECT repeat('x', 3000000)", "succeeded"),
+        (insert, "succeeded"),
+    ] {
+        check(&mut client, sql, expected);
+    }
+    admin.query("CREATE TRIGGER guard AFTER INSERT ON t EXECUTE FUNCTION guard()");
+    check(&mut client, insert, "lock");
+    check(&mut client, "TABLE t", "succeeded");
+    admin.query(
+        "CREATE SERVER files FOREIGN DATA WRAPPER file_fdw;
+         CREATE FOREIGN TABLE f (a text) SERVER files OPTIONS (program 'true')",
+    );
+    check(&mut client, "TABLE f", "external_effect");
+    client.cluster.is_forced = true;
+    check(&mut client, "SELECT 1", "forced");
+}
