@@ -19,6 +19,8 @@ use crate::view::View;
 /// How many sessions move at a time. All at once would starve the new primary.
 const MOVING_IDLE_MAX: usize = 32;
 const MOVING_WAITING_MAX: usize = 32;
+/// Logins take the CPU time that the active sessions need right after a failover.
+const RESTORING_IDLE_MAX: usize = 8;
 /// Fewer leave ahead of a switchover, because the other sessions still need the primary.
 const LEAVING_EARLY_MAX: usize = 4;
 const CACHE_ENTRIES_MAX: usize = 256;
@@ -65,6 +67,7 @@ pub(crate) struct Shared {
     pub(crate) idle_turns: Arc<Semaphore>,
     pub(crate) waiting_turns: Arc<Semaphore>,
     pub(crate) early_turns: Arc<Semaphore>,
+    pub(crate) restore_turns: Arc<Semaphore>,
     pub(crate) functions: Cache<DatabaseKey, Arc<Functions>>,
     /// Whether a server is shutting down.
     pub(crate) shutdowns: Cache<ServerId, bool>,
@@ -89,9 +92,15 @@ impl Shared {
             idle_turns: Arc::new(Semaphore::new(MOVING_IDLE_MAX)),
             waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
             early_turns: Arc::new(Semaphore::new(LEAVING_EARLY_MAX)),
+            restore_turns: Arc::new(Semaphore::new(RESTORING_IDLE_MAX)),
             functions: Cache(Mutex::default()),
             shutdowns: Cache(Mutex::default()),
         }
+    }
+
+    /// Whether a session whose client waits is moving.
+    pub(crate) fn has_urgent_moves(&self) -> bool {
+        self.waiting_turns.available_permits() < MOVING_WAITING_MAX
     }
 
     /// Logs a warning that every session may have, unless one was logged recently.

@@ -125,7 +125,8 @@ impl Driver {
         match self.turn.is_some() || self.established.is_none() {
             true => task,
             false if self.session.is_client_waiting() => Task::TakeTurn(Queue::Waiting),
-            false => Task::TakeTurn(Queue::Idle),
+            false if self.session.is_attached() => Task::TakeTurn(Queue::Idle),
+            false => Task::TakeTurn(Queue::Restoring),
         }
     }
 

@@ -18,6 +18,8 @@ use crate::upstream::{self, Stream};
 /// A busy session uses functions that were read this long before its last statement, so that a
 /// drain reads them only a few times.
 const FUNCTIONS_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long an idle session leaves the new server to those whose clients wait.
+const YIELD_MAX: Duration = Duration::from_secs(1);
 
 /// A task keeps running for as long as the driver plans the same one.
 #[derive(Clone, PartialEq, Eq)]
@@ -35,6 +37,7 @@ pub(super) enum Queue {
     Waiting,
     Idle,
     LeavingEarly,
+    Restoring,
 }
 
 pub(super) enum Done {
@@ -61,8 +64,14 @@ impl Driver {
                     Queue::Waiting => &shared.waiting_turns,
                     Queue::Idle => &shared.idle_turns,
                     Queue::LeavingEarly => &shared.early_turns,
+                    Queue::Restoring => &shared.restore_turns,
                 };
-                Done::Turn(Arc::clone(turns).acquire_owned().await.ok())
+                let turn = Arc::clone(turns).acquire_owned().await.ok();
+                let until = now() + YIELD_MAX;
+                while queue == Queue::Restoring && shared.has_urgent_moves() && now() < until {
+                    tokio::time::sleep(YIELD_MAX / 20).await;
+                }
+                Done::Turn(turn)
             }),
             Task::Connect(member) => {
                 let allows_tls = self.session.allows_tls();
