@@ -26,6 +26,7 @@ use crate::sockets::linger;
 use crate::upstream;
 use crate::view::Stage;
 
+const WORKER_NAME: &str = "sessions";
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long the sessions that outlast a drain get to send their error.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -123,11 +124,22 @@ impl Proxy {
     }
 }
 
+/// Makes a panic abort the process, unless it is in a session. That ends only the session.
+pub fn abort_on_panic_outside_sessions() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        if std::thread::current().name() != Some(WORKER_NAME) {
+            std::process::abort();
+        }
+    }));
+}
+
 /// Each thread has a runtime of its own, so that relaying a message wakes no other thread.
 fn start_worker() -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
-    let thread = std::thread::Builder::new().name("sessions".to_owned());
+    let thread = std::thread::Builder::new().name(WORKER_NAME.to_owned());
     thread.spawn(move || runtime.block_on(pending::<()>()))?;
     Ok(handle)
 }
@@ -168,5 +180,26 @@ async fn admit(
                 )
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::Registration;
+
+    #[tokio::test]
+    async fn a_panic_ends_only_its_session() {
+        abort_on_panic_outside_sessions();
+        let (worker, registry) = (start_worker().expect("a thread"), Arc::default());
+        let mut registration = Registration::new(&registry, 1);
+        let mut cancels = registration.set_cancel_key(vec![1]);
+        let other = worker.spawn(async move { cancels.recv().await.is_none() });
+        let failed = worker.spawn(async move {
+            registration.set_location(None);
+            panic!("a bug");
+        });
+        assert!(failed.await.is_err());
+        assert!(other.await.expect("it runs on"), "the key is removed");
     }
 }

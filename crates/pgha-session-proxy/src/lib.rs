@@ -17,6 +17,6 @@ mod sockets;
 mod upstream;
 mod view;
 
-pub use accept::Proxy;
+pub use accept::{Proxy, abort_on_panic_outside_sessions};
 pub use config::{Config, MemberAddress, Tls};
 pub use metrics::Metrics;

@@ -23,26 +23,48 @@ pub(crate) struct Registry {
     cancels: Mutex<HashMap<Vec<u8>, mpsc::Sender<CancelRequest>>>,
 }
 
-impl Registry {
-    pub(crate) fn set_location(&self, session: usize, location: Option<Location>) {
+/// A session's entries. Dropping it removes them, so that no drain waits for a session that panicked.
+pub(crate) struct Registration {
+    registry: Arc<Registry>,
+    id: usize,
+    cancel_key: Vec<u8>,
+}
+
+impl Registration {
+    pub(crate) fn new(registry: &Arc<Registry>, id: usize) -> Self {
+        Self {
+            registry: Arc::clone(registry),
+            id,
+            cancel_key: Vec::new(),
+        }
+    }
+
+    pub(crate) fn set_location(&self, location: Option<Location>) {
+        let mut locations = self.registry.locations.lock();
         match location {
-            Some(location) => self.locations.lock().insert(session, location),
-            None => self.locations.lock().remove(&session),
+            Some(location) => locations.insert(self.id, location),
+            None => locations.remove(&self.id),
         };
     }
 
-    pub(crate) fn has_sessions_on(&self, member: &Member) -> bool {
-        self.locations.lock().values().any(|it| member.carries(it))
-    }
-
-    pub(crate) fn add_cancel_key(&self, key: &[u8]) -> mpsc::Receiver<CancelRequest> {
+    pub(crate) fn set_cancel_key(&mut self, key: Vec<u8>) -> mpsc::Receiver<CancelRequest> {
         let (sender, receiver) = mpsc::channel(1);
-        self.cancels.lock().insert(key.to_vec(), sender);
+        self.registry.cancels.lock().insert(key.clone(), sender);
+        self.cancel_key = key;
         receiver
     }
+}
 
-    pub(crate) fn remove_cancel_key(&self, key: &[u8]) {
-        self.cancels.lock().remove(key);
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.set_location(None);
+        self.registry.cancels.lock().remove(&self.cancel_key);
+    }
+}
+
+impl Registry {
+    pub(crate) fn has_sessions_on(&self, member: &Member) -> bool {
+        self.locations.lock().values().any(|it| member.carries(it))
     }
 
     pub(crate) async fn cancel(&self, key: &[u8]) -> Option<CancelTarget> {

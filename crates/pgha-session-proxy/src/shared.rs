@@ -61,7 +61,7 @@ pub(crate) struct Shared {
     pub(crate) routes: watch::Receiver<Arc<Routes>>,
     pub(crate) view: watch::Sender<Arc<View>>,
     pub(crate) history: RwLock<History>,
-    pub(crate) registry: Registry,
+    pub(crate) registry: Arc<Registry>,
     pub(crate) metrics: Metrics,
     /// Separate, so that sessions whose clients wait do not queue behind idle ones.
     pub(crate) idle_turns: Arc<Semaphore>,
@@ -87,7 +87,7 @@ impl Shared {
             view: watch::Sender::default(),
             history: RwLock::default(),
             next_warning: Mutex::default(),
-            registry: Registry::default(),
+            registry: Arc::default(),
             metrics,
             idle_turns: Arc::new(Semaphore::new(MOVING_IDLE_MAX)),
             waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),

@@ -146,6 +146,10 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return report_usage_error(&error),
     };
+    // The sidecar has a hook of its own, which also flushes its log.
+    if !matches!(cli.command, Command::Run(_)) {
+        pgha_session_proxy::abort_on_panic_outside_sessions();
+    }
     match cli.command {
         Command::Run(args) => run(&args).unwrap_or_else(report_config_error),
         Command::Setup(args) => setup::main(*args),

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::config::MemberAddress;
 use crate::metrics::Counted;
-use crate::registry::CancelRequest;
+use crate::registry::{CancelRequest, Registration};
 use crate::shared::{CacheEntry, Shared, now};
 use crate::sockets::Sockets;
 use crate::view::View;
@@ -39,7 +39,6 @@ impl Search {
 
 /// What a session has once its client is logged in.
 struct Established {
-    cancel_key: Vec<u8>,
     cancels: mpsc::Receiver<CancelRequest>,
     _counted: Counted,
 }
@@ -47,7 +46,7 @@ struct Established {
 pub(crate) struct Driver {
     shared: Arc<Shared>,
     view: watch::Receiver<Arc<View>>,
-    id: usize,
+    registration: Registration,
     port: PortKind,
     peer: SocketAddr,
     session: Session,
@@ -77,8 +76,8 @@ impl Driver {
     ) -> Box<Self> {
         Box::new(Self {
             view: shared.view.subscribe(),
+            registration: Registration::new(&shared.registry, id),
             shared,
-            id,
             port,
             peer,
             session,
@@ -139,12 +138,7 @@ impl Driver {
         drop(running);
         self.handle_events();
         (self.turn, self.functions, self.search) = (None, None, None);
-        self.shared.registry.set_location(self.id, None);
-        if let Some(established) = self.established.take() {
-            self.shared
-                .registry
-                .remove_cancel_key(&established.cancel_key);
-        }
+        drop((self.registration, self.established));
         self.sockets.flush(&self.session).await;
         self.sockets.client
     }
@@ -178,8 +172,7 @@ impl Driver {
                     metrics.sessions_total.inc();
                     self.search = None;
                     self.established = Some(Established {
-                        cancels: self.shared.registry.add_cancel_key(&cancel_key),
-                        cancel_key,
+                        cancels: self.registration.set_cancel_key(cancel_key),
                         _counted: Counted::new(&metrics.sessions),
                     });
                 }

@@ -38,9 +38,8 @@ impl Driver {
         // Registered before the view is read, so that a drain either waits for this session or is
         // seen by it. A session on an unidentified server would never leave.
         let can_leave = server.is_some() || !self.session.is_attached();
-        self.shared
-            .registry
-            .set_location(self.id, location.clone().filter(|_| can_leave));
+        self.registration
+            .set_location(location.clone().filter(|_| can_leave));
         let view = Arc::clone(&self.view.borrow_and_update());
         match view.stage {
             Stage::Serving => {}
@@ -146,7 +145,7 @@ impl Driver {
                     drop(turn);
                 });
             }
-            self.shared.registry.set_location(self.id, None);
+            self.registration.set_location(None);
             self.search.iter_mut().for_each(Search::count_failure);
         }
         if stays_away {
