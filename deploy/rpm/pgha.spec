@@ -44,8 +44,8 @@ fi
 %post
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # Sessions get 5 seconds to finish their transactions.
-    systemctl try-restart pgha-proxy.service
+    # A reload keeps the sessions. It needs --keep-sessions, and a running version of at least 0.5.
+    systemctl try-reload-or-restart pgha-proxy.service || systemctl try-restart pgha-proxy.service
     if systemctl --quiet is-active pgha.service; then
         # Restart only the sidecar. PostgreSQL keeps running on a replica; a primary switches over first.
         systemctl kill --kill-who=main --signal=USR2 pgha.service

@@ -8,6 +8,7 @@ mod failover;
 mod ledger;
 mod login;
 mod planned;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

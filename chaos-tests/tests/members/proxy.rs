@@ -24,6 +24,15 @@ pub(crate) fn start(
 ) -> anyhow::Result<(tokio::process::Child, Listeners)> {
     let mut listener = || anyhow::Ok(SocketAddr::from(([127, 0, 0, 1], cluster.ports.take()?)));
     let listeners = [listener()?, listener()?, listener()?];
+    Ok((start_on(cluster, listeners, log, flags)?, listeners))
+}
+
+pub(crate) fn start_on(
+    cluster: &Cluster,
+    listeners: Listeners,
+    log: &Path,
+    flags: &[&str],
+) -> anyhow::Result<tokio::process::Child> {
     let of_all = |text: fn(&pgha_harness::options::Addresses) -> String| {
         let members = cluster.members.iter();
         let texts: Vec<String> = members.map(|member| text(&member.addresses)).collect();
@@ -51,7 +60,7 @@ pub(crate) fn start(
     let log = std::fs::File::create(log)?;
     command.args(flags).stdin(Stdio::null()).stderr(log);
     let mut command = tokio::process::Command::from(command);
-    Ok((command.kill_on_drop(true).spawn()?, listeners))
+    Ok(command.kill_on_drop(true).spawn()?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -23,6 +23,7 @@ use crate::metrics::Metrics;
 use crate::poll::poll_members;
 use crate::shared::Shared;
 use crate::sockets::linger;
+use crate::takeover::Listeners;
 use crate::upstream;
 use crate::view::Stage;
 
@@ -38,32 +39,56 @@ pub struct Proxy {
     workers: Vec<Handle>,
     connections: Arc<Semaphore>,
     next_id: AtomicUsize,
+    retired: CancellationToken,
 }
 
 impl Proxy {
     /// Binds the read-write and the read-only port.
     pub fn bind(
         ports: [Option<Listen>; 2],
+        listeners: &mut Listeners,
         config: Config,
         routes: watch::Receiver<Arc<Routes>>,
     ) -> anyhow::Result<Self> {
-        let bind = |(address, flag): Listen| {
-            let listener = pgha_proxy::listen(address).and_then(TcpListener::from_std);
+        let mut bind = |(address, flag): Listen| {
+            let listener = listeners.tcp(address);
             listener.with_context(|| format!("could not listen on {address} (change {flag})"))
         };
-        let [read_write, read_only] = ports.map(|port| port.map(bind).transpose());
+        let [read_write, read_only] = ports.map(|port| port.map(&mut bind).transpose());
         let workers: io::Result<_> = (0..config.limits.workers).map(|_| start_worker()).collect();
         Ok(Self {
             listeners: [read_write?, read_only?],
             workers: workers.context("could not start a worker thread")?,
             connections: Arc::new(Semaphore::new(config.limits.connections_max)),
-            shared: Arc::new(Shared::new(config, routes, Metrics::new()?)),
+            shared: Arc::new(Shared::new(
+                config,
+                routes,
+                Metrics::new()?,
+                listeners.cancel_relay()?,
+            )),
             next_id: AtomicUsize::new(0),
+            retired: CancellationToken::new(),
         })
     }
 
     pub fn metrics(&self) -> Metrics {
         self.shared.metrics.clone()
+    }
+
+    /// Once it is awaited, stops accepting, and waits until all clients have disconnected.
+    pub fn retirement(&self) -> impl Future<Output = ()> + use<> {
+        let (retired, connections) = (self.retired.clone(), Arc::clone(&self.connections));
+        let all = self
+            .shared
+            .config
+            .limits
+            .connections_max
+            .try_into()
+            .unwrap_or(u32::MAX);
+        async move {
+            retired.cancel();
+            drop(connections.acquire_many(all).await);
+        }
     }
 
     /// Serves until `stop`, and then until the open transactions have finished or timed out.
@@ -72,6 +97,7 @@ impl Proxy {
         tokio::select! {
             () = self.serve(stop) => {}
             never = poll_members(&shared, members) => match never {},
+            never = serve_relayed_cancels(&shared) => match never {},
             never = shared.metrics.log_increases() => match never {},
         }
     }
@@ -82,8 +108,10 @@ impl Proxy {
             never = self.accept(read_write.as_ref(), PortKind::ReadWrite) => match never {},
             never = self.accept(read_only.as_ref(), PortKind::ReadOnly) => match never {},
             () = stop.cancelled() => {}
+            () = self.retired.cancelled() => {}
         }
         drop(self.listeners);
+        stop.cancelled().await;
         let grace = self.shared.config.limits.shutdown_grace;
         for (stage, limit) in [(Stage::Draining, grace), (Stage::Stopping, STOP_TIMEOUT)] {
             self.shared.update_view(|view| view.stage = stage);
@@ -121,6 +149,29 @@ impl Proxy {
                 drop(permit);
             });
         }
+    }
+}
+
+async fn cancel(shared: &Shared, key: &[u8]) -> anyhow::Result<()> {
+    let Some(target) = shared.registry.cancel(key).await else {
+        return Ok(());
+    };
+    upstream::cancel(&shared.config, target)
+        .await
+        .context("could not forward a cancel request")
+}
+
+async fn serve_relayed_cancels(shared: &Arc<Shared>) -> Infallible {
+    loop {
+        let Ok((key, client)) = shared.cancel_relay.next().await else {
+            sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        let shared = Arc::clone(shared);
+        tokio::spawn(async move {
+            let _ = timeout(shared.config.limits.startup_timeout, cancel(&shared, &key)).await;
+            drop(client);
+        });
     }
 }
 
@@ -167,11 +218,8 @@ async fn admit(
                 return Ok(Some(Driver::new(shared, id, port, (client, peer), session)));
             }
             Some((FirstPacket::Cancel, size)) => {
-                if let Some(target) = shared.registry.cancel(&bytes[8..size]).await {
-                    upstream::cancel(&shared.config, target)
-                        .await
-                        .context("could not forward a cancel request")?;
-                }
+                shared.cancel_relay.forward(&bytes[8..size], &client);
+                cancel(&shared, &bytes[8..size]).await?;
                 return Ok(None);
             }
             Some((FirstPacket::DirectTls | FirstPacket::Forward(_), _)) => {

@@ -14,9 +14,11 @@ mod poll;
 mod registry;
 mod shared;
 mod sockets;
+mod takeover;
 mod upstream;
 mod view;
 
 pub use accept::{Proxy, abort_on_panic_outside_sessions};
 pub use config::{Config, MemberAddress, Tls};
 pub use metrics::Metrics;
+pub use takeover::Listeners;

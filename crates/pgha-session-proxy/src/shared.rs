@@ -14,6 +14,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::registry::Registry;
+use crate::takeover::CancelRelay;
 use crate::view::View;
 
 /// How many sessions move at a time. All at once would starve the new primary.
@@ -63,6 +64,7 @@ pub(crate) struct Shared {
     pub(crate) history: RwLock<History>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) metrics: Metrics,
+    pub(crate) cancel_relay: CancelRelay,
     /// Separate, so that sessions whose clients wait do not queue behind idle ones.
     pub(crate) idle_turns: Arc<Semaphore>,
     pub(crate) waiting_turns: Arc<Semaphore>,
@@ -79,6 +81,7 @@ impl Shared {
         config: Config,
         routes: watch::Receiver<Arc<Routes>>,
         metrics: Metrics,
+        cancel_relay: CancelRelay,
     ) -> Self {
         Self {
             config,
@@ -89,6 +92,7 @@ impl Shared {
             next_warning: Mutex::default(),
             registry: Arc::default(),
             metrics,
+            cancel_relay,
             idle_turns: Arc::new(Semaphore::new(MOVING_IDLE_MAX)),
             waiting_turns: Arc::new(Semaphore::new(MOVING_WAITING_MAX)),
             early_turns: Arc::new(Semaphore::new(LEAVING_EARLY_MAX)),

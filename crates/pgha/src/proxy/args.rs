@@ -82,7 +82,7 @@ pub(crate) struct ProxyArgs {
     #[arg(long, env = variables::name(LOG_LEVEL), value_name = "LEVEL", default_value = "info", value_parser = LOG_LEVELS)]
     pub(super) log_level: String,
     #[command(flatten)]
-    sessions: SessionArgs,
+    pub(super) sessions: SessionArgs,
 }
 
 /// Where to listen, if at all.

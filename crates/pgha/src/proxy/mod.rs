@@ -25,6 +25,7 @@ mod socket;
 mod variables;
 mod watch;
 
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
@@ -35,6 +36,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{MethodRouter, get};
+use futures_util::future::{OptionFuture, join};
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -42,13 +44,14 @@ use hyper_util::service::TowerToHyperService;
 use pgha_api::http::metrics::{encode_response, proxy_metrics_response};
 use pgha_proxy::{Gate, Limits, Ports, ReadOnlyAdmission, Route, Routes, Wiring};
 use pgha_runtime::logging::{self, LogConfig, LogFormat};
-use pgha_session_proxy::{Config, Proxy};
+use pgha_session_proxy::{Config, Listeners, Proxy};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::EXIT_USAGE;
 use crate::service_manager::ServiceManager;
@@ -104,7 +107,7 @@ pub(crate) fn main(args: &ProxyArgs) -> ExitCode {
     }
 }
 
-/// Serves until SIGTERM or SIGINT.
+/// Serves until SIGTERM or SIGINT, or until the sessions that remain after a takeover have ended.
 async fn run(
     args: &ProxyArgs,
     endpoints: Vec<Endpoint>,
@@ -124,9 +127,20 @@ async fn run(
     let (routes, receiver) = tokio::sync::watch::channel(Arc::new(first));
     let (members, addresses) = tokio::sync::watch::channel(Vec::new());
     let cancel = CancellationToken::new();
+    let (port, _) = read_write.or(read_only).context("no port is enabled")?;
+    let mut listeners = match args.sessions.takeover {
+        true => Listeners::inherit(port)
+            .with_context(|| format!("could not take over from the proxy on {port}"))?,
+        false => Listeners::default(),
+    };
+    let mut takeover = None;
     let (metrics, mut serving) = match sessions {
         Some(config) => {
-            let proxy = Proxy::bind(args.listeners(), config, receiver.clone())?;
+            let proxy = Proxy::bind(args.listeners(), &mut listeners, config, receiver.clone())?;
+            match listeners.control(port) {
+                Ok(control) => takeover = Some((control, proxy.retirement())),
+                Err(error) => tracing::warn!(%error, "no process will be able to take over"),
+            }
             let metrics = proxy.metrics();
             (
                 get(async move || encode_response(&metrics.collect())),
@@ -152,31 +166,55 @@ async fn run(
             )
         }
     };
-    if let Some(address) = args.http_listen {
-        start_http(address, metrics, receiver).await?;
-    }
-    let _socket = match (&args.socket_dir, read_write) {
-        (Some(directory), Some((port, _))) => {
-            Some(socket::open(directory, port, socket_clients_max).await?)
-        }
-        _ => None,
-    };
+    let mut http = args
+        .http_listen
+        .map(|address| start_http(address, &mut listeners, metrics, receiver))
+        .transpose()?;
+    let socket = args
+        .socket_dir
+        .as_ref()
+        .map(|directory| socket::listen(directory, port, &mut listeners))
+        .transpose()?;
     let manager = ServiceManager::from_env();
     if let Some(manager) = &manager {
+        if args.sessions.takeover {
+            manager.notify(&NotifyState::MainPid(std::process::id()));
+        }
         manager.notify(&NotifyState::Ready);
     }
+    listeners
+        .confirm()
+        .context("the old proxy has given up the takeover: try again")?;
+    let mut socket = socket.map(|it| socket::serve(it, port, socket_clients_max));
+    if args.sessions.takeover {
+        let _ = writeln!(std::io::stdout(), "{}", std::process::id());
+    }
+    let mut is_retired = false;
+    let retire = async {
+        let (control, sessions) = takeover?;
+        listeners.hand_over(control).await;
+        drop(http.take());
+        is_retired = true;
+        let limit = Duration::from_millis(args.sessions.takeover_timeout_ms);
+        tracing::info!(
+            "a new process has taken over: serving the open sessions for up to {limit:?}"
+        );
+        let socket = OptionFuture::from(socket.as_mut().map(socket::Socket::retire));
+        Some(timeout(limit, join(sessions, socket)).await)
+    };
     let resolver = Resolver::new(endpoints, [read_write, read_only]);
     let cluster = Cluster::new(hold, args.send_proxy);
     tokio::select! {
         result = &mut serving => return result,
         never = watch(resolver, cluster, routes, members, manager.as_ref()) => match never {},
+        Some(_) = retire => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
     tracing::info!(
-        "received shutdown request: disconnecting sessions as their transactions finish, within {SHUTDOWN_GRACE:?}"
+        "shutting down: disconnecting sessions as their transactions finish, within {SHUTDOWN_GRACE:?}"
     );
-    if let Some(manager) = &manager {
+    if let Some(manager) = manager.filter(|_| !is_retired) {
         manager.notify(&NotifyState::Stopping);
     }
     cancel.cancel();
@@ -192,19 +230,21 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 type RoutesReceiver = tokio::sync::watch::Receiver<Arc<Routes>>;
 
 /// Starts serving `/metrics` and `/health`.
-async fn start_http(
+fn start_http(
     address: SocketAddr,
+    listeners: &mut Listeners,
     metrics: MethodRouter,
     routes: RoutesReceiver,
-) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(address).await;
-    let listener = listener
+) -> anyhow::Result<AbortOnDropHandle<()>> {
+    let listener = listeners
+        .tcp(address)
         .with_context(|| format!("could not listen on {address} (change --http-listen)"))?;
     let router = Router::new()
         .route("/metrics", metrics)
         .route("/health", get(health).with_state(routes));
-    tokio::spawn(serve_http(listener, router));
-    Ok(())
+    Ok(AbortOnDropHandle::new(tokio::spawn(serve_http(
+        listener, router,
+    ))))
 }
 
 async fn serve_http(listener: TcpListener, router: Router) {

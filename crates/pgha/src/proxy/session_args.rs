@@ -60,6 +60,13 @@ pub(super) struct SessionArgs {
     /// How long a session waits for a new server, in milliseconds.
     #[arg(long, env = "PGHA_RESTORE_TIMEOUT_MS", value_name = "MS", default_value_t = 60_000, value_parser = clap::value_parser!(u64).range(1000..=3_600_000), requires = "keep_sessions")]
     restore_timeout_ms: u64,
+    /// Take over the ports of a running proxy, which keeps serving its sessions. Prints this
+    /// process's ID once it has them.
+    #[arg(long, env = "PGHA_TAKEOVER", value_parser = BoolishValueParser::new(), requires = "keep_sessions")]
+    pub(super) takeover: bool,
+    /// How long this proxy serves its sessions after another has taken over, in milliseconds.
+    #[arg(long, env = "PGHA_TAKEOVER_TIMEOUT_MS", value_name = "MS", default_value_t = 86_400_000, value_parser = clap::value_parser!(u64).range(..=31_536_000_000), requires = "keep_sessions")]
+    pub(super) takeover_timeout_ms: u64,
     /// Keep a session even if a function may have changed its state unnoticed.
     #[arg(long, env = "PGHA_TRUST_FUNCTIONS", value_parser = BoolishValueParser::new(), requires = "keep_sessions")]
     trust_functions: bool,
