@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use super::client::Request::{Execute, Extended, Prepare, Simple};
 use super::client::{Answer, Client};
 use super::{Proxy, network, options, recover, until_primary, withhold_wal};
-use crate::helpers::TIMEOUT;
+use crate::helpers::{TIMEOUT, until_value};
 
 const LEASE_MS: u32 = 2000;
 const CLIENTS: usize = 2 * KINDS.len();
@@ -29,13 +29,17 @@ const TRANSACTIONS_PER_TENANT: usize = 10;
 /// way that makes most faults hit a commit in flight.
 const SCHEMA: &str = "
     CREATE ROLE app;
-    CREATE TABLE ledger (id bigint);
+    CREATE TABLE ledger (id bigint, payer int);
     CREATE INDEX ON ledger (id);
-    GRANT ALL ON ledger TO app;
+    CREATE TABLE accounts AS SELECT generate_series(0, 5) AS id, 0 AS balance;
+    GRANT ALL ON ledger, accounts TO app;
     CREATE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql AS
         'BEGIN PERFORM pg_sleep(random() * 0.4); RETURN NULL; END';
     CREATE CONSTRAINT TRIGGER delay AFTER INSERT ON ledger INITIALLY DEFERRED
         FOR EACH ROW EXECUTE FUNCTION delay()";
+/// Counts the accounts whose balance is not the sum of their transfers.
+const WRONG_BALANCES: &str = "SELECT count(*) FROM accounts a WHERE balance <>
+    (SELECT count(*) FILTER (WHERE payer = a.id - 1) - count(*) FILTER (WHERE payer = a.id) FROM ledger)";
 /// The server, the newest visible row, and the session state.
 const OBSERVATION: &str = "concat_ws('|', pg_postmaster_start_time(),
     (SELECT coalesce(max(id), 0) FROM ledger), current_user, current_setting('app.tenant'))";
@@ -47,14 +51,21 @@ enum Kind {
     SimpleAutocommit,
     ExtendedAutocommit,
     Reader,
+    Transfer { is_serializable: bool },
 }
 
-const KINDS: [Kind; 5] = [
+const KINDS: [Kind; 7] = [
     Kind::SimpleTransaction,
     Kind::ExtendedTransaction,
     Kind::SimpleAutocommit,
     Kind::ExtendedAutocommit,
     Kind::Reader,
+    Kind::Transfer {
+        is_serializable: true,
+    },
+    Kind::Transfer {
+        is_serializable: false,
+    },
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -127,6 +138,7 @@ async fn transact(client: &mut Client, kind: Kind, id: i64, tenant: i64) -> anyh
         Kind::ExtendedTransaction => vec![Extended("BEGIN"), prepared, Extended("COMMIT")],
         Kind::SimpleAutocommit => vec![simple],
         Kind::ExtendedAutocommit | Kind::Reader => vec![prepared],
+        Kind::Transfer { is_serializable } => return transfer(client, id, is_serializable).await,
     };
     let mut entry = Entry {
         id,
@@ -146,6 +158,48 @@ async fn transact(client: &mut Client, kind: Kind, id: i64, tenant: i64) -> anyh
         if !entry.answer.is_ok() {
             break;
         }
+    }
+    Ok(entry)
+}
+
+/// Moves money to the next account. The client computes the new balance from the one that it read.
+async fn transfer(client: &mut Client, id: i64, is_serializable: bool) -> anyhow::Result<Entry> {
+    let (level, lock) = if is_serializable {
+        ("SERIALIZABLE", "")
+    } else {
+        ("READ COMMITTED", "FOR UPDATE")
+    };
+    let (payer, mut balance) = (id % 5, 0);
+    let mut entry = Entry {
+        id,
+        ..Entry::default()
+    };
+    for sql in [
+        format!("BEGIN ISOLATION LEVEL {level}"),
+        format!("SELECT balance FROM accounts WHERE id = {payer} {lock}"),
+        format!("UPDATE accounts SET balance = ? WHERE id = {payer}"),
+        format!("UPDATE accounts SET balance = balance + 1 WHERE id = {payer} + 1"),
+        format!("INSERT INTO ledger VALUES ({id}, {payer})"),
+        "COMMIT".to_owned(),
+    ] {
+        pause_up_to(20).await;
+        let sql = sql.replace('?', &(balance - 1).to_string());
+        entry.answer = client
+            .request(if id % 2 == 0 {
+                Simple(&sql)
+            } else {
+                Extended(&sql)
+            })
+            .await?;
+        entry.is_commit = sql == "COMMIT";
+        if !entry.answer.is_ok() {
+            break;
+        }
+        balance = entry
+            .answer
+            .rows
+            .first()
+            .map_or(Ok(balance), |it| it.parse::<i64>())?;
     }
     Ok(entry)
 }
@@ -177,7 +231,8 @@ impl Ledger {
         while status.is_some() && !self.should_stop.load(Ordering::Relaxed) {
             let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
             let entry = transact(&mut client, history.kind, id, tenant).await?;
-            if entry.answer.is_ok() {
+            // Under this much contention, a serializable transfer can fail many times in a row.
+            if entry.answer.is_ok() || entry.answer.message.contains("could not serialize") {
                 self.progress[number].store(id, Ordering::Relaxed);
             }
             status = entry.answer.status;
@@ -244,8 +299,18 @@ impl Audit {
                 }
             };
             require(copies <= 1, "written twice");
+            // Many drivers stop reading at CommandComplete.
+            let seems_committed =
+                entry.is_commit && *kind != Kind::Reader && !answer.tag.is_empty();
+            require(
+                !(seems_committed && is_sync) || copies == 1,
+                "acknowledged but missing",
+            );
             match (answer.code.as_str(), answer.status) {
-                ("", Some(_)) => require(entry.observed.is_some(), "no result"),
+                ("", Some(_)) => require(
+                    entry.observed.is_some() || matches!(kind, Kind::Transfer { .. }),
+                    "no result",
+                ),
                 ("08007", None) => {
                     require(entry.is_commit || copies == 0, "written without COMMIT");
                 }
@@ -260,7 +325,6 @@ impl Audit {
                     "continued after a loss",
                 );
                 let lost_write = answer.is_ok() && *kind != Kind::Reader && copies == 0;
-                require(!(lost_write && is_sync), "acknowledged but missing");
                 if lost_write || (*newest > 0 && !rows.contains_key(newest)) {
                     lost_on = Some(server);
                 }
@@ -310,14 +374,14 @@ async fn run_round(
     Ok(())
 }
 
-async fn run(mode: &str) -> anyhow::Result<()> {
+async fn run(mode: &str, flags: &[&str]) -> anyhow::Result<()> {
     let rounds = std::env::var("PGHA_LEDGER_ROUNDS").map_or(Ok(FAULTS.len()), |it| it.parse());
     let (rounds, is_sync) = (rounds.context("PGHA_LEDGER_ROUNDS")?, mode == "sync");
     let options = options(3, LEASE_MS)
         .in_namespaces()
         .initial("sync.mode", mode);
     let mut cluster = Cluster::start_with(options).await?;
-    let proxy = Proxy::start(&mut cluster, &[]).await?;
+    let proxy = Proxy::start(&mut cluster, flags).await?;
     recover(&mut cluster).await?;
     Client::connect(&proxy.read_write)
         .await?
@@ -370,6 +434,8 @@ async fn run(mode: &str) -> anyhow::Result<()> {
         audit.violations.join("\n")
     );
     results.into_iter().collect::<anyhow::Result<()>>()?;
+    until_value(&proxy.read_write, WRONG_BALANCES, &0_i64).await?;
+    ensure!(proxy.reasons().await?.contains_key("replayed") == flags.contains(&"--replay"));
     ensure!(
         is_sync || audit.sessions_with_loss > 0,
         "no fault lost a row"
@@ -383,7 +449,15 @@ async fn every_answer_about_a_commit_is_true() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("every_answer_about_a_commit_is_true") {
         return Ok(());
     }
-    run("sync").await
+    run("sync", &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_commits_nothing_twice_and_breaks_no_balance() -> anyhow::Result<()> {
+    if netns::skip_if_unavailable("a_replay_commits_nothing_twice_and_breaks_no_balance") {
+        return Ok(());
+    }
+    run("sync", &["--replay"]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -392,5 +466,5 @@ async fn no_session_continues_after_a_loss() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("no_session_continues_after_a_loss") {
         return Ok(());
     }
-    run("async").await
+    run("async", &[]).await
 }

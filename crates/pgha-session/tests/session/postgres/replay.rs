@@ -4,6 +4,7 @@ use pgha_session::Options;
 
 use super::dialogue::{Dialogue, extended, simple};
 use super::server::Server;
+use crate::wire::message;
 
 fn connect(server: &Server) -> Dialogue<'_> {
     Dialogue::new(
@@ -153,4 +154,41 @@ fn transactions_with_other_effects_are_not_replayed() {
     check(&mut client, "TABLE f", "external_effect");
     client.cluster.is_forced = true;
     check(&mut client, "SELECT 1", "forced");
+}
+
+/// The faults that other proxies and drivers with replay have had.
+#[test]
+fn cursors_statements_and_local_settings_continue_where_they_were() {
+    let server = Server::start();
+    let rows = "SELECT generate_series(1, 3)";
+    let mut client = connect(&server);
+    client.run(&[
+        "BEGIN",
+        "SET LOCAL TimeZone = 'Asia/Tokyo'",
+        &format!("DECLARE c CURSOR FOR {rows}"),
+        "FETCH c",
+    ]);
+    let fetch = [message(b'E', "p\0\0\0\0\x01"), message(b'S', "")].concat();
+    client.request(
+        &[
+            message(b'P', format!("s\0{rows}\0\0\0")),
+            message(b'B', "p\0s\0\0\0\0\0\0\0"),
+            fetch.clone(),
+        ]
+        .concat(),
+    );
+    assert_eq!(client.interrupt(&fetch, 1).unwrap(), "D(2) Z(T)");
+    assert_eq!(client.run(&["FETCH c"]), "D(2) C(FETCH 1) Z(T)");
+    assert_eq!(client.run(&["SHOW TimeZone"]), "D(Asia/Tokyo) C(SHOW) Z(T)");
+    client.run(&["COMMIT"]);
+    client.fail_over();
+    assert!(!client.run(&["SHOW TimeZone"]).contains("Tokyo"));
+    assert_eq!(
+        client.interrupt(&simple(rows), 6).unwrap(),
+        "D(1) D(2) D(3) C(SELECT 3) Z(I)"
+    );
+
+    client.cut_during(&simple("SELECT pg_sleep(600)"), 0);
+    client.session.cancel();
+    assert_eq!(client.finish(), "E(40001) Z(I)");
 }
