@@ -219,6 +219,7 @@ class Benchmark:
             f"--http-listen={HOST}:{self.metrics_port}",
             f"--restore-timeout-ms={TIMEOUT_SECONDS * 1000}",
             "--sslmode=require",
+            "--replay",
         ]
         with self.spawn("proxy", self.args.build / "pgha", "proxy", "--keep-sessions", *flags) as pid:
             wait_for("the proxy", lambda: http_get(self.metrics_port, "/health")[0] == 200)

@@ -90,7 +90,7 @@ start_cluster() {
 
     local flags=(--sslmode require)
     [ "$mode" != reconnect ] || flags=(--sslmode disable --test-reconnect)
-    "$work/bin/pgha" proxy --keep-sessions "${flags[@]}" --servers 127.0.0.1 --listen "127.0.0.1:$proxy_port" \
+    "$work/bin/pgha" proxy --keep-sessions --replay "${flags[@]}" --servers 127.0.0.1 --listen "127.0.0.1:$proxy_port" \
         --listen-read-only none --http-listen 127.0.0.1:8009 &>proxy.log &
     wait_for grep 'keeping sessions' proxy.log
     PGPORT=$proxy_port

@@ -206,20 +206,32 @@ fn a_demo_shows_a_cluster_and_leaves_nothing() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("a_demo_shows_a_cluster_and_leaves_nothing") {
         return Ok(());
     }
-    let blocks = include_str!("../../../docs/keep-sessions.md").split("```sh\n");
-    let mut blocks = blocks.skip(1).filter_map(|rest| rest.split("```").next());
-    let session = blocks.find(|block| block.contains("PGHA_DEMO_PROXY"));
-    let session = session.expect("a session with a switchover");
+    let [session, transaction] = [
+        include_str!("../../../docs/keep-sessions.md"),
+        include_str!("../../../docs/replay.md"),
+    ]
+    .map(|page| {
+        let mut blocks = page
+            .split("```sh\n")
+            .skip(1)
+            .filter_map(|rest| rest.split("```").next());
+        blocks
+            .find(|block| block.contains("PGHA_DEMO_PROXY"))
+            .expect("a session with a switchover")
+    });
     run_isolated(&format!(
         r#"umask 077 # as on hardened hosts
          export PGSERVICE=production PGSSLMODE=verify-full # of a server that the user works with
          session() {{ {session} }}
+         transaction() {{ {transaction} }}
          check() {{
              test "$(psql -Atc 'SELECT 6 * 7')" = 42
              [[ $(session) = SET?5501?*550[23]?acme ]]
+             pgha-ctl wait
+             [[ $(transaction) = *COMMIT?tea ]]
              exit 3
          }}
-         export -f session check
+         export -f session transaction check
          code=0
          # The reader of its output goes away, as `head` does.
          pgha demo -- bash -exc check | true || code=$?

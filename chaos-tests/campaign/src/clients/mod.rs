@@ -67,7 +67,13 @@ impl Clients {
                 .account
                 .command(&cluster.binaries.pgha, cluster.client());
             proxy
-                .args(["proxy", "--keep-sessions", "--servers", &servers.join(",")])
+                .args([
+                    "proxy",
+                    "--keep-sessions",
+                    "--replay",
+                    "--servers",
+                    &servers.join(","),
+                ])
                 .args(["--listen", &address.to_string()])
                 .current_dir("/")
                 .stderr(File::create(world.root.join("proxy.log"))?);

@@ -203,7 +203,7 @@ impl Members {
             ("--listen-read-only", self.address(READ_ONLY, PROXY_NUMBER)),
             ("--http-listen", self.address(HTTP, PROXY_NUMBER)),
         ];
-        command.args(["proxy", "--keep-sessions"]);
+        command.args(["proxy", "--keep-sessions", "--replay"]);
         for (flag, value) in flags {
             command.args([flag, &value]);
         }
