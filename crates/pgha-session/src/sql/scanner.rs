@@ -62,6 +62,12 @@ impl<'a> Scanner<'a> {
             true => self.scan_code(code, depth),
             false => self.scan_other_language(code, depth),
         }
+        if self.is_plpgsql && depth == 1 && self.changes.effects.contains(Effects::OPAQUE) {
+            // A string in a variable may name a custom setting.
+            let effects = self.changes.effects;
+            self.scan_other_language(code, depth);
+            self.changes.effects = effects;
+        }
         self.is_plpgsql = was_plpgsql;
     }
 

@@ -133,6 +133,8 @@ fn code_that_is_not_understood_may_change_anything() {
         let changes = summary(&format!("DO $$BEGIN {body}; END$$")).changes;
         assert_eq!(changes.effects, effects, "{body}");
     }
+    let stored = summary("DO $$BEGIN s := 'SET a.b = 1'; EXECUTE s; END$$");
+    assert!(stored.changes.names.contains(&b"a.b"[..]));
     for source in [
         "# it's\nplpy.execute(\"SET a.b = 1\")",
         "plpy.execute('SELECT set_config(\\'a.b\\', $1, false)')",
