@@ -238,9 +238,29 @@ install "$host" 2
 on db1 'pgha-ctl wait' >/dev/null
 [ "$(sql "$host" 'select count(*) from t')" = 2 ]
 
-say "one more member"
+say "the proxy on an application's host, with a transaction that outlasts its upgrade and a switchover"
 start_host db4
+install db4 1
+on db4 'systemctl stop postgresql@15-main'
+typed db4 "$(sed -n '/sudo.* .*pgha-proxy$/s/sudo //p' docs/connect.md)"
+soon on db4 'journalctl --unit pgha-proxy | grep -q "keeping sessions"'
+on db4 "PGPASSWORD=$password psql -h localhost -U postgres -qAt -v ON_ERROR_STOP=1 -c begin -c 'update t set i = i + 20' \
+    -c '\! touch /run/begun; until test -e /run/go; do sleep 0.2; done' -c commit -c 'select sum(i) from t'" >"$scratch/session" &
+session=$!
+soon on db4 'test -e /run/begun'
 install db4 2
+[ "$(on db4 'pgrep --count --exact pgha')" = 2 ] || fail "the upgrade did not start a second proxy"
+on db4 'echo OPTIONS=--wrong >>/etc/default/pgha-proxy; ! systemctl reload pgha-proxy' 2>/dev/null || fail "a reload hid its error"
+on db1 'pgha-ctl switchover --yes && pgha-ctl wait' >/dev/null
+on db4 'touch /run/go'
+wait "$session" || fail "the session has ended"
+grep -qx 43 "$scratch/session"
+# shellcheck disable=SC2016 # the host's shell expands them
+soon on db4 '[ "$(pgrep --exact pgha)" = "$(systemctl show --property MainPID --value pgha-proxy)" ]'
+on db4 "PGPASSWORD=$password psql -h localhost -U postgres -c SELECT" >/dev/null
+on db4 'systemctl disable --now pgha-proxy && ! pgrep --exact pgha && systemctl start postgresql@15-main'
+
+say "one more member"
 typed db1 "$(page 'pgha-ctl member add')"
 on db1 'cat /var/lib/pgha/secret' | on db4 'umask 077; cat >/root/secret'
 on db4 "$(page 'pgha setup --join') --yes" >/dev/null
