@@ -15,6 +15,14 @@ impl Relay {
 
     /// Prepares the Sync that commits an implicit transaction.
     pub(super) fn prepare_autocommit(&mut self, to: &mut Writer) -> Result<(), Handled> {
+        // node-postgres sends a Flush before each Sync, although it waits for the end of the request.
+        let statements = self
+            .pending
+            .iter()
+            .filter(|it| matches!(it, Pending::Execute(_)));
+        if statements.count() == 1 {
+            self.request.flushed = 0;
+        }
         let is_read = self.transaction.has_work && self.state.has_only_plain_reads();
         if is_read && self.has_hidden_writes == Some(false) && !self.is_repeating {
             self.request.doubt.get_or_insert(Doubt::Read);

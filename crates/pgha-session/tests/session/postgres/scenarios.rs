@@ -78,7 +78,16 @@ fn no_result_of_a_lost_autocommit_reaches_the_client() {
     let server = Server::start();
     let mut admin = server.log_in();
     admin.query("CREATE TABLE t (id int)");
-    for request in [simple, extended].map(|it| it("INSERT INTO t VALUES (7) RETURNING id")) {
+    let flushed = |sql: &str| {
+        [
+            &crate::wire::extended(sql.as_bytes())[..],
+            &b"HS".map(|it| message(it, "")),
+        ]
+        .concat()
+        .concat()
+    };
+    for request in [simple, extended, flushed].map(|it| it("INSERT INTO t VALUES (7) RETURNING id"))
+    {
         for steps in 0.. {
             admin.query("DELETE FROM t");
             let mut client = Dialogue::new(&server, Options::default());
