@@ -247,7 +247,7 @@ impl Relay {
 
     /// Whether the server works on one of the client's messages.
     pub(crate) fn awaits_response(&self) -> bool {
-        self.owes_sync() || self.pending.iter().any(|it| !it.is_own())
+        self.owes_commit() || self.pending.iter().any(|it| !it.is_own())
     }
 
     /// Returns true if a cancel request has to go to the server.

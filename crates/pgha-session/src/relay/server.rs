@@ -102,6 +102,7 @@ impl Relay {
                     .is_some();
                 return Ok(());
             }
+            (Pending::Sync, b'C') if self.request.conversion.is_some() => return Ok(()),
             (Pending::Execute(summary), b'C') => {
                 self.complete_statement(&Arc::clone(summary), body.string());
             }
@@ -202,7 +203,7 @@ impl Relay {
             Some(_) => {}
         }
         self.pending
-            .retain(|it| matches!(it, Pending::Query(_) | Pending::Sync));
+            .retain(|it| matches!(it, Pending::Query(_) | Pending::Sync | Pending::Own(b'Z')));
         self.status = match self.status == Status::Idle || is_commit {
             true => Status::Idle,
             false => Status::Failed,

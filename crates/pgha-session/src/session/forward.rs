@@ -163,7 +163,8 @@ impl Session {
         if self.is_client_gone {
             let has_more = matches!(self.input.peek(), Ok(Some(next)) if next.tag() != b'X');
             // A client that gave up on a held statement may already be retrying it elsewhere.
-            if !(has_more || self.relay.owes_sync()) || !self.is_attached() || self.is_replaying() {
+            if !(has_more || self.relay.owes_commit()) || !self.is_attached() || self.is_replaying()
+            {
                 self.close();
             }
         }
@@ -259,7 +260,7 @@ impl Session {
             return false;
         }
         if matches!(self.phase, Phase::Relaying)
-            && let Err(Handled::Refused(reason)) = self.relay.send_owed_sync(&mut self.out.server)
+            && let Err(Handled::Refused(reason)) = self.relay.send_owed_commit(&mut self.out.server)
         {
             self.end(reason);
         }

@@ -36,7 +36,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("BEGIN . copy sync . data sync . COMMIT", RESOLVED),
     ("parse describe flush . bind sync . close sync", RESOLVED),
     ("parse_unnamed sync . bind_unnamed sync", RESOLVED),
-    ("INSERT . SELECT . READ", RESOLVED),
+    ("INSERT . ADD . READ", RESOLVED),
     ("VIOLATE FAIL", "idle rolled_back"),
     ("CALL . DO . BEGIN+INSERT+COMMIT", IN_DOUBT),
     ("call sync", IN_DOUBT),

@@ -13,6 +13,7 @@ const STATEMENTS: &[&str] = &[
     "insert",
     "insert",
     "select",
+    "add",
     "begin",
     "begin",
     "commit",

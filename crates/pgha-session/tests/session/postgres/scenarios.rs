@@ -194,3 +194,18 @@ fn a_write_that_looks_like_a_read_is_not_repeated() {
     );
     assert_eq!(admin.query("TABLE t"), []);
 }
+
+#[test]
+fn a_simple_query_gets_the_rows_of_a_rule() {
+    let server = Server::start();
+    let mut client = Dialogue::new(&server, Options::default());
+    client.run(&["CREATE TABLE t (a int); CREATE RULE r AS ON INSERT TO t DO ALSO SELECT NEW.a"]);
+    assert_eq!(
+        client.run(&["INSERT INTO t VALUES (1 / 0)"]),
+        "E(22012) Z(I)"
+    );
+    assert_eq!(
+        client.run(&["INSERT INTO t VALUES (7)"]),
+        "D(7) C(INSERT 0 1) Z(I)"
+    );
+}

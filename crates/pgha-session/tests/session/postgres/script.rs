@@ -9,6 +9,7 @@ use crate::wire::{extended, message, value};
 pub(super) const SCHEMA: &str = "
     CREATE TABLE ledger (id int, xid xid8 DEFAULT pg_current_xact_id());
     CREATE TABLE deferred (id int UNIQUE DEFERRABLE INITIALLY DEFERRED);
+    CREATE FUNCTION add(int) RETURNS void LANGUAGE sql AS 'INSERT INTO ledger VALUES ($1)';
     CREATE PROCEDURE store(id int) LANGUAGE plpgsql
         AS 'BEGIN INSERT INTO ledger VALUES (id); COMMIT; END'";
 const TENANT: &str = "app.tenant";
@@ -62,6 +63,7 @@ fn statement(word: &str, id: u64) -> (Action, String) {
             Action::Insert(id),
             "WITH w AS (INSERT INTO ledger VALUES (#)) SELECT 1",
         ),
+        "add" => (Action::Insert(id), "SELECT add(#)"),
         "call" => (Action::Utility(id), "CALL store(#)"),
         "do" => (Action::Utility(id), "DO 'BEGIN CALL store(#); END'"),
         "copy" => (Action::Utility(id), "COPY ledger (id) FROM STDIN"),
