@@ -76,13 +76,13 @@ start_cluster() {
     export PGHOST=127.0.0.1 PGPORT=$member_port PGUSER=postgres PGPASSWORD=suites PGDATABASE=postgres
     data=$(mktemp -d -p /dev/shm)
     trap stop_cluster EXIT
-    # A secret enables TLS.
+    # A secret enables TLS. In `sync` mode, pgha would alter the tests' subscriptions.
     local secret=
     [ "$mode" != proxy ] || secret=$("$work/bin/pgha" secret new 2>/dev/null)
     PGHA_SECRET=$secret PGHA_PG_SUPERUSER_PASSWORD=$PGPASSWORD \
         "$work/bin/pgha" run --name db1 --data-dir "$data" --listen 127.0.0.1:7400 \
         --pg-bin-dir "$pg/bin" --disk-reserve 0 --agent-stall-ms 60000 --primary-hang-ms 600000 \
-        --initial lease_ms=10000 --initial postgres.parameters.max_prepared_transactions=10 \
+        --initial sync.mode=async --initial lease_ms=10000 --initial postgres.parameters.max_prepared_transactions=10 \
         --pg-parameters jit=off --pg-parameters work_mem=4MB --pg-parameters effective_cache_size=4GB \
         --pg-parameters shared_buffers=128MB &>member.log &
     wait_for psql -c "ALTER ROLE postgres PASSWORD '$verifier'"
