@@ -10,7 +10,7 @@ use crate::sql::{Calls, Changes, Effects, Work, analyze_function, is_custom_sett
 const SOURCE_BYTES_MAX: usize = 1_000_000;
 /// Returns each function's name, source and language, and what runs it without naming it: `r` for
 /// an object such as a view, `w` for a default or constraint, `t` for a trigger, or `x` for an
-/// extension's own table or view. Of the C functions, it returns those that may have side effects.
+/// extension's own object. Of the C functions, it returns those that may have side effects.
 /// A row without a name means that there are foreign tables. Text is read as bytes, because the
 /// client's encoding may lack some characters.
 const SOURCES: &str = "/* pgha proxy */ \
@@ -19,9 +19,10 @@ SELECT pg_catalog.convert_to(proname, 'SQL_ASCII'), pg_catalog.substr(pg_catalog
   'SQL_ASCII'), 1, $1),
  (SELECT lanname FROM pg_catalog.pg_language WHERE oid = prolang),
  (SELECT pg_catalog.min(CASE
-    WHEN (SELECT true FROM pg_catalog.pg_depend a JOIN pg_catalog.pg_depend e
+    WHEN (SELECT true FROM pg_catalog.pg_depend a LEFT JOIN pg_catalog.pg_depend e
       ON e.classid = a.refclassid AND e.objid = a.refobjid AND e.deptype = 'e'
-      WHERE a.classid = d.classid AND a.objid = d.objid AND a.deptype IN ('a', 'i') LIMIT 1) THEN 'x'
+      WHERE a.classid = d.classid AND a.objid = d.objid
+       AND (a.deptype = 'e' OR a.deptype IN ('a', 'i') AND e.deptype = 'e') LIMIT 1) THEN 'x'
     WHEN relname = 'pg_trigger' THEN 't'
     WHEN relname IN ('pg_attrdef', 'pg_constraint') THEN 'w'
     WHEN prolang <> 13 OR relname IN ('pg_rewrite', 'pg_policy') THEN 'r' END)

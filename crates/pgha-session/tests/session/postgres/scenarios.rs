@@ -209,3 +209,22 @@ fn a_simple_query_gets_the_rows_of_a_rule() {
         "D(7) C(INSERT 0 1) Z(I)"
     );
 }
+
+/// PostGIS topology has such a cast.
+#[test]
+fn computed_sql_behind_an_extensions_own_cast_ends_no_session() {
+    let server = Server::start();
+    let mut admin = server.log_in();
+    let create = "CREATE FUNCTION f(point) RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END';
+        CREATE CAST (point AS int) WITH FUNCTION f";
+    for (sql, expected) in [
+        (create, "function_state"),
+        ("ALTER EXTENSION plpgsql ADD CAST (point AS int)", "idle"),
+    ] {
+        admin.query(sql);
+        let mut client = Dialogue::new(&server, Options::default());
+        client.run(&["SELECT 1"]);
+        client.fail_over();
+        assert_eq!(client.events, [expected]);
+    }
+}
