@@ -81,6 +81,7 @@ fn a_replay_is_attempted_once_and_can_be_cut_at_any_message() {
     let server = Server::start();
     let mut admin = server.log_in();
     admin.query("CREATE TABLE t (a int)");
+    let mut most_replays = 0;
     for steps in 1.. {
         let mut client = connect(&server);
         client.run(&["BEGIN", "INSERT INTO t VALUES (1)", "SELECT 1"]);
@@ -92,15 +93,10 @@ fn a_replay_is_attempted_once_and_can_be_cut_at_any_message() {
             [] => assert_eq!(answer, "E(40001) Z(I)"),
             ref rows => assert_eq!((rows, &*answer), (&[1][..], "C(COMMIT) Z(I)")),
         }
-        assert!(
-            client
-                .events
-                .iter()
-                .filter(|it| **it == "succeeded")
-                .count()
-                <= 1
-        );
+        let replays = client.events.iter().filter(|it| **it == "succeeded");
+        most_replays = replays.count().max(most_replays);
     }
+    assert_eq!(most_replays, 1);
 }
 
 #[test]
