@@ -250,6 +250,11 @@ impl Relay {
         self.owes_commit() || self.pending.iter().any(|it| !it.is_own())
     }
 
+    /// Keeps an autocommit statement in flight from running again on the next server.
+    pub(crate) fn forbid_repeat(&mut self) {
+        self.request.is_unrepeatable |= self.transaction.has_work && !self.is_in_block();
+    }
+
     /// Returns true if a cancel request has to go to the server.
     pub(crate) fn forward_cancel(&mut self) -> bool {
         let is_running = self

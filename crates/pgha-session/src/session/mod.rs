@@ -287,6 +287,7 @@ impl Session {
     /// Handles a cancel request. Returns the key to send to the server, if the statement is there.
     pub fn cancel(&mut self) -> Option<&[u8]> {
         self.cancel_replay();
+        self.relay.forbid_repeat();
         if let Some(recording) = self.recording.as_mut().filter(|_| self.relay.is_busy()) {
             **recording = Recording::refused(ReplayOutcome::Interrupted);
         }

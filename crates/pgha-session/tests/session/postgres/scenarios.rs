@@ -228,3 +228,12 @@ fn computed_sql_behind_an_extensions_own_cast_ends_no_session() {
         assert_eq!(client.events, [expected]);
     }
 }
+
+#[test]
+fn a_canceled_read_is_not_repeated() {
+    let server = Server::start();
+    let mut client = Dialogue::new(&server, Options::default());
+    client.cut_during(&simple("SELECT 1"), 0);
+    client.session.cancel();
+    assert_eq!(client.finish(), "E(40001) Z(I)");
+}
