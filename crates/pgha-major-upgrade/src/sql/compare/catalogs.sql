@@ -37,6 +37,7 @@ SELECT relname AS name, relnamespace::regnamespace AS schema, relowner::regrole 
 FROM pg_class o WHERE {relation o.oid}
 
 -- The types of a view's columns follow from its definition, and change with those of the catalogs that it reads.
+-- Recent minor versions store the LSN at which a column was defined as its option `pg_attver`.
 SELECT CASE WHEN {stored attrelid} THEN format_type(atttypid, atttypmod) END AS type, attnotnull AS "NOT NULL",
     CASE WHEN {stored attrelid} THEN attstorage END AS storage,
     attidentity AS identity, -- 17+
@@ -44,7 +45,8 @@ SELECT CASE WHEN {stored attrelid} THEN format_type(atttypid, atttypmod) END AS 
     attgenerated AS generated, -- 12+
     attcompression AS compression, -- 14+
     CASE WHEN {stored attrelid} THEN {collation attcollation} END AS collation, nullif(attstattarget, -1) AS "statistics target",
-    {sorted attoptions || attfdwoptions} AS options, {acl attacl} AS privileges,
+    ARRAY(SELECT item COLLATE "C" FROM unnest(attoptions || attfdwoptions) AS item
+        WHERE split_part(item, '=', 1) <> 'pg_attver' ORDER BY 1) AS options, {acl attacl} AS privileges,
     format('column %s.%I', attrelid::regclass, attname) AS object
 FROM pg_attribute o WHERE {relation attrelid} AND NOT attisdropped AND (attnum > 0 OR attacl IS NOT NULL)
     AND attrelid NOT IN (SELECT indexrelid FROM pg_index) -- compare
