@@ -18,8 +18,8 @@ pub use data::{
 };
 pub use epochs::{
     GateView, StartView, check_command_epoch, check_monotonic, check_one_gate, check_one_lease,
-    check_primary_stable, check_sessions_kept, check_start, check_start_wait, check_voters,
-    check_wait_bounded,
+    check_primary_stable, check_sessions_kept, check_start, check_start_wait, check_vote_placement,
+    check_voters, check_wait_bounded,
 };
 pub use loss::{
     LossBound, MissingWrite, check_loss_bounded, check_loss_reported, check_no_loss_in_place,
@@ -285,6 +285,12 @@ pub enum Violation {
         operation: String,
         /// What is wrong.
         what: String,
+    },
+    /// P21.
+    #[error("P21 sites: after a change of voters, the loss of site {site:?} would cost the quorum")]
+    SiteNeeded {
+        /// The site.
+        site: String,
     },
     /// P11.
     #[error("P11 role: epoch {epoch} began although nothing was taken from the primary")]

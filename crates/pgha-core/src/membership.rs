@@ -2,7 +2,10 @@
 //!
 //! The number of voters is odd, except between two steps: an even number needs a larger majority
 //! and tolerates no more failures. So learners are promoted in pairs. A leftover learner waits
-//! until another member joins, or takes the vote of a member that is gone.
+//! until another member joins, or takes the vote of a member that is gone. With 3 or more sites,
+//! the votes are spread over the sites instead.
+
+mod placement;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +15,12 @@ use crate::operation::Change;
 use crate::settings::SyncMode;
 use crate::{ClusterState, Level, Member, MemberName, RaftId};
 
+pub use placement::balanced_count;
+
 /// More voters make every entry slower and nothing safer.
 pub const VOTERS_MAX: usize = 7;
+/// A voter that has been silent this long loses its vote. This is longer than a host takes to boot.
+pub const VOTER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A member that has not answered for this long counts as unreachable.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,10 +45,12 @@ pub struct Presence {
     pub ready: bool,
     /// The member has been unreachable for long enough that its vote may be reassigned.
     pub gone: bool,
+    /// For how long it has answered without interruption. `None` if it does not answer.
+    pub answers_for: Option<Duration>,
 }
 
 /// One change of the Raft membership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipStep {
     /// A new member follows without a vote.
     AddLearner(RaftId),
@@ -63,6 +72,9 @@ pub enum MembershipStep {
     },
     /// A voter becomes a learner.
     Demote(RaftId),
+    /// These members become the voters. Single steps would pass through even numbers of voters, half
+    /// of which may be in one site.
+    SetVoters(BTreeSet<RaftId>),
     /// A member leaves.
     Remove(RaftId),
 }
@@ -126,12 +138,32 @@ pub fn has_pending_voters(
     match (state.level < Level::SECOND, learners) {
         (_, 0) => false,
         (true, _) => true,
-        (false, _) => replaces || should_promote_learners(voters.len(), learners),
+        (false, _) => {
+            let present = state
+                .members
+                .iter()
+                .filter(|it| voters.contains(&it.1.raft_id) || learns(it));
+            let sites = present.map(|(_, member)| member.tags.site.as_str());
+            replaces || will_add_voters(state.level, voters.len(), learners, sites)
+        }
+    }
+}
+
+/// Whether more members will vote. `sites` has the site of each voter and learner.
+pub fn will_add_voters<'a>(
+    level: Level,
+    voters: usize,
+    learners: usize,
+    sites: impl IntoIterator<Item = &'a str>,
+) -> bool {
+    match balanced_count(sites).filter(|_| level >= Level::FIFTH) {
+        Some(count) => voters < count,
+        None => should_promote_learners(voters, learners),
     }
 }
 
 /// Whether promoting learners yields an odd number of voters within the limit.
-pub fn should_promote_learners(voters: usize, learners: usize) -> bool {
+fn should_promote_learners(voters: usize, learners: usize) -> bool {
     let missing = if voters.is_multiple_of(2) { 1 } else { 2 };
     learners >= missing && voters + missing <= VOTERS_MAX
 }
@@ -216,6 +248,15 @@ fn plan_voter_change(
         // quorum might know it, and no replica could be promoted unless an operator accepts data
         // loss (P3).
         return None;
+    }
+    if state.is_site_aware()
+        && let Some(wanted) = placement::wanted_voters(state, group, &presence)
+    {
+        let moved = wanted.symmetric_difference(group.voters).next()?;
+        return Some((
+            group.names.get(moved)?.clone(),
+            MembershipStep::SetVoters(wanted),
+        ));
     }
     let voters = group.voters.len();
     let removed = |id: &RaftId| group.caught_up && !is_member(state, *id);

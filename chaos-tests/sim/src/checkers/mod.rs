@@ -73,6 +73,13 @@ impl Observer for Checkers {
             Observation::StartRequested(node, epoch) => self.check_start(world, node, epoch),
             Observation::StopAccepted(node, epoch) => self.check_stop(world, node, epoch),
             Observation::Elected(node) => self.check_leader(world, node),
+            Observation::VotesMoved(leader, sets, seen) => {
+                let is_up = |id| seen.get(&id).is_some_and(|it| it.answers_for.is_some());
+                self.check(
+                    world,
+                    invariant::check_vote_placement(&world.nodes[leader].disk.state, sets, is_up),
+                );
+            }
             Observation::UnknownSent(node, level) => self.fail_unknown_command(world, node, level),
             Observation::HistoryShared {
                 node,

@@ -1,9 +1,12 @@
 //! One-way observations from the model and the faults to the checkers.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use pgha_core::command::Primary;
 use pgha_core::continuity::Change;
 use pgha_core::decide::Action;
 use pgha_core::lease::Renewal;
+use pgha_core::membership::Presence;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, Epoch, Level, Lsn, RaftId, Reason};
 
@@ -23,6 +26,12 @@ pub enum Observation<'a> {
     StopAccepted(usize, Epoch),
     /// This node has won an election of the Raft leader.
     Elected(usize),
+    /// This Raft leader changes the voters from the first set to the second, and sees these members.
+    VotesMoved(
+        usize,
+        [&'a BTreeSet<RaftId>; 2],
+        &'a BTreeMap<RaftId, Presence>,
+    ),
     /// This node receives an entry of a feature level that its binary does not support.
     UnknownSent(usize, Level),
     /// A member continues from the data of another one, or replaces its own by it.

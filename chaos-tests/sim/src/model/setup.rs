@@ -218,10 +218,15 @@ impl World {
 
     fn create(&self, adopted: Option<Adopted>) -> Create {
         let mut members = self.initial_members();
-        // A quarter of the worlds have two sites.
-        if self.transcript.is_none() && self.seed % 8 >= 6 && self.all_support(Level::SECOND) {
-            for member in members.values_mut().skip(1).step_by(2) {
-                member.tags.site = "far".to_owned();
+        let sites: &[&str] = match self.seed % 16 {
+            6 | 7 | 14 | 15 => &["", "far"],
+            2 | 3 | 8 => &["a", "b", "c"],
+            10 | 12 => &["a", "b", "a", "a", "c"],
+            _ => &[],
+        };
+        if self.transcript.is_none() && self.all_support(Level::SECOND) {
+            for (member, site) in members.values_mut().zip(sites.iter().cycle()) {
+                (*site).clone_into(&mut member.tags.site);
             }
         }
         Create {

@@ -160,6 +160,11 @@ impl ReceivedReport {
         self.has_answered(now, LIVENESS_TIMEOUT)
     }
 
+    /// See [`crate::membership::Presence::answers_for`].
+    pub fn answers_for(&self, now: Mono) -> Option<Duration> {
+        self.is_alive(now).then(|| now.since(self.since))
+    }
+
     /// Whether the member answered `within` this time, and has not refused connections since.
     pub(super) fn has_answered(&self, now: Mono, within: Duration) -> bool {
         now < self.at + within && self.refused_at.is_none_or(|at| at < self.at)

@@ -1,6 +1,7 @@
 //! Invariants about epochs: no split brain (P1, P5), monotonic numbers and valid voters (P6, P9),
 //! bounded waits and no spurious failover (P10, P11).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Violation;
@@ -95,6 +96,26 @@ pub fn check_voters<'a>(
             generation: state.generation,
         }),
         None => Ok(()),
+    }
+}
+
+/// P21: if the voters `before` survive the loss of any one site, so do those `after`.
+pub fn check_vote_placement(
+    state: &ClusterState,
+    [before, after]: [&BTreeSet<RaftId>; 2],
+    is_up: impl Fn(RaftId) -> bool,
+) -> Result<(), Violation> {
+    let needed = |voters| {
+        state
+            .sites()
+            .into_iter()
+            .find(|site| !state.has_quorum_without(site, voters, &is_up))
+    };
+    match (needed(before), needed(after)) {
+        (None, Some(site)) if state.is_site_aware() => Err(Violation::SiteNeeded {
+            site: site.to_owned(),
+        }),
+        _ => Ok(()),
     }
 }
 

@@ -30,6 +30,7 @@ struct Scene {
     learners: Vec<(u64, u64)>,
     gone: Vec<u64>,
     unready: Vec<u64>,
+    answers_for: Duration,
     caught_up: bool,
 }
 
@@ -42,6 +43,7 @@ impl Scene {
             learners: (voters + 1..=members).map(|n| (n, n)).collect(),
             gone: Vec::new(),
             unready: Vec::new(),
+            answers_for: placement::STABLE_AFTER,
             caught_up: true,
         }
     }
@@ -60,6 +62,7 @@ impl Scene {
         let presence = |id: RaftId| Presence {
             ready: !self.unready.contains(&id.0),
             gone: self.gone.contains(&id.0),
+            answers_for: (!self.gone.contains(&id.0)).then_some(self.answers_for),
         };
         let passed = passed.map(name);
         let (name, step) = next_change(&self.state, &group, presence, passed.as_ref())?;
@@ -91,6 +94,12 @@ impl Scene {
                 MembershipStep::Remove(id) => {
                     self.voters.retain(|voter| *voter != id.0);
                     self.learners.retain(|(_, learner)| *learner != id.0);
+                }
+                MembershipStep::SetVoters(ids) => {
+                    self.learners
+                        .extend(self.voters.iter().map(|id| (*id, *id)));
+                    self.learners.retain(|(_, id)| !ids.contains(&RaftId(*id)));
+                    self.voters = ids.iter().map(|id| id.0).collect();
                 }
                 MembershipStep::Replace { .. } => unreachable!("no store was lost"),
             }
@@ -319,4 +328,62 @@ fn a_removed_member_keeps_its_store_while_it_is_a_voter() {
     assert!(!may_leave(&state, RaftId(3), [&before, &after]), "joint");
     assert!(may_leave(&state, RaftId(3), [&after]));
     assert!(!may_leave(&state, RaftId(1), [&of(&[3])]), "a member");
+}
+
+/// A cluster with a primary, and a member for each letter, which is its site.
+fn with_sites(sites: &str, voters: u64) -> Scene {
+    let mut scene = Scene::new(sites.len() as u64, voters);
+    scene.state.level = Level::FIFTH;
+    serve(&mut scene.state);
+    for (member, site) in scene.state.members.values_mut().zip(sites.chars()) {
+        member.tags.site = site.to_string();
+    }
+    scene
+}
+
+#[test]
+fn votes_are_spread_over_the_sites_in_one_change() {
+    for (sites, before, after) in [
+        ("aabc", 3, &[1, 3, 4][..]),
+        ("abcab", 3, &[1, 2, 3, 4, 5]),
+        ("aaabbc", 5, &[1, 2, 4, 5, 6]),
+        ("aaaabc", 5, &[1, 5, 6]),
+        ("aabbcd", 5, &[1, 2, 3, 5, 6]),
+        ("aaabbbccc", 1, &[1, 2, 3, 4, 5, 7, 8]),
+    ] {
+        let mut scene = with_sites(sites, before);
+        assert_eq!(scene.settle().len(), 1, "{sites}");
+        assert_eq!(scene.voters, after, "{sites}");
+        let voters = after.iter().copied().map(RaftId).collect();
+        assert!(
+            !has_pending_voters(&scene.state, &voters, |_| true),
+            "{sites}"
+        );
+    }
+}
+
+#[test]
+fn a_returning_witness_regains_its_vote_once_it_is_stable() {
+    let mut scene = with_sites("abca", 3);
+    scene.gone = vec![3];
+    scene.settle();
+    assert_eq!(scene.voters, [1, 2, 4]);
+    (scene.gone, scene.answers_for) = (Vec::new(), placement::STABLE_AFTER / 2);
+    assert_eq!(scene.next(None), None);
+    scene.answers_for = placement::STABLE_AFTER;
+    scene.settle();
+    assert_eq!(scene.voters, [1, 2, 3]);
+}
+
+#[test]
+fn votes_stay_during_a_rollout_and_while_the_primary_is_unreachable() {
+    let mut rollout = with_sites("aabc", 3);
+    rollout.state.level = Level::FOURTH;
+    assert_eq!(rollout.next(None), None);
+    let mut cut = with_sites("bacb", 3);
+    if let Phase::Primary(record) = &mut cut.state.phase {
+        record.node = name(2);
+    }
+    cut.gone = vec![2];
+    assert_eq!(cut.next(None), None);
 }

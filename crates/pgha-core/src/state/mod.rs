@@ -11,6 +11,7 @@ mod primary_change;
 mod records;
 mod recover;
 mod refusal;
+mod sites;
 mod standby_cluster;
 mod synchronous;
 

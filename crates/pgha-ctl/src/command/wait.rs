@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pgha_core::membership::should_promote_learners;
+use pgha_core::membership::will_add_voters;
 use pgha_core::{Level, Reason};
 use pgha_proto::json::status::{Member, Status};
 use pgha_proto::v1;
@@ -213,11 +213,16 @@ fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>
 }
 
 /// Returns a learner that is due to become a voter. Others remain learners, to keep the number of
-/// voters odd.
+/// voters odd and the sites balanced.
 pub(super) fn pending_voter(status: &Status) -> Option<&String> {
     let (voters, learners) = (&status.raft.voters, &status.raft.learners);
-    let all_vote = status.feature_level < Some(Level::SECOND.0);
-    let gets_votes = all_vote || should_promote_learners(voters.len(), learners.len());
+    let level = Level::from_wire(status.feature_level.unwrap_or_default());
+    let sites = status
+        .members
+        .iter()
+        .map(|it| it.tags.get("site").map_or("", String::as_str));
+    let gets_votes =
+        level < Level::SECOND || will_add_voters(level, voters.len(), learners.len(), sites);
     let replaces = |name: &&String| voters.contains(name);
     learners.iter().find(|name| gets_votes || replaces(name))
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgha_core::membership::{Group, MembershipStep, Presence, expired_member_removal, next_change};
+use pgha_core::membership::{
+    Group, MembershipStep, Presence, VOTER_ABSENCE_TIMEOUT, expired_member_removal, next_change,
+};
 use pgha_core::operation::{Change, Operation};
 use pgha_core::{ClusterState, Command, MemberName, Mono, RaftId};
 use pgha_guard::clock;
@@ -21,9 +23,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A learner supports no holder until its startup wait is over. After twice that time plus this
 /// margin, it becomes a voter regardless.
 const SUPPORT_MARGIN: Duration = Duration::from_secs(5);
-/// A voter that has been silent this long loses its vote to a responsive learner. This is longer
-/// than a host takes to boot.
-const VOTER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reconciles the Raft membership in an endless loop.
@@ -59,9 +59,13 @@ pub async fn reconcile_membership(raft: Arc<RaftNode>, context: Arc<Context>) {
         }
         let pause = match now_role.learners.len() {
             _ if !now_role.is_leader => None,
-            0 if view.state.settings.member_ttl_ms > 0 => Some(IDLE_POLL_INTERVAL),
+            0 if view.state.settings.member_ttl_ms > 0 || view.state.is_site_aware() => {
+                Some(IDLE_POLL_INTERVAL)
+            }
             0 => None,
             _ if reconciler.has_pending_learner() => Some(POLL_INTERVAL),
+            // A new learner's first report wakes nothing here.
+            _ if view.state.is_site_aware() => Some(POLL_INTERVAL),
             _ => Some(IDLE_POLL_INTERVAL),
         };
         tokio::select! {
@@ -136,20 +140,23 @@ impl Reconciler {
             });
             self.ready.insert(*id, supports || !in_grace_period);
         }
-        let last_seen = |id: RaftId| {
-            let of = received
-                .values()
-                .find(|received| received.report.raft_id == id);
-            of.map_or(leader_since, |received| received.at.max(leader_since))
-        };
-        let presence = |id: RaftId| Presence {
-            ready: self.ready.get(&id).copied().unwrap_or_default(),
-            gone: now.since(last_seen(id)) > VOTER_ABSENCE_TIMEOUT,
+        let leader = role.leader.as_ref()?.raft_id;
+        let presence = |id: RaftId| {
+            let peer = received.values().find(|it| it.report.raft_id == id);
+            let last_seen = peer.map_or(leader_since, |it| it.at.max(leader_since));
+            Presence {
+                ready: self.ready.get(&id).copied().unwrap_or_default(),
+                gone: id != leader && now.since(last_seen) > VOTER_ABSENCE_TIMEOUT,
+                answers_for: match id == leader {
+                    true => Some(Duration::MAX),
+                    false => peer.and_then(|it| it.answers_for(now)),
+                },
+            }
         };
         let names = role.members.iter();
         let names = names.map(|(id, peer)| (*id, peer.name.clone())).collect();
         let group = Group {
-            leader: role.leader.as_ref()?.raft_id,
+            leader,
             voters: &role.voters,
             names: &names,
             caught_up: role.is_caught_up(),
@@ -236,6 +243,7 @@ fn change(
         },
         MembershipStep::Swap { out, into } => MembershipChange::Swap { out, into },
         MembershipStep::Demote(id) => MembershipChange::Demote(id),
+        MembershipStep::SetVoters(ids) => MembershipChange::SetVoters(ids),
         MembershipStep::Remove(id) => MembershipChange::Remove(id),
     })
 }

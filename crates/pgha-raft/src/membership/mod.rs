@@ -46,6 +46,8 @@ pub enum MembershipChange {
     },
     /// Demotes a voter to learner.
     Demote(RaftId),
+    /// Makes exactly these members the voters, once they have caught up. The others become learners.
+    SetVoters(BTreeSet<RaftId>),
     /// A voter or a learner leaves.
     Remove(RaftId),
 }

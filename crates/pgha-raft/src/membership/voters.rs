@@ -135,6 +135,7 @@ pub(super) async fn execute(core: &Core, change: &MembershipChange, deadline: Du
             move_vote(core, *out, Some((*into, deadline))).await
         }
         MembershipChange::Demote(id) => move_vote(core, *id, None).await,
+        MembershipChange::SetVoters(ids) => set_voters(core, ids, deadline).await,
         MembershipChange::Remove(id) => remove(core, *id).await,
     }
 }
@@ -210,6 +211,23 @@ async fn move_vote(core: &Core, out: RaftId, into: Option<(RaftId, Duration)>) -
     }
     voters.extend(into.map(|(id, _)| id.0));
     change_voters(core, voters, into, ExcludedVoters::Demote).await
+}
+
+async fn set_voters(core: &Core, ids: &BTreeSet<RaftId>, deadline: Duration) -> Outcome {
+    let me = RaftId(core.my_id());
+    if !ids.contains(&me) {
+        return Err(MembershipError::IsLeader(me));
+    }
+    for id in ids.iter().filter(|id| **id != me) {
+        wait_for_log(core, *id, deadline).await?;
+    }
+    change_voters(
+        core,
+        ids.iter().map(|id| id.0).collect(),
+        None,
+        ExcludedVoters::Demote,
+    )
+    .await
 }
 
 async fn remove(core: &Core, id: RaftId) -> Outcome {

@@ -2,13 +2,15 @@
 //! which replaces the old one by a joint membership.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use pgha_core::lease::Quorums;
-use pgha_core::membership::{Group, MembershipStep, Presence, next_change};
+use pgha_core::membership::{Group, MembershipStep, Presence, VOTER_ABSENCE_TIMEOUT, next_change};
 use pgha_core::{MemberName, RaftId};
 
 use super::Entry;
 use crate::model::World;
+use crate::model::observation::Observation;
 use crate::mutant::Mutant;
 
 /// One membership of the group.
@@ -235,18 +237,23 @@ impl World {
             next.nodes
                 .retain(|id, _| settled.is_voter(*id) || ids.contains(id));
         } else {
-            let step = self.next_step(leader, &next)?;
+            let seen = self.presences(leader, &next)?;
+            let step = self.next_step(leader, &next, &seen)?;
+            let is_replacement = matches!(step, MembershipStep::Replace { .. });
             next = self.membership_after(step, next)?;
+            if let ([before, after], false) = (&next.sets[..], is_replacement) {
+                self.observe(Observation::VotesMoved(leader, [before, after], &seen));
+            }
         }
         next.id = self.fresh_id();
         Some(next)
     }
 
-    fn next_step(&mut self, leader: usize, current: &Membership) -> Option<MembershipStep> {
-        let names = current.nodes.iter();
-        let names: BTreeMap<RaftId, MemberName> = names
-            .map(|(id, node)| (*id, self.nodes[*node].name.clone()))
-            .collect();
+    fn presences(
+        &mut self,
+        leader: usize,
+        current: &Membership,
+    ) -> Option<BTreeMap<RaftId, Presence>> {
         let mut seen = BTreeMap::new();
         for (id, node) in &current.nodes {
             let has_log = self.nodes[*node].disk.stored >= self.raft.log.len();
@@ -256,12 +263,38 @@ impl World {
             let supported = self.supports_primary(leader, *node);
             let awaits_grant = !supported && (self.transcript.is_some() || !self.chance(1));
             let answers = self.nodes[*node].sidecar_runs() && self.is_linked(leader, *node);
-            let presence = Presence {
+            let mut presence = Presence {
                 ready: own && has_log && !awaits_grant,
                 gone: self.transcript.is_none() && !answers && self.chance(1),
+                answers_for: (answers && own).then_some(Duration::MAX),
             };
+            // Random runs are too short for the real timeouts.
+            if self.transcript.is_some()
+                && let Some(peer) = self.nodes[leader]
+                    .sidecar
+                    .as_ref()?
+                    .peers
+                    .get(&self.nodes[*node].name)
+            {
+                let now = self.nodes[leader].now(self.now);
+                presence.gone = now.since(peer.at) > VOTER_ABSENCE_TIMEOUT;
+                presence.answers_for = peer.answers_for(now);
+            }
             seen.insert(*id, presence);
         }
+        Some(seen)
+    }
+
+    fn next_step(
+        &self,
+        leader: usize,
+        current: &Membership,
+        seen: &BTreeMap<RaftId, Presence>,
+    ) -> Option<MembershipStep> {
+        let names = current.nodes.iter();
+        let names: BTreeMap<RaftId, MemberName> = names
+            .map(|(id, node)| (*id, self.nodes[*node].name.clone()))
+            .collect();
         let disk = &self.nodes[leader].disk;
         let group = Group {
             leader: disk.raft_id?,
@@ -310,6 +343,10 @@ impl World {
             }
             MembershipStep::Demote(id) => {
                 voters.remove(&id);
+            }
+            MembershipStep::SetVoters(ids) => {
+                self.count("votes spread over sites");
+                voters = ids;
             }
             MembershipStep::Remove(id) => {
                 if !voters.remove(&id) {
