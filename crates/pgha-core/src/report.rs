@@ -261,6 +261,9 @@ pub struct MemberReport {
     /// A replica: the member that it streams from.
     #[serde(default)]
     pub upstream: Option<MemberName>,
+    /// The members that it has no contact with. Empty below feature level 10.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreached: BTreeSet<MemberName>,
     /// The member is cloning, or waiting for its turn to.
     #[serde(default)]
     pub wants_clone: bool,
@@ -489,6 +492,7 @@ impl MemberReport {
             secrets: Vec::new(),
             clones_from: None,
             upstream: None,
+            unreached: BTreeSet::new(),
             wants_clone: false,
             wants_restart: false,
             clone_turn: None,

@@ -1,6 +1,6 @@
 //! The inputs of a decision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::RaftView;
@@ -52,6 +52,23 @@ impl<'a> Input<'a> {
     pub(super) fn live_report(&self, name: &MemberName) -> Option<&'a MemberReport> {
         let received = self.peers.get(name)?;
         received.is_alive(self.now).then_some(&received.report)
+    }
+
+    /// The other members that have been silent for too long to count as alive, and for `margin` more.
+    /// Empty below feature level 10, at which members begin to report them.
+    pub(super) fn unreached(&self, margin: Duration) -> BTreeSet<MemberName> {
+        let is_silent = |name: &&MemberName| {
+            let last = self.peers.get(*name).map_or(self.since.phase, |it| it.at);
+            self.state.level >= Level::FIFTH
+                && **name != self.me.name
+                && self.now >= last + LIVENESS_TIMEOUT + margin
+        };
+        self.state
+            .members
+            .keys()
+            .filter(is_silent)
+            .cloned()
+            .collect()
     }
 
     /// When this voter reports the holder as silent, unless a renewal arrives.

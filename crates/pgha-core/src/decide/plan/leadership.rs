@@ -1,53 +1,142 @@
-//! Raft housekeeping: moves the Raft leadership away from the primary, and raises the feature
-//! level.
+//! Raft housekeeping: moves the Raft leadership to the best place, and raises the feature level.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::{Reports, TRANSFER_DELAY};
 use crate::decide::{Action, Decision, Input};
 use crate::membership::has_pending_voters;
 use crate::state::PrimaryRecord;
-use crate::{Command, Level, MemberName, RaftId};
+use crate::{ClusterState, Command, Level, MemberName, RaftId};
 
 /// The length of a member's turn. Two attempts never fall into the same one.
 const TURN_NANOS: u64 = TRANSFER_DELAY.as_secs() * 1_000_000_000;
 
-/// Losing the Raft leader and the primary together costs an election on top of the lease: keep them
-/// apart.
+/// The other members have this long to report a silence too, before it counts as a broken link.
+const SILENCE_MARGIN: Duration = Duration::from_secs(1);
+/// An attempt delays proposals, so one that only improves the site is repeated less often. This
+/// is a prime number of turns, so that every voter gets one.
+const SITE_RETRY_DELAY: Duration = Duration::from_secs(33);
+
+/// How well a member is placed to be the Raft leader. The greater is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Otherwise it cannot release commits that wait for standbys behind the broken link.
+    reaches_primary: bool,
+    unreached: Reverse<usize>,
+    place: Place,
+}
+
+/// Losing the Raft leader with the primary or its standbys adds an election to the downtime.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Primary,
+    PrimarySite,
+    Elsewhere,
+    SiteWithoutData,
+}
+
+fn rank(
+    state: &ClusterState,
+    primary: &MemberName,
+    name: &MemberName,
+    unreached: &BTreeSet<MemberName>,
+) -> Rank {
+    let (site, is_site_aware) = (state.site_of(name), state.is_site_aware());
+    let place = if name == primary {
+        Place::Primary
+    } else if is_site_aware && site == state.site_of(primary) {
+        Place::PrimarySite
+    } else if is_site_aware
+        && state
+            .data_members()
+            .all(|(it, _)| state.site_of(it) != site)
+    {
+        Place::SiteWithoutData
+    } else {
+        Place::Elsewhere
+    };
+    Rank {
+        reaches_primary: !unreached.contains(primary),
+        unreached: Reverse(if is_site_aware { unreached.len() } else { 0 }),
+        place,
+    }
+}
+
+/// This member's rank, and the voters that should lead instead, best first.
+fn better_leaders<'a>(
+    input: &Input<'a>,
+    reports: &Reports<'_>,
+    primary: &MemberName,
+) -> (Option<Rank>, Vec<(Rank, &'a MemberName)>) {
+    let (state, me) = (input.state, &input.me.name);
+    // A Raft leader that was removed cannot take its own vote away.
+    let stays = !input.local.shutting_down && state.members.contains_key(me);
+    let own = stays.then(|| {
+        rank(
+            state,
+            primary,
+            me,
+            &input.unreached(SILENCE_MARGIN + input.local.latency),
+        )
+    });
+    // The primary may just have failed, which is the worst time for a transfer.
+    let is_doubtful = reports.fresh(primary).is_none();
+    let better = input
+        .raft
+        .voters
+        .values()
+        .filter(|name| *name != me)
+        .filter_map(|name| {
+            let report = reports.fresh(name).filter(|it| !it.shutting_down)?;
+            let other = rank(state, primary, name, &report.unreached);
+            let is_better = match own {
+                None => name != primary,
+                Some(own) if is_doubtful => {
+                    other.reaches_primary && !own.reaches_primary && !report.grant.silent
+                }
+                Some(own) => other > own,
+            };
+            is_better.then_some((other, name))
+        });
+    let mut better: Vec<_> = better.collect();
+    better.sort_by_key(|(rank, _)| Reverse(*rank));
+    (own, better)
+}
+
+/// Offers the Raft leadership to a voter with a higher [`Rank`].
 pub(super) fn transfer_leadership(
     input: &Input<'_>,
     reports: &Reports<'_>,
     record: &PrimaryRecord,
     decision: &mut Decision,
 ) {
-    // A Raft leader that was removed cannot take its own vote away.
-    let leaving = input.local.shutting_down || !input.state.members.contains_key(&input.me.name);
-    if (record.node != input.me.name && !leaving) || input.state.handover.is_some() {
+    let (own, better) = better_leaders(input, reports, &record.node);
+    if better.is_empty() || input.state.handover.is_some() {
         return;
     }
+    let can_wait = own.is_some_and(|it| it.reaches_primary);
     let tried = input.raft.transfer_tried.unwrap_or_default();
-    let due = input.since.phase.max(tried) + TRANSFER_DELAY;
+    let is_retry = tried > input.since.phase;
+    let due = match is_retry && can_wait && record.node != input.me.name {
+        true => tried + SITE_RETRY_DELAY,
+        false => input.since.phase.max(tried) + TRANSFER_DELAY,
+    };
     if input.now < due {
         // Wake exactly then: in a quiet cluster the next event may be the primary's failure, the
         // worst time for a transfer.
         return decision.wake(input.now, due);
     }
-    if !leaving && are_voters_changing(input, reports) {
+    if can_wait && are_voters_changing(input, reports) {
         return;
     }
-    let may_lead = |name: &&MemberName| {
-        **name != input.me.name
-            && **name != record.node
-            && reports
-                .fresh(name)
-                .is_some_and(|report| !report.shutting_down)
-    };
-    let others: Vec<&MemberName> = input.raft.voters.values().filter(may_lead).collect();
-    // A member to which a transfer failed may never be able to take over, so rotate through all.
-    let turn = tried.as_nanos() / TURN_NANOS;
-    let count = others.len().max(1) as u64;
-    let next = usize::try_from(turn % count).unwrap_or(0);
-    if let Some(name) = others.get(next) {
-        decision.act(Action::TransferLeadership((*name).clone()));
-    }
+    // A member to which a transfer failed may never be able to take over, so retries rotate
+    // through all.
+    let is_tried = |(rank, _): &&(Rank, _)| is_retry || *rank == better[0].0;
+    let count = better.iter().filter(is_tried).count() as u64;
+    let next = usize::try_from(tried.as_nanos() / TURN_NANOS % count).unwrap_or(0);
+    decision.act(Action::TransferLeadership(better[next].1.clone()));
 }
 
 /// Whether a change of membership is under way, or a member that answers still waits for its vote.

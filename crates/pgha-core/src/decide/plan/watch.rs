@@ -43,6 +43,9 @@ pub(super) fn watch(
         if let Some(opened) = opened {
             return decision.propose(Command::Opened(opened));
         }
+        if holder.is_none() {
+            transfer_leadership(input, reports, record, decision);
+        }
         // The previous primary forgets its measurement once this one serves.
         journal_downtime(input, reports, decision);
         if let Some(holder) = holder.filter(|report| report.integrity.forbids_writes()) {
