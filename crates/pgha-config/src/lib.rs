@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pgha_core::free_space::Reserve;
-use pgha_core::settings::{Sizes, SyncMode};
+use pgha_core::settings::{Sizes, SyncMode, SyncSite};
 use pgha_core::{Addresses, MemberName, Settings};
 use pgha_runtime::environment::host_name;
 use pgha_runtime::logging::LogConfig;
@@ -113,6 +113,8 @@ pub struct Config {
     pub sizes: Option<Sizes>,
     /// A new cluster's `sync.mode`, if set explicitly or implied by `synchronous_commit`.
     pub sync_mode: Option<SyncMode>,
+    /// A new cluster's `sync.site`, if set explicitly.
+    pub sync_site: Option<SyncSite>,
     /// Whether the file was written for Patroni, which replicates asynchronously by default.
     pub is_patroni: bool,
     /// Why the initial settings are invalid. Irrelevant once the cluster exists.

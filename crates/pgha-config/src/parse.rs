@@ -71,6 +71,7 @@ pub(crate) fn parse(
     let initial = initial::parse(resolver);
     let if_given = |key| initial::if_given(resolver, &initial, key);
     let client_addresses = if_given("proxy.client_addresses").map(|it| it.client_addresses);
+    let sync_site = if_given("sync.site").map(|it| it.sync_site);
     let sizes = if_given("sizes").map(|it| it.sizes);
     let sync_mode = if_given("sync.mode").map(|it| it.sync_mode);
     let by_address = client_addresses != Some(false);
@@ -110,6 +111,7 @@ pub(crate) fn parse(
         client_addresses,
         sizes,
         sync_mode,
+        sync_site,
         is_patroni: false,
         initial_error,
         agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,

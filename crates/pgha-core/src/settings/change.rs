@@ -120,7 +120,7 @@ impl Settings {
         let defaults = Self::default();
         let is_set = |key: &&Key| (key.show)(self) != (key.show)(&defaults);
         let own = KEYS.iter().filter(is_set);
-        let own = own.map(|key| (key.non_default_level(), key.name.to_owned()));
+        let own = own.map(|key| (key.non_default_level(self), key.name.to_owned()));
         let slots = self.declared_slots();
         let slots = slots.map(|(name, _)| format!("{SLOT_PREFIX}{name}"));
         let lines = self.lines.keys().cloned();

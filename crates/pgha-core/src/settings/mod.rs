@@ -172,10 +172,20 @@ pub enum SyncSite {
     Any,
     /// In another site than the primary.
     Other,
+    /// In the primary's site. Needs feature level 10.
+    Same,
+    /// In another site while that has enough standbys, if there are 3 or more sites. Needs feature
+    /// level 10.
+    Auto,
 }
 
 impl SyncSite {
-    const WORDS: &[(&str, Self)] = &[("any", Self::Any), ("other", Self::Other)];
+    const WORDS: &[(&str, Self)] = &[
+        ("any", Self::Any),
+        ("other", Self::Other),
+        ("same", Self::Same),
+        ("auto", Self::Auto),
+    ];
 }
 
 /// Which members serve the read-only port.

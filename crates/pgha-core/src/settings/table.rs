@@ -69,9 +69,10 @@ pub struct Key {
 }
 
 impl Key {
-    /// The lowest feature level that supports non-default values.
-    pub(super) fn non_default_level(&self) -> Level {
+    /// The lowest feature level that supports its value in `settings`, which is not the default.
+    pub(super) fn non_default_level(&self, settings: &Settings) -> Level {
         match self.name {
+            "sync.site" if settings.sync_site != SyncSite::Other => Level::FIFTH,
             // Release 0.1.0 has the key, and shows it, but accepts nothing but `async`.
             "sync.mode" => Level::SECOND,
             _ => self.level,
@@ -208,7 +209,7 @@ settings! {
     #[serde(skip_serializing_if = "is_default")]
     sync_site: SyncSite = SyncSite::Any,
         "sync.site", Word(SyncSite::WORDS), Level::SECOND,
-        "Location of synchronous standbys: `any` (any site) or `other` (a different site from the primary)";
+        "Location of synchronous standbys: `any`, `other` (not the primary's site), `same` (the primary's site) or `auto` (prefer `other` with 3 or more sites). New clusters use `auto`";
     #[serde(skip_serializing_if = "is::<1>")]
     sync_count: u64 = 1,
         "sync.count", Number { min: 1, max: 8 }, Level::SECOND,

@@ -1,5 +1,7 @@
 //! Which standbys commits wait for, as the members agree on it.
 
+use std::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -157,9 +159,15 @@ impl ClusterState {
             .data_members()
             .filter(|(_, member)| member.can_be_sync_standby());
         let able: Vec<_> = able.collect();
+        let site = match settings.sync_site {
+            SyncSite::Other => " in another site",
+            SyncSite::Same if settings.sync_mode == SyncMode::Strict => " in the same site",
+            // The site is only a preference.
+            SyncSite::Same | SyncSite::Auto | SyncSite::Any => "",
+        };
         let beside = |primary: &MemberName| {
             let counts = |(name, member): &&(&MemberName, &Member)| {
-                *name != primary && self.is_wanted_site(primary, member)
+                *name != primary && (site.is_empty() || self.is_wanted_site(primary, member))
             };
             able.iter().filter(counts).count() as u64
         };
@@ -168,10 +176,6 @@ impl ClusterState {
             .filter(|(_, m)| m.no_failover_reason().is_none());
         let least = promotable.map(|(name, _)| (beside(name), name)).min()?;
         let (others, primary) = least;
-        let site = match settings.sync_site {
-            SyncSite::Any => "",
-            SyncSite::Other => " in another site",
-        };
         (others < settings.sync_count).then(|| {
             format!(
                 "sync.mode = {} with sync.count = {} needs more standbys than the {others} that \
@@ -182,10 +186,41 @@ impl ClusterState {
         })
     }
 
-    /// Whether the settings allow that commits of `primary` wait for `member`.
-    pub(crate) fn is_wanted_site(&self, primary: &MemberName, member: &Member) -> bool {
-        let own = self.members.get(primary).map(|primary| &primary.tags.site);
-        self.settings.sync_site == SyncSite::Any || own != Some(&member.tags.site)
+    /// Whether `member` is where `sync.site` wants the standbys of `primary`.
+    fn is_wanted_site(&self, primary: &MemberName, member: &Member) -> bool {
+        let is_same = self.site_of(primary) == Some(&member.tags.site);
+        match self.settings.sync_site {
+            SyncSite::Any => true,
+            SyncSite::Other => !is_same,
+            SyncSite::Same => is_same,
+            SyncSite::Auto => !is_same || !self.is_site_aware(),
+        }
+    }
+
+    /// The members that commits of `primary` may wait for, highest priority first.
+    pub(crate) fn eligible_standbys(
+        &self,
+        primary: &MemberName,
+        is_caught_up: impl Fn(&MemberName) -> bool,
+    ) -> Vec<&MemberName> {
+        let counts = |(name, member): &(&MemberName, &Member)| {
+            *name != primary && member.can_be_sync_standby()
+        };
+        let mut eligible: Vec<_> = self.data_members().filter(counts).collect();
+        eligible.sort_by_key(|(name, member)| (Reverse(member.priority), *name));
+        let is_wanted = |(_, member): &(_, &Member)| self.is_wanted_site(primary, member);
+        let ready = eligible
+            .iter()
+            .filter(|it| is_wanted(it) && is_caught_up(it.0))
+            .count() as u64;
+        // Better a standby in the wrong site than none.
+        let suffices = match (self.settings.sync_site, self.settings.sync_mode) {
+            (SyncSite::Auto, _) => ready >= self.settings.sync_count,
+            (_, SyncMode::Strict) => eligible.iter().any(is_wanted),
+            (_, SyncMode::Sync | SyncMode::Async) => ready > 0,
+        };
+        eligible.retain(|it| !suffices || is_wanted(it));
+        eligible.into_iter().map(|(name, _)| name).collect()
     }
 
     /// Whether every member understands sets of standbys.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use pgha_core::command::Create;
-use pgha_core::settings::{KEYS, Sizes, SyncMode};
+use pgha_core::settings::{KEYS, Sizes, SyncMode, SyncSite};
 use pgha_core::{Command, Level, Secret, Settings};
 use pgha_data::config::memory_tuning::Memory;
 use pgha_data::existing::RESTORED_PREFIX;
@@ -120,6 +120,12 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
             if !has_mode && agreed.level >= Level::FIFTH {
                 settings.sync_mode = SyncMode::Sync;
                 settings.sync_by_default = true;
+            }
+            if agreed.level >= Level::FIFTH {
+                // Restored data may have brought a value.
+                if settings.sync_site == SyncSite::Any {
+                    settings.sync_site = config.sync_site.unwrap_or(SyncSite::Auto);
+                }
             }
             let create = Create {
                 cluster: binding.cluster,

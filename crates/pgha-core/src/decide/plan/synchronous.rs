@@ -1,7 +1,6 @@
 //! Reconciles the set of synchronous standbys with the settings and the standbys' state. It
 //! proceeds in committed steps, each finished or replaced by the current Raft leader.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::Reports;
@@ -151,26 +150,9 @@ fn desired_set(
     newest: &SyncSet<MemberName>,
 ) -> SyncSet<MemberName> {
     let settings = &state.settings;
-    let counts = |(name, member): &(&MemberName, &Member)| {
-        **name != record.node && member.can_be_sync_standby()
-    };
-    let mut eligible: Vec<_> = state.data_members().filter(counts).collect();
-    eligible.sort_by_key(|(name, member)| (Reverse(member.priority), *name));
-    // Better a standby in the same site than none.
     let is_caught_up = |name: &MemberName| standbys.caught_up.contains(name);
-    let is_wanted = |(_, member): &(_, &Member)| state.is_wanted_site(&record.node, member);
-    let strict = state.settings.sync_mode == SyncMode::Strict;
-    if strict
-        || eligible
-            .iter()
-            .any(|it| is_wanted(it) && is_caught_up(it.0))
-    {
-        eligible.retain(is_wanted);
-    }
-    let (caught_up, away): (Vec<_>, Vec<_>) = eligible
-        .into_iter()
-        .map(|(name, _)| name.clone())
-        .partition(is_caught_up);
+    let eligible = state.eligible_standbys(&record.node, is_caught_up);
+    let (caught_up, away): (Vec<_>, Vec<_>) = eligible.into_iter().cloned().partition(is_caught_up);
     let count = usize::try_from(settings.sync_count).unwrap_or(usize::MAX);
     let receiver = state.receiver();
     // Even while the receiver is disconnected, or it could not rejoin in one step.

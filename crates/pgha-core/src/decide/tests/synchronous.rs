@@ -570,3 +570,16 @@ fn a_standby_with_every_confirmed_commit_spares_a_long_crash_recovery() {
         assert_eq!(scene.elected().as_ref(), Some(expected));
     }
 }
+
+#[test]
+fn new_values_of_sync_site_wait_for_the_rollout() {
+    for (value, level) in [
+        ("other", crate::Level::SECOND),
+        ("same", crate::Level::FIFTH),
+        ("auto", crate::Level::FIFTH),
+    ] {
+        let mut settings = crate::Settings::default();
+        settings.set("sync.site", value).expect("valid");
+        assert_eq!(settings.highest_level_key().map(|it| it.0), Some(level));
+    }
+}
