@@ -115,6 +115,8 @@ pub struct Config {
     pub sync_mode: Option<SyncMode>,
     /// A new cluster's `sync.site`, if set explicitly.
     pub sync_site: Option<SyncSite>,
+    /// A new cluster's `read.prefer_site`, if set explicitly.
+    pub read_prefer_site: Option<bool>,
     /// Whether the file was written for Patroni, which replicates asynchronously by default.
     pub is_patroni: bool,
     /// Why the initial settings are invalid. Irrelevant once the cluster exists.

@@ -72,6 +72,7 @@ pub(crate) fn parse(
     let if_given = |key| initial::if_given(resolver, &initial, key);
     let client_addresses = if_given("proxy.client_addresses").map(|it| it.client_addresses);
     let sync_site = if_given("sync.site").map(|it| it.sync_site);
+    let read_prefer_site = if_given("read.prefer_site").map(|it| it.read_prefer_site);
     let sizes = if_given("sizes").map(|it| it.sizes);
     let sync_mode = if_given("sync.mode").map(|it| it.sync_mode);
     let by_address = client_addresses != Some(false);
@@ -112,6 +113,7 @@ pub(crate) fn parse(
         sizes,
         sync_mode,
         sync_site,
+        read_prefer_site,
         is_patroni: false,
         initial_error,
         agent_stall: resolver.millis("agent_stall_ms", 500..=60_000)?,

@@ -40,6 +40,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             member: MemberName::from("n1"),
             address: ReadOnlyAddress::Local { postgres },
             weight: 1,
+            is_distant: false,
         }],
         hold_timeout: Duration::from_secs(10),
         unfit_to_read: Vec::new(),

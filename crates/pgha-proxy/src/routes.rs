@@ -95,6 +95,8 @@ pub struct ReadOnlyTarget {
     pub address: ReadOnlyAddress,
     /// Its share of the sessions relative to the others; zero counts as one.
     pub weight: u32,
+    /// It gets sessions only if the other replicas fail.
+    pub is_distant: bool,
 }
 
 /// How a replica is reached.

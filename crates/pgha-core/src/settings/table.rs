@@ -206,6 +206,10 @@ settings! {
     read_max_age_ms: u64 = 0,
         "read.max_age", ShortSpan, Level::SECOND,
         "Maximum lag, as a duration, at which a replica still serves reads; 0 for no limit";
+    #[serde(skip_serializing_if = "is_false")]
+    read_prefer_site: bool = false,
+        "read.prefer_site", Switch, Level::FIFTH,
+        "Whether a member's read-only port uses replicas in other sites only if its own site has none. On in new clusters";
     #[serde(skip_serializing_if = "is_default")]
     sync_site: SyncSite = SyncSite::Any,
         "sync.site", Word(SyncSite::WORDS), Level::SECOND,

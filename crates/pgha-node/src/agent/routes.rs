@@ -199,6 +199,8 @@ impl Agent {
                 member: name.clone(),
                 address,
                 weight: 1,
+                is_distant: view.state.settings.read_prefer_site
+                    && view.state.site_of(name) != view.state.site_of(self.own_name()),
             };
             let excluded = member.tags.no_load_balance || member.tags.drained;
             let excluded = excluded || !is_allowed_by_read_mode(&view.state, name);

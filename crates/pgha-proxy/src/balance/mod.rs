@@ -61,7 +61,7 @@ impl Balancer {
                 let share = sessions * 1000 / u64::from(target.weight.max(1));
                 let place = (index + targets.len() - turn % targets.len()) % targets.len();
                 (
-                    (avoided, elsewhere, share, place),
+                    (avoided, target.is_distant, elsewhere, share, place),
                     (target, Arc::clone(&load.sessions)),
                 )
             })
@@ -131,6 +131,7 @@ mod tests {
                 address: format!("{name}:1"),
             },
             weight,
+            is_distant: false,
         }
     }
 

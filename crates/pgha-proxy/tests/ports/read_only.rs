@@ -12,6 +12,7 @@ fn local(postgres: SocketAddr) -> ReadOnlyTarget {
         member: "local".into(),
         address,
         weight: 1,
+        is_distant: false,
     }
 }
 
@@ -23,6 +24,7 @@ fn remote(name: &str, address: SocketAddr) -> ReadOnlyTarget {
         member: name.into(),
         address,
         weight: 1,
+        is_distant: false,
     }
 }
 

@@ -11,6 +11,7 @@ fn route_to_members(rig: &Rig, epoch: u64, ports: &[SocketAddr]) {
         member: MemberName::from("member"),
         address: ReadOnlyAddress::Member { port: *port },
         weight: 1,
+        is_distant: false,
     };
     rig.route(|routes| {
         routes.epoch = Epoch(epoch);

@@ -122,6 +122,7 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
                 settings.sync_by_default = true;
             }
             if agreed.level >= Level::FIFTH {
+                settings.read_prefer_site = config.read_prefer_site.unwrap_or(true);
                 // Restored data may have brought a value.
                 if settings.sync_site == SyncSite::Any {
                     settings.sync_site = config.sync_site.unwrap_or(SyncSite::Auto);

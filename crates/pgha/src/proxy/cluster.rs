@@ -51,6 +51,7 @@ impl Member {
                 port: self.address.read_only,
             },
             weight: 1,
+            is_distant: false,
         }
     }
 }
