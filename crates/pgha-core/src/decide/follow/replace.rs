@@ -72,6 +72,7 @@ pub(super) fn clone(
 }
 
 /// Chooses a streaming replica to clone from, to spare the primary. Otherwise chooses the primary.
+/// Any source in this member's site comes before those in other sites.
 fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
     let member = input.state.members.get(&input.me.name);
     let wanted = member.and_then(|member| member.tags.clone_from.as_ref());
@@ -86,13 +87,18 @@ fn clone_source(input: &Input<'_>, record: &PrimaryRecord) -> MemberName {
     let may_give = |peer: &&ReceivedReport| peer.refused_at.is_none() && good(&peer.report);
     let named = wanted.and_then(|name| input.peers.get(name));
     let source = named.filter(may_give);
-    // Where the operator named the primary, no replica is asked.
+    let is_near = |name| input.state.site_of(name) == input.state.site_of(&input.me.name);
     let any = || {
-        input
+        let replica = input
             .peers
             .values()
-            .find(may_give)
-            .filter(|_| wanted != Some(&record.node))
+            .filter(may_give)
+            .min_by_key(|it| !is_near(&it.report.name))?;
+        // A repair waits for a replica that is known to be intact.
+        let is_primary_nearer = is_near(&record.node)
+            && !is_near(&replica.report.name)
+            && input.local.integrity.corruption.is_none();
+        (wanted != Some(&record.node) && !is_primary_nearer).then_some(replica)
     };
     source
         .or_else(any)
