@@ -31,6 +31,7 @@ pub mod profile;
 mod reason;
 pub mod report;
 pub mod settings;
+pub mod site_loss;
 mod source;
 pub mod state;
 pub mod steps;

@@ -5,6 +5,7 @@ mod hiccups;
 mod invariants;
 mod links;
 mod reports;
+mod sites;
 mod takeover;
 mod timing;
 
@@ -93,6 +94,7 @@ fn run_checks(monitor: &HealthMonitor, takeover: &Takeover, links: &Links) -> v1
         Some(joined) => {
             check_reports(joined, &mut findings);
             links.check(&mut findings);
+            sites::check(joined, &mut findings);
             timing::check(joined, &mut findings);
             takeover.check(monitor, &mut findings);
             check_access(&monitor.node.access, &mut findings);

@@ -1,0 +1,103 @@
+//! Predicts what the loss of a whole site would cause, from the cluster as it is now.
+
+use std::collections::BTreeSet;
+
+use crate::report::MemberState;
+use crate::settings::{SyncMode, waits_for_replicas};
+use crate::steps::View;
+use crate::{ClusterState, MemberName, RaftId};
+
+/// What happens if all members of a site fail at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SiteLoss {
+    /// The other sites have no majority of the voters.
+    NoQuorum,
+    /// No other site has a replica that may be promoted.
+    NoCandidate,
+    /// Only an operator can promote a replica, because the cluster is paused.
+    Paused,
+    /// Only an operator can promote a replica, because it may lack acknowledged commits.
+    ManualFailover,
+    /// The remaining or next primary has too few standbys for `sync.mode=strict`.
+    CommitsBlocked,
+    /// A replica is promoted automatically, and may lack the last commits.
+    LossyFailover,
+    /// A replica is promoted automatically, and has every acknowledged commit.
+    Failover,
+    /// The site has neither the primary nor anything that the primary needs.
+    Unaffected,
+}
+
+/// Predicts the loss of `site`, on top of the members that are unreachable already.
+pub fn predict(view: &View<'_>, voters: &BTreeSet<RaftId>, site: &str) -> SiteLoss {
+    let state = view.state;
+    if !state.has_quorum_without(site, voters, |id| {
+        view.reports.iter().any(|it| it.raft_id == id)
+    }) {
+        return SiteLoss::NoQuorum;
+    }
+    let survivor = |name: &MemberName| {
+        view.report(name)
+            .filter(|it| it.state == MemberState::Streaming && state.site_of(name) != Some(site))
+    };
+    let survives = |name: &MemberName| survivor(name).is_some();
+    let primary = match view.primary() {
+        Some(primary) if state.site_of(primary) == Some(site) => primary,
+        Some(primary) if blocks_commits(state, primary, survives) => {
+            return SiteLoss::CommitsBlocked;
+        }
+        _ => return SiteLoss::Unaffected,
+    };
+    let promotable = state
+        .data_members()
+        .filter(|(_, it)| it.no_failover_reason().is_none());
+    let candidates = promotable.filter_map(|(name, _)| survivor(name));
+    let candidates: Vec<_> = candidates
+        .filter(|it| it.promotion_blocker().is_none())
+        .collect();
+    let report = view.report(primary);
+    let is_automatic = match state.guaranteed_sets() {
+        Some(sets) => {
+            let reports = sets.names().into_iter().filter(|it| survives(it)).count();
+            sets.reports_needed()
+                .is_some_and(|needed| reports >= needed)
+        }
+        None => {
+            // Two reports are of different times, so a replica's own figure may be the lower one.
+            let behind = candidates
+                .iter()
+                .filter_map(|it| Some(it.received?.bytes_behind(report?.received?)));
+            let mut lags = behind.chain(candidates.iter().filter_map(|it| it.lag));
+            lags.any(|lag| lag <= state.settings.max_lag_on_failover)
+        }
+    };
+    let commit = report.and_then(|it| it.standbys.as_ref()?.synchronous_commit.as_deref());
+    if candidates.is_empty() {
+        SiteLoss::NoCandidate
+    } else if state.paused {
+        SiteLoss::Paused
+    } else if !is_automatic {
+        SiteLoss::ManualFailover
+    } else if candidates
+        .iter()
+        .any(|it| blocks_commits(state, &it.name, survives))
+    {
+        SiteLoss::CommitsBlocked
+    } else if state.guaranteed_sets().is_some() && commit.is_none_or(waits_for_replicas) {
+        SiteLoss::Failover
+    } else {
+        SiteLoss::LossyFailover
+    }
+}
+
+fn blocks_commits(
+    state: &ClusterState,
+    primary: &MemberName,
+    survives: impl Fn(&MemberName) -> bool,
+) -> bool {
+    let eligible = state.eligible_standbys(primary, &survives);
+    let left = eligible.iter().filter(|it| survives(it)).count();
+    state.settings.sync_mode == SyncMode::Strict
+        && left < eligible.len()
+        && (left as u64) < state.settings.sync_count
+}
