@@ -3,6 +3,7 @@
 //! inputs as arguments.
 
 pub mod alias_address;
+pub mod backlog;
 pub mod command;
 pub mod continuity;
 pub mod decide;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pgha_core::backlog::Backlog;
 use pgha_core::decide::{
     Data, Decision, JobKind, Local, Me, PhaseTracker, Rationale, Readers, Tree, decide,
 };
@@ -241,6 +242,7 @@ impl Agent {
             has_run_postgres: false,
             readers: Readers::default(),
             wal_history: WalEndHistory::default(),
+            backlog: None,
             read_weights: ReadWeights::default(),
             next_data_check: Mono::ZERO,
             reloads: 0,

@@ -3,13 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pgha_core::MemberName;
+use pgha_core::backlog::Backlog;
 use pgha_core::decide::{Action, Decision, ReceivedReport, Tree, pools_paused_for, slot_finding};
-use pgha_core::report::{Facts, Finding, MemberReport};
+use pgha_core::report::{Facts, Finding, MemberReport, MemberState};
+use pgha_core::{ClusterState, MemberName};
+use pgha_guard::clock;
 use pgha_raft::StateView;
 
 use super::{Agent, Published};
 use crate::findings::REPLAY_PAUSED;
+use crate::lag::{lag_of, primary_wal_end};
+
+/// A smaller lag is normal under load.
+const BACKLOG_MIN: u64 = 128 << 20;
 
 impl Agent {
     /// The message with which the running PostgreSQL refuses to answer.
@@ -28,6 +34,39 @@ impl Agent {
             "ignoring {left_out}, with which PostgreSQL cannot start on this member: {why}; fix \
              the cause, then run `pgha-ctl reload`"
         ))
+    }
+
+    /// Describes how a streaming replica catches up, and warns if it does not.
+    fn track_backlog(
+        &mut self,
+        own: Option<&MemberReport>,
+        state: &ClusterState,
+        peers: &BTreeMap<MemberName, ReceivedReport>,
+    ) -> Option<String> {
+        let is_delayed = |name| {
+            state
+                .members
+                .get(name)
+                .is_some_and(|it| it.tags.apply_delay_ms > 0)
+        };
+        let own = own.filter(|it| it.state == MemberState::Streaming && !is_delayed(&it.name));
+        let lag = own.and_then(|it| {
+            lag_of(
+                it,
+                primary_wal_end(state, peers.values().map(|peer| &peer.report)),
+            )
+        });
+        let findings = &self.context.node.findings;
+        let Some(lag) = lag.filter(|lag| *lag >= BACKLOG_MIN) else {
+            self.backlog.take()?;
+            findings.warn(Backlog::WARNING, None);
+            return None;
+        };
+        let backlog = self.backlog.get_or_insert_default();
+        if backlog.record(clock::now(), lag) {
+            findings.warn(Backlog::WARNING, backlog.replay_warning());
+        }
+        Some(format!("catching up: {backlog}"))
     }
 
     /// Whether work that `pgha-ctl wait` waits for is in progress.
@@ -68,6 +107,7 @@ impl Agent {
             hint: "run `SELECT pg_wal_replay_resume()` on that replica".to_owned(),
         });
         self.context.node.findings.set(REPLAY_PAUSED, paused);
+        let catching_up = self.track_backlog(report.as_ref(), &view.state, peers);
         let facts = self.publish.borrow().facts.clone();
         let facts = self.joined.with_measurements(facts);
         let mut pending = self.restart_pending.clone();
@@ -96,7 +136,8 @@ impl Agent {
                 .clone()
                 .or_else(|| self.refusal_detail())
                 .or_else(|| self.left_out_detail())
-                .or_else(|| self.context.node.access.certificate_warning()),
+                .or_else(|| self.context.node.access.certificate_warning())
+                .or(catching_up),
             ..report
         });
         self.set_routes(view, peers, report.as_ref());

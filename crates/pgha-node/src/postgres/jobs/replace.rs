@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use pgha_core::backlog::Backlog;
 use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
 use pgha_data::files::blocking_io;
 use pgha_data::{ControlData, restored, shadow_directory};
+use pgha_guard::clock;
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
 use pgha_postgres::shadow_processes::kill_processes;
@@ -246,7 +248,7 @@ async fn wait_with_progress(
     verb: &str,
     context: &JobContext,
 ) -> anyhow::Result<JobOutcome> {
-    let mut progress = running.progress();
+    let (mut progress, mut backlog) = (running.progress(), Backlog::default());
     loop {
         tokio::select! {
             outcome = running.wait() => return Ok(outcome?),
@@ -256,18 +258,26 @@ async fn wait_with_progress(
             }
             Ok(()) = progress.changed() => {
                 let at = *progress.borrow_and_update();
-                (context.progress)(describe(from, verb, at));
+                if at.total_bytes > 0 {
+                    backlog.record(clock::now(), at.total_bytes.saturating_sub(at.done_bytes));
+                }
+                (context.progress)(describe(from, verb, at, &backlog));
             }
         }
     }
 }
 
-fn describe(from: &MemberName, verb: &str, at: pgha_postgres::Progress) -> String {
+fn describe(
+    from: &MemberName,
+    verb: &str,
+    at: pgha_postgres::Progress,
+    backlog: &Backlog,
+) -> String {
     const MIB: u64 = 1 << 20;
     let done = at.done_bytes / MIB;
     match at.total_bytes / MIB {
         0 => format!("{done} MiB {verb} from {from}"),
-        total => format!("{done} of {total} MiB {verb} from {from}"),
+        total => format!("{done} of {total} MiB {verb} from {from}; {backlog}"),
     }
 }
 
