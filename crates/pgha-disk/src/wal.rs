@@ -13,12 +13,14 @@ use pgha_data::config::conf::read_conf;
 use pgha_data::config::{INCLUDE_FILE, WalBounds, alter_system_settings};
 use pgha_data::files::blocking_io;
 use pgha_node::context::{Event, Node};
+use pgha_node::lag::primary_wal_end;
 use pgha_node::postgres::{LocalPostgres, STATEMENT_TIMEOUT};
 use pgha_pgbackrest::archive;
 use pgha_postgres::{CHECKPOINT_TIMEOUT, Session};
 use tokio::sync::watch;
 
 use crate::old_wal::remove_old_wal;
+use crate::policy::clones::Clones;
 use crate::policy::wal::{
     Retention, first_at_risk, must_delete_wal, outruns_checkpoints, should_checkpoint, slot_cutoff,
 };
@@ -33,6 +35,9 @@ const DEFAULT_WAL_KEEP_SIZE_WITHOUT_SLOTS: u64 = 1 << 30;
 /// A limit is lowered at once but raised only after this delay, so that PostgreSQL does not reload
 /// at every poll.
 const LIMIT_RAISE_DELAY: Duration = Duration::from_secs(30);
+
+/// A cloning member may reboot without losing its WAL.
+const CLONE_ABSENCE_MAX: Duration = Duration::from_secs(600);
 
 /// Whether `limit` replaces the WAL limit of slots. A manually set limit takes precedence.
 pub(crate) fn should_lower_slot_limit(node: &Node, limit: u64) -> bool {
@@ -58,6 +63,7 @@ struct WalLimiter {
     checkpoint: Option<tokio::task::JoinHandle<()>>,
     /// The WAL retainer named in the current finding.
     warned: Option<String>,
+    clones: Clones,
 }
 
 /// Limits WAL after each measurement, until the process exits.
@@ -73,6 +79,7 @@ pub(crate) async fn watch(node: Arc<Node>, mut measured: watch::Receiver<Measure
         checkpointed: None,
         checkpoint: None,
         warned: None,
+        clones: Clones::default(),
     };
     while measured.changed().await.is_ok() {
         let Measurement {
@@ -102,7 +109,8 @@ impl WalLimiter {
             .filter(|slot| should_lower_slot_limit(&self.node, slot.limit))
             .collect();
         let for_slots = slot_cutoff(&slots, space.segment);
-        self.apply_bounds(space, for_slots);
+        let for_clones = self.limit_for_clones(space);
+        self.apply_bounds(space, for_slots.or(for_clones));
         self.warn(slots.iter().chain(&archive));
         self.warn_of_custom_archiver(space, waiting);
         if let Some(kept) = kept {
@@ -125,6 +133,23 @@ impl WalLimiter {
                 self.cancel_writers().await;
             }
         }
+    }
+
+    fn limit_for_clones(&mut self, space: WalSpace) -> Option<u64> {
+        let joined = self.node.joined()?;
+        let (applied, reports) = (
+            joined.raft.state().borrow().clone(),
+            joined.latest_reports(),
+        );
+        let state = &applied.state;
+        let recent = state
+            .members
+            .keys()
+            .filter_map(|name| reports.report_within(name, CLONE_ABSENCE_MAX));
+        let recent: Vec<_> = recent.collect();
+        self.clones
+            .observe(&recent, primary_wal_end(state, recent.iter().copied()));
+        self.clones.slot_limit(space, state.settings.max_slot_wal)
     }
 
     async fn cancel_writers(&self) {

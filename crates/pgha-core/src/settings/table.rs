@@ -163,7 +163,7 @@ settings! {
     #[serde(skip_serializing_if = "is::<MAX_SLOT_WAL>")]
     max_slot_wal: u64 = MAX_SLOT_WAL,
         "max_slot_wal", SizeOrNone { min: 64 << 20, max: 1 << 50 }, Level::SECOND,
-        "Maximum WAL retained by a replication slot; 0 for no limit. A member that needs more is re-cloned. The default is lowered on small disks";
+        "Maximum WAL retained by a replication slot; 0 for no limit. A member that needs more is re-cloned. The default is lowered on small disks. During a clone, slots can use half of the free space";
     /// Slots that the users declared, by name. None: it was declared once, and the replicas have to
     /// drop it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
