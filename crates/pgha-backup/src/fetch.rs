@@ -1,28 +1,20 @@
-//! Fetches data from the repository: the last backup before a recovery target, or a replica's clone
-//! that the primary would otherwise have to send.
+//! Fetches data from the repository: the last backup before a recovery target.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
-use pgha_core::{Lsn, MemberName};
 use pgha_data::files::blocking_io;
 use pgha_data::wal_directory;
-use pgha_node::context::{Joined, Node};
 use pgha_node::postgres::free_space;
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_node::rundir::kill_stray_process;
 use pgha_pgbackrest::{Target, ToolOutput};
-use pgha_postgres::job::RestoredCopy;
 use tokio::time::Instant;
 
-use crate::Backups;
 use crate::archived_wal::ArchivedWal;
-use crate::create::archive_all;
 use crate::history::RestoreStart;
 use crate::pitr_target::{self, ResolvedTarget};
 use crate::recovery::{PROGRESS_INTERVAL, Purpose, Recovery, StopPoint};
@@ -201,6 +193,15 @@ impl Recovery {
         ))
     }
 
+    /// A `restore_command` that fetches the next files in the background.
+    pub(crate) fn prefetching_archive_get(&self) -> Result<String, String> {
+        let (command, path) = (self.archive_get()?, quoted(&self.data_dir)?);
+        let processes = self.process_max.as_deref().unwrap_or_default();
+        Ok(format!(
+            "{command} --pg1-path={path} --archive-async {processes}"
+        ))
+    }
+
     /// A `restore_command` that tries the repository, then `more`. The last streamed segment is
     /// incomplete and has the suffix `.partial`.
     fn restore_command(&self, more: &Path) -> Result<String, String> {
@@ -250,64 +251,4 @@ fn quoted(path: &Path) -> Result<String, String> {
         )),
         false => Ok(format!("\"{}\"", text.replace('%', "%%"))),
     }
-}
-
-/// Short because cloning from the primary is available as a fallback.
-const CLONE_QUERY_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Returns a hook that clones from the repository instead of from a given member. The hook returns
-/// `None` unless that member is the primary.
-pub fn repository_cloner(
-    node: &Arc<Node>,
-    backups: &Arc<Backups>,
-) -> impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static {
-    let (node, backups) = (Arc::clone(node), Arc::clone(backups));
-    move |from| {
-        let state = node.joined()?.raft.state().borrow().state.clone();
-        state.primary().filter(|record| record.node == *from)?;
-        let (node, backups, from) = (Arc::clone(&node), Arc::clone(&backups), from.clone());
-        Some(RestoredCopy::new(move |directory| {
-            let (node, backups, from) = (Arc::clone(&node), Arc::clone(&backups), from.clone());
-            Box::pin(async move { restore(&node, &backups, &from, directory).await })
-        }))
-    }
-}
-
-async fn restore(
-    node: &Arc<Node>,
-    backups: &Arc<Backups>,
-    from: &MemberName,
-    directory: PathBuf,
-) -> Result<(), String> {
-    let stanza = backups.query_repository(CLONE_QUERY_TIMEOUT).await?;
-    let last = stanza.backups.last().ok_or("there is no backup yet")?;
-    if last.bytes < backups.config.clone_min {
-        return Err("the data is smaller than backup.clone_min".to_owned());
-    }
-    let joined = node
-        .joined()
-        .ok_or("this member has not joined a cluster")?;
-    let server = node.server.as_ref().ok_or("a witness has no data")?;
-    // The primary retains WAL for this member from this position on, so the archive has to reach
-    // it.
-    let end = wal_end_of(joined, from).ok_or("the primary's WAL position is unknown")?;
-    archive_all(node, from).await?;
-    let target = Target::Lsn(end);
-    let timeline = joined.raft.state().borrow().state.lineage.head;
-    let start = RestoreStart::find(&backups.tool, &target, Some(timeline), None).await?;
-    let job = backups.begin_job("cloning from the backup repository")?;
-    let recovery = Recovery::beside(server, backups, directory, Purpose::Clone);
-    let on_progress =
-        |text: String| job.set_progress(format!("cloning from the backup repository: {text}"));
-    recovery.restore(&start, &on_progress).await?;
-    let stop = StopPoint::After(end);
-    recovery
-        .recover(&start.history, &stop, &on_progress)
-        .await?;
-    tracing::info!(backup = start.backup.label, %end, "cloned from the backup repository to reduce load on the primary");
-    Ok(())
-}
-
-pub(crate) fn wal_end_of(joined: &Joined, name: &MemberName) -> Option<Lsn> {
-    joined.latest_reports().report(name)?.received
 }

@@ -12,7 +12,7 @@
 mod accept;
 mod archive;
 mod archived_wal;
-mod catch_up;
+mod clone;
 mod cluster_file;
 mod continuity;
 mod create;
@@ -66,8 +66,7 @@ use ownership::{Archiving, Owner};
 use recovery::RecoveryInstance;
 use windows::{Coverage, ScanCache};
 
-pub use catch_up::catch_up;
-pub use fetch::repository_cloner;
+pub use clone::{catch_up, repository_cloner};
 pub use receive::{ReceiveArgs, main as receive};
 pub use remote::{RemoteArgs, main as connect_remote};
 pub use restore::{RestoreArgs, main as restore};
@@ -228,9 +227,13 @@ impl Backups {
 
     /// Waits until nothing else runs here, and begins a backup.
     pub async fn queue_backup(self: &Arc<Self>, on_progress: &BoxedProgressFn) -> BackupJob {
+        self.queue_job(BACKUP_RUNNING, on_progress.as_ref()).await
+    }
+
+    async fn queue_job(self: &Arc<Self>, text: &str, on_progress: &ProgressFn<'_>) -> BackupJob {
         let mut reported = None;
         loop {
-            if let Ok(job) = self.begin_job(BACKUP_RUNNING) {
+            if let Ok(job) = self.begin_job(text) {
                 return job;
             }
             let running = self.state().running_job.clone();

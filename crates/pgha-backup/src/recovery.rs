@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
+use pgha_config::BackupConfig;
 use pgha_core::Lsn;
 use pgha_data::Installation;
 use pgha_data::files::blocking_io;
@@ -43,6 +44,8 @@ pub(crate) struct Recovery {
     pub(crate) more_wal: Option<PathBuf>,
     /// Replaces the `shared_preload_libraries` in the backup, some of which may have been retired.
     pub(crate) libraries: Option<String>,
+    /// The option for the parallelism of a clone, unless the user has set it.
+    pub(crate) process_max: Option<String>,
     /// The label of the backup that is in the data directory.
     pub(crate) copied: Arc<Mutex<Option<String>>>,
 }
@@ -65,9 +68,19 @@ impl Recovery {
             beside: Some(server.layout.data_dir.clone()),
             more_wal: None,
             libraries: configured_libraries(server),
+            process_max: default_process_max(&backups.config),
             copied: Arc::default(),
         }
     }
+}
+
+/// A cloning member's PostgreSQL is stopped, so all of its cores are free.
+fn default_process_max(config: &BackupConfig) -> Option<String> {
+    let names = config.options.keys().chain(config.credentials.keys());
+    let mut names = names.filter_map(|name| name.rsplit('/').next());
+    let is_given = names.any(|name| ["process-max", "restore:process-max"].contains(&name));
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    (!is_given).then(|| format!("--process-max={}", cores.clamp(2, 16)))
 }
 
 /// The `shared_preload_libraries` with which this member's PostgreSQL would start, if it has data.

@@ -126,11 +126,12 @@ impl Recovery {
         let mut postmaster = self
             .postmaster(history, options)
             .map_err(|error| error.to_string())?;
-        if self.purpose == Purpose::CatchUp {
+        if matches!(self.purpose, Purpose::Clone | Purpose::CatchUp) {
             // pgBackRest has not written a restore_command, and the member's log settings may hide
             // the progress.
             postmaster
-                .set("restore_command", self.archive_get()?)
+                .set("restore_command", self.prefetching_archive_get()?)
+                .set("shared_buffers", "128MB")
                 .supervise();
             // By restart_after_crash and data_sync_retry the next sidecar recognises this server as
             // pgha's, and stops it.
@@ -157,11 +158,8 @@ impl Recovery {
     ) -> Result<Option<ReplayEnd>, String> {
         let mut last_progress = Instant::now();
         loop {
-            if let Ok(Some(status)) = server.try_wait() {
-                return match status.success() && self.purpose == Purpose::Clone {
-                    true => Ok(None),
-                    false => Err(self.exit_reason()),
-                };
+            if let Ok(Some(_)) = server.try_wait() {
+                return Err(self.exit_reason());
             }
             match self.purpose {
                 Purpose::Preview => {
@@ -172,7 +170,6 @@ impl Recovery {
                 Purpose::RestoreTest | Purpose::NewCluster if self.has_recovered() => {
                     return Ok(None);
                 }
-                // For a clone, PostgreSQL shuts down at the target.
                 _ => {}
             }
             if last_progress.elapsed() > PROGRESS_INTERVAL {

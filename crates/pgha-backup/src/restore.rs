@@ -122,6 +122,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         libraries: own_libraries
             .map(str::to_owned)
             .or_else(|| stored.libraries.clone()),
+        process_max: None,
         copied: Arc::default(),
         tool: tool.clone(),
         installation,

@@ -12,7 +12,6 @@ use pgha_proto::v1;
 use pgha_proto::v1::run_backup_request::What;
 use tokio::time::Instant;
 
-use crate::fetch::wal_end_of;
 use crate::history::RestoreStart;
 use crate::recovery::{Purpose, Recovery};
 use crate::{BackupJob, Backups, BoxedProgressFn, create, now};
@@ -119,7 +118,11 @@ async fn archive_present(node: &Node) -> Result<Option<(TimelineId, Lsn)>, Strin
     let Some(primary) = joined.raft.state().borrow().state.primary().cloned() else {
         return Ok(None);
     };
-    let end = wal_end_of(joined, &primary.node).ok_or("the primary's WAL position is unknown")?;
+    let end = joined
+        .latest_reports()
+        .report(&primary.node)
+        .and_then(|it| it.received)
+        .ok_or("the primary's WAL position is unknown")?;
     create::archive_all(node, &primary.node).await?;
     Ok(Some((primary.timeline, end)))
 }

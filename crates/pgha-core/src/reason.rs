@@ -94,7 +94,7 @@ reasons! {
     /// Initialising.
     Initializing => "initializing", "initdb is running";
     /// Clone in progress.
-    Cloning => "cloning", "cloning the data from another member";
+    Cloning => "cloning", "cloning the data from another member or a backup";
     /// Waiting for another member's clone to finish.
     WaitingToClone => "waiting_to_clone", "waiting to clone, because only one base backup runs at a time";
     /// Rewind in progress.

@@ -24,6 +24,7 @@ pub mod signal_files;
 pub mod swap;
 pub mod tablespaces;
 pub mod timeline;
+pub mod usage;
 pub mod wal_directory;
 pub mod wal_end;
 pub mod wal_records;

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobKind {
-    /// `pg_basebackup` into a staging directory.
+    /// A base backup or restore, usually into a staging directory.
     Clone,
     /// `pg_rewind` in place: after an interruption the directory is unusable.
     Rewind,
@@ -54,6 +54,9 @@ pub struct Marker {
     /// The new directory is complete, and only has to be put in place.
     #[serde(default)]
     pub staged: bool,
+    /// An operator has allowed the data directory to be overwritten, and that has begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
 }
 
 /// Identifies a process. The start time guards against PID reuse.
@@ -142,10 +145,13 @@ impl Marker {
     /// Creates the marker durably. Replaces an existing marker, because the job is being retried.
     pub fn begin(run_dir: &Path, kind: JobKind, epoch: Epoch) -> Result<MarkerGuard, MarkerError> {
         fs::create_dir_all(run_dir).at("create", run_dir)?;
-        let directory_broken = match Self::read(run_dir) {
-            Ok(None) => false,
-            Ok(Some(before)) => before.directory_broken || before.kind == JobKind::Rewind,
-            Err(MarkerError::Corrupt { .. }) => true,
+        let (directory_broken, in_place) = match Self::read(run_dir) {
+            Ok(None) => (false, false),
+            Ok(Some(before)) => (
+                before.directory_broken || before.kind == JobKind::Rewind,
+                before.in_place,
+            ),
+            Err(MarkerError::Corrupt { .. }) => (true, false),
             Err(error @ MarkerError::File(_)) => return Err(error),
         };
         let marker = Self {
@@ -154,6 +160,7 @@ impl Marker {
             directory_broken,
             process: None,
             staged: false,
+            in_place,
         };
         let guard = MarkerGuard {
             path: run_dir.join(FILE),
@@ -204,6 +211,13 @@ impl MarkerGuard {
     /// Adds the process to the marker, so that a new sidecar can kill it.
     pub fn record_process(&mut self, pid: i32) -> Result<(), MarkerError> {
         self.marker.process = JobProcess::from_pid(pid);
+        self.write()
+    }
+
+    /// Records that the data directory is about to be overwritten. Only a complete clone removes the
+    /// marker then.
+    pub fn mark_in_place(&mut self) -> Result<(), MarkerError> {
+        (self.marker.in_place, self.marker.directory_broken) = (true, true);
         self.write()
     }
 

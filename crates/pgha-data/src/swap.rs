@@ -14,6 +14,9 @@ use crate::{Layout, clear_rewound, tablespaces, wal_directory};
 /// the only copy of its data, so it is kept until its owner deletes it.
 pub const ADOPTED_FILE: &str = "pgha.adopted";
 
+/// Marks a clone from the repository that has all files of its backup, until it is installed.
+pub const COPIED_FILE: &str = "pgha.copied";
+
 /// A mount point cannot be renamed.
 const MOUNT_POINT_ERROR: &str = "it is a mount point or on a different file system; set \
     postgres.data_dir to a subdirectory of the mount point";
@@ -42,7 +45,7 @@ pub fn before_pgha_dir(data_dir: &Path) -> PathBuf {
 }
 
 /// The directory in which a new data directory is built. The next job deletes whatever an
-/// interrupted one left there.
+/// interrupted one left there, unless it can resume.
 pub fn staging_dir(data_dir: &Path) -> PathBuf {
     auxiliary_dir(data_dir, "staging")
 }
@@ -88,13 +91,13 @@ pub fn finish_swap(layout: &Layout, kind: JobKind) -> Result<bool, FileError> {
     {
         swap_in(&layout.data_dir)?;
     }
-    // PostgreSQL has not started on the new directory yet, so a clone still has its backup label.
-    // If that is missing, an operator may have deleted the staged directory.
-    let required_file = match kind {
-        JobKind::Clone => "backup_label",
-        JobKind::Initdb | JobKind::Rewind => "PG_VERSION",
+    // PostgreSQL has not started on the new directory yet, so a clone still has its backup label
+    // or its mark. If those are missing, an operator may have deleted the staged directory.
+    let signs: &[&str] = match kind {
+        JobKind::Clone => &["backup_label", COPIED_FILE],
+        JobKind::Initdb | JobKind::Rewind => &["PG_VERSION"],
     };
-    if !layout.data_dir.join(required_file).exists() {
+    if !signs.iter().any(|name| layout.data_dir.join(name).exists()) {
         return Ok(false);
     }
     clear_rewound(&layout.run_dir)?;

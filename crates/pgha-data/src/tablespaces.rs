@@ -83,9 +83,7 @@ impl TablespaceMapping {
     pub fn create(locations: Vec<PathBuf>) -> Result<Self, FileError> {
         let mut mapping = Self::default();
         for location in locations {
-            let home = original_location(&location);
-            fs::create_dir_all(home).at("create tablespace directory", home)?;
-            mapping.targets.push(make_in(home)?);
+            mapping.targets.push(create_for_clone(&location)?);
             mapping.sources.push(location);
         }
         Ok(mapping)
@@ -108,6 +106,13 @@ impl TablespaceMapping {
             }
         }
     }
+}
+
+/// Makes a new directory for the tablespace that another server has at `location`.
+pub fn create_for_clone(location: &Path) -> Result<PathBuf, FileError> {
+    let home = original_location(location);
+    fs::create_dir_all(home).at("create tablespace directory", home)?;
+    make_in(home)
 }
 
 /// The directory in which the tablespace was created. The source may itself be a clone.

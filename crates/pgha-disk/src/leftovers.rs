@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pgha_core::report::Disk;
-use pgha_data::swap::{discard_asides, list_asides};
+use pgha_data::swap::{clear_staging, discard_asides, list_asides, staging_dir};
 use pgha_node::context::Node;
 use pgha_raft::Store;
 
@@ -47,6 +47,11 @@ pub(crate) fn moved_aside(node: &Node, disk: &Disk) -> Vec<PathBuf> {
     if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
         let asides = list_asides(&server.layout.data_dir).unwrap_or_default();
         found.extend(asides.into_iter().map(|(_, path)| path));
+        // An abandoned clone is kept so that the next one can resume it.
+        found.extend(
+            Some(staging_dir(&server.layout.data_dir))
+                .filter(|it| node.is_serving() && it.exists()),
+        );
     }
     if holds(disk, STORE) {
         found.extend(Store::removable_quarantined_dirs(&node.config.raft_dir()));
@@ -60,6 +65,11 @@ pub(crate) fn delete(node: &Node, disk: &Disk) {
         tracing::warn!(path = %path.display(), "the disk is nearly full: deleting old data that was moved aside");
     }
     if let Some(server) = node.server.as_ref().filter(|_| holds(disk, DATA)) {
+        if node.is_serving()
+            && let Err(error) = clear_staging(&server.layout.data_dir)
+        {
+            tracing::warn!(%error, "could not remove an abandoned clone");
+        }
         discard_asides(&server.layout.data_dir, 0);
     }
     if holds(disk, STORE) {

@@ -44,7 +44,7 @@ use pgha_core::major_upgrade::{ShadowState, ShadowTask, Upgrade};
 use pgha_core::settings::SyncMode;
 use pgha_data::shadow_directory;
 use pgha_node::context::Node;
-use pgha_postgres::shadow_processes::kill_processes;
+use pgha_postgres::private_processes::kill_processes;
 use tokio::time::{sleep, timeout};
 
 use cleanup::Cleanup;

@@ -17,7 +17,7 @@ use pgha_node::postgres::{LocalPostgres, local_clone_options};
 use pgha_node::rpc::progress::ProgressFn;
 use pgha_postgres::Session;
 use pgha_postgres::job::{self, CloneOptions};
-use pgha_postgres::shadow_processes::kill_processes;
+use pgha_postgres::private_processes::kill_processes;
 use tokio::sync::MutexGuard;
 
 use crate::catalog_archive::{self, StopPosition};

@@ -1,6 +1,8 @@
 //! The repository's contents, parsed from `pgbackrest info --output=json`.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -181,6 +183,14 @@ struct Entry {
     database: Option<Database>,
     #[serde(default)]
     error: Option<bool>,
+    /// Listed only for a single backup.
+    tablespace: Option<Vec<Tablespace>>,
+}
+
+#[derive(Deserialize)]
+struct Tablespace {
+    oid: u32,
+    destination: PathBuf,
 }
 
 #[derive(Deserialize)]
@@ -208,6 +218,34 @@ struct Range {
 }
 
 impl Pgbackrest {
+    /// The locations of a backup's tablespaces, by OID.
+    pub async fn tablespaces(
+        &self,
+        label: &str,
+        timeout: Duration,
+    ) -> Result<BTreeMap<u32, PathBuf>, Failure> {
+        let (text, _) = self
+            .capture(
+                &["--output=json", &format!("--set={label}"), "info"],
+                timeout,
+            )
+            .await?;
+        let stanzas: Vec<StanzaInfo> = serde_json::from_str(&text)
+            .map_err(|error| Failure::new(format!("could not parse pgBackRest output: {error}")))?;
+        let backup = stanzas
+            .into_iter()
+            .flat_map(|it| it.backup)
+            .find(|it| it.label == label);
+        let backup =
+            backup.ok_or_else(|| Failure::new(format!("backup {label} does not exist")))?;
+        Ok(backup
+            .tablespace
+            .into_iter()
+            .flatten()
+            .map(|it| (it.oid, it.destination))
+            .collect())
+    }
+
     /// What the repository holds.
     pub async fn info(&self, timeout: Duration) -> Result<Stanza, Failure> {
         let (text, warnings) = self.capture(&["--output=json", "info"], timeout).await?;

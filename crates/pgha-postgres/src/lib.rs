@@ -5,9 +5,9 @@ mod dsn;
 mod initdb;
 pub mod job;
 pub mod pooler_rules;
+pub mod private_processes;
 mod remote;
 pub mod session;
-pub mod shadow_processes;
 pub mod slot_sync;
 mod source;
 

@@ -72,7 +72,7 @@ const RARE_OUTCOMES: [(&str, u64); 3] = [
 ];
 
 /// Required outcomes in addition to the variants of pgha's enums.
-const REQUIRED_OUTCOMES: [&str; 100] = [
+const REQUIRED_OUTCOMES: [&str; 103] = [
     "WAL receiver does not stop",
     "commits discarded",
     "outcome of restore_accept: done",
@@ -88,6 +88,9 @@ const REQUIRED_OUTCOMES: [&str; 100] = [
     "change with positions",
     "changes consumed",
     "clone",
+    "clone from the repository",
+    "clone in place",
+    "votes spread over sites",
     "commit waits for a disk",
     "commit waits for a standby",
     "copies of slots compared",

@@ -38,6 +38,33 @@ impl World {
         }
     }
 
+    /// In a third of the random runs, and for a re-clone in place, clones read the repository.
+    fn choose_repository(&mut self, node: usize, kind: &JobKind) {
+        let has_repository = self.transcript.is_none() && self.seed % 3 == 1;
+        let n = &mut self.nodes[node];
+        let (JobKind::Clone { from, .. }, Some(sidecar)) = (kind, &mut n.sidecar) else {
+            return;
+        };
+        let (local, state) = (&mut sidecar.local, &n.disk.state);
+        let in_place = local.reinits_in_place(state);
+        let restores =
+            in_place || has_repository && local.may_clone_from_repository(state, &n.name, from);
+        if let Some(job) = local
+            .job
+            .as_mut()
+            .filter(|_| restores && n.disk.marker && state.source.is_none())
+        {
+            job.from_repository = true;
+            // A failure leaves no old data to return to.
+            n.disk.cloning &= !in_place;
+            self.count(if in_place {
+                "clone in place"
+            } else {
+                "clone from the repository"
+            });
+        }
+    }
+
     /// Marks the data as being modified. While the job runs, the sidecar learns about the data only
     /// from the job.
     fn set_marker(&mut self, node: usize) {
@@ -73,6 +100,7 @@ impl World {
             }
             return;
         }
+        let from_repository = job_seen.is_some_and(|seen| seen.from_repository);
         match (kind, step) {
             (JobKind::Initialize, _) => self.initialize(node),
             (JobKind::DetachAndReadEnd, 1) => self.stop_receiver(node, job),
@@ -81,6 +109,13 @@ impl World {
             (JobKind::Promote { .. }, 1) => self.promote(node, job),
             (JobKind::Promote { epoch }, 2) => self.store_fork_id(node, epoch),
             (JobKind::Promote { .. }, _) => self.job_failed(node, "it is not on its timeline"),
+            // It ends with the WAL of whichever member is the primary by then.
+            (JobKind::Clone { .. }, _) if from_repository => {
+                match self.nodes[node].disk.state.primary().filter(|it| it.opened) {
+                    Some(record) => self.clone_from(node, &record.node.clone()),
+                    None => self.schedule_job_step(node, job, 1, SECOND),
+                }
+            }
             (JobKind::Clone { from, .. }, _) => self.clone_from(node, &from),
             (JobKind::Rewind { from, epoch }, _) => self.rewind_to(node, &from, epoch, unassigned),
             (JobKind::CountCommits, _) => self.count_commits(node),
@@ -228,6 +263,7 @@ impl World {
             unassigned,
         });
         self.prepare_job(node, &kind);
+        self.choose_repository(node, &kind);
         let delay = self.job_duration(&kind);
         self.schedule_sidecar(node, delay, NodeEvent::Job(nonce, id, 1));
         self.mark_dirty(node);

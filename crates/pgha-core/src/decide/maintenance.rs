@@ -23,7 +23,7 @@ pub(super) fn take_requests(input: &Input<'_>, decision: &mut Decision) {
         && pending.id.index > 0
         && wanted.as_ref().is_none_or(|(id, _)| *id != pending.id)
     {
-        // A canceled clone leaves the old data untouched.
+        // A canceled clone leaves the old data untouched, or else begins again.
         let is_clone = |kind: &JobKind| matches!(kind, JobKind::Clone { .. });
         if pending.kind == Maintenance::Reinit {
             decision

@@ -76,6 +76,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FAST_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// An immediate stop that takes longer becomes a kill.
 const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+/// An election that has found no primary after this time lacks a member or its data.
+const STUCK_ELECTION: Duration = Duration::from_secs(5);
 /// The longest delay between two retries.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
@@ -138,7 +140,7 @@ fn reconcile(input: &Input<'_>, decision: &mut Decision) {
 }
 
 /// Returns true while a job replaces the data. No other decision about the data is allowed then, in
-/// any phase (P4, P8). A clone or rewind is cancelled once a later epoch has a primary.
+/// any phase (P4, P8).
 fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool {
     let Some(job) = input.local.data_replacement_job() else {
         return false;
@@ -147,7 +149,7 @@ fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool
     // An operator who stops a member may work on its files next.
     let is_stopped =
         member.is_some_and(|it| it.tags.stopped) && matches!(job.kind, JobKind::Clone { .. });
-    if (is_stopped || is_abandoned(input, &job.kind)) && !job.cancelled {
+    if (is_stopped || is_abandoned(input, job)) && !job.cancelled {
         decision.act(Action::CancelJob);
     }
     let (state, reason) = match &job.kind {
@@ -164,7 +166,7 @@ fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool
         | JobKind::Checkpoint { .. } => (MemberState::Starting, Reason::Initializing),
     };
     decision.set_state(Role::None, state, reason);
-    decision.why.wants_clone = reason == Reason::Cloning;
+    decision.why.wants_clone = reason == Reason::Cloning && !job.from_repository;
     decision.why.detail = if job.cancelled {
         Some("cancelled: waiting for the job to stop before starting PostgreSQL".to_owned())
     } else {
@@ -173,13 +175,18 @@ fn wait_for_data_replacement(input: &Input<'_>, decision: &mut Decision) -> bool
     true
 }
 
-fn is_abandoned(input: &Input<'_>, kind: &JobKind) -> bool {
-    let (Phase::Primary(record), JobKind::Clone { epoch, .. } | JobKind::Rewind { epoch, .. }) =
-        (&input.state.phase, kind)
-    else {
-        return false;
-    };
-    *epoch != record.epoch
+/// A base backup or rewind ends with its epoch. A clone from the repository outlasts it, unless an
+/// election is stuck and may need the old data.
+fn is_abandoned(input: &Input<'_>, job: &Job) -> bool {
+    match (input.state.primary(), &job.kind) {
+        (primary, _) if job.from_repository => {
+            primary.is_none() && input.now >= input.since.phase + STUCK_ELECTION
+        }
+        (Some(record), JobKind::Clone { epoch, .. } | JobKind::Rewind { epoch, .. }) => {
+            *epoch != record.epoch
+        }
+        _ => false,
+    }
 }
 
 /// Whether `record` names this process. If it names an earlier process of this member, that epoch
@@ -234,7 +241,7 @@ fn stop_for_shutdown(input: &Input<'_>, decision: &mut Decision) -> bool {
             decision.set_state(Role::None, MemberState::Stopping, Reason::ShuttingDown);
         }
         Tree::Unknown | Tree::Empty => {
-            // A clone can be cancelled, because the old data is untouched. A cancelled rewind would
+            // A clone can be cancelled, because it is repeated or resumed. A cancelled rewind would
             // leave no data to start from.
             let cloning = |job: &&Job| matches!(job.kind, JobKind::Clone { .. }) && !job.cancelled;
             if input.local.data_replacement_job().filter(cloning).is_some() {

@@ -103,7 +103,7 @@ pub fn report(input: &Input<'_>, why: &Rationale) -> Option<MemberReport> {
         left_out: local.left_out.clone(),
         secrets: Vec::new(),
         clones_from: local.job.as_ref().and_then(|job| match &job.kind {
-            JobKind::Clone { from, .. } => Some(from.clone()),
+            JobKind::Clone { from, .. } if !job.from_repository => Some(from.clone()),
             _ => None,
         }),
         upstream: local

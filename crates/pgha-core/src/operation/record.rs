@@ -111,6 +111,9 @@ pub struct Record {
     pub steps: Vec<Step>,
     /// Whether a switchover may promote a member that lacks a declared slot.
     pub allow_slot_loss: bool,
+    /// Whether a re-clone overwrites the old data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
     /// How long the preparation of a switchover may make no progress.
     pub handover_ms: Option<u64>,
     /// The text for a successful outcome, if not that of the last step.

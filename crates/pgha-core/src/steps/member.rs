@@ -76,6 +76,10 @@ pub(super) fn maintain(
                 format!("{name} has just begun another restart or re-clone: wait for it to finish");
             Progress::Refused(Obstacle::new(RefusalCode::Conflict, text))
         }
+        Some(RequestState::Failed(why)) if record.in_place => fail(
+            RefusalCode::Failed,
+            format!("could not {kind} {name} in place: {why}"),
+        ),
         Some(RequestState::Failed(why)) => fail(
             RefusalCode::Failed,
             format!("could not {kind} {name}, so it continues with its existing data: {why}"),

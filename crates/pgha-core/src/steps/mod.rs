@@ -180,6 +180,11 @@ fn left_behind(record: &Record, step: &Step) -> String {
             "; the change of primary has begun and continues".to_owned()
         }
         (Step::Restart(name, _), Some(_)) => format!("; the restart of {name} may have begun"),
+        (Step::Reinit(name), Some(_)) if record.in_place => {
+            format!(
+                "; if {name} has begun to overwrite its data, it continues until the data is complete"
+            )
+        }
         (Step::Reinit(name), Some(_)) => {
             format!("; {name} keeps its old data unless its clone was complete")
         }

@@ -51,6 +51,16 @@ impl Requested {
         }
     }
 
+    /// A re-clone that overwrites the replica's data with what differs in the last backup.
+    pub fn reinit_in_place(self, name: &MemberName) -> Record {
+        let record = self.maintenance(name, Maintenance::Reinit);
+        Record {
+            in_place: true,
+            title: format!("{} in place", record.title),
+            ..record
+        }
+    }
+
     /// A switchover, or a restart in place if `to` is the primary.
     pub fn switchover(self, primary: &PrimaryRecord, to: Option<MemberName>) -> Record {
         let from = &primary.node;

@@ -26,7 +26,7 @@ const LINES_MAX: usize = 12;
 const OBJECTS_MAX: usize = 10_000;
 
 /// A command for a PostgreSQL binary. It runs in a shadow directory, so that
-/// [`pgha_postgres::shadow_processes::kill_processes`] finds it.
+/// [`pgha_postgres::private_processes::kill_processes`] finds it.
 pub(super) fn pg_command(installation: &Installation, name: &str, directory: &Path) -> Command {
     let mut command = Command::new(installation.binary(name));
     let kept = ENV_KEPT

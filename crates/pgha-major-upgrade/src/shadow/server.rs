@@ -116,7 +116,7 @@ pub(crate) enum ShadowRole {
 }
 
 /// A running shadow instance. Dropping it leaves it running: see
-/// [`pgha_postgres::shadow_processes::kill_processes`].
+/// [`pgha_postgres::private_processes::kill_processes`].
 pub(crate) struct Shadow {
     postmaster: Child,
     options: SessionOptions,

@@ -27,7 +27,7 @@ use pgha_core::report::{PendingValue, RejectedParameter};
 use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono, TimelineId};
 use pgha_data::WAL_PAGE_BYTES;
 use pgha_guard::{GuardHandle, clock};
-use pgha_postgres::job::RestoredCopy;
+
 use pgha_raft::{RoleView, StateView};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -36,7 +36,9 @@ use tokio_util::sync::CancellationToken;
 use crate::context::{Binaries, Context, Event, Joined, Published};
 use crate::lag::WalEndHistory;
 use crate::lease::HolderHandle;
-use crate::postgres::{CatchUp, DiskMonitor, PrimaryRun, Prober, SourceWatch, Worker};
+use crate::postgres::{
+    CatchUp, DiskMonitor, PrimaryRun, Prober, RepositoryClone, SourceWatch, Worker,
+};
 use execute::{EpochSecrets, ReplicationTask, RunningJob};
 use routes::ReadWeights;
 
@@ -106,6 +108,8 @@ pub struct Agent {
     has_run_postgres: bool,
     /// Recent WAL end positions of the primary.
     wal_history: WalEndHistory,
+    /// The WAL that this replica has yet to replay, while it is far behind.
+    backlog: Option<Backlog>,
     read_weights: ReadWeights,
     readers: Readers,
     /// When to inspect unusable data again.
@@ -115,11 +119,9 @@ pub struct Agent {
     /// Polls the source that a standby cluster follows.
     source: Option<SourceWatch>,
     /// Provides new data from somewhere other than the given primary.
-    restore_source: Option<RestoreSource>,
+    repository_clone: Option<RepositoryClone>,
     catch_up: Option<CatchUp>,
 }
-
-type RestoreSource = Box<dyn Fn(&MemberName) -> Option<RestoredCopy> + Send>;
 
 /// What the loop has dealt with so far.
 #[derive(Default)]
@@ -160,12 +162,8 @@ struct InFlight {
 impl Agent {
     /// Sets the preferred sources for new data, and for WAL that no member has any more, to take
     /// load off the primary.
-    pub fn set_restore_sources(
-        &mut self,
-        restore: impl Fn(&MemberName) -> Option<RestoredCopy> + Send + 'static,
-        catch_up: CatchUp,
-    ) {
-        self.restore_source = Some(Box::new(restore));
+    pub fn set_restore_sources(&mut self, clone: RepositoryClone, catch_up: CatchUp) {
+        self.repository_clone = Some(clone);
         self.catch_up = Some(catch_up);
     }
 
@@ -247,7 +245,7 @@ impl Agent {
             next_data_check: Mono::ZERO,
             reloads: 0,
             source: None,
-            restore_source: None,
+            repository_clone: None,
             catch_up: None,
             context,
             joined,

@@ -31,6 +31,8 @@ pub enum Event {
     Job(JobKind, anyhow::Result<JobDone>),
     /// A progress message from the running job.
     Progress(String),
+    /// Whether the running clone reads the backup repository.
+    FromRepository(bool),
     /// The data directory was inspected.
     Inspected(Inspection),
     /// A start failed before the guard with this number had started PostgreSQL.

@@ -39,7 +39,8 @@ pub use current_run::CurrentRun;
 pub use data::{Inspection, PrimaryRun};
 pub use disk_monitor::DiskMonitor;
 pub use jobs::{
-    CatchUp, JobContext, check_clone_source, local_clone_options, read_summary, run_job,
+    CatchUp, JobContext, RepositoryClone, check_clone_source, check_clone_space,
+    local_clone_options, query_primary, read_summary, run_job,
 };
 pub use local::{LocalPostgres, find_binaries};
 pub use prober::{ProbeReport, Prober};

@@ -2,8 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::sync::Arc;
 
 use pgha_core::Secret;
 
@@ -29,32 +27,10 @@ pub struct CloneOptions {
     pub password: Secret,
     /// Maximum transfer rate in bytes per second.
     pub max_rate: Option<u64>,
-    /// A restore method that puts no load on the source. If it fails, the clone falls back to a
-    /// base backup.
-    pub restore: Option<RestoredCopy>,
+
     /// Put the clone's WAL on the same disk as the WAL of this data directory, rather than that of
     /// the directory being replaced.
     pub wal_location_of: Option<PathBuf>,
-}
-
-type RestoreFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
-
-/// A callback that restores a new data directory without the source. The result is started as a
-/// standby.
-#[derive(Clone)]
-pub struct RestoredCopy(Arc<dyn Fn(PathBuf) -> RestoreFuture + Send + Sync>);
-
-impl RestoredCopy {
-    /// Wraps `restore`, which receives the target directory.
-    pub fn new(restore: impl Fn(PathBuf) -> RestoreFuture + Send + Sync + 'static) -> Self {
-        Self(Arc::new(restore))
-    }
-}
-
-impl std::fmt::Debug for RestoredCopy {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RestoredCopy")
-    }
 }
 
 /// Starts a clone. The job builds it next to the data directory and then swaps it in, ready to
@@ -62,10 +38,8 @@ impl std::fmt::Debug for RestoredCopy {
 /// source first, so that the source retains the WAL the standby will need.
 pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) -> Job {
     Job::spawn(JobKind::Clone, move |control| async move {
-        kill_leftover_process(&layout).await?;
         let data_dir = &layout.data_dir;
-        if blocking_io(|| finish_swap(&layout, JobKind::Clone))? {
-            blocking_io(|| discard_asides(data_dir, ASIDES_KEPT));
+        if finish_interrupted_clone(&layout).await? {
             return Ok(JobOutcome::Cloned { aside: None });
         }
         // Fail before writing the marker and copying for hours: after that, the old data would
@@ -80,13 +54,36 @@ pub fn clone(installation: Installation, layout: Layout, options: CloneOptions) 
             marker.abandon()?;
             return Err(error);
         }
-        marker.mark_staged()?;
-        let aside = blocking_io(|| swap_in(data_dir))?;
-        clear_rewound(&layout.run_dir)?;
-        marker.finish()?;
-        blocking_io(|| discard_asides(data_dir, ASIDES_KEPT));
+        let aside = blocking_io(|| install_clone(&layout, marker))?;
         Ok(JobOutcome::Cloned { aside })
     })
+}
+
+/// Stops the job of an earlier sidecar. Returns true if that had a complete clone, which is now
+/// in place.
+pub async fn finish_interrupted_clone(layout: &Layout) -> Result<bool, JobError> {
+    kill_leftover_process(layout).await?;
+    let is_finished = blocking_io(|| finish_swap(layout, JobKind::Clone))?;
+    if is_finished {
+        blocking_io(|| discard_asides(&layout.data_dir, ASIDES_KEPT));
+    }
+    Ok(is_finished)
+}
+
+/// Swaps the complete staging directory in, and returns where the old data is now.
+pub fn install_clone(
+    layout: &Layout,
+    mut marker: MarkerGuard,
+) -> Result<Option<PathBuf>, JobError> {
+    marker.mark_staged()?;
+    let aside = swap_in(&layout.data_dir)?;
+    if let Some(aside) = &aside {
+        tracing::info!(path = %aside.display(), "moved the previous data directory aside");
+    }
+    clear_rewound(&layout.run_dir)?;
+    marker.finish()?;
+    discard_asides(&layout.data_dir, ASIDES_KEPT);
+    Ok(aside)
 }
 
 async fn take_base_backup(
@@ -97,9 +94,7 @@ async fn take_base_backup(
     control: &JobControl,
 ) -> Result<(), JobError> {
     let staging = blocking_io(|| clear_staging(data_dir))?;
-    if try_restore(data_dir, options, &staging, control).await? {
-        return Ok(prepare_standby(&staging)?);
-    }
+
     // Tolerate longer local disk stalls than for a streaming member.
     let conninfo = options.job.conninfo(JobKind::Clone)?;
     let limits = replication_options(installation.version.major, "5min");
@@ -135,35 +130,6 @@ async fn take_base_backup(
     fs::metadata(staging.join("PG_VERSION")).at("inspect", &staging)?;
     sync_file_systems(&staging)?;
     Ok(prepare_standby(&staging)?)
-}
-
-/// Tries to restore the staging directory without the source, and returns true on success. Only a
-/// base backup can lay out an external WAL directory or tablespaces.
-async fn try_restore(
-    data_dir: &Path,
-    options: &CloneOptions,
-    staging: &Path,
-    control: &JobControl,
-) -> Result<bool, JobError> {
-    let Some(RestoredCopy(restore)) = &options.restore else {
-        return Ok(false);
-    };
-    let has_wal_elsewhere = blocking_io(|| wal_directory::create_for_clone(data_dir))?.is_some();
-    if has_wal_elsewhere || !tablespaces_of(options, control).await?.is_empty() {
-        return Ok(false);
-    }
-    let restored = tokio::select! {
-        restored = restore(staging.to_owned()) => restored,
-        () = control.cancel.cancelled() => return Err(JobError::Cancelled { kind: JobKind::Clone }),
-    };
-    if let Err(why) = &restored {
-        tracing::info!(
-            why,
-            "not restoring from a backup; cloning from the source instead"
-        );
-        blocking_io(|| clear_staging(data_dir))?;
-    }
-    Ok(restored.is_ok())
 }
 
 async fn tablespaces_of(
@@ -211,6 +177,19 @@ pub async fn query_major_version(
         .required("major")
 }
 
+/// Runs a query on the source as the replication role, and returns its first column.
+pub async fn query_source(
+    source: &JobOptions,
+    password: &Secret,
+    sql: &str,
+) -> Result<Vec<String>, SessionError> {
+    Ok(log_in(source, password)
+        .await?
+        .rows(sql)
+        .await?
+        .first_column())
+}
+
 async fn log_in(source: &JobOptions, password: &Secret) -> Result<Remote, SessionError> {
     let login = Login {
         host: &source.host,
@@ -229,11 +208,7 @@ async fn query_tablespaces(
     password: &Secret,
 ) -> Result<Vec<PathBuf>, SessionError> {
     let sql = "SELECT pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace";
-    let locations = log_in(source, password)
-        .await?
-        .rows(sql)
-        .await?
-        .first_column();
+    let locations = query_source(source, password, sql).await?;
     let locations = locations.into_iter().map(PathBuf::from);
     // Tablespaces inside the data directory are copied with it.
     Ok(locations.filter(|path| path.is_absolute()).collect())

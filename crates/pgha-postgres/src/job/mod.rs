@@ -17,7 +17,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use base_backup::{CloneOptions, RestoredCopy, check_clone_source, clone, query_major_version};
+pub use base_backup::{
+    CloneOptions, check_clone_source, clone, finish_interrupted_clone, install_clone,
+    query_major_version, query_source,
+};
 pub use error::JobError;
 pub(crate) use process::{Invocation, run};
 pub use rewind::{RewindOptions, rewind};

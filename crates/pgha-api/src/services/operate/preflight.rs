@@ -1,17 +1,13 @@
 //! Preflight checks for operations on this member's PostgreSQL, run before anything is stopped.
 
-use std::time::Duration;
-
 use pgha_core::ClusterState;
 use pgha_core::report::Finding;
+use pgha_data::check_replaceable;
 use pgha_data::config::{CheckError, Trial, UserParameters};
-use pgha_data::{check_replaceable, staging_dir};
 use pgha_node::context::Context;
-use pgha_node::postgres::{LocalPostgres, check_clone_source, free_space};
-use pgha_postgres::Session;
+use pgha_node::postgres::{LocalPostgres, check_clone_source, check_clone_space};
 use pgha_proto::v1::maintain_request::What;
 
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The name of the finding that the data directory cannot be replaced.
 pub(super) const RECLONE_FINDING: &str = "copy";
 
@@ -64,24 +60,8 @@ async fn reclone_obstacle(server: &LocalPostgres, state: &ClusterState) -> Optio
     if let Err(error) = check_replaceable(data_dir) {
         return Some(error.to_string());
     }
-    let staging = staging_dir(data_dir);
-    let parent = staging.ancestors().find(|parent| parent.exists())?;
-    let data_bytes = async {
-        let session = Session::connect(&server.session_options(), QUERY_TIMEOUT).await;
-        session.ok()?.data_bytes(QUERY_TIMEOUT).await.ok()
-    };
-    if let Some((data_bytes, left)) = data_bytes
-        .await
-        .zip(free_space(parent))
-        .filter(|(data_bytes, left)| data_bytes > left)
-    {
-        return Some(format!(
-            "not enough free space to re-clone {name}, which keeps its old data until the clone \
-             is complete: {} MiB free in {}, {} MiB needed",
-            left >> 20,
-            parent.display(),
-            data_bytes >> 20
-        ));
+    if let Err(error) = check_clone_space(server, state).await {
+        return Some(format!("{error:#}"));
     }
     let primary = &state.primary()?.node;
     let reached = check_clone_source(server, state, primary).await;

@@ -25,11 +25,11 @@ pub enum JobKind {
         /// The epoch.
         epoch: Epoch,
     },
-    /// Take a base backup from a member.
+    /// Take a base backup from a member, or restore one from the repository.
     Clone {
         /// The member to clone from.
         from: MemberName,
-        /// The clone is cancelled when this epoch ends.
+        /// A base backup is cancelled when this epoch ends.
         epoch: Epoch,
     },
     /// Rewind to the primary.
@@ -98,6 +98,8 @@ pub struct Job {
     pub progress: Option<String>,
     /// The job was cancelled, and has not exited yet.
     pub cancelled: bool,
+    /// A clone reads the backup repository, so it depends on no member and no epoch.
+    pub from_repository: bool,
 }
 
 impl Job {
@@ -181,6 +183,31 @@ impl Local {
         is_intact && is_untouched && is_on_history && !self.requests.wants(Maintenance::Reinit)
     }
 
+    /// Whether a clone may come from the repository instead of from the member `from`.
+    pub fn may_clone_from_repository(
+        &self,
+        state: &ClusterState,
+        me: &MemberName,
+        from: &MemberName,
+    ) -> bool {
+        let is_named = state
+            .members
+            .get(me)
+            .is_some_and(|it| it.tags.clone_from.as_ref() == Some(from));
+        let is_primary = state.primary().is_some_and(|it| it.node == *from);
+        // A backup may have the same corruption.
+        self.integrity.corruption.is_none() && (is_primary || !is_named)
+    }
+
+    /// Whether an operator has asked for the data to be overwritten. Nothing else allows that (P8).
+    pub fn reinits_in_place(&self, state: &ClusterState) -> bool {
+        let record = self
+            .requests
+            .pending()
+            .and_then(|it| state.operations.get(&it.id.operation));
+        record.is_some_and(|it| it.in_place && it.outcome.is_none())
+    }
+
     /// See [`DataCluster::is_restored`].
     pub fn has_restored_data(&self) -> bool {
         matches!(&self.data, Data::Cluster(data) if data.is_restored)
@@ -230,6 +257,7 @@ impl Local {
             since: now,
             progress: None,
             cancelled: false,
+            from_repository: false,
         });
     }
 
@@ -315,7 +343,7 @@ impl Local {
         let count = before + 1;
         let is_clone = matches!(job.kind, JobKind::Clone { .. });
         if is_clone && count >= REINIT_FAILURES_MAX {
-            // The member continues with its old data, which the failed clones did not touch.
+            // The member continues with its old data, unless that was overwritten in place.
             self.requests
                 .end(Maintenance::Reinit, RequestState::Failed(detail.clone()));
         }

@@ -140,3 +140,57 @@ fn a_waiting_member_reports_who_is_cloning() {
     assert_eq!(begun_jobs(&pauses), []);
     assert!(!pauses.why.wants_clone);
 }
+
+#[test]
+fn a_clone_from_the_repository_yields_only_to_a_stuck_election() {
+    for from_repository in [false, true] {
+        let mut scene = Scene::new();
+        let cancels = |scene: &Scene| scene.decide().actions.contains(&Action::CancelJob);
+        scene.local.tree = Tree::Empty;
+        scene.local.begin_job(
+            JobKind::Clone {
+                from: name(2),
+                epoch: scene.state.epoch,
+            },
+            NOW,
+        );
+        scene.local.job.as_mut().expect("it runs").from_repository = from_repository;
+        assert_eq!(scene.own_report().clones_from.is_none(), from_repository);
+        scene.promote_n3(true);
+        assert_eq!(cancels(&scene), !from_repository);
+        scene.revoke(super::fixtures::expired());
+        scene.since.phase = NOW;
+        assert!(!cancels(&scene));
+        scene.since.phase = NOW - STUCK_ELECTION;
+        assert_eq!(cancels(&scene), from_repository);
+    }
+}
+
+#[test]
+fn a_source_in_the_same_site_comes_first() {
+    // n1 clones, n2 is the primary, and n3 streams.
+    for (sites, source) in [("aaa", 3), ("aba", 3), ("abb", 3), ("aab", 2)] {
+        let mut scene = Scene::new();
+        for (member, site) in scene.state.members.values_mut().zip(sites.chars()) {
+            member.tags.site = site.to_string();
+        }
+        (scene.local.tree, scene.local.data) = (Tree::Empty, Data::Missing);
+        scene.receive(MemberReport {
+            clone_turn: Some(name(1)),
+            ..serving_primary()
+        });
+        scene.receive(MemberReport {
+            state: MemberState::Streaming,
+            timeline: Some(TimelineId(1)),
+            ..report_of(3)
+        });
+        let clone = JobKind::Clone {
+            from: name(source),
+            epoch: scene.state.epoch,
+        };
+        assert!(
+            scene.decide().actions.contains(&Action::Begin(clone)),
+            "{sites}"
+        );
+    }
+}

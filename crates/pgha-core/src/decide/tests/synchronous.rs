@@ -574,9 +574,9 @@ fn a_standby_with_every_confirmed_commit_spares_a_long_crash_recovery() {
 #[test]
 fn new_values_of_sync_site_wait_for_the_rollout() {
     for (value, level) in [
-        ("other", crate::Level::SECOND),
-        ("same", crate::Level::FIFTH),
-        ("auto", crate::Level::FIFTH),
+        ("other", Level::SECOND),
+        ("same", Level::FIFTH),
+        ("auto", Level::FIFTH),
     ] {
         let mut settings = crate::Settings::default();
         settings.set("sync.site", value).expect("valid");

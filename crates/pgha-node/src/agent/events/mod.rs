@@ -36,6 +36,11 @@ impl Agent {
                     self.local.health.record_progress(None, clock::now());
                 }
             }
+            Event::FromRepository(reads) => {
+                if let Some(job) = &mut self.local.job {
+                    job.from_repository = reads;
+                }
+            }
             Event::Inspected(Inspection { data, end }) => {
                 self.local.set_data(data);
                 if let Some((timeline, end)) = end {

@@ -53,14 +53,16 @@ impl Agent {
                 .filter(|_| self.local.unreplayed.is_none()),
             diverged: self.local.diverged_wal(&self.state.borrow().state),
             copies: self.local.slot_copies.clone(),
-            restored: match &kind {
-                // A backup may have the same corruption.
-                JobKind::Clone { from, .. } if self.local.integrity.corruption.is_none() => {
-                    let restore = self.restore_source.as_ref();
-                    restore.and_then(|restore| restore(from))
-                }
-                _ => None,
+            repository_clone: self.repository_clone.clone(),
+            may_use_repository: match &kind {
+                JobKind::Clone { from, .. } => self.local.may_clone_from_repository(
+                    &self.state.borrow().state,
+                    self.own_name(),
+                    from,
+                ),
+                _ => false,
             },
+            in_place: self.local.reinits_in_place(&self.state.borrow().state),
             catch_up: (self.catch_up.clone())
                 .filter(|_| self.local.lacks_only_wal(&self.state.borrow().state)),
             progress: Box::new(move |text| drop(progress.send(Event::Progress(text)))),
@@ -106,7 +108,15 @@ impl Agent {
             return;
         }
         self.job = None;
-        let [doing, did] = log_phrases(&kind);
+        let [doing, did] = match self
+            .local
+            .job
+            .as_ref()
+            .is_some_and(|job| job.from_repository)
+        {
+            true => ["cloning", "cloned"].map(|verb| format!("{verb} from the backup repository")),
+            false => log_phrases(&kind),
+        };
         match outcome {
             Ok(done) => {
                 let began = self.local.job.as_ref().map(|job| job.since);

@@ -4,6 +4,7 @@
 mod discard;
 mod promotion;
 mod replace;
+mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use pgha_core::decide::{JobDone, JobKind, SlotCopies};
 use pgha_core::free_space::FreeSpace;
 use pgha_core::lineage::{Position, WalRange};
 use pgha_data::files::blocking_io;
-use pgha_postgres::job::RestoredCopy;
+
 use pgha_postgres::{InitdbOptions, PostInit, initdb};
 use pgha_runtime::scripts::ScriptHook;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +27,8 @@ use super::clients_first::wait_for_opening;
 use crate::lease::HolderShared;
 
 pub use discard::read_summary;
-pub use replace::{check_clone_source, local_clone_options};
+pub use replace::{check_clone_source, local_clone_options, query_primary};
+pub use space::check_clone_space;
 
 /// A job without progress for this long is given up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,6 +36,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Catches stopped data up with the primary by replaying archived WAL. Completes only after its
 /// PostgreSQL has exited.
 pub type CatchUp = Arc<dyn Fn(&JobContext) -> BoxFuture<'_, Result<(), String>> + Send + Sync>;
+
+/// Clones from the backup repository. Returns false if a base backup should be taken instead.
+pub type RepositoryClone =
+    Arc<dyn Fn(&JobContext) -> BoxFuture<'_, anyhow::Result<bool>> + Send + Sync>;
 
 /// The inputs of a job.
 pub struct JobContext {
@@ -50,8 +56,12 @@ pub struct JobContext {
     pub diverged: Vec<WalRange>,
     /// The state of the local logical slot copies.
     pub copies: SlotCopies,
-    /// How a clone can get the data without reading it from its source.
-    pub restored: Option<RestoredCopy>,
+    /// Tried before a base backup.
+    pub repository_clone: Option<RepositoryClone>,
+    /// See [`pgha_core::decide::Local::may_clone_from_repository`].
+    pub may_use_repository: bool,
+    /// See [`pgha_core::decide::Local::reinits_in_place`].
+    pub in_place: bool,
     /// Tried before cloning if the data only lacks WAL.
     pub catch_up: Option<CatchUp>,
     /// Reports a progress message.

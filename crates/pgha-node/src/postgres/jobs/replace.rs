@@ -9,12 +9,13 @@ use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
 use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
-use pgha_data::files::blocking_io;
+use pgha_data::files::{blocking_io, remove_durably};
+use pgha_data::swap::COPIED_FILE;
 use pgha_data::{ControlData, restored, shadow_directory};
 use pgha_guard::clock;
 use pgha_postgres::Job;
 use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
-use pgha_postgres::shadow_processes::kill_processes;
+use pgha_postgres::private_processes::kill_processes;
 use tokio::time::timeout;
 
 use super::{JobContext, STALL_TIMEOUT, discard};
@@ -49,7 +50,7 @@ pub(super) async fn clone(
         job: options(server, &context.state, from, epoch)?,
         password: password(&context.state),
         max_rate: Some(context.state.settings.clone_max_rate).filter(|rate| *rate > 0),
-        restore: context.restored.clone(),
+
         wal_location_of: None,
     };
     let lost = lost_range(context, None);
@@ -68,11 +69,16 @@ pub(super) async fn clone(
             server.use_major(major)?;
         }
     }
-    let running = job::clone(server.installation(), server.layout.clone(), options);
-    let outcome = wait_with_progress(running, from, "copied", context).await?;
-    if let JobOutcome::Cloned { aside: Some(aside) } = &outcome {
-        tracing::info!(path = %aside.display(), "moved the previous data directory aside");
+    let mut is_done = job::finish_interrupted_clone(&server.layout).await?;
+    if !is_done && let Some(restore) = &context.repository_clone {
+        is_done = restore(context).await?;
     }
+    if !is_done {
+        super::check_clone_space(server, &context.state).await?;
+        let running = job::clone(server.installation(), server.layout.clone(), options);
+        wait_with_progress(running, from, "copied", context).await?;
+    }
+    remove_durably(&server.layout.data_dir.join(COPIED_FILE))?;
     blocking_io(|| server.mark(&context.state));
     // The clone includes the access rules preserved from before adoption.
     blocking_io(|| server.write_access(&context.state))?;
@@ -158,7 +164,7 @@ pub fn local_clone_options(
         job: options(server, state, &server.config.name, state.epoch)?,
         password: password(state),
         max_rate: Some(state.settings.clone_max_rate).filter(|rate| *rate > 0),
-        restore: None,
+
         wal_location_of: None,
     })
 }
@@ -178,6 +184,21 @@ pub async fn check_clone_source(
             source.host, source.port
         )),
     }
+}
+
+/// Runs a query on the primary as the replication role, and returns its first column.
+pub async fn query_primary(
+    server: &LocalPostgres,
+    state: &ClusterState,
+    sql: &str,
+) -> anyhow::Result<Vec<String>> {
+    let primary = &state.primary().context("there is no primary")?.node;
+    let (source, password) = (
+        options(server, state, primary, state.epoch)?,
+        password(state),
+    );
+    let rows = timeout(QUERY_TIMEOUT, job::query_source(&source, &password, sql)).await;
+    Ok(rows.with_context(|| format!("PostgreSQL on {primary} is not responding"))??)
 }
 
 fn password(state: &ClusterState) -> Secret {

@@ -191,7 +191,6 @@ impl Node {
             job: self.job_options(port, Epoch(1)),
             password: Secret::new(PASSWORD.to_owned()),
             max_rate: None,
-            restore: None,
         }
     }
 
