@@ -138,7 +138,7 @@ async fn run(session: &Session, auth: &CredentialArgs, command: Command) -> Resu
         Command::Restart(args) => restart::run(session, args).await,
         Command::Work(command) => operate::run_maintenance(session, command).await,
         Command::AcceptCollation(args) => operate::accept_collation(session, args).await,
-        Command::Reinit(args) => operate::reinit(session, args).await,
+        Command::Reinit { member, in_place } => operate::reinit(session, member, in_place).await,
         Command::Drain(args) => operate::drain(session, args).await,
         Command::Undrain(args) => submit(Change::Undrain(args.name), args.dry).await,
         Command::Stop(args) => operate::stop(session, args).await,

@@ -134,7 +134,7 @@ impl Command {
             | Self::Failover(_)
             | Self::Restart(_)
             | Self::Work(_)
-            | Self::Reinit(_)
+            | Self::Reinit { .. }
             | Self::AcceptCollation(_)
             | Self::Drain(_)
             | Self::Undrain(_)

@@ -164,7 +164,13 @@ pub(crate) enum Command {
     Work(MaintenanceCommand),
     /// Reinitialize (re-clone) a replica, replacing its data.
     #[command(visible_alias = "rebuild")]
-    Reinit(OneMember),
+    Reinit {
+        #[command(flatten)]
+        member: OneMember,
+        /// Overwrite the data with what differs in the last backup, instead of making a second copy. The old data is lost.
+        #[arg(long)]
+        in_place: bool,
+    },
     /// Allow a member to become primary despite a collation mismatch.
     ///
     /// Also lists the indexes to rebuild.

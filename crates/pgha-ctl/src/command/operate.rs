@@ -269,13 +269,21 @@ pub(crate) async fn run_maintenance(session: &Session, command: MaintenanceComma
     }
 }
 
-pub(crate) async fn reinit(session: &Session, args: OneMember) -> Result {
+pub(crate) async fn reinit(session: &Session, args: OneMember, in_place: bool) -> Result {
     let (name, dry) = (&args.name, args.dry);
     let permission = Permission::from_flag(args.wait.yes || dry.dry_run)?;
-    permission.obtain(&format!(
-        "Re-clone {name} from another member? Its current data will be replaced."
-    ))?;
-    let result = maintain(session, name, What::Reinit, dry, &args.wait).await?;
+    let (what, question) = match in_place {
+        true => (
+            What::ReinitInPlace,
+            "in place? Its current data will be overwritten and cannot be recovered",
+        ),
+        false => (
+            What::Reinit,
+            "from another member or a backup? Its current data will be replaced",
+        ),
+    };
+    permission.obtain(&format!("Re-clone {name} {question}."))?;
+    let result = maintain(session, name, what, dry, &args.wait).await?;
     if dry.dry_run {
         return print_dry_run(session, &format!("{name} would be re-cloned"));
     }
@@ -309,7 +317,7 @@ pub(super) async fn maintain(
 ) -> Result<Change> {
     let within = match what {
         // The duration of a clone depends on the amount of data.
-        What::Reinit => session.timeout,
+        What::Reinit | What::ReinitInPlace => session.timeout,
         What::Verify => session.timeout_or(SCRUB_TIMEOUT),
         _ => session.timeout_or(MEMBER_TIMEOUT),
     };

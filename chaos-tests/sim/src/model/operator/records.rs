@@ -93,6 +93,8 @@ impl World {
                 raises_limit: false,
             };
             requested.rolling_restart(&plan, None)
+        } else if kind == Maintenance::Reinit && self.seed % 3 == 1 {
+            requested.reinit_in_place(&self.nodes[node].name)
         } else {
             requested.maintenance(&self.nodes[node].name, kind)
         };

@@ -66,7 +66,7 @@ pub(super) async fn run_local(
         .await;
     } else if node.agent().is_none() {
         return Err(Status::unavailable("the sidecar is still starting"));
-    } else if matches!(what, What::Restart | What::Reinit) {
+    } else if matches!(what, What::Restart | What::Reinit | What::ReinitInPlace) {
         start_steps(node, record, what, limit, sender).await?;
     } else {
         let cancelable = if what == What::Verify {
@@ -97,6 +97,7 @@ fn plan(name: &MemberName, request: &v1::MaintainRequest) -> Result<Record, Stat
     let (kind, title) = match request.what() {
         What::Restart => return Ok(requested.maintenance(name, Maintenance::Restart)),
         What::Reinit => return Ok(requested.maintenance(name, Maintenance::Reinit)),
+        What::ReinitInPlace => return Ok(requested.reinit_in_place(name)),
         What::Reload => ("reload", "reload"),
         What::Checkpoint => ("checkpoint", "checkpoint"),
         What::Verify => ("verify", "scrub"),
@@ -125,8 +126,10 @@ async fn check<'a>(
         let text = format!("{name} is a witness and does not run PostgreSQL");
         return Err(Refused::because(RefusalCode::Witness, text));
     };
-    if matches!(what, What::Restart | What::Reinit | What::Checkpoint)
-        && is_stopped(joined, name).await
+    if matches!(
+        what,
+        What::Restart | What::Reinit | What::ReinitInPlace | What::Checkpoint
+    ) && is_stopped(joined, name).await
     {
         return Err(format!(
             "PostgreSQL on {name} was stopped by an operator: run `pgha-ctl start {name}`"
@@ -134,7 +137,7 @@ async fn check<'a>(
         .into());
     }
     let state = &joined.raft.state().borrow().clone().state;
-    if what == What::Reinit {
+    if matches!(what, What::Reinit | What::ReinitInPlace) {
         joined.with_view(|view| view.check_maintenance(name, Maintenance::Reinit))?;
         if state.source.is_none() && !state.primary().is_some_and(|record| record.opened) {
             return Err("there is no primary to clone from".into());

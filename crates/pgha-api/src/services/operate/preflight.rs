@@ -1,9 +1,9 @@
 //! Preflight checks for operations on this member's PostgreSQL, run before anything is stopped.
 
-use pgha_core::ClusterState;
 use pgha_core::report::Finding;
-use pgha_data::check_replaceable;
+use pgha_core::{ClusterState, Level};
 use pgha_data::config::{CheckError, Trial, UserParameters};
+use pgha_data::{ADOPTED_FILE, before_pgha_dir, check_replaceable};
 use pgha_node::context::Context;
 use pgha_node::postgres::{LocalPostgres, check_clone_source, check_clone_space};
 use pgha_proto::v1::maintain_request::What;
@@ -20,6 +20,7 @@ pub(super) async fn obstacle(
     match what {
         What::Restart => start_obstacle(server, &server.parameters(state)).await,
         What::Reinit => reclone_obstacle(server, state).await,
+        What::ReinitInPlace => in_place_obstacle(server, state),
         What::AcceptSorting if server.differing_collations().is_empty() => Some(format!(
             "{} has no collation mismatch: there is nothing to accept",
             server.config.name
@@ -67,6 +68,33 @@ async fn reclone_obstacle(server: &LocalPostgres, state: &ClusterState) -> Optio
     let reached = check_clone_source(server, state, primary).await;
     let why = reached.err()?;
     Some(format!("{name} cannot clone from {primary}: {why}"))
+}
+
+fn in_place_obstacle(server: &LocalPostgres, state: &ClusterState) -> Option<String> {
+    let data_dir = &server.layout.data_dir;
+    let kept = [data_dir.join(ADOPTED_FILE), before_pgha_dir(data_dir)];
+    let why = if server.config.backup.is_none() {
+        "it has no backup repository: set backup.repository, or omit --in-place".to_owned()
+    } else if state.source.is_some() {
+        "a standby cluster does not use its repository: omit --in-place".to_owned()
+    } else if state.upgrade.is_some() {
+        "a major upgrade may keep files in the same directories: finish or cancel it first"
+            .to_owned()
+    } else if state.level < Level::FIFTH {
+        "not all members support this: upgrade every member first".to_owned()
+    } else {
+        let path = kept
+            .iter()
+            .find(|it| it.starts_with(data_dir) && it.exists())?;
+        format!(
+            "that would destroy data from before pgha: remove {} to allow it",
+            path.display()
+        )
+    };
+    Some(format!(
+        "cannot re-clone {} in place, because {why}",
+        server.config.name
+    ))
 }
 
 /// Warns operators in advance if this member could not be re-cloned.
