@@ -7,6 +7,7 @@ mod lease;
 mod operations;
 mod rules;
 mod sync;
+mod votes;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -10,6 +10,7 @@ use crate::checkers::failure::Failure;
 use crate::checkers::healthy::unhealthy_reason;
 use crate::checkers::leases::gates;
 use crate::checkers::recovery::RecoveryAction;
+use crate::faults::profile::Profile;
 use crate::model::event::Event;
 use crate::model::{Options, Shape, World};
 use crate::time::Nanos;
@@ -34,8 +35,21 @@ impl Simulation {
 
     /// Creates a run whose only faults come from a script.
     pub fn scripted(seed: u64, shape: Shape, tracing: bool) -> Self {
+        Self::with_profile(seed, shape, Profile::calm(), tracing)
+    }
+
+    /// Like [`Self::scripted`], with one voter at first.
+    pub fn growing(seed: u64, shape: Shape) -> Self {
+        let profile = Profile {
+            begins_alone: true,
+            ..Profile::calm()
+        };
+        Self::with_profile(seed, shape, profile, false)
+    }
+
+    fn with_profile(seed: u64, shape: Shape, profile: Profile, tracing: bool) -> Self {
         let checkers = Rc::<RefCell<Checkers>>::default();
-        let world = World::scripted(seed, shape, tracing, checkers.clone());
+        let world = World::scripted(seed, shape, profile, tracing, checkers.clone());
         Self { world, checkers }
     }
 
@@ -95,8 +109,13 @@ impl Simulation {
 
     /// Checks the losses so far, and returns the numbers of acknowledged and of lost writes.
     pub fn count_writes(&mut self) -> (usize, usize) {
-        let mut checkers = self.checkers();
-        checkers.check_losses(&self.world);
+        self.checkers().check_losses(&self.world);
+        self.writes()
+    }
+
+    /// Like [`Self::count_writes`], while a former primary may have yet to report its loss.
+    pub fn writes(&self) -> (usize, usize) {
+        let checkers = self.checkers();
         let lost = checkers
             .writes
             .iter()

@@ -125,10 +125,11 @@ impl World {
     pub fn scripted(
         seed: u64,
         shape: Shape,
+        profile: Profile,
         tracing: bool,
         observer: Rc<RefCell<dyn Observer>>,
     ) -> Self {
-        let mut world = Self::unstarted(seed, shape, Profile::calm(), (None, tracing), observer);
+        let mut world = Self::unstarted(seed, shape, profile, (None, tracing), observer);
         world.transcript = Some(Vec::new());
         world.begin();
         world
