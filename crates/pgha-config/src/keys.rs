@@ -166,6 +166,8 @@ keys! {
         "With `discover`: number of members that bootstrap the cluster; later members join it";
     "witness", Given::Flag("witness"), Switch, "BOOL", "false",
         "Run as a witness, which votes but does not run PostgreSQL";
+    "site", Given::Flag("site"), Text, "NAME", "none",
+        "Data center or availability zone of this member; sets the tag `site` when it first joins";
     "tags", Given::Flag("tag"), Pairs, "KEY=VALUE", "none",
         "Tag that this member has when it first joins, such as `priority=0`; later, use `pgha-ctl member set`";
     "secret_file", Given::Flag("secret-file"), Text, "FILE", "none: unauthenticated",

@@ -146,6 +146,17 @@ fn parse_tags(resolver: &mut Resolver) -> Result<BTreeMap<String, String>, Confi
         tags.insert(key.to_owned(), value);
         check_tags(&tags).map_err(refused)?;
     }
+    let site = resolver.optional("site", |site| {
+        match tags.get("site").filter(|tag| *tag != site) {
+            Some(tag) => Err(format!(
+                "conflicts with the tag site={tag}; remove one of them"
+            )),
+            None => {
+                check_tags(&[("site".to_owned(), site.to_owned())].into()).map(|()| site.to_owned())
+            }
+        }
+    })?;
+    tags.extend(site.map(|site| ("site".to_owned(), site)));
     Ok(tags)
 }
 

@@ -32,7 +32,7 @@ pub(super) use own_keys::refuse_moved_data;
 /// The section that every Patroni or Governor file has, and no pgha file.
 const MARKER_SECTION: &str = "postgresql";
 /// Top-level keys of both Patroni and pgha.
-pub(crate) const SHARED: [&str; 3] = ["name", "tags", "watchdog"];
+pub(crate) const SHARED: [&str; 4] = ["name", "site", "tags", "watchdog"];
 
 /// Values that take precedence over a Patroni file.
 #[derive(Clone, Copy)]

@@ -6,7 +6,8 @@ use pgha_input::pair;
 use super::translator::Translator;
 
 /// Keys whose values mean the same in pgha.
-const EQUIVALENT: [(&str, &str); 5] = [
+const EQUIVALENT: [(&str, &str); 6] = [
+    ("site", "site"),
     ("tags.noloadbalance", "no_load_balance"),
     ("tags.nosync", "no_sync"),
     ("tags.replicatefrom", "replicate_from"),

@@ -397,6 +397,13 @@ fn tags_are_translated() {
         let config = load(PEERS, &[], &file(keys)).expect(keys);
         assert_eq!(effective_value(&config, "tags").0, expected, "{keys}");
     }
+    assert_eq!(
+        load(PEERS, &[], &file("site: east"))
+            .expect("accepted")
+            .tags["site"],
+        "east"
+    );
+    assert!(load(PEERS, &[], "site: east\ntags: {site: west}").is_err());
     let delayed = "postgresql: {recovery_conf: {recovery_min_apply_delay: 4h}}";
     assert_eq!(
         load(PEERS, &[], delayed).expect("accepted").tags["apply_delay"],
