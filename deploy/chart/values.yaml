@@ -108,6 +108,8 @@ pod:
   annotations: {}
   # What to do if members cannot be spread evenly across the nodes: ScheduleAnyway or DoNotSchedule.
   spread: ScheduleAnyway
+  # The pod label that gives a new member its site, or "" for none. Kubernetes 1.35 and later copy this one from the node.
+  siteLabel: topology.kubernetes.io/zone
   # Additional fields of the pod spec, such as nodeSelector, tolerations, affinity or imagePullSecrets.
   spec:
     # A primary switches over before it stops, and waits up to 30 seconds if no replica is available.

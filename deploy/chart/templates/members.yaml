@@ -91,6 +91,12 @@ spec:
               value: {{ .Values.postgres.db.user | quote }}
             - name: POSTGRES_DB
               value: {{ .Values.postgres.db.name | quote }}
+            {{- with .Values.pod.siteLabel }}
+            - name: PGHA_SITE
+              valueFrom:
+                fieldRef:
+                  fieldPath: {{ printf "metadata.labels['%s']" . | quote }}
+            {{- end }}
             {{- if .Values.tls.http }}
             - name: PGHA_HTTP_TLS
               value: "true"
