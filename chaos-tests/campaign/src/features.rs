@@ -31,6 +31,8 @@ pub(crate) enum Feature {
     NewerPostgres,
     /// pgbench at saturation, and hundreds of idle sessions.
     HeavyLoad,
+    /// Two data sites, and a witness in a third.
+    Sites,
 }
 
 const SYNC_MODES: [Feature; 3] = [Feature::Async, Feature::Sync, Feature::Strict];
@@ -39,7 +41,7 @@ impl Feature {
     /// Features that add a member or load are rarer, because they use the most processor time.
     const fn probability(self) -> f64 {
         match self {
-            Self::Async | Self::Sync | Self::Strict => 0.0,
+            Self::Async | Self::Sync | Self::Strict | Self::Sites => 0.0,
             Self::Witness
             | Self::DelayedReplica
             | Self::PriorityZero
@@ -62,15 +64,20 @@ impl fmt::Display for Feature {
 pub(crate) struct Features(pub(crate) BTreeSet<Feature>);
 
 impl Features {
-    pub(crate) fn draw(rng: &mut impl Rng) -> Self {
+    pub(crate) fn draw(seed: u64, rng: &mut impl Rng) -> Self {
         let mode = draw_sync_mode(rng);
-        let all = Feature::value_variants().iter().copied();
+        let all = Feature::value_variants()
+            .iter()
+            .copied()
+            .filter(|it| *it != Feature::Sites);
+        // Without the generator, so that the other seeds keep their plans.
+        let sites = (seed % 3 == 2).then_some(Feature::Sites);
         let drawn = all.filter(|feature| rng.random_bool(feature.probability()));
-        Self(drawn.chain([mode]).collect())
+        Self(drawn.chain([mode]).chain(sites).collect())
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {
-        self.0.contains(&feature)
+        self.0.contains(&feature) || feature == Feature::Witness && self.has(Feature::Sites)
     }
 
     /// The first value of `sync.mode`.
@@ -84,11 +91,24 @@ impl Features {
         if self.has(Feature::HeavyLoad) { 500 } else { 0 }
     }
 
-    /// There are always 3 voters, and 2 members that can be promoted.
+    /// There are at least 3 voters, and 2 members that can be promoted.
     pub(crate) fn data_members(&self) -> usize {
         let count = |feature| usize::from(self.has(feature));
         let tagged = count(Feature::DelayedReplica) + count(Feature::PriorityZero);
-        (2 + tagged).max(3 - count(Feature::Witness))
+        match self.has(Feature::Sites) {
+            // 2+1+1 or 2+2+1.
+            true => 3 + tagged.min(1),
+            false => (2 + tagged).max(3 - count(Feature::Witness)),
+        }
+    }
+
+    /// The site of the member with this index, or an empty one.
+    pub(crate) fn site(&self, index: usize) -> &'static str {
+        match self.has(Feature::Sites) {
+            true if index >= self.data_members() => "c",
+            true => ["a", "b"][index % 2],
+            false => "",
+        }
     }
 
     /// The names of the declared logical slots, by the feature that reads them.

@@ -59,7 +59,7 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn draw(seed: u64, length: Duration, only: &Selection) -> anyhow::Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut features = Features::draw(&mut rng);
+        let mut features = Features::draw(seed, &mut rng);
         if !only.features.0.is_empty() {
             features = only.features.clone();
         }

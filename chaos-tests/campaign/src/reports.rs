@@ -78,7 +78,8 @@ impl Finding {
         /// These checks rightly remember what the campaign did.
         const OF_THE_PAST: [&str; 4] = ["loss", "hiccups", "rehearsal", "cancelled waits"];
         /// Properties of a loaded test machine, of a seed, and of PostgreSQL before version 17.
-        const OF_THE_SETUP: [&str; 4] = [
+        const OF_THE_SETUP: [&str; 5] = [
+            "automatic failover, with possible data loss",
             "slowest Raft store fsync",
             "longest round trip",
             "has no secret",

@@ -216,6 +216,35 @@ pub(super) async fn several_hosts(mut actor: Actor<'_>) -> Result<()> {
     join_all(faults).await.into_iter().collect()
 }
 
+fn site_hosts<'a>(world: &'a World<'_>, site: &str) -> impl Iterator<Item = &'a Host> {
+    world
+        .hosts
+        .iter()
+        .filter(move |host| world.features.site(host.index) == site)
+}
+
+/// Cuts the power of all hosts of a site.
+pub(super) async fn lose_site(mut actor: Actor<'_>) -> Result<()> {
+    let (world, outage) = (actor.world, actor.outage() + DETECTION_TIME);
+    let site = world.features.site(actor.host(PRIMARY).index);
+    world.journal.count("sites lost", 1);
+    join_all(site_hosts(world, site).map(|host| crash(world, host, outage, true)))
+        .await
+        .into_iter()
+        .collect()
+}
+
+/// Breaks the link between the data sites. The witness still reaches both.
+pub(super) async fn cut_sites(mut actor: Actor<'_>) -> Result<()> {
+    let (world, outage) = (actor.world, actor.outage() + DETECTION_TIME);
+    let links = site_hosts(world, "a")
+        .flat_map(|one| site_hosts(world, "b").map(|other| Cut::Between(one.index, other.index)));
+    join_all(links.map(|cut| cut_for(world, world.data_hosts(), cut, world.hold(outage))))
+        .await
+        .into_iter()
+        .collect()
+}
+
 async fn with_cut<T>(world: &World<'_>, cut: Cut, work: impl Future<Output = T>) -> Result<T> {
     let change = |act: &dyn Fn(&Network) -> Result<()>| {
         act(world

@@ -103,7 +103,15 @@ pub(super) async fn minor_upgrade(actor: Actor<'_>) -> Result<()> {
     restart_all(actor, "upgrade postgres --minor --yes", due).await
 }
 
-pub(super) async fn reinit(mut actor: Actor<'_>) -> Result<()> {
+pub(super) async fn reinit(actor: Actor<'_>) -> Result<()> {
+    replace_data(actor, "reinit").await
+}
+
+pub(super) async fn reinit_in_place(actor: Actor<'_>) -> Result<()> {
+    replace_data(actor, "reinit --in-place").await
+}
+
+async fn replace_data(mut actor: Actor<'_>, command: &str) -> Result<()> {
     let (world, host) = (actor.world, actor.data_host(0.1));
     // No clone copies a file with this prefix.
     let marker = host
@@ -117,7 +125,7 @@ pub(super) async fn reinit(mut actor: Actor<'_>) -> Result<()> {
             .write_file(&marker, b"", 0o600);
     }
     let reinit = actor
-        .command(&format!("reinit --yes {}", host.name))
+        .command(&format!("{command} --yes {}", host.name))
         .await?;
     let has_old_data = std::fs::remove_file(marker).is_ok();
     ensure!(

@@ -76,16 +76,15 @@ pub(super) async fn tag(mut actor: Actor<'_>) -> Result<()> {
     let Some(_claim) = actor.world.claim(MEMBERS) else {
         return Ok(());
     };
-    let (name, site) = (
-        &actor.data_host(0.3).name,
-        format!("site{}", actor.world.serial()),
-    );
+    let host = actor.data_host(0.3);
+    let own = actor.world.features.site(host.index);
+    let (name, site) = (&host.name, format!("site{}", actor.world.serial()));
     let change = actor
         .command(&format!("member set {name} site={site}"))
         .await?;
     let has_site = |status: &serde_json::Value| member(status, name)["tags"]["site"] == site;
     actor
-        .hold_and_undo(&change, &format!("member set {name} site="), has_site)
+        .hold_and_undo(&change, &format!("member set {name} site={own}"), has_site)
         .await
         .map(drop)
 }

@@ -150,6 +150,9 @@ fn configure(world: &World<'_>, host: &Host, member: &mut Member) -> anyhow::Res
             .write_file(&own, &std::fs::read(shared)?, 0o600)?;
         member.set_flag("--secret-file", &own.to_string_lossy());
     }
+    if features.has(Feature::Sites) {
+        member.set_flag("--site", features.site(host.index));
+    }
     if host.index >= features.data_members() {
         member.flags.push("--witness".to_owned());
         return Ok(());
@@ -160,6 +163,10 @@ fn configure(world: &World<'_>, host: &Host, member: &mut Member) -> anyhow::Res
             &world.root.join("repository").to_string_lossy(),
         );
         member.set_flag("--backup-option", "compress-type=lz4");
+        // The other members take base backups.
+        if host.index.is_multiple_of(2) {
+            member.set_flag("--backup-clone-min", "0");
+        }
     }
     if features.has(Feature::Pooler) {
         member.set_flag(
