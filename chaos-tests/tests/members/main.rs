@@ -52,6 +52,7 @@ mod restarted;
 mod service;
 mod sessions;
 mod settings;
+mod sites;
 mod sizes;
 mod slots;
 mod standby_cluster;

@@ -2,9 +2,8 @@
 //!
 //! The bridge drops the TCP frames concerned ([`Cut::Delayed`]). A packet socket has seen them
 //! before that, and sends them to the destination's port later. Handshakes, acknowledgements and
-//! keepalives are therefore delayed too.
-//!
-//! [`Cut::Delayed`]: super::Cut::Delayed
+//! keepalives are therefore delayed too. Of the other cuts, only those of whole hosts or links
+//! apply to these frames.
 
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -19,8 +18,9 @@ use nix::sys::socket::{
     setsockopt, socket, sockopt,
 };
 use nix::sys::time::TimeVal;
+use parking_lot::Mutex;
 
-use super::{Network, run};
+use super::{Cut, Network, run};
 
 /// `PACKET_OUTGOING` in packet(7).
 const OUTGOING: u8 = 4;
@@ -62,6 +62,7 @@ impl Delay {
             socket: Arc::clone(&socket),
             ports,
             host,
+            cuts: Arc::clone(&network.cuts),
             one_way,
             stop: Arc::clone(&stop),
         };
@@ -96,6 +97,7 @@ fn open(members: usize) -> std::io::Result<(OwnedFd, Vec<LinkAddr>)> {
 struct Capture {
     socket: Arc<OwnedFd>,
     ports: Vec<LinkAddr>,
+    cuts: Arc<Mutex<Vec<(Cut, u64)>>>,
     host: Option<usize>,
     one_way: Duration,
     stop: Arc<AtomicBool>,
@@ -129,7 +131,14 @@ impl Capture {
         };
         let (from, to) = (member(12)?, member(16)?);
         let is_delayed = self.host.is_none_or(|host| host == from || host == to);
-        is_delayed.then(|| self.ports[to])
+        let drops = [
+            Cut::Host(from),
+            Cut::Host(to),
+            Cut::Between(from, to),
+            Cut::Between(to, from),
+        ];
+        let is_cut = self.cuts.lock().iter().any(|(cut, _)| drops.contains(cut));
+        (is_delayed && !is_cut).then(|| self.ports[to])
     }
 }
 

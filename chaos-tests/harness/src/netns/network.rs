@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Context;
@@ -21,7 +22,7 @@ pub struct Network {
     bridge: Namespace,
     hosts: Vec<Namespace>,
     /// The active cuts, each with its drop counter's initial value.
-    cuts: Mutex<Vec<(Cut, u64)>>,
+    pub(super) cuts: Arc<Mutex<Vec<(Cut, u64)>>>,
 }
 
 impl Network {
@@ -36,7 +37,7 @@ impl Network {
         let mut network = Self {
             bridge: Namespace::named(format!("{prefix}sw")),
             hosts: Vec::new(),
-            cuts: Mutex::default(),
+            cuts: Arc::default(),
         };
         network.build_bridge()?;
         for index in 0..=hosts {
