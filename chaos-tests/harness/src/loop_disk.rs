@@ -42,8 +42,13 @@ impl LoopDisk {
     /// Mounts an empty disk, owned by the account, on the directory `path`. The image lies beside
     /// it.
     pub fn mount(path: &Path, account: &Account) -> anyhow::Result<Self> {
+        Self::mount_sized(path, account, BYTES)
+    }
+
+    /// Like [`Self::mount`], for a disk of this size.
+    pub fn mount_sized(path: &Path, account: &Account, bytes: u64) -> anyhow::Result<Self> {
         let image = path.with_extension("img");
-        std::fs::File::create(&image)?.set_len(BYTES)?;
+        std::fs::File::create(&image)?.set_len(bytes)?;
         let lazy = ["-q", "-E", "lazy_journal_init=1"];
         process::run_ok(Command::new("mkfs.ext4").args(lazy).arg(&image))?;
         let options = ["-o", "loop,noinit_itable"];

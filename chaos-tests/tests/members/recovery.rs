@@ -1,6 +1,8 @@
 //! Recovery on the worst day: incidents in which backups, restores and standby clusters are needed.
 
+mod clones;
 mod discarded;
+mod large_clones;
 mod members;
 mod repository;
 mod restores;
