@@ -17,6 +17,8 @@ pub(super) struct Candidate<'a> {
     pub(super) refused: Option<String>,
     /// Rejected because its data diverged, on a timeline that the cluster assigned.
     pub(super) diverged: bool,
+    /// An operator has requested a failover to it, and has not accepted data loss.
+    pub(super) is_lossless_target: bool,
     /// It is in the last primary's site, and the site preference is enabled.
     is_same_site: bool,
 }
@@ -41,7 +43,8 @@ pub(super) fn candidates<'a>(
             wal_position,
             refused: rejection_reason(input, report, wal_position),
             diverged: has_diverged(input, report, wal_position),
-            is_same_site: is_same_site(input.state, &report.name),
+            is_lossless_target: matches!(&revoked.cause, Cause::OperatorFailover { target, allow_data_loss: false } if *target == report.name),
+is_same_site: is_same_site(input.state, &report.name),
         });
     let mut candidates: Vec<_> = answered.collect();
     if input.state.paused && !revoked.cause.is_manual() {

@@ -1,5 +1,6 @@
 //! Lets a candidate fetch WAL before its promotion. The member with the most WAL may be unsuitable:
-//! drained, of priority 0, configured differently, or in another site than the last primary.
+//! drained, of priority 0, configured differently, in another site than the last primary, or not
+//! the operator's choice.
 //!
 //! The Raft leader's report names which member fetches from which. The fetching member withdraws
 //! its answer to the Revoke, and gives a new one once it has everything.
@@ -63,6 +64,22 @@ pub(super) fn request(
     Some(text)
 }
 
+/// Whether `candidate` lacks WAL that it can fetch, and no fetch of this election has timed out.
+pub(super) fn is_possible(
+    input: &Input<'_>,
+    revoked: &Revoked,
+    candidates: &[Candidate<'_>],
+    candidate: &Candidate<'_>,
+) -> bool {
+    let was_tried = input
+        .local
+        .fetch
+        .as_ref()
+        .is_some_and(|(fetch, _)| fetch.index == revoked.index);
+    (!was_tried || reported(input).is_some())
+        && source(input, candidates, candidate, false).is_some()
+}
+
 fn describe(fetch: &Fetch) -> String {
     let Fetch { member, from, .. } = fetch;
     format!("{member} is fetching WAL from {from}, which is further ahead but will not be promoted")
@@ -80,7 +97,9 @@ fn source<'a, 'b>(
     let may_serve = |other: &&Candidate<'_>| {
         let other_position = other.wal_position;
         let position = &other_position.position;
-        (other.refused.is_some() || candidate.preference() > other.preference())
+        (other.refused.is_some()
+            || candidate.is_lossless_target
+            || candidate.preference() > other.preference())
             && other_position.running
             && !other_position.former_primary
             && wal_extent(position) > wal_extent(own)

@@ -110,10 +110,17 @@ fn fetch_first(
     chosen: &Choice<'_, '_>,
     decision: &mut Decision,
 ) -> Option<String> {
-    let next = match chosen {
-        Choice::Elect(best) => choose::preferred(input, revoked, candidates, best).or(Some(best)),
-        Choice::Stuck(..) => choose::best(input, revoked, candidates),
-        Choice::Wait => None,
+    // An operator's target is passed over only if it cannot get the WAL that it lacks.
+    let target = candidates
+        .iter()
+        .find(|c| c.is_lossless_target && c.refused.is_none());
+    let next = match (chosen, target) {
+        (Choice::Wait, _) => None,
+        (_, Some(target)) if fetch::is_possible(input, revoked, candidates, target) => Some(target),
+        (Choice::Elect(best), _) => {
+            choose::preferred(input, revoked, candidates, best).or(Some(best))
+        }
+        (Choice::Stuck(..), _) => choose::best(input, revoked, candidates),
     };
     let is_stuck = matches!(chosen, Choice::Stuck(..));
     fetch::request(
@@ -191,6 +198,7 @@ fn wait_for_reports(
     // The primary may have stopped so that a replica takes over. Re-electing it because the
     // replicas are slow would make that stop pointless.
     let former_goes_on = revoked.cause != Cause::Switchover
+        && revoked.requested_target().is_none()
         && !replica_preferred
         && candidates.iter().any(|c| c.wal_position.former_primary);
     let former = revoked.previous.as_ref();

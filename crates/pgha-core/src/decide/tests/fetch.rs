@@ -3,20 +3,25 @@
 use super::fixtures::{at, expired, followed, name};
 use super::scene::{NOW, Scene};
 use crate::decide::*;
+use crate::journal::Cause;
 use crate::report::Fetch;
 use crate::{Level, Lsn, StartKind};
 use std::time::Duration;
 
 /// n1 is at 0/800. n3 is at 0/1000, but has priority 0.
 fn ineligible_ahead() -> Scene {
+    n3_ahead(0, expired())
+}
+
+fn n3_ahead(priority: u32, cause: Cause) -> Scene {
     let mut scene = Scene::new();
     scene
         .state
         .members
         .get_mut(&name(3))
         .expect("there")
-        .priority = 0;
-    scene.revoke(expired());
+        .priority = priority;
+    scene.revoke(cause);
     scene.set_reported_flush(1, 0x1000);
     scene.run_detached_standby(at(1, 0x800, &[]));
     set_n3_end(&mut scene, 0x1000);
@@ -175,4 +180,26 @@ fn clients_do_not_wait_for_a_near_member_that_lacks_much() {
     (far.priority, far.tags.site) = (100, "far".to_owned());
     set_n3_end(&mut scene, 20 << 20);
     assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
+}
+
+#[test]
+fn the_target_of_a_manual_failover_fetches_what_it_lacks() {
+    let mut scene = n3_ahead(
+        100,
+        Cause::OperatorFailover {
+            target: name(1),
+            allow_data_loss: false,
+        },
+    );
+    scene.state.settings.max_lag_on_failover = 0;
+    let fetch = requested_fetch(&scene).expect("n1 lacks WAL");
+    assert_eq!((&fetch.member, &fetch.from), (&name(1), &name(3)));
+    scene.local.request_fetch(fetch.clone(), NOW);
+    assert_eq!(scene.elected(), None);
+    scene
+        .local
+        .request_fetch(fetch, NOW - Duration::from_secs(5));
+    assert_eq!(scene.elected(), Some((name(3), StartKind::Promotion)));
+    scene.run_detached_standby(at(1, 0x1000, &[]));
+    assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
 }
