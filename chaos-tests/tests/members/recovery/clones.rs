@@ -12,7 +12,7 @@ use pgha_harness::{Cluster, netns, process, wait};
 use super::{boot, ctl, options, repository};
 use crate::backup::{PGBACKREST, enable_backups};
 use crate::helpers::{
-    TIMEOUT, finish_converged, primary_first, skip_if_missing, until_detail, until_logged,
+    TIMEOUT, finish_converged, primary_first, set, skip_if_missing, until_detail, until_logged,
     until_rows,
 };
 
@@ -171,9 +171,17 @@ async fn a_clone_resumes_and_overwrites_only_on_request() -> Result<()> {
     // The backup lacks a file that a new directory needs.
     ctl(&cluster, &format!("reinit {name} --yes --no-wait")).await?;
     until_logged(cluster.member(&name)?, "resuming it").await?;
+    set(
+        &cluster,
+        &["postgres.hba.10=host all added_meanwhile all reject"],
+    )
+    .await?;
     wait::until_true("a base backup", TIMEOUT, || {
         data.with_extension("aside-2").exists()
     })
     .await?;
+    cluster.wait_healthy(TIMEOUT).await?;
+    let rules = "SELECT count(*) FROM pg_hba_file_rules WHERE 'added_meanwhile' = ANY (user_name)";
+    ensure!(cluster.direct(&name)?.value::<i64>(rules).await? > 0);
     finish_converged(cluster).await
 }

@@ -145,12 +145,8 @@ struct Cloner<'a> {
 }
 
 impl Cloner<'_> {
-    /// The current state. That of the job may be hours old.
     fn state(&self) -> ClusterState {
-        self.node.joined().map_or_else(
-            || self.job.state.clone(),
-            |it| it.raft.state().borrow().state.clone(),
-        )
+        self.job.applied.borrow().state.clone()
     }
 
     /// Checks, before anything is overwritten, that the repository has all that the clone needs.

@@ -43,6 +43,7 @@ impl Agent {
         let context = JobContext {
             worker,
             state: self.state.borrow().state.clone(),
+            applied: self.state.clone(),
             holder: Arc::clone(&self.context.holder),
             prepared: self.local.prepared,
             free_space: self.local.free_space,

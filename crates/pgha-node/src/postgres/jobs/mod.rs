@@ -18,7 +18,9 @@ use pgha_core::lineage::{Position, WalRange};
 use pgha_data::files::blocking_io;
 
 use pgha_postgres::{InitdbOptions, PostInit, initdb};
+use pgha_raft::StateView;
 use pgha_runtime::scripts::ScriptHook;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::STATEMENT_TIMEOUT;
@@ -44,7 +46,10 @@ pub type RepositoryClone =
 /// The inputs of a job.
 pub struct JobContext {
     pub worker: Worker,
+    /// The state when the job began.
     pub state: ClusterState,
+    /// The current state. A clone can take hours.
+    pub applied: watch::Receiver<Arc<StateView>>,
     /// Shows whether the gate is open.
     pub holder: Arc<HolderShared>,
     /// The last handover for which a checkpoint has completed.

@@ -81,7 +81,8 @@ pub(super) async fn clone(
     remove_durably(&server.layout.data_dir.join(COPIED_FILE))?;
     blocking_io(|| server.mark(&context.state));
     // The clone includes the access rules preserved from before adoption.
-    blocking_io(|| server.write_access(&context.state))?;
+    let applied = context.applied.borrow().clone();
+    blocking_io(|| server.write_access(&applied.state))?;
     Ok(JobDone::Replaced {
         lost,
         commits,
