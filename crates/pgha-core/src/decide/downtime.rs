@@ -57,12 +57,12 @@ pub fn last_writable(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
     let Some(epoch) = local.gate_open else {
         return last;
     };
-    // A standby that returns during a shutdown releases the blocked commits. Their sessions had not
-    // been terminated yet, because the probe's had not.
+    // A standby that returns while a shutdown waits for logins releases the blocked commits.
+    // Their sessions have not been terminated yet.
     let unblocked_at = local.synchronous.unblocked_at;
     let was_unblocked = local
         .stopping
-        .is_some_and(|(_, since)| since < unblocked_at)
+        .is_some_and(|(_, since)| since < unblocked_at && unblocked_at <= since + LOGIN_WAIT_MAX)
         && last.is_none_or(|it| it.at < unblocked_at);
     let (at, basis) = match stopped_at(input, why, epoch) {
         None => (input.now, Basis::Serving),
