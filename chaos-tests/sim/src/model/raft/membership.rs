@@ -265,7 +265,11 @@ impl World {
             let answers = self.nodes[*node].sidecar_runs() && self.is_linked(leader, *node);
             let mut presence = Presence {
                 ready: own && has_log && !awaits_grant,
-                gone: self.transcript.is_none() && !answers && self.chance(1),
+                // Harmless faults do not last long enough to move a vote.
+                gone: self.transcript.is_none()
+                    && !self.profile.spares_primary()
+                    && !answers
+                    && self.chance(1),
                 answers_for: (answers && own).then_some(Duration::MAX),
             };
             // Random runs are too short for the real timeouts.
