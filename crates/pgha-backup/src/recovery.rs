@@ -146,6 +146,8 @@ impl StopPoint {
 
 /// The port of the recovery instance, whose socket is next to that of the live PostgreSQL.
 pub(crate) const PORT: u16 = 1;
+/// The port while a replica replays archived WAL. A preview may be running beside it.
+pub(crate) const CLONE_PORT: u16 = 2;
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const TAIL_BYTES: i64 = 4096;

@@ -16,8 +16,8 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 use crate::recovery::{
-    LIBRARIES, PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery, RecoveryInstance,
-    ReplayEnd, StopPoint,
+    CLONE_PORT, LIBRARIES, PORT, PROGRESS_INTERVAL, Purpose, QUERY_TIMEOUT, Recovery,
+    RecoveryInstance, ReplayEnd, StopPoint,
 };
 use crate::sql;
 use crate::timeline::TimelineHistory;
@@ -132,6 +132,7 @@ impl Recovery {
             postmaster
                 .set("restore_command", self.prefetching_archive_get()?)
                 .set("shared_buffers", "128MB")
+                .set("port", CLONE_PORT)
                 .supervise();
             // By restart_after_crash and data_sync_retry the next sidecar recognises this server as
             // pgha's, and stops it.

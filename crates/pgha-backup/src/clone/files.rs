@@ -15,7 +15,7 @@ use pgha_guard::clock;
 use pgha_node::postgres::JobContext;
 use pgha_pgbackrest::{Backup, ToolOutput};
 
-use crate::recovery::Recovery;
+use crate::recovery::{CLONE_PORT, Recovery};
 
 /// pgBackRest keeps this file in a directory while it restores there, and accepts `--delta` then.
 const MANIFEST_FILE: &str = "backup.manifest";
@@ -84,6 +84,20 @@ pub(super) async fn restore(
     recovery.tool.run("restore", &arguments, on_output).await?;
     blocking_io(|| write_atomically(&directory.join(COPIED_FILE), b""))
         .map_err(|error| error.to_string())
+}
+
+/// Prepares archive recovery, which unlike a standby fails at a missing file. No process may be
+/// running on the data.
+pub(super) fn prepare_recovery(recovery: &Recovery) -> Result<(), FileError> {
+    // After a reboot, the lock files of an earlier attempt may name some other process.
+    remove_durably(
+        &recovery
+            .socket_dir
+            .join(format!(".s.PGSQL.{CLONE_PORT}.lock")),
+    )?;
+    remove_durably(&recovery.data_dir.join("postmaster.pid"))?;
+    remove_durably(&recovery.data_dir.join("standby.signal"))?;
+    write_atomically(&recovery.data_dir.join("recovery.signal"), b"")
 }
 
 /// Creates the directory and its links, and returns the options that preserve them. The links tell

@@ -17,7 +17,7 @@ use pgha_data::files::{blocking_io, remove_durably};
 use pgha_data::swap::{COPIED_FILE, clear_staging};
 use pgha_data::{
     ControlData, JobKind, Marker, check_replaceable, clear_rewound, prepare_standby, staging_dir,
-    usage, write_atomically,
+    usage,
 };
 use pgha_node::context::{Event, Node};
 use pgha_node::postgres::{JobContext, RepositoryClone, check_clone_space, query_primary};
@@ -268,12 +268,7 @@ impl Cloner<'_> {
             };
             target = unless_cancelled(job, restore).await?;
         }
-        // Unlike a standby, archive recovery fails at a missing file.
-        remove_durably(&recovery.data_dir.join("standby.signal"))
-            .and_then(|_| {
-                blocking_io(|| write_atomically(&recovery.data_dir.join("recovery.signal"), b""))
-            })
-            .map_err(|error| error.to_string())?;
+        blocking_io(|| files::prepare_recovery(recovery)).map_err(|error| error.to_string())?;
         wal::replay(node, job, recovery, &target).await?;
         Ok(target.is_retained(node, self.state().settings.use_slots))
     }
