@@ -4,6 +4,7 @@
 mod discard;
 mod promotion;
 mod replace;
+mod source;
 mod space;
 
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use super::clients_first::wait_for_opening;
 use crate::lease::HolderShared;
 
 pub use discard::read_summary;
-pub use replace::{check_clone_source, local_clone_options, query_primary};
+pub use source::{check_clone_source, local_clone_options, query_primary};
 pub use space::check_clone_space;
 
 /// A job without progress for this long is given up.

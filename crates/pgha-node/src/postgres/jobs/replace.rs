@@ -1,28 +1,24 @@
 //! Replaces this member's data: by `pg_rewind`, by a base backup of another member, with restored
 //! data, or with its shadow instance at cutover.
 
-use std::time::Duration;
-
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use pgha_core::backlog::Backlog;
 use pgha_core::decide::JobDone;
 use pgha_core::journal::LostRange;
 use pgha_core::lineage::Verdict;
-use pgha_core::{ClusterState, Epoch, Lsn, MemberName, Secret};
+use pgha_core::{Epoch, Lsn, MemberName};
 use pgha_data::files::{blocking_io, remove_durably};
 use pgha_data::swap::COPIED_FILE;
 use pgha_data::{ControlData, restored, shadow_directory};
 use pgha_guard::clock;
 use pgha_postgres::Job;
-use pgha_postgres::job::{self, CloneOptions, JobOptions, JobOutcome, RewindOptions};
+use pgha_postgres::job::{self, CloneOptions, JobOutcome, RewindOptions};
 use pgha_postgres::private_processes::kill_processes;
 use tokio::time::timeout;
 
-use super::{JobContext, STALL_TIMEOUT, discard};
-use crate::postgres::{LocalPostgres, host_and_port};
-
-/// A login with TLS and a query take about ten round trips.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+use super::source::{QUERY_TIMEOUT, options, password};
+use super::space::check_clone_space;
+use super::{JobContext, discard};
 
 pub(super) async fn clone(
     context: &JobContext,
@@ -74,7 +70,7 @@ pub(super) async fn clone(
         is_done = restore(context).await?;
     }
     if !is_done {
-        super::check_clone_space(server, &context.state).await?;
+        check_clone_space(server, &context.state).await?;
         let running = job::clone(server.installation(), server.layout.clone(), options);
         wait_with_progress(running, from, "copied", context).await?;
     }
@@ -156,91 +152,6 @@ pub(super) fn revert_restore(context: &JobContext) -> anyhow::Result<JobDone> {
     Ok(JobDone::Exchanged(None))
 }
 
-/// Options for cloning this member's own PostgreSQL.
-pub fn local_clone_options(
-    server: &LocalPostgres,
-    state: &ClusterState,
-) -> anyhow::Result<CloneOptions> {
-    Ok(CloneOptions {
-        job: options(server, state, &server.config.name, state.epoch)?,
-        password: password(state),
-        max_rate: Some(state.settings.clone_max_rate).filter(|rate| *rate > 0),
-
-        wal_location_of: None,
-    })
-}
-
-/// Checks that this member could clone the member `from`.
-pub async fn check_clone_source(
-    server: &LocalPostgres,
-    state: &ClusterState,
-    from: &MemberName,
-) -> Result<(), String> {
-    let source = options(server, state, from, state.epoch).map_err(|error| format!("{error:#}"))?;
-    let password = password(state);
-    match timeout(QUERY_TIMEOUT, job::check_clone_source(&source, &password)).await {
-        Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!(
-            "PostgreSQL at {}:{} is not responding",
-            source.host, source.port
-        )),
-    }
-}
-
-/// Runs a query on the primary as the replication role, and returns its first column.
-pub async fn query_primary(
-    server: &LocalPostgres,
-    state: &ClusterState,
-    sql: &str,
-) -> anyhow::Result<Vec<String>> {
-    let primary = &state.primary().context("there is no primary")?.node;
-    let (source, password) = (
-        options(server, state, primary, state.epoch)?,
-        password(state),
-    );
-    let rows = timeout(QUERY_TIMEOUT, job::query_source(&source, &password, sql)).await;
-    Ok(rows.with_context(|| format!("PostgreSQL on {primary} is not responding"))??)
-}
-
-fn password(state: &ClusterState) -> Secret {
-    match &state.source {
-        Some(source) => source.password.clone(),
-        None => state.replication_secret.clone(),
-    }
-}
-
-fn options(
-    server: &LocalPostgres,
-    state: &ClusterState,
-    from: &MemberName,
-    epoch: Epoch,
-) -> anyhow::Result<JobOptions> {
-    let (host, port) = postgres_address(state, from)?;
-    let own = JobOptions {
-        host,
-        port,
-        user: server.config.postgres.replication_user.clone(),
-        passfile: server.layout.passfile(),
-        member: server.config.name.0.clone(),
-        epoch,
-        require_tls: server.requires_tls(state),
-        stall_timeout: STALL_TIMEOUT,
-    };
-    // The data of a standby cluster has the roles of its source.
-    Ok(match &state.source {
-        Some(source) => JobOptions {
-            user: source.user.clone(),
-            passfile: server.layout.source_passfile(),
-            require_tls: match state.members.contains_key(from) {
-                true => own.require_tls,
-                false => source.require_tls,
-            },
-            ..own
-        },
-        None => own,
-    })
-}
-
 /// This member's WAL beyond the point where it diverged from the cluster's timeline history. It is
 /// being discarded, so the range is final.
 fn lost_range(context: &JobContext, diverged: Option<Lsn>) -> Option<(Epoch, LostRange)> {
@@ -301,13 +212,4 @@ fn describe(
         0 => format!("{done} MiB {verb} from {from}"),
         total => format!("{done} of {total} MiB {verb} from {from}; {backlog}"),
     }
-}
-
-fn postgres_address(state: &ClusterState, name: &MemberName) -> anyhow::Result<(String, u16)> {
-    let member = state.members.get(name);
-    let source = state.source.as_ref();
-    let source = source.and_then(|source| source.addresses.iter().find(|at| **at == name.0));
-    let address = member.map(|member| &member.addresses.postgres).or(source);
-    let address = address.with_context(|| format!("unknown member {name}"))?;
-    host_and_port(address)
 }

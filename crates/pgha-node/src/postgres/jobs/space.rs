@@ -5,7 +5,7 @@ use pgha_core::ClusterState;
 use pgha_core::text::human_bytes;
 use pgha_data::{staging_dir, usage};
 
-use super::replace::query_primary;
+use super::source::query_primary;
 use crate::postgres::{LocalPostgres, free_space};
 
 const DATA_BYTES: &str = "SELECT pg_catalog.sum(pg_catalog.pg_database_size(oid)) FROM pg_catalog.pg_database \
