@@ -154,6 +154,8 @@ async fn interruptions_and_unchanged_files_cost_little() -> Result<()> {
     let interrupted = clone(&mut cluster, Some(undisturbed / 7)).await?;
     check_data(&cluster, tables).await?;
 
+    // Replay does not reproduce command IDs, so every file would differ in a backup of n2.
+    run_long(&cluster, "switchover --yes --to n1").await?;
     run_long(&cluster, "backup now --yes --kind incremental").await?;
     for table in (0..tables).step_by(100) {
         port.run(&format!("UPDATE t{table} SET n = 0 WHERE n = 1"))
