@@ -78,8 +78,9 @@ impl Finding {
         /// These checks rightly remember what the campaign did.
         const OF_THE_PAST: [&str; 4] = ["loss", "hiccups", "rehearsal", "cancelled waits"];
         /// Properties of a loaded test machine, of a seed, and of PostgreSQL before version 17.
-        const OF_THE_SETUP: [&str; 5] = [
+        const OF_THE_SETUP: [&str; 6] = [
             "automatic failover, with possible data loss",
+            "too few standbys remain for sync.mode=strict",
             "slowest Raft store fsync",
             "longest round trip",
             "has no secret",
