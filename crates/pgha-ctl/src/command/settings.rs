@@ -31,9 +31,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A new or upgraded cluster chooses these automatically, so omitting them from a file does not
 /// reset them.
-const AUTO_CHOSEN_KEYS: [&str; 4] = [
+const AUTO_CHOSEN_KEYS: [&str; 5] = [
     "failover.prefer",
     "proxy.client_addresses",
+    "read.prefer_site",
     "require_secret",
     "sizes",
 ];
@@ -296,8 +297,11 @@ pub(crate) async fn apply(session: &Session, args: ApplyArgs) -> Result {
     let permission = Permission::from_flag(args.wait.yes || args.dry_run)?;
     let (client, before) = read(session).await?;
     let mut change = difference(&before.values, &wanted);
-    let is_reset =
-        |key: &String| before.changed.contains(key) && !AUTO_CHOSEN_KEYS.contains(&key.as_str());
+    // Any other value of `sync.site` was an operator's choice.
+    let is_auto_chosen = |key: &str| {
+        AUTO_CHOSEN_KEYS.contains(&key) || key == "sync.site" && before.values[key] == "auto"
+    };
+    let is_reset = |key: &String| before.changed.contains(key) && !is_auto_chosen(key);
     change.unset.retain(is_reset);
     let shown = (client, before);
     if args.dry_run {
