@@ -193,12 +193,14 @@ impl Recovery {
         ))
     }
 
-    /// A `restore_command` that fetches the next files in the background.
+    /// A `restore_command` that fetches the next files in the background. At a timeline switch,
+    /// two background processes can race for the lock, and the loser's file never arrives. It is
+    /// then fetched directly.
     pub(crate) fn prefetching_archive_get(&self) -> Result<String, String> {
         let (command, path) = (self.archive_get()?, quoted(&self.data_dir)?);
         let processes = self.process_max.as_deref().unwrap_or_default();
         Ok(format!(
-            "{command} --pg1-path={path} --archive-async {processes}"
+            "{command} --pg1-path={path} --archive-async --archive-timeout=5 {processes} || {command}"
         ))
     }
 
