@@ -41,7 +41,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -156,8 +156,8 @@ struct BackupState {
     scan_error: Option<(i64, String)>,
     /// The last problem that a scan found, and when it first did.
     last_gap: Option<(String, Instant)>,
-    /// The version of the settings at the last poll.
-    settings_version: u64,
+    /// The version of the settings, and the modification time of `pgha.conf`, at the last poll.
+    configuration: (u64, Option<SystemTime>),
 }
 
 /// Marks a job as running until dropped. Only one runs at a time, because a second would only

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pgha_core::journal::Cause;
 use pgha_core::report::MemberReport;
 use pgha_core::{ClusterState, TimelineId};
+use pgha_data::config::INCLUDE_FILE;
 use pgha_data::files::blocking_io;
 use pgha_node::context::{Event, Joined, Node};
 use pgha_pgbackrest::archive::{last_archived, record_archived, record_no_archive};
@@ -72,15 +73,24 @@ fn poll(node: &Arc<Node>, joined: &Joined, backups: &Arc<Backups>) -> bool {
         backups.claim_due.notify_one();
     }
     if is_primary {
+        // The stored libraries come from this file, which is written some time after the settings change.
+        let written = node.server.as_ref().and_then(|it| {
+            it.layout
+                .data_dir
+                .join(INCLUDE_FILE)
+                .metadata()
+                .ok()?
+                .modified()
+                .ok()
+        });
+        let configuration = (view.state.settings.version, written);
         let mut known = backups.state();
         if let Archiving::On(timeline) = known.archiving
             && known.timeline.replace(timeline) != Some(timeline)
         {
             tokio::spawn(archive_first_segment(Arc::clone(backups), timeline));
         }
-        if std::mem::replace(&mut known.settings_version, view.state.settings.version)
-            != view.state.settings.version
-        {
+        if std::mem::replace(&mut known.configuration, configuration) != configuration {
             backups.scan_due.notify_one();
         }
         drop(known);
