@@ -28,6 +28,8 @@ const WAL_FILE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A change of primary is over, and the new one archives, within this time.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How many of the primary's reports may be older than the newest backup.
+const REPORTS_MAX: u32 = 15;
 
 /// The primary and its report, if it has opened and answers.
 pub(super) fn primary(node: &Node) -> Option<(PrimaryRecord, MemberReport)> {
@@ -85,7 +87,7 @@ impl ReplayTarget {
                 .await
                 .map(|()| (record.timeline, end))
         };
-        loop {
+        for _ in 0..REPORTS_MAX {
             let (timeline, end) = retry(archive).await?;
             let start =
                 RestoreStart::find(&backups.tool, &Target::Latest, Some(timeline), None).await?;
@@ -95,6 +97,7 @@ impl ReplayTarget {
             }
             sleep(RETRY_INTERVAL).await;
         }
+        Err("the newest backup ends after the primary's WAL: run `pgha-ctl backup now`".to_owned())
     }
 
     /// Whether the primary is still on this timeline, and retains the WAL after the target.
