@@ -47,6 +47,7 @@ async fn write(port: Target) -> Result<()> {
     for _ in 0..INSERTS {
         let sql = "TRUNCATE written; INSERT INTO written TABLE t0; CHECKPOINT";
         wait::until("a write", TIMEOUT, || port.run(sql)).await?;
+        // Spreads the writes over the clone.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(())

@@ -27,7 +27,6 @@ use pgha_core::report::{PendingValue, RejectedParameter};
 use pgha_core::{Epoch, Level, MemberKind, MemberName, Mono, TimelineId};
 use pgha_data::WAL_PAGE_BYTES;
 use pgha_guard::{GuardHandle, clock};
-
 use pgha_raft::{RoleView, StateView};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;

@@ -43,8 +43,12 @@ pub(super) fn candidates<'a>(
             wal_position,
             refused: rejection_reason(input, report, wal_position),
             diverged: has_diverged(input, report, wal_position),
-            is_lossless_target: matches!(&revoked.cause, Cause::OperatorFailover { target, allow_data_loss: false } if *target == report.name),
-is_same_site: is_same_site(input.state, &report.name),
+            is_lossless_target: revoked.cause
+                == Cause::OperatorFailover {
+                    target: report.name.clone(),
+                    allow_data_loss: false,
+                },
+            is_same_site: is_same_site(input.state, &report.name),
         });
     let mut candidates: Vec<_> = answered.collect();
     if input.state.paused && !revoked.cause.is_manual() {

@@ -17,7 +17,6 @@ use pgha_core::decide::{JobDone, JobKind, SlotCopies};
 use pgha_core::free_space::FreeSpace;
 use pgha_core::lineage::{Position, WalRange};
 use pgha_data::files::blocking_io;
-
 use pgha_postgres::{InitdbOptions, PostInit, initdb};
 use pgha_raft::StateView;
 use pgha_runtime::scripts::ScriptHook;

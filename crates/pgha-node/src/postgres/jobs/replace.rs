@@ -46,7 +46,6 @@ pub(super) async fn clone(
         job: options(server, &context.state, from, epoch)?,
         password: password(&context.state),
         max_rate: Some(context.state.settings.clone_max_rate).filter(|rate| *rate > 0),
-
         wal_location_of: None,
     };
     let lost = lost_range(context, None);
