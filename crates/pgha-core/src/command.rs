@@ -228,8 +228,8 @@ impl Create {
     /// The feature level that the cluster begins at.
     pub(crate) fn level(&self) -> Level {
         let least = match self.adopted {
-            Some(_) => Level::SECOND,
-            None => Level::FIRST,
+            Some(_) => Level::V0_2,
+            None => Level::V0_1,
         };
         let newest = self.settings.highest_level_key();
         newest.map_or(least, |(level, _)| level.max(least))
@@ -386,7 +386,7 @@ impl Command {
                 change: Change::Upgrade(step),
                 ..
             }) => step.level(),
-            Self::Operation(order) if matches!(order.change, Change::Drill(_)) => Level::THIRD,
+            Self::Operation(order) if matches!(order.change, Change::Drill(_)) => Level::V0_3,
             Self::Revoke(Revoke {
                 cause: Cause::Expired { why: Some(_), .. },
                 ..
@@ -399,7 +399,7 @@ impl Command {
                 | Primary {
                     has_all_wal: true, ..
                 },
-            ) => Level::FOURTH,
+            ) => Level::V0_4,
             Self::RaiseLevel { .. }
             | Self::ChangeSettings(_)
             | Self::LostCommits { .. }
@@ -408,12 +408,12 @@ impl Command {
             | Self::Source { .. }
             | Self::Notification(_)
             | Self::Notified { .. }
-            | Self::Operation(_) => Level::SECOND,
+            | Self::Operation(_) => Level::V0_2,
             Self::Writable { .. }
             | Self::SlotMissing { .. }
             | Self::LowerLeaseCeiling { .. }
             | Self::LocalCommits { .. }
-            | Self::Track(_) => Level::FIFTH,
+            | Self::Track(_) => Level::V0_5,
             Self::Create(create) => create.level(),
             Self::PutMember { knows, .. } => *knows,
             Self::Bootstrap { .. }
@@ -424,16 +424,16 @@ impl Command {
             | Self::HandoverEnd { .. }
             | Self::SetSettings { .. }
             | Self::Recover(_)
-            | Self::Lost { .. } => Level::FIRST,
+            | Self::Lost { .. } => Level::V0_1,
         }
     }
 }
 
 impl Update {
-    /// Converts the update to a command that every member supports. Below the fifth feature level
+    /// Converts the update to a command that every member supports. Below feature level 10
     /// there are no records, and only the change is left.
     pub fn into_command(self, level: Level) -> Option<Command> {
-        match level >= Level::FIFTH {
+        match level >= Level::V0_5 {
             true => Some(Command::Track(Box::new(self))),
             false => Some(self.change?.into_command(level)),
         }
@@ -449,12 +449,12 @@ impl Operation {
                 epoch,
                 to,
                 deadline_ms,
-            } if level < Level::SECOND => Command::Handover {
+            } if level < Level::V0_2 => Command::Handover {
                 epoch,
                 target: to,
                 deadline_ms,
             },
-            Change::Failover(revoke) if level < Level::SECOND => Command::Revoke(*revoke),
+            Change::Failover(revoke) if level < Level::V0_2 => Command::Revoke(*revoke),
             change => Command::Operation(Self { change, ..self }),
         }
     }
@@ -464,7 +464,7 @@ impl Settings {
     /// Builds the command that turns these settings into `changed`, for a cluster at `level`.
     pub fn change_to(&self, changed: &Self, level: Level) -> Result<Command, SettingError> {
         changed.check_level(level)?;
-        if level >= Level::SECOND {
+        if level >= Level::V0_2 {
             return Ok(Command::ChangeSettings(self.resolved(changed)));
         }
         let (set, unset) = self.keys_to(changed)?;

@@ -40,7 +40,7 @@ pub struct Switchover {
     /// The applications that did not reconnect.
     pub missing: Vec<Application>,
     /// What became of the sessions of `pgha proxy --keep-sessions`. Absent without such a proxy,
-    /// and below [`crate::Level::FOURTH`].
+    /// and below [`crate::Level::V0_4`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions: Option<SessionCounts>,
 }

@@ -27,7 +27,7 @@ pub enum Cause {
         /// The voters that reported it.
         reporters: Vec<MemberName>,
         /// Why the holder stopped renewing, if it reported a reason. Written from
-        /// [`crate::Level::FOURTH`] on.
+        /// [`crate::Level::V0_4`] on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         why: Option<String>,
     },
@@ -65,7 +65,7 @@ pub enum Cause {
         /// The version after.
         to: u32,
     },
-    /// An operator accepted a point-in-time recovery. Written from [`crate::Level::FIFTH`] on.
+    /// An operator accepted a point-in-time recovery. Written from [`crate::Level::V0_5`] on.
     Restore(Box<Restore>),
 }
 
@@ -321,15 +321,15 @@ pub struct JournalEntry {
     #[serde(default, skip_serializing_if = "crate::member::is_zero")]
     pub unconfirmed: u64,
     /// The `synchronous_commit` that its primary last reported, if that waits for no standby: `off`
-    /// or `local`. Written from [`crate::Level::FIFTH`] on.
+    /// or `local`. Written from [`crate::Level::V0_5`] on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_commits: Option<String>,
     /// Whether the promoted replica was known to have every synchronous commit (P2). Written from
-    /// [`crate::Level::FOURTH`] on.
+    /// [`crate::Level::V0_4`] on.
     #[serde(default, skip_serializing_if = "crate::member::is_false")]
     pub is_synchronous: bool,
     /// Whether the exact end of the previous primary's WAL was known, and the new primary had
-    /// reached it. Written from [`crate::Level::FOURTH`] on.
+    /// reached it. Written from [`crate::Level::V0_4`] on.
     #[serde(default, skip_serializing_if = "crate::member::is_false")]
     pub has_all_wal: bool,
     /// The reports that the choice was made from.
@@ -339,11 +339,11 @@ pub struct JournalEntry {
     /// Whether the gate opened.
     pub opened: bool,
     /// The epoch has opened, but its primary has not reported yet that it acknowledges commits.
-    /// Written from [`crate::Level::FIFTH`] on.
+    /// Written from [`crate::Level::V0_5`] on.
     #[serde(default, skip_serializing_if = "crate::member::is_false")]
     pub awaits_writes: bool,
     /// For how long no primary acknowledged commits before this one did, if known. Written from
-    /// [`crate::Level::FIFTH`] on.
+    /// [`crate::Level::V0_5`] on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downtime_ms: Option<u64>,
 }

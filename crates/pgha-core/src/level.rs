@@ -9,45 +9,45 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A feature level.
+/// A feature level, named after the release that introduced it. A released level never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
 
 impl Level {
     /// The level of release 0.1.0, which reports none.
-    pub const FIRST: Self = Self(1);
+    pub const V0_1: Self = Self(1);
     /// The level of release 0.2.0: settings resolved by the Raft leader, members that join and
     /// leave, operations, synchronous replication, standby clusters and notifications. It is
     /// numbered 7; the levels in between were never released.
-    pub const SECOND: Self = Self(7);
+    pub const V0_2: Self = Self(7);
     /// The level of release 0.3.0: `pg_hba.conf` rules match proxied clients by their own addresses
     /// ([`crate::alias_address`]), the settings for pages, vacuum and locks, and major upgrades.
-    pub const THIRD: Self = Self(8);
+    pub const V0_3: Self = Self(8);
     /// The level of release 0.4.0: `failover_delay_ms`, the reason for which a primary gave up its
     /// lease, openings that a Revoke overtook, the comparison and rehearsal of a major upgrade, and
     /// what `pgha proxy --keep-sessions` needs in the journal and in drill reports.
-    pub const FOURTH: Self = Self(9);
+    pub const V0_4: Self = Self(9);
     /// The level of release 0.5.0: operations with recorded outcomes, and downtime in the journal.
-    pub const FIFTH: Self = Self(10);
+    pub const V0_5: Self = Self(10);
     /// The highest level that this binary supports.
-    pub const KNOWN: Self = Self::FIFTH;
+    pub const KNOWN: Self = Self::V0_5;
 
     /// Whether this is the level of release 0.1.0. It is not serialized, because that release has
     /// no field for it.
     pub fn is_first(&self) -> bool {
-        *self == Self::FIRST
+        *self == Self::V0_1
     }
 
     /// Converts a wire value. 0 means that the sender's binary reports no level.
     pub fn from_wire(level: u32) -> Self {
-        Self(level).max(Self::FIRST)
+        Self(level).max(Self::V0_1)
     }
 }
 
 impl Default for Level {
     fn default() -> Self {
-        Self::FIRST
+        Self::V0_1
     }
 }
 

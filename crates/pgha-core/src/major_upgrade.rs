@@ -366,14 +366,14 @@ impl UpgradeStep {
             Self::Begin { accepted, .. } | Self::Rollback { accepted, .. }
                 if !accepted.is_empty() =>
             {
-                Level::FIFTH
+                Level::V0_5
             }
             Self::Begin {
                 rows: Some(rows), ..
             }
             | Self::Rollback {
                 rows: Some(rows), ..
-            } if rows.transaction_wait_ms.is_some() => Level::FIFTH,
+            } if rows.transaction_wait_ms.is_some() => Level::V0_5,
             Self::Begin { rows: Some(_), .. }
             | Self::Begin {
                 rehearsal: true, ..
@@ -382,8 +382,8 @@ impl UpgradeStep {
             | Self::Cutover {
                 compared: Some(_), ..
             }
-            | Self::Accept { .. } => Level::FOURTH,
-            _ => Level::THIRD,
+            | Self::Accept { .. } => Level::V0_4,
+            _ => Level::V0_3,
         }
     }
 }

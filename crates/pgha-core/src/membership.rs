@@ -99,7 +99,7 @@ pub fn next_change(
     });
     let ready: Vec<_> = ready.cloned().collect();
     let mut steps: Vec<_> = steps.into_iter().collect();
-    if state.level < Level::SECOND {
+    if state.level < Level::V0_2 {
         steps.extend(
             ready
                 .into_iter()
@@ -135,7 +135,7 @@ pub fn has_pending_voters(
     let learners = state.members.iter().filter(learns).count();
     // A member that lost its store has a new id, and takes the place of the old one.
     let replaces = voters.iter().any(|id| !is_member(state, *id));
-    match (state.level < Level::SECOND, learners) {
+    match (state.level < Level::V0_2, learners) {
         (_, 0) => false,
         (true, _) => true,
         (false, _) => {
@@ -156,7 +156,7 @@ pub fn will_add_voters<'a>(
     learners: usize,
     sites: impl IntoIterator<Item = &'a str>,
 ) -> bool {
-    match balanced_count(sites).filter(|_| level >= Level::FIFTH) {
+    match balanced_count(sites).filter(|_| level >= Level::V0_5) {
         Some(count) => voters < count,
         None => should_promote_learners(voters, learners),
     }
@@ -187,7 +187,7 @@ pub fn expired_member_removal(
 ) -> Option<Change> {
     let ttl = Duration::from_millis(state.settings.member_ttl_ms);
     let record = state.primary().filter(|record| record.opened)?;
-    if ttl.is_zero() || state.paused || state.level < Level::SECOND || state.members.len() <= 3 {
+    if ttl.is_zero() || state.paused || state.level < Level::V0_2 || state.members.len() <= 3 {
         return None;
     }
     let away = || {

@@ -263,10 +263,10 @@ impl Reason {
             | Self::Suspended
             | Self::ApplyDelay
             | Self::SourceUnavailable
-            | Self::Paused => Level::SECOND,
-            Self::VersionChanges => Level::THIRD,
-            Self::Restoring | Self::DivergedWaiting => Level::FIFTH,
-            _ => Level::FIRST,
+            | Self::Paused => Level::V0_2,
+            Self::VersionChanges => Level::V0_3,
+            Self::Restoring | Self::DivergedWaiting => Level::V0_5,
+            _ => Level::V0_1,
         }
     }
 }

@@ -557,11 +557,11 @@ mod tests {
     #[test]
     fn a_reason_that_older_members_do_not_know_is_not_sent_to_them() {
         let at = |reason, level| report(reason).readable_at(level).reason;
-        assert_eq!(at(Reason::VersionTooOld, Level::FIRST), None);
+        assert_eq!(at(Reason::VersionTooOld, Level::V0_1), None);
         assert_eq!(
             at(Reason::VersionTooOld, Level::KNOWN),
             Some(Reason::VersionTooOld)
         );
-        assert_eq!(at(Reason::Starting, Level::FIRST), Some(Reason::Starting));
+        assert_eq!(at(Reason::Starting, Level::V0_1), Some(Reason::Starting));
     }
 }

@@ -29,7 +29,7 @@ pub struct Source {
     /// Raft index of the operation that set the source.
     #[serde(default)]
     pub index: u64,
-    /// What the operator agreed to discard. Written from [`crate::Level::FIFTH`] on.
+    /// What the operator agreed to discard. Written from [`crate::Level::V0_5`] on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consent: Option<Consent>,
 }

@@ -60,7 +60,7 @@ pub(crate) struct Contact {
 impl Contact {
     /// Whether the cluster records operations, and runs those of several steps.
     pub(crate) fn records_operations(&self) -> bool {
-        self.status.feature_level >= Some(Level::FIFTH.0)
+        self.status.feature_level >= Some(Level::V0_5.0)
     }
 
     /// Returns true for release 0.1.0, which reports no feature level.

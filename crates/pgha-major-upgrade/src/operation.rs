@@ -32,8 +32,8 @@ fn resolve_step(
     wanted: v1::UpgradePostgres,
 ) -> Result<UpgradeStep, Refused> {
     // An upgrade that pgha 0.3 has begun can be finished while members of that version remain.
-    let (is_current, rows) = (state.level >= Level::FOURTH, row_check(wanted.rows)?);
-    if state.level < Level::THIRD || !is_current && matches!(wanted.step, Some(Wanted::Begin(_))) {
+    let (is_current, rows) = (state.level >= Level::V0_4, row_check(wanted.rows)?);
+    if state.level < Level::V0_3 || !is_current && matches!(wanted.step, Some(Wanted::Begin(_))) {
         return Err(too_old());
     }
     let accepted = AcceptedDifferences::new(wanted.accepted)?;

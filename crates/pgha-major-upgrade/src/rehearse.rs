@@ -151,7 +151,7 @@ impl Rehearsal<'_> {
         )?;
         let (primary, mut check) = (tunnel.session().await?, v1::VersionCheck::default());
         self.statements = shadow::examine::costly_statements(&primary).await?;
-        if self.options.follow.is_zero() || state.level < Level::FOURTH {
+        if self.options.follow.is_zero() || state.level < Level::V0_4 {
             return Ok(false);
         }
         let own = state.members.get(&work_dir.node.config.name);

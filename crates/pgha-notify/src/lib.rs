@@ -122,7 +122,7 @@ async fn run(node: Arc<Node>, mut changes: watch::Receiver<Targets>) {
 fn leader_view(joined: &Joined) -> Option<Arc<pgha_raft::StateView>> {
     let role = joined.raft.role().borrow().clone();
     let view = joined.raft.state().borrow().clone();
-    let is_supported = |state: &ClusterState| state.level >= Level::SECOND;
+    let is_supported = |state: &ClusterState| state.level >= Level::V0_2;
     (role.is_leader && role.quorum_fresh && is_supported(&view.state)).then_some(view)
 }
 

@@ -35,7 +35,7 @@ fn decode_as_everything(bytes: &[u8]) {
     {
         // A binary of the first feature level sends no level.
         let sent = v1::Identity {
-            feature_level: identity.feature_level.max(Level::FIRST.0),
+            feature_level: identity.feature_level.max(Level::V0_1.0),
             ..identity
         };
         assert_eq!(v1::Identity::from(&parties), sent);

@@ -78,10 +78,10 @@ mod tests {
 
     #[test]
     fn first_level_uses_first_release_format() {
-        let bytes = encode(&state(Level::FIRST)).unwrap();
+        let bytes = encode(&state(Level::V0_1)).unwrap();
         let text = String::from_utf8(bytes.clone()).unwrap();
         assert!(text.starts_with(r#"{"cluster":"main""#) && !text.contains("level"));
-        assert_eq!(decode(&bytes).unwrap(), state(Level::FIRST));
+        assert_eq!(decode(&bytes).unwrap(), state(Level::V0_1));
     }
 
     #[test]

@@ -151,12 +151,12 @@ mod tests {
         // Like release 0.1.0, which lacks `knows-level`.
         script("old", r#"[ "$1" = check-config ]"#);
         let old = dir.path().join("old");
-        assert!(check_feature_level(&old, Level::FIRST).await.is_ok());
-        let why = check_feature_level(&old, Level::SECOND)
+        assert!(check_feature_level(&old, Level::V0_1).await.is_ok());
+        let why = check_feature_level(&old, Level::V0_2)
             .await
             .expect_err("too old");
         assert!(why.to_string().contains("feature level 7"), "{why}");
-        let known = check_feature_level(&dir.path().join("content"), Level::SECOND).await;
+        let known = check_feature_level(&dir.path().join("content"), Level::V0_2).await;
         assert!(known.is_ok());
     }
 }

@@ -202,7 +202,7 @@ fn votes_are_placed_so_that_any_site_can_be_lost() {
         crate::assert_caught(
             "SitesIgnored",
             "votes in sites aaabc",
-            VoteModel::new("aaabc", Level::FOURTH),
+            VoteModel::new("aaabc", Level::V0_4),
             invariant,
         );
     }

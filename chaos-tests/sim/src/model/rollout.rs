@@ -13,11 +13,11 @@ use crate::time::SECOND;
 pub(crate) const NEWEST: Level = Level(Level::KNOWN.0 + 1);
 /// The feature levels of all releases, and of the next one.
 const RELEASED: [Level; 6] = [
-    Level::FIRST,
-    Level::SECOND,
-    Level::THIRD,
-    Level::FOURTH,
-    Level::KNOWN,
+    Level::V0_1,
+    Level::V0_2,
+    Level::V0_3,
+    Level::V0_4,
+    Level::V0_5,
     NEWEST,
 ];
 
@@ -27,7 +27,7 @@ pub(crate) fn levels_for_seed(seed: u64, count: usize) -> Vec<Level> {
     let mixed = |node: usize, releases| RELEASED[(node + (seed / 12) as usize) % releases];
     let knows = |node: usize| match seed / 3 % 4 {
         0 => Level::KNOWN,
-        1 => Level::FIRST,
+        1 => Level::V0_1,
         2 => mixed(node, 2),
         _ => mixed(node, RELEASED.len() - 1),
     };
@@ -39,7 +39,7 @@ fn required_level(entry: &Entry) -> Level {
     match entry {
         Entry::Command(Command::RaiseLevel { level, .. }) => *level,
         Entry::Command(command) => command.level(),
-        Entry::Voters(_) => Level::FIRST,
+        Entry::Voters(_) => Level::V0_1,
     }
 }
 

@@ -155,7 +155,7 @@ impl World {
     /// Gives one member pre-existing data and another a standby of it, if all binaries support
     /// adoption. Avoids the first member by name, which would run initdb.
     fn seed_existing_data(&mut self) -> Option<Adopted> {
-        if !self.all_support(Level::SECOND)
+        if !self.all_support(Level::V0_2)
             || self.transcript.is_some()
             || !self.seed.is_multiple_of(2)
         {
@@ -225,7 +225,7 @@ impl World {
             10 | 12 => &["a", "b", "a", "a", "c"],
             _ => &[],
         };
-        if self.transcript.is_none() && self.all_support(Level::SECOND) {
+        if self.transcript.is_none() && self.all_support(Level::V0_2) {
             for (member, site) in members.values_mut().zip(sites.iter().cycle()) {
                 (*site).clone_into(&mut member.tags.site);
             }
@@ -252,7 +252,7 @@ fn new_node(index: usize, witness: bool, drift_factor: i64, rng: &mut StdRng) ->
         } else {
             MemberKind::Data
         },
-        supported_level: Level::FIRST,
+        supported_level: Level::V0_1,
         downgraded: false,
         clock: Clock::new(0, reading, rate),
         up: true,

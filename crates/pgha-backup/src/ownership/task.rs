@@ -56,7 +56,7 @@ pub(crate) async fn run(node: Arc<Node>, backups: Arc<Backups>) {
         let before = backups.state().archiving.clone();
         let result = match primary_state(&node) {
             None => Ok(Archiving::NotPrimary),
-            Some(view) if view.state.level < Level::FIFTH => {
+            Some(view) if view.state.level < Level::V0_5 => {
                 Ok(Archiving::On(view.state.lineage.head))
             }
             Some(view) => {

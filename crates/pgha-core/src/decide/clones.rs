@@ -81,7 +81,7 @@ pub(super) fn request_turn(
     decision.why.wants_clone = true;
     let has = primary.clone_turn.as_ref() == Some(&input.me.name);
     let is_new = |record| is_new_cluster(record, primary.received);
-    if has || input.state.level < Level::SECOND || input.state.primary().is_some_and(is_new) {
+    if has || input.state.level < Level::V0_2 || input.state.primary().is_some_and(is_new) {
         return true;
     }
     let now = primary.clone_turn.as_ref();

@@ -86,7 +86,7 @@ pub(super) fn reconcile_primary(input: &Input<'_>, probe: &Probe, decision: &mut
 /// yet. If it created one and crashed, the consumer would miss changes without any event.
 pub(super) fn unannounced_losses(input: &Input<'_>) -> Vec<String> {
     let state = input.state;
-    let Some(probe) = primary_probe(input).filter(|_| state.level >= Level::FIFTH) else {
+    let Some(probe) = primary_probe(input).filter(|_| state.level >= Level::V0_5) else {
         return Vec::new();
     };
     let is_unannounced = |name: &&String| {

@@ -14,7 +14,7 @@ use crate::{Level, Reason};
 pub(super) fn wait_for_operator(input: &Input<'_>, decision: &mut Decision) -> bool {
     let (local, state) = (input.local, input.state);
     let waits = match state.settings.on_divergence {
-        OnDivergence::Auto => state.source.is_some() && state.level >= Level::FIFTH,
+        OnDivergence::Auto => state.source.is_some() && state.level >= Level::V0_5,
         OnDivergence::Rewind => false,
         OnDivergence::Wait => true,
     };

@@ -89,7 +89,7 @@ pub(super) fn report(input: &Input<'_>, why: &Rationale) -> Option<LastWritable>
         // Each change of a report wakes every member.
         last.at = Mono::ZERO;
     }
-    (input.state.level >= Level::FIFTH).then_some(last)
+    (input.state.level >= Level::V0_5).then_some(last)
 }
 
 /// Since when this member cannot acknowledge commits of `epoch`. `None` while it can.

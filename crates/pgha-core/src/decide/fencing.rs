@@ -162,7 +162,7 @@ pub(super) fn has_opened_late(input: &Input<'_>, revoked: &Revoked) -> bool {
         input.local.gate_open == Some(previous.epoch)
             || synchronous::is_waiting_for_standbys(input, previous)
     };
-    input.state.level >= Level::FOURTH
+    input.state.level >= Level::V0_4
         && matches!(revoked.cause, Cause::Expired { .. })
         && revoked.previous.as_ref().is_some_and(serves)
 }

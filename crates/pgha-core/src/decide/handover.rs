@@ -61,7 +61,7 @@ pub(super) fn hand_over(
 /// When the primary gives up a handover for which it has not begun to stop. A Raft leader of an
 /// earlier release would abort it regardless of progress.
 fn deadline(input: &Input<'_>, handover: &Handover) -> Mono {
-    let since = match input.state.level >= Level::FIFTH {
+    let since = match input.state.level >= Level::V0_5 {
         true => input.since.handover.max(input.local.shutdown_progress_at),
         false => input.since.handover,
     };

@@ -59,7 +59,7 @@ impl<'a> Input<'a> {
     pub(super) fn unreached(&self, margin: Duration) -> BTreeSet<MemberName> {
         let is_silent = |name: &&MemberName| {
             let last = self.peers.get(*name).map_or(self.since.phase, |it| it.at);
-            self.state.level >= Level::FIFTH
+            self.state.level >= Level::V0_5
                 && **name != self.me.name
                 && self.now >= last + LIVENESS_TIMEOUT + margin
         };

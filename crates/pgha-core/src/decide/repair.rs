@@ -27,7 +27,7 @@ pub(super) fn hand_over(
     decision: &mut Decision,
 ) {
     let state = input.state;
-    let may = !state.paused && state.handover.is_none() && state.level >= Level::SECOND;
+    let may = !state.paused && state.handover.is_none() && state.level >= Level::V0_2;
     let Some(corruption) = holder.integrity.corruption.filter(|_| may) else {
         return;
     };

@@ -92,7 +92,7 @@ pub(super) fn standbys_report(input: &Input<'_>) -> Option<Standbys> {
     Some(Standbys {
         done: done.map(|synchronous| synchronous.index),
         caught_up: standbys_to_wait_for(input, probe),
-        connected: (input.state.level >= Level::FIFTH).then(|| local.connected(probe)),
+        connected: (input.state.level >= Level::V0_5).then(|| local.connected(probe)),
         unconfirmed: if is_open { local.unconfirmed } else { 0 },
         synchronous_commit: local.synchronous_commit.clone(),
         routed_ms: routed_ms(input).filter(|_| is_open),

@@ -11,7 +11,7 @@ use crate::{Level, TimelineId};
 /// level, members would demand the fork id from every descendant of that timeline.
 pub(super) fn expect(input: &Input<'_>, timeline: TimelineId, decision: &mut Decision) {
     let fork = input.state.lineage.forks.get(&timeline);
-    if let Some(fork) = fork.filter(|_| input.state.level >= Level::FIFTH) {
+    if let Some(fork) = fork.filter(|_| input.state.level >= Level::V0_5) {
         decision.act(Action::ExpectTimeline(timeline, fork.clone()));
     }
 }

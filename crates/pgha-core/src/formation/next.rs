@@ -204,7 +204,7 @@ pub(super) fn choose_initial_data(
         return Err((Reason::SystemIdentifiersDiffer, text));
     }
     // Release 0.1.0 would make new data on a member that has none.
-    if let Some(old) = members.iter().find(|member| member.knows < Level::SECOND) {
+    if let Some(old) = members.iter().find(|member| member.knows < Level::V0_2) {
         let text = format!(
             "{} has existing data, but pgha on {} is too old to adopt it: install this version there",
             one.name, old.name

@@ -324,7 +324,7 @@ fn data_that_is_in_doubt_forms_no_cluster() {
     );
     // Release 0.1.0 makes data where it finds none.
     let old = Hello {
-        knows: Level::FIRST,
+        knows: Level::V0_1,
         ..empty("c")
     };
     refused(
@@ -337,11 +337,11 @@ fn data_that_is_in_doubt_forms_no_cluster() {
 #[test]
 fn an_unsupported_setting_blocks_formation() {
     let me = Hello {
-        newest_setting: Some((Level::SECOND, "slot_ttl".to_owned())),
+        newest_setting: Some((Level::V0_2, "slot_ttl".to_owned())),
         ..hello("a", StorageState::Nothing)
     };
     let old = Hello {
-        knows: Level::FIRST,
+        knows: Level::V0_1,
         ..hello("c", StorageState::Nothing)
     };
     let peers = |last| answers([nothing("b"), last], ["b", "c"]);

@@ -203,7 +203,7 @@ pub struct Event {
     /// The operation.
     #[serde(rename = "order")]
     pub operation: Operation,
-    /// The operation that it is part of. Absent below [`crate::Level::FIFTH`], and for changes that
+    /// The operation that it is part of. Absent below [`crate::Level::V0_5`], and for changes that
     /// pgha makes itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<OperationId>,

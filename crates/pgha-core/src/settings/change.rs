@@ -126,7 +126,7 @@ impl Settings {
         let lines = self.lines.keys().cloned();
         let scoped = self.scoped_parameters.keys().cloned();
         let named = slots.chain(lines).chain(scoped);
-        let named = named.map(|key| (Level::SECOND, key));
+        let named = named.map(|key| (Level::V0_2, key));
         let newer = own.chain(named).filter(|(level, _)| !level.is_first());
         newer.max_by_key(|(level, _)| *level)
     }

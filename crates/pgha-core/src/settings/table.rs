@@ -72,9 +72,9 @@ impl Key {
     /// The lowest feature level that supports its value in `settings`, which is not the default.
     pub(super) fn non_default_level(&self, settings: &Settings) -> Level {
         match self.name {
-            "sync.site" if settings.sync_site != SyncSite::Other => Level::FIFTH,
+            "sync.site" if settings.sync_site != SyncSite::Other => Level::V0_5,
             // Release 0.1.0 has the key, and shows it, but accepts nothing but `async`.
-            "sync.mode" => Level::SECOND,
+            "sync.mode" => Level::V0_2,
             _ => self.level,
         }
     }
@@ -130,39 +130,39 @@ settings! {
     /// Raised by each change.
     version: u64 = 0;
     lease_ms: u64 = 1500,
-        "lease_ms", LeaseTime, Level::FIRST,
+        "lease_ms", LeaseTime, Level::V0_1,
         "How long the primary's lease stays valid without renewal";
     /// The longest lease for which a promise may have been given that has not lapsed yet, in
     /// milliseconds.
     lease_ceiling_ms: u64 = 1500;
     max_lag_on_failover: u64 = 16 << 20,
-        "max_lag_on_failover", Size, Level::FIRST,
+        "max_lag_on_failover", Size, Level::V0_1,
         "Maximum lag of a replica that can be promoted automatically, measured against the WAL position known to a quorum";
     proxy_hold_ms: u64 = 10_000,
-        "proxy.hold_ms", Milliseconds(600_000), Level::FIRST,
+        "proxy.hold_ms", Milliseconds(600_000), Level::V0_1,
         "How long to hold a new connection while there is no primary";
     read_fallback_to_primary: bool = true,
-        "read.fallback_to_primary", Switch, Level::FIRST,
+        "read.fallback_to_primary", Switch, Level::V0_1,
         "Whether the read-only port falls back to the primary when no replica is available";
     read_max_lag: u64 = 16 << 20,
-        "read.max_lag", Size, Level::FIRST,
+        "read.max_lag", Size, Level::V0_1,
         "Maximum lag, in bytes of WAL, at which a replica still serves reads";
     on_primary_crash: OnPrimaryCrash = OnPrimaryCrash::Auto,
-        "on_primary_crash", Word(OnPrimaryCrash::WORDS), Level::FIRST,
+        "on_primary_crash", Word(OnPrimaryCrash::WORDS), Level::V0_1,
         "Action to take when PostgreSQL on the primary crashes but its host stays up";
     /// PostgreSQL parameters of every member.
     postgres_parameters: BTreeMap<String, String> = BTreeMap::new();
     #[serde(skip_serializing_if = "is_zero")]
     member_ttl_ms: u64 = 0,
-        "member_ttl", LongSpan, Level::SECOND,
+        "member_ttl", LongSpan, Level::V0_2,
         "How long a member can be unreachable before it is removed; 0 for never. It rejoins automatically when it returns";
     #[serde(skip_serializing_if = "is::<SLOT_TTL_MS>")]
     slot_ttl_ms: u64 = SLOT_TTL_MS,
-        "slot_ttl", LongSpan, Level::SECOND,
+        "slot_ttl", LongSpan, Level::V0_2,
         "How long the primary retains WAL for an unreachable member; 0 for no limit";
     #[serde(skip_serializing_if = "is::<MAX_SLOT_WAL>")]
     max_slot_wal: u64 = MAX_SLOT_WAL,
-        "max_slot_wal", SizeOrNone { min: 64 << 20, max: 1 << 50 }, Level::SECOND,
+        "max_slot_wal", SizeOrNone { min: 64 << 20, max: 1 << 50 }, Level::V0_2,
         "Maximum WAL retained by a replication slot; 0 for no limit. A member that needs more is re-cloned. The default is lowered on small disks. During a clone, slots can use half of the free space";
     /// Slots that the users declared, by name. None: it was declared once, and the replicas have to
     /// drop it.
@@ -170,11 +170,11 @@ settings! {
     slots: BTreeMap<String, Option<DeclaredSlot>> = BTreeMap::new();
     #[serde(skip_serializing_if = "is_zero")]
     clone_max_rate: u64 = 0,
-        "clone.max_rate", SizeOrNone { min: 32 << 10, max: 1 << 30 }, Level::SECOND,
+        "clone.max_rate", SizeOrNone { min: 32 << 10, max: 1 << 30 }, Level::V0_2,
         "Maximum transfer rate when cloning a member, in bytes per second; 0 for no limit";
     #[serde(skip_serializing_if = "is_true")]
     use_slots: bool = true,
-        "use_slots", Switch, Level::SECOND,
+        "use_slots", Switch, Level::V0_2,
         "Whether the primary uses replication slots to retain WAL for disconnected members; otherwise `wal_keep_size` sets the amount retained";
     /// Lines for `pg_hba.conf` and `pg_ident.conf` of every member, by key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -184,98 +184,98 @@ settings! {
     scoped_parameters: BTreeMap<String, String> = BTreeMap::new();
     #[serde(skip_serializing_if = "is_false")]
     require_secret: bool = false,
-        "require_secret", Switch, Level::SECOND,
+        "require_secret", Switch, Level::V0_2,
         "Whether members and `pgha-ctl` must authenticate; initially true if the cluster was created with a secret";
     #[serde(skip_serializing_if = "is_false")]
     client_addresses: bool = false,
-        "proxy.client_addresses", Switch, Level::THIRD,
+        "proxy.client_addresses", Switch, Level::V0_3,
         "Whether `pg_hba.conf` rules match the real address of clients on the proxy ports, as they would without pgha. True in new clusters; cannot be turned off again";
     #[serde(skip_serializing_if = "is_default")]
     sync_mode: SyncMode = SyncMode::Async,
-        "sync.mode", Word(SyncMode::WORDS), Level::FIRST,
+        "sync.mode", Word(SyncMode::WORDS), Level::V0_1,
         "When commits wait for a synchronous standby: `async` (never), `sync` (while one is available) or `strict` (always). New clusters use `sync`";
     /// Whether this cluster's default for `sync.mode` is `sync`. Fixed at formation, and needs
-    /// [`Level::FIFTH`].
+    /// [`Level::V0_5`].
     #[serde(skip_serializing_if = "is_false")]
     sync_by_default: bool = false;
     #[serde(skip_serializing_if = "is_default")]
     read_mode: ReadMode = ReadMode::Any,
-        "read.mode", Word(ReadMode::WORDS), Level::SECOND,
+        "read.mode", Word(ReadMode::WORDS), Level::V0_2,
         "Members that serve the read-only port: `any` (any replica), `sync` (standbys that must confirm every commit) or `primary`";
     #[serde(skip_serializing_if = "is_zero")]
     read_max_age_ms: u64 = 0,
-        "read.max_age", ShortSpan, Level::SECOND,
+        "read.max_age", ShortSpan, Level::V0_2,
         "Maximum lag, as a duration, at which a replica still serves reads; 0 for no limit";
     #[serde(skip_serializing_if = "is_false")]
     read_prefer_site: bool = false,
-        "read.prefer_site", Switch, Level::FIFTH,
+        "read.prefer_site", Switch, Level::V0_5,
         "Whether a member's read-only port uses replicas in other sites only if its own site has none. On in new clusters";
     #[serde(skip_serializing_if = "is_default")]
     sync_site: SyncSite = SyncSite::Any,
-        "sync.site", Word(SyncSite::WORDS), Level::SECOND,
+        "sync.site", Word(SyncSite::WORDS), Level::V0_2,
         "Location of synchronous standbys: `any`, `other` (not the primary's site), `same` (the primary's site) or `auto` (prefer `other` with 3 or more sites). New clusters use `auto`";
     #[serde(skip_serializing_if = "is::<1>")]
     sync_count: u64 = 1,
-        "sync.count", Number { min: 1, max: 8 }, Level::SECOND,
+        "sync.count", Number { min: 1, max: 8 }, Level::V0_2,
         "Number of synchronous standbys that must confirm a commit, if synchronous replication is on";
     #[serde(skip_serializing_if = "is_default")]
     sync_method: Method = Method::Quorum,
-        "sync.method", Word(METHODS), Level::SECOND,
+        "sync.method", Word(METHODS), Level::V0_2,
         "How synchronous standbys are chosen: `quorum` (the first to confirm) or `priority` (those with the highest priority)";
     #[serde(skip_serializing_if = "is::<VERIFY_EVERY_MS>")]
     verify_every_ms: u64 = VERIFY_EVERY_MS,
-        "verify.every", LongSpan, Level::THIRD,
+        "verify.every", LongSpan, Level::V0_3,
         "Interval between scrubs, in which each member checks all its pages for corruption; 0 to disable";
     #[serde(skip_serializing_if = "is::<VERIFY_RATE>")]
     verify_max_rate: u64 = VERIFY_RATE,
-        "verify.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::THIRD,
+        "verify.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::V0_3,
         "Maximum read rate of a scrub, in bytes per second; 0 for half of the disk's throughput";
     #[serde(skip_serializing_if = "is_zero")]
     vacuum_hold_max: u64 = 0,
-        "vacuum.hold_max", NumberOrNone { min: 10_000, max: 2_000_000_000 }, Level::THIRD,
+        "vacuum.hold_max", NumberOrNone { min: 10_000, max: 2_000_000_000 }, Level::V0_3,
         "How far, in transactions, vacuum can be held back before pgha removes the blocker (see `vacuum.ends`); 0 for no limit";
     #[serde(skip_serializing_if = "is_default")]
     vacuum_ends: HolderKind = HolderKind::Session,
-        "vacuum.ends", Word(HolderKind::WORDS), Level::THIRD,
+        "vacuum.ends", Word(HolderKind::WORDS), Level::V0_3,
         "Blockers that pgha removes at `vacuum.hold_max`: `sessions`, `prepared` (also prepared transactions) or `all` (also inactive replication slots)";
     #[serde(skip_serializing_if = "is_zero")]
     lock_queue_max_ms: u64 = 0,
-        "lock_queue_max", ShortSpan, Level::THIRD,
+        "lock_queue_max", ShortSpan, Level::V0_3,
         "How long a schema change can wait for a table lock, with other sessions queued behind it, before pgha cancels it; 0 for no limit";
     #[serde(skip_serializing_if = "is_default")]
     failover_prefer: Preferred = Preferred::Site,
-        "failover.prefer", Word(Preferred::WORDS), Level::THIRD,
+        "failover.prefer", Word(Preferred::WORDS), Level::V0_3,
         "First criterion for choosing among replicas that would lose no data: `site` (the same site as the last primary) or `priority`";
     #[serde(skip_serializing_if = "is_default")]
     rehearse: DrillInterval = DrillInterval::Never,
-        "rehearse", Word(DrillInterval::WORDS), Level::THIRD,
+        "rehearse", Word(DrillInterval::WORDS), Level::V0_3,
         "How often to run an automatic failover drill: a switchover to each replica and back, during a quiet minute";
     #[serde(skip_serializing_if = "is::<QUIET_WRITES>")]
     rehearse_max_writes: u64 = QUIET_WRITES,
-        "rehearse.max_writes", Number { min: 1, max: 1_000_000 }, Level::THIRD,
+        "rehearse.max_writes", Number { min: 1, max: 1_000_000 }, Level::V0_3,
         "Maximum write transactions per second for a minute to count as quiet enough for an automatic failover drill";
     #[serde(skip_serializing_if = "is::<RETURN_MS>")]
     rehearse_wait_ms: u64 = RETURN_MS,
-        "rehearse.wait", ShortSpan, Level::THIRD,
+        "rehearse.wait", ShortSpan, Level::V0_3,
         "How long a failover drill waits for applications to reconnect after each switchover; 0 to skip this check";
     #[serde(skip_serializing_if = "is::<PREWARM_EVERY_MS>")]
     prewarm_every_ms: u64 = PREWARM_EVERY_MS,
-        "prewarm.every", ShortSpan, Level::THIRD,
+        "prewarm.every", ShortSpan, Level::V0_3,
         "How often replicas prewarm their cache with the pages cached on the primary; 0 to disable";
     #[serde(skip_serializing_if = "is::<PREWARM_RATE>")]
     prewarm_max_rate: u64 = PREWARM_RATE,
-        "prewarm.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::THIRD,
+        "prewarm.max_rate", SizeOrNone { min: 1 << 20, max: 1 << 30 }, Level::V0_3,
         "Maximum disk read rate of a replica while prewarming, in bytes per second; 0 for no limit";
     #[serde(skip_serializing_if = "is_default")]
     sizes: Sizes = Sizes::Postgres,
-        "sizes", Word(Sizes::WORDS), Level::THIRD,
+        "sizes", Word(Sizes::WORDS), Level::V0_3,
         "Source of memory settings that are not set explicitly: `postgres` (PostgreSQL's defaults) or `host` (auto-tuned for each member's host). New clusters use `host`";
     #[serde(skip_serializing_if = "is_zero")]
     failover_delay_ms: u64 = 0,
-        "failover_delay_ms", Milliseconds(FAILOVER_DELAY_MS_MAX), Level::FOURTH,
+        "failover_delay_ms", Milliseconds(FAILOVER_DELAY_MS_MAX), Level::V0_4,
         "How long the other members wait for an unreachable primary before failing over; they always wait at least 3/4 of `lease_ms`. A longer delay does not increase data loss";
     #[serde(skip_serializing_if = "is_default")]
     on_divergence: OnDivergence = OnDivergence::Auto,
-        "on_divergence", Word(OnDivergence::WORDS), Level::FIFTH,
+        "on_divergence", Word(OnDivergence::WORDS), Level::V0_5,
         "What a member does with commits that the primary lacks: `rewind` (save their WAL and rejoin), `wait` (keep its data for an operator) or `auto` (`wait` in a standby cluster, otherwise `rewind`)";
 }

@@ -157,7 +157,7 @@ impl ClusterState {
         if is_old || self.removal(member.raft_id).is_some() || self.members.iter().any(id_taken) {
             return Err(wrong("its Raft id has already been used"));
         }
-        if self.level >= Level::SECOND && replaces.is_none() && !self.admitted.remove(name) {
+        if self.level >= Level::V0_2 && replaces.is_none() && !self.admitted.remove(name) {
             return Err(wrong("it has not been admitted to the cluster"));
         }
         self.members.insert(name.clone(), member.clone());
@@ -178,7 +178,7 @@ impl ClusterState {
         }
         // A cluster that has served without `failover.prefer` keeps its election order. Members of
         // 0.3.0 do not apply this rule, so it cannot hold for a rise to their level.
-        if self.level < Level::THIRD && level > Level::THIRD && self.last_primary.is_some() {
+        if self.level < Level::V0_3 && level > Level::V0_3 && self.last_primary.is_some() {
             self.settings.failover_prefer = Preferred::Priority;
             self.settings.version += 1;
         }

@@ -181,7 +181,7 @@ impl ClusterState {
     /// Below level 9, `accept` is an ordinary [`UpgradeStep::End`], and older members lack the field.
     fn record_lost_rollback(&mut self, why: &str) {
         let upgrade = self.upgrade.as_ref().filter(|it| it.former.is_some());
-        if let Some(upgrade) = upgrade.filter(|_| self.level >= Level::FOURTH) {
+        if let Some(upgrade) = upgrade.filter(|_| self.level >= Level::V0_4) {
             self.lost_rollback = Some(LostRollback {
                 index: upgrade.index,
                 major: upgrade.other,

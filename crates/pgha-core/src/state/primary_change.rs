@@ -175,7 +175,7 @@ impl ClusterState {
         else {
             return Election::default();
         };
-        if self.level < Level::FIFTH {
+        if self.level < Level::V0_5 {
             return Election::default();
         }
         Election {
@@ -188,7 +188,7 @@ impl ClusterState {
     /// Whether every election since a primary last served had to keep all synchronous commits.
     fn is_synchronous_election(&self) -> bool {
         let mut attempts = self.journal.iter().rev().take_while(|entry| !entry.opened);
-        self.level >= Level::FOURTH
+        self.level >= Level::V0_4
             && self.guaranteed_sets().is_some()
             && attempts.all(|entry| {
                 entry.cause.accepts_loss_for().is_none() && entry.cause != Cause::ClusterPromoted
@@ -269,7 +269,7 @@ impl ClusterState {
             fork.fork_lsn = opened.fork_lsn.unwrap_or(fork.fork_lsn);
             fork.fork_row_lsn = opened.fork_row_lsn;
         }
-        let is_measured = self.level >= Level::FIFTH;
+        let is_measured = self.level >= Level::V0_5;
         if let Some(entry) = self.journal_entry(opened.epoch) {
             entry.opened = true;
             entry.awaits_writes = is_measured && entry.cause != Cause::Formation;

@@ -60,7 +60,7 @@ impl ClusterState {
 
     /// Ends the running operations, which were planned for other members, and records this one.
     fn record_recovery(&mut self, index: u64, recover: &Recover) {
-        if self.level < Level::FIFTH {
+        if self.level < Level::V0_5 {
             return;
         }
         let interrupt = |record: &Record| {
@@ -165,7 +165,7 @@ mod tests {
                 store_id: "new".into(),
                 ..member(2, id)
             },
-            knows: Level::FIRST,
+            knows: Level::V0_1,
         };
         assert!(state.apply(10, &returns(2)).is_err());
         assert!(state.apply(10, &returns(3)).is_err());

@@ -21,7 +21,7 @@ impl ClusterState {
 
     /// Whether votes and roles are placed so that the cluster survives the loss of a site.
     pub fn is_site_aware(&self) -> bool {
-        self.level >= Level::FIFTH && self.sites().len() >= 3
+        self.level >= Level::V0_5 && self.sites().len() >= 3
     }
 
     /// Whether a majority of `voters` is up and outside of `site`.

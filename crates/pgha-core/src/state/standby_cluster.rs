@@ -35,7 +35,7 @@ impl ClusterState {
                 )
             });
         }
-        (self.level >= Level::FIFTH).then_some(consent)
+        (self.level >= Level::V0_5).then_some(consent)
     }
 
     /// The cluster follows `source` from now on. Its primary stops as for a switchover, so that the

@@ -225,7 +225,7 @@ impl ClusterState {
 
     /// Whether every member understands sets of standbys.
     pub fn supports_synchronous(&self) -> bool {
-        self.level >= Level::SECOND
+        self.level >= Level::V0_2
     }
 }
 

@@ -314,7 +314,7 @@ fn a_timeline_is_assigned_once() {
 fn the_raft_id_of_a_removed_member_is_never_used_again() {
     let mut state = ClusterState::default();
     state.apply(1, &create(1)).unwrap();
-    state.level = Level::SECOND;
+    state.level = Level::V0_2;
     state.phase = Phase::Primary(record("n1"));
     let operation = |change| {
         Command::Operation(Operation {
@@ -335,7 +335,7 @@ fn the_raft_id_of_a_removed_member_is_never_used_again() {
         name: name(2),
         replaces: None,
         member: member(2, id),
-        knows: Level::SECOND,
+        knows: Level::V0_2,
     };
     assert!(state.apply(4, &returns(2)).is_err());
     state.apply(5, &returns(4)).unwrap();
@@ -346,7 +346,7 @@ fn the_raft_id_of_a_removed_member_is_never_used_again() {
 #[test]
 fn settings_changes_are_retained_separately_from_other_operations() {
     let mut state = ClusterState {
-        level: Level::SECOND,
+        level: Level::V0_2,
         ..ClusterState::default()
     };
     let operation = |change| {
@@ -360,7 +360,7 @@ fn settings_changes_are_retained_separately_from_other_operations() {
     let mut set = |state: &mut ClusterState, value: &str| {
         let wanted = [("postgres.parameters.work_mem".to_owned(), value.to_owned())].into();
         let changed = state.settings.changed(&wanted, &[]).unwrap();
-        let command = state.settings.change_to(&changed, Level::SECOND).unwrap();
+        let command = state.settings.change_to(&changed, Level::V0_2).unwrap();
         let Command::ChangeSettings(change) = command else {
             panic!("{command:?}");
         };

@@ -131,7 +131,7 @@ async fn print_warnings(contact: &Contact, target: Option<&str>, limit: Duration
         note(&format!("warning: {}", problem.text));
     }
     let leaves = status.primary.is_some() && status.primary.as_deref() != target;
-    if !leaves || status.feature_level < Some(Level::FOURTH.0) {
+    if !leaves || status.feature_level < Some(Level::V0_4.0) {
         return Some(());
     }
     let mut client = contact.readiness_client().await.ok()?;
@@ -154,14 +154,14 @@ pub(super) fn millis(span: Duration) -> u64 {
 /// Fails if the cluster's feature level does not support operations. A multi-step command must
 /// check this first, or the members would refuse only after a pointless switchover.
 pub(super) fn require_operations(contact: &Contact, what: &str) -> Result {
-    let level = contact.status.feature_level.unwrap_or(Level::FIRST.0);
-    if level >= Level::SECOND.0 {
+    let level = contact.status.feature_level.unwrap_or(Level::V0_1.0);
+    if level >= Level::V0_2.0 {
         return Ok(());
     }
     Err(CtlError::Refused(format!(
         "{what} requires feature level {}, but the cluster is at level {level}: upgrade every \
          member first, see `pgha-ctl upgrade --check`",
-        Level::SECOND
+        Level::V0_2
     )))
 }
 

@@ -226,7 +226,7 @@ async fn rehearse(session: &Session, to: u32, args: &PostgresArgs) -> Result {
 
 async fn upgrade(session: &Session, to: u32, args: PostgresArgs) -> Result {
     let permission = Permission::from_flag(args.yes || args.dry_run)?;
-    if session.contact().await?.status.feature_level < Some(Level::FOURTH.0) {
+    if session.contact().await?.status.feature_level < Some(Level::V0_4.0) {
         note(
             "warning: pgha 0.3 does not compare the data of the old and new PostgreSQL versions: \
              upgrade pgha on all members first",

@@ -23,7 +23,7 @@ pub(crate) async fn run(session: &Session, command: Option<OperationsCommand>) -
             text: format!(
                 "operations are recorded from feature level {}: upgrade every member first, see \
                  `pgha-ctl upgrade --check`",
-                Level::FIFTH
+                Level::V0_5
             ),
         });
     }

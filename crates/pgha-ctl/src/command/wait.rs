@@ -222,7 +222,7 @@ pub(super) fn pending_voter(status: &Status) -> Option<&String> {
         .iter()
         .map(|it| it.tags.get("site").map_or("", String::as_str));
     let gets_votes =
-        level < Level::SECOND || will_add_voters(level, voters.len(), learners.len(), sites);
+        level < Level::V0_2 || will_add_voters(level, voters.len(), learners.len(), sites);
     let replaces = |name: &&String| voters.contains(name);
     learners.iter().find(|name| gets_votes || replaces(name))
 }

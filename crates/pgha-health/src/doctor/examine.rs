@@ -51,7 +51,7 @@ pub async fn all_members(
             let answer = tokio::time::timeout(REPLY_TIMEOUT, ask).await;
             let found = answer.ok().flatten().map(|found| v1::ExamineReply {
                 // Releases before 0.4.0 set it only for changed settings.
-                tried: found.tried || changed.is_none() && state.level < Level::FOURTH,
+                tried: found.tried || changed.is_none() && state.level < Level::V0_4,
                 ..found
             });
             found.unwrap_or_default()

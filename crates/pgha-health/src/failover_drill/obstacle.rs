@@ -10,7 +10,7 @@ use super::policy::check_idle;
 /// The member that takes writes.
 pub(super) fn primary(joined: &Joined) -> Result<MemberName, Refused> {
     let view = joined.raft.state().borrow().clone();
-    if view.state.level < Level::THIRD {
+    if view.state.level < Level::V0_3 {
         let text = "some members do not support failover drills: upgrade pgha first; see `pgha-ctl upgrade --check`";
         return Err(Refused::because(RefusalCode::VersionTooOld, text));
     }

@@ -286,7 +286,7 @@ impl DrillRun<'_> {
     /// Waits for the proxies to restore their sessions, and returns how their counts have grown.
     async fn proxy_sessions_since(&self, before: Option<SessionCounts>) -> Option<SessionCounts> {
         let level = self.joined.raft.state().borrow().state.level;
-        let before = before.filter(|_| level >= Level::FOURTH)?;
+        let before = before.filter(|_| level >= Level::V0_4)?;
         let (proxies, began) = (&self.monitor.node.session_proxies, clock::now());
         while !proxies.are_restored(began, clock::now()) && clock::now() < began + RESTORE_TIMEOUT {
             sleep(POLL_INTERVAL).await;

@@ -158,7 +158,7 @@ impl Formation {
 
     /// Older versions would admit this member without its tags, and might promote it.
     fn require_tag_support(&self, level: u32) -> anyhow::Result<()> {
-        if !self.config.tags.is_empty() && Level::from_wire(level) < Level::FIFTH {
+        if !self.config.tags.is_empty() && Level::from_wire(level) < Level::V0_5 {
             refuse!(
                 VersionTooOld,
                 "{} has tags in its configuration, which pgha before 0.5 ignores: upgrade the other \

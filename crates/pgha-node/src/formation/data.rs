@@ -48,7 +48,7 @@ impl Formation {
         let level = self.read_record().map(|record| record.level);
         let kept = self
             .existing
-            .preserve_config(level.is_some_and(|level| level >= Level::THIRD));
+            .preserve_config(level.is_some_and(|level| level >= Level::V0_3));
         kept.map_err(failed)
     }
 

@@ -111,7 +111,7 @@ impl Member {
                 from_store: "s2".into(),
                 to: RaftId(1),
                 to_store: Some(self.raft.store().store_id()),
-                level: Level::FIRST,
+                level: Level::V0_1,
             })),
             epoch: 1,
             nonce: 2,

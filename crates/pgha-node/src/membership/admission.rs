@@ -94,7 +94,7 @@ async fn admit(
         // addresses have changed.
         listed.raft_id = known.raft_id.0;
         let now = member(&listed).addresses;
-        if now != known.addresses && state.level >= Level::SECOND {
+        if now != known.addresses && state.level >= Level::V0_2 {
             tracing::info!(%name, from = known.addresses.raft, to = now.raft, "member addresses changed");
             let moved = Member {
                 addresses: now,
@@ -187,7 +187,7 @@ fn check_expected(state: &ClusterState, name: &MemberName, is_found: bool) -> an
     let (reason, what, hint) = match removed {
         // Members of release 0.1.0 cannot read the entry that lets it join. It would cut them off,
         // and stop a primary among them.
-        _ if state.level < Level::SECOND => (
+        _ if state.level < Level::V0_2 => (
             Reason::NotAdmitted,
             "it is new, and some members run a pgha version that cannot add members",
             "upgrade them (`pgha-ctl upgrade --check` shows which is next), then ",
@@ -362,7 +362,7 @@ mod tests {
         let refused =
             check_expected(&state, &name, true).expect_err("members of 0.1.0 could not read it");
         assert!(refused.to_string().contains("upgrade --check"), "{refused}");
-        state.level = Level::SECOND;
+        state.level = Level::V0_2;
         assert!(check_expected(&state, &name, true).is_ok());
         assert!(check_expected(&state, &name, false).is_err());
         state.admitted.insert(name.clone());

@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether all members support records of operations.
 pub fn are_recorded(joined: &Joined) -> bool {
-    joined.raft.state().borrow().state.level >= Level::FIFTH
+    joined.raft.state().borrow().state.level >= Level::V0_5
 }
 
 /// The record of an operation that consists of one change.

@@ -50,7 +50,7 @@ pub(super) async fn switch_over(
     };
     commit::check_conflict(joined, &record).await?;
     // In a restart the primary is its own successor. Release 0.1.0 would wait for such a replica.
-    if !request.restart || state.level < Level::SECOND {
+    if !request.restart || state.level < Level::V0_2 {
         let reported_lsn = joined.grants.view(primary.epoch, lease).flush_lsn;
         // The operation waits for the slots. A dry run shows how things stand now.
         let ignores_slots = request.allow_slot_loss || !request.dry_run;

@@ -283,7 +283,7 @@ mod tests {
             from_store: store.into(),
             to: RaftId(1),
             to_store: None,
-            level: pgha_core::Level::FIRST,
+            level: pgha_core::Level::V0_1,
         }
     }
 

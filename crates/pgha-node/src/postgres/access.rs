@@ -272,7 +272,7 @@ impl LocalPostgres {
                  that connect through the proxy: `{}`",
                 lines.join("`, `")
             ),
-            hint: match state.level < Level::THIRD {
+            hint: match state.level < Level::V0_3 {
                 true => "upgrade every member to this pgha version".to_owned(),
                 false => "run `pgha-ctl settings set proxy.client_addresses=true` to enforce the \
                           lines as written; clients that they do not allow will then be rejected"

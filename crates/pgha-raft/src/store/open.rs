@@ -230,7 +230,7 @@ fn check_feature_level(image: &Image, snapshot: Option<&SnapshotFile>) -> Result
     }
     let mut levels = image.entries.values().map(|entry| match &entry.payload {
         EntryPayload::Normal(Command::RaiseLevel { level, .. }) => *level,
-        _ => Level::FIRST,
+        _ => Level::V0_1,
     });
     levels.try_for_each(Outdated::check)
 }

@@ -97,14 +97,10 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
             let Some(binding) = binding else { return };
             let mut settings = context.node.config.initial.clone();
             settings.require_secret = context.node.access.has_secret();
-            let has_third_level = agreed.level >= Level::THIRD;
-            settings.client_addresses = context
-                .node
-                .config
-                .client_addresses
-                .unwrap_or(has_third_level);
+            let has_v0_3 = agreed.level >= Level::V0_3;
+            settings.client_addresses = context.node.config.client_addresses.unwrap_or(has_v0_3);
             // An adopted server keeps its current sizes.
-            if has_third_level && agreed.adopted.is_none() {
+            if has_v0_3 && agreed.adopted.is_none() {
                 settings.sizes = context.node.config.sizes.unwrap_or_else(default_sizes);
             }
             let (config, mut adopted) = (&context.node.config, agreed.parameters);
@@ -117,11 +113,11 @@ pub(super) async fn create_cluster(raft: Arc<RaftNode>, context: Arc<Context>) {
             // mode must not depend on which member writes this entry.
             let has_mode =
                 config.sync_mode.is_some() || config.is_patroni || agreed.adopted.is_some();
-            if !has_mode && agreed.level >= Level::FIFTH {
+            if !has_mode && agreed.level >= Level::V0_5 {
                 settings.sync_mode = SyncMode::Sync;
                 settings.sync_by_default = true;
             }
-            if agreed.level >= Level::FIFTH {
+            if agreed.level >= Level::V0_5 {
                 settings.read_prefer_site = config.read_prefer_site.unwrap_or(true);
                 // Restored data may have brought a value.
                 if settings.sync_site == SyncSite::Any {

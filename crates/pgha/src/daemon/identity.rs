@@ -91,7 +91,7 @@ fn unsupported_address_change(
     known: &Member,
 ) -> Option<String> {
     let changed = changed_addresses(&known.addresses, &config.addresses());
-    (state.level < Level::SECOND).then(|| {
+    (state.level < Level::V0_2).then(|| {
         format!(
             "different addresses: {}. Start it with the previous addresses or, to rejoin with the \
              new ones, first move {} aside while the other members are running",

@@ -176,7 +176,7 @@ impl World {
         let mut state = self.nodes[leader].disk.state.clone();
         // Another change may have been committed first.
         state.settings.version -= u64::from(self.chance(20)).min(state.settings.version);
-        if knows < Level::SECOND {
+        if knows < Level::V0_2 {
             return Some(Command::SetSettings {
                 expected_version: state.settings.version,
                 set,
@@ -190,7 +190,7 @@ impl World {
             _ => "settings resolved for older programs",
         });
         Some(match command {
-            Command::ChangeSettings(change) if state.level >= Level::SECOND => {
+            Command::ChangeSettings(change) if state.level >= Level::V0_2 => {
                 operation_command(Change::Settings(Box::new(change)))
             }
             other => other,

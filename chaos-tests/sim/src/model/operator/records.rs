@@ -28,7 +28,7 @@ impl World {
 
     pub(super) fn recording_leader(&self) -> Option<usize> {
         let leader = self.raft.leader.filter(|leader| self.has_quorum(*leader));
-        leader.filter(|leader| self.nodes[*leader].disk.state.level >= Level::FIFTH)
+        leader.filter(|leader| self.nodes[*leader].disk.state.level >= Level::V0_5)
     }
 
     /// Gives an operator's command its record. Half of the switchovers stay without one and skip

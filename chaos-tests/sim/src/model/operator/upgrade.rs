@@ -58,7 +58,7 @@ impl World {
 
     /// A comparison is requested only if all members understand that.
     pub(crate) fn row_check(&self, rows: RowCheck) -> Option<RowCheck> {
-        (self.truth.level >= Level::FOURTH).then_some(rows)
+        (self.truth.level >= Level::V0_4).then_some(rows)
     }
 
     /// The change by which an operator accepts the serving version after the last fault. An upgrade

@@ -67,7 +67,7 @@ impl AdminService {
         if !request.no_wait {
             settings::wait_for_pending_restarts(joined, &restarts).await;
         }
-        let recorded = record.as_ref().filter(|_| state.level >= Level::FIFTH);
+        let recorded = record.as_ref().filter(|_| state.level >= Level::V0_5);
         Ok(commit::reply(recorded, settings::settings(joined)))
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn command(
 ) -> Result<(Command, Option<Record>), Status> {
     let command = state.settings.change_to(changed, state.level);
     let (command, record) = match command.map_err(refused)? {
-        Command::ChangeSettings(change) if state.level >= Level::SECOND => {
+        Command::ChangeSettings(change) if state.level >= Level::V0_2 => {
             let version = change.expected_version + 1;
             let change = Change::Settings(Box::new(change));
             // The event has the values. They would count twice against the size of the command.

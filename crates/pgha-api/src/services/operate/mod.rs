@@ -80,7 +80,7 @@ pub(crate) async fn execute_on_leader(
         return leader.forward(request).await;
     }
     let joined = node.require_joined()?;
-    check_level(joined, Level::SECOND)?;
+    check_level(joined, Level::V0_2)?;
     cluster::execute(node, request).await
 }
 
@@ -136,7 +136,7 @@ impl Operate for OperateService {
         request: Request<v1::RotateSecretRequest>,
     ) -> RpcResult<ProgressStream> {
         let (sender, mut request) = self.context.node.accept(request)?;
-        check_level(self.context.node.require_joined()?, Level::SECOND)?;
+        check_level(self.context.node.require_joined()?, Level::V0_2)?;
         request.by = sender.audit_name(&request.by);
         rotate::rotate(self, request).await
     }

@@ -80,7 +80,7 @@ fn in_place_obstacle(server: &LocalPostgres, state: &ClusterState) -> Option<Str
     } else if state.upgrade.is_some() {
         "a major upgrade may keep files in the same directories: finish or cancel it first"
             .to_owned()
-    } else if state.level < Level::FIFTH {
+    } else if state.level < Level::V0_5 {
         "not all members support this: upgrade every member first".to_owned()
     } else {
         let path = kept

@@ -28,7 +28,7 @@ pub(super) async fn start(
 ) -> RpcResult<v1::OrderReply> {
     let node = &service.context.node;
     let joined = node.require_joined()?;
-    check_level(joined, Level::FIFTH)?;
+    check_level(joined, Level::V0_5)?;
     if request
         .version
         .as_ref()

@@ -24,7 +24,7 @@ pub(super) async fn demote(
     wanted: v1::DemoteCluster,
 ) -> Resolved {
     let state = &view.state;
-    if state.level < Level::SECOND {
+    if state.level < Level::V0_2 {
         let why = "some members do not support standby clusters: upgrade pgha on all members first";
         return Err(why.to_owned());
     }

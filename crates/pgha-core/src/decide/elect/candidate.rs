@@ -165,7 +165,7 @@ fn is_same_site(state: &ClusterState, name: &MemberName) -> bool {
     let site = |name| state.members.get(name).map(|member| &member.tags.site);
     let last = state.last_primary.as_ref();
     // Below this level operators cannot turn the preference off.
-    state.level >= Level::THIRD
+    state.level >= Level::V0_3
         && state.settings.failover_prefer == Preferred::Site
         && last.is_some_and(|last| site(&last.node) == site(name))
 }

@@ -62,7 +62,7 @@ pub(super) fn entry(
         lost: (promoted && lost.bytes() > 0).then_some(lost),
         steps: steps(input),
         late_opening: late_opening.map(Box::new),
-        has_all_wal: input.state.level >= Level::FOURTH
+        has_all_wal: input.state.level >= Level::V0_4
             && lost.bytes() == 0
             && is_end_exact(reports, revoked, candidates),
     }

@@ -122,7 +122,7 @@ fn wal_extent(position: &Position) -> (TimelineId, Lsn) {
 /// standby that can prove that it streamed from there.
 fn may_stream(input: &Input<'_>, own: &Position, source: &MemberName, target: &Position) -> bool {
     let (state, lineage) = (input.state, &input.state.lineage);
-    let is_valid = match state.level >= Level::FIFTH {
+    let is_valid = match state.level >= Level::V0_5 {
         true => state.fitness(source, target) == Fitness::OnHistory,
         false => lineage.check_promotable(target) == Verdict::OnHistory,
     };

@@ -162,7 +162,7 @@ pub(super) fn raise_level(input: &Input<'_>, reports: &Reports<'_>, decision: &m
     }
     let knows = |(name, raft_id): (&MemberName, &RaftId)| {
         let report = reports.fresh(name).filter(|r| r.raft_id == *raft_id);
-        report.map_or(Level::FIRST, |report| report.knows)
+        report.map_or(Level::V0_1, |report| report.knows)
     };
     let expected = input.state.level;
     // A removed Raft leader stays leader until its own vote is gone, and must apply what it

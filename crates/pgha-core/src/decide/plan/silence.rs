@@ -40,7 +40,7 @@ fn resignation(
     decision: &mut Decision,
 ) -> Option<String> {
     let report = reports.fresh(&record.node)?;
-    if report.resigned != Some(record.epoch) || input.state.level < Level::FOURTH {
+    if report.resigned != Some(record.epoch) || input.state.level < Level::V0_4 {
         return None;
     }
     let silent_at = input.local.grant.silent_at?;

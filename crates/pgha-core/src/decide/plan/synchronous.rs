@@ -55,7 +55,7 @@ fn local_commits(
     let entry = state.journal.iter().rfind(|entry| entry.epoch == epoch)?;
     let reported = standbys.synchronous_commit.as_ref()?;
     let value = (!waits_for_replicas(reported)).then(|| reported.clone());
-    (state.level >= Level::FIFTH && entry.local_commits != value)
+    (state.level >= Level::V0_5 && entry.local_commits != value)
         .then_some(Command::LocalCommits { epoch, value })
 }
 

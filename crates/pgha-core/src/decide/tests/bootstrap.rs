@@ -27,7 +27,7 @@ fn scene() -> Scene {
 #[test]
 fn only_the_member_with_the_data_becomes_the_first_primary() {
     let mut scene = scene();
-    assert_eq!(scene.state.level, Level::SECOND);
+    assert_eq!(scene.state.level, Level::V0_2);
     // n2 has been silent for a long time.
     scene.since.epoch = Mono::ZERO;
     let mut without = report_of(3);

@@ -104,7 +104,7 @@ fn a_running_clone_has_the_turn() {
 #[test]
 fn a_waiting_member_reports_who_is_cloning() {
     let mut scene = Scene::new();
-    scene.state.level = Level::SECOND;
+    scene.state.level = Level::V0_2;
     scene.raft.leads = false;
     scene.local.data = Data::Missing;
     scene.local.tree = Tree::Empty;

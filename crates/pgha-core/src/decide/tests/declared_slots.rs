@@ -147,8 +147,8 @@ fn a_replica_drops_logical_slots_that_are_no_copies() {
 #[test]
 fn where_a_logical_slot_begins_is_journaled_once() {
     let mut scene = Scene::new();
-    scene.state.level = Level::SECOND;
-    scene.me.knows = Level::SECOND;
+    scene.state.level = Level::V0_2;
+    scene.me.knows = Level::V0_2;
     declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
     let made = SlotMade {
         slot: "changes".to_owned(),
@@ -180,7 +180,7 @@ fn where_a_logical_slot_begins_is_journaled_once() {
 #[test]
 fn a_slot_is_recreated_when_its_declaration_changes() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
-    scene.state.level = Level::SECOND;
+    scene.state.level = Level::V0_2;
     declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
     let in_shop = UserSlot {
         logical: true,
@@ -272,7 +272,7 @@ fn a_slot_is_recreated_when_its_declaration_changes() {
 #[test]
 fn a_lost_slot_is_announced_even_if_its_primary_crashes() {
     let mut scene = serving_with(vec![slot(&name(1), false), slot(&name(3), false)]);
-    scene.state.level = Level::FIFTH;
+    scene.state.level = Level::V0_5;
     declare(&mut scene, "slots.changes", "logical:shop:pgoutput");
     let made = SlotMade {
         slot: "changes".to_owned(),

@@ -152,7 +152,7 @@ fn nothing_is_fetched_from_a_timeline_without_its_fork_id() {
 #[test]
 fn a_same_site_member_fetches_missing_wal_and_is_preferred() {
     let mut scene = ineligible_ahead();
-    scene.state.level = Level::THIRD;
+    scene.state.level = Level::V0_3;
     let far = scene.state.members.get_mut(&name(3)).expect("there");
     (far.priority, far.tags.site) = (900, "far".to_owned());
     let fetch = requested_fetch(&scene).expect("n1 lacks WAL");
@@ -165,9 +165,9 @@ fn a_same_site_member_fetches_missing_wal_and_is_preferred() {
     assert_eq!(scene.elected(), far, "no commit is lost for a site");
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
-    scene.state.level = Level::SECOND;
+    scene.state.level = Level::V0_2;
     assert_eq!(scene.elected(), far, "as in release 0.2.0");
-    scene.state.level = Level::THIRD;
+    scene.state.level = Level::V0_3;
     scene.state.settings.failover_prefer = crate::settings::Preferred::Priority;
     assert_eq!(scene.elected(), far);
 }
@@ -175,7 +175,7 @@ fn a_same_site_member_fetches_missing_wal_and_is_preferred() {
 #[test]
 fn clients_do_not_wait_for_a_near_member_that_lacks_much() {
     let mut scene = ineligible_ahead();
-    scene.state.level = Level::THIRD;
+    scene.state.level = Level::V0_3;
     let far = scene.state.members.get_mut(&name(3)).expect("there");
     (far.priority, far.tags.site) = (100, "far".to_owned());
     set_n3_end(&mut scene, 20 << 20);

@@ -276,7 +276,7 @@ fn a_pooler_resumes_once_the_next_primary_serves() {
 fn the_downtime_begins_with_the_last_commit_of_a_drain() {
     let ago = |seconds| NOW - Duration::from_secs(seconds);
     let mut scene = Scene::new();
-    scene.state.level = crate::Level::FIFTH;
+    scene.state.level = crate::Level::V0_5;
     scene.local.last_writable = Some(LastWritable {
         epoch: Epoch(1),
         at: NOW,
@@ -296,7 +296,7 @@ fn the_downtime_begins_with_the_last_commit_of_a_drain() {
 #[test]
 fn commits_after_a_stop_request_are_no_downtime() {
     let (mut scene, requested) = (Scene::new(), NOW - Duration::from_secs(2));
-    scene.state.level = crate::Level::FIFTH;
+    scene.state.level = crate::Level::V0_5;
     scene.local.last_writable = Some(LastWritable {
         epoch: Epoch(1),
         at: requested,
@@ -315,7 +315,7 @@ fn commits_after_a_stop_request_are_no_downtime() {
 #[test]
 fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
     let (mut scene, _) = handing_over();
-    scene.state.level = crate::Level::FIFTH;
+    scene.state.level = crate::Level::V0_5;
     let set = SyncSet::new(vec![name(3)], 1, Method::Quorum).expect("valid");
     scene.local.synchronous.record_start(set, true);
     scene.local.stopping = Some((StopMode::Fast, NOW - Duration::from_secs(1)));
@@ -338,7 +338,7 @@ fn commits_that_a_standby_releases_during_a_shutdown_end_the_downtime() {
 #[test]
 fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
     let mut scene = super::primary::serving_with(Vec::new());
-    scene.state.level = crate::Level::FIFTH;
+    scene.state.level = crate::Level::V0_5;
     scene.local.gate_opened_at = Some(NOW);
     for (age_ms, basis) in [(10, None), (0, Some(Basis::Serving))] {
         scene.local.probe.as_mut().expect("it answers").at = NOW - Duration::from_millis(age_ms);
@@ -350,7 +350,7 @@ fn a_primary_counts_as_writable_once_it_has_answered_behind_its_open_gate() {
 fn the_downtime_of_a_primary_that_failed_at_once_is_journaled() {
     let (epoch, downtime_ms) = (Epoch(1), Some(2000));
     let mut scene = Scene::new();
-    scene.state.level = crate::Level::FIFTH;
+    scene.state.level = crate::Level::V0_5;
     scene.state.journal[0].awaits_writes = true;
     scene.promote_n3(false);
     scene.since.phase = NOW;

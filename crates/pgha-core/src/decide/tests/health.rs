@@ -84,7 +84,7 @@ fn a_hung_disk_ends_the_epoch_only_for_a_replica_that_was_measured_to_work() {
 #[test]
 fn a_hung_primary_stays_if_too_few_synchronous_standbys_could_answer() {
     let mut scene = serving_with(Vec::new());
-    scene.state.level = Level::SECOND;
+    scene.state.level = Level::V0_2;
     let set = SyncSet::new(vec![name(1), name(3)], 1, Method::Quorum).expect("valid");
     for step in [SyncStep::To(set), SyncStep::Done] {
         scene.apply(Command::Synchronize(Synchronize {

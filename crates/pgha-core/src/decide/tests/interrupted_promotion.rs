@@ -86,7 +86,7 @@ fn lost_its_primary(level: Level) -> Scene {
 
 #[test]
 fn a_replica_that_streamed_the_switch_from_the_primary_is_promoted() {
-    let mut scene = lost_its_primary(Level::FIFTH);
+    let mut scene = lost_its_primary(Level::V0_5);
     detach(&mut scene, without_fork_id(0x1000, 0x1060), true);
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
 
@@ -103,7 +103,7 @@ fn a_switch_that_may_come_from_a_manual_promotion_proves_nothing() {
         scene.elected().expect("n2 is within the lag limit").0
     };
     let (scene, cut) = (
-        || lost_its_primary(Level::FIFTH),
+        || lost_its_primary(Level::V0_5),
         || without_fork_id(0x1000, 0x1060),
     );
     let mut restarted = scene();
@@ -117,7 +117,7 @@ fn a_switch_that_may_come_from_a_manual_promotion_proves_nothing() {
         (scene(), cut(), false),
         (scene(), without_fork_id(0x900, 0x1060), true),
         (scene(), without_fork_id(0x1000, 0x1100), true),
-        (lost_its_primary(Level::FOURTH), cut(), true),
+        (lost_its_primary(Level::V0_4), cut(), true),
     ] {
         assert_eq!(elected(scene, position, is_standby), name(2));
     }
@@ -127,7 +127,7 @@ fn a_switch_that_may_come_from_a_manual_promotion_proves_nothing() {
 fn wal_before_the_switch_is_fetched_from_an_interrupted_promotion() {
     let requested = |source: u64, own_end: u64| {
         let mut scene = Scene::new();
-        scene.state.level = Level::FIFTH;
+        scene.state.level = Level::V0_5;
         scene.promote_n3(false);
         let member = scene.state.members.get_mut(&name(source));
         member.expect("there").priority = 0;

@@ -13,7 +13,7 @@ use crate::{Command, Level};
 fn shortened() -> Scene {
     let mut scene = serving_with(Vec::new());
     scene.raft.leads = true;
-    scene.state.level = Level::FIFTH;
+    scene.state.level = Level::V0_5;
     scene.state.settings.lease_ceiling_ms = 10_000;
     scene.local.lease = held(scene.state.epoch.0);
     scene.since.phase = NOW - Duration::from_secs(60);
@@ -45,7 +45,7 @@ fn the_ceiling_stays_while_a_longer_lease_may_be_in_use() {
         |scene| scene.local.lease.granted_timing = None,
         |scene| scene.local.lease.granted_timing = LeaseTiming::from_millis(10_000).ok(),
         |scene| scene.local.lease.hold = Hold::Lapsed,
-        |scene| scene.state.level = Level::FOURTH,
+        |scene| scene.state.level = Level::V0_4,
     ];
     for (index, change) in changes.iter().enumerate() {
         let mut scene = shortened();

@@ -41,7 +41,7 @@ fn it_rises_once_every_member_supports_the_next_level() {
 fn it_waits_for_older_and_unreachable_members() {
     let mut old = upgraded();
     old.receive(MemberReport {
-        knows: Level::FIRST,
+        knows: Level::V0_1,
         ..report_of(3)
     });
     assert_eq!(raised(&old), None);
@@ -74,7 +74,7 @@ fn a_removed_raft_leader_does_not_raise_it_above_its_own_level() {
     scene.state.members.remove(&name(1));
     scene.raft.voters.remove(&RaftId(1));
     assert!(raised(&scene).is_some());
-    scene.me.knows = Level::FIRST;
+    scene.me.knows = Level::V0_1;
     assert_eq!(raised(&scene), None);
 }
 
@@ -91,10 +91,10 @@ fn a_member_that_joined_meanwhile_blocks_it() {
             store_id: "new".into(),
             ..member
         },
-        knows: Level::FIRST,
+        knows: Level::V0_1,
     });
     assert!(scene.state.apply(99, &command).is_err());
-    assert_eq!(scene.state.level, Level::FIRST);
+    assert_eq!(scene.state.level, Level::V0_1);
 }
 
 #[test]
@@ -113,18 +113,18 @@ fn an_older_binary_cannot_join_above_the_first_level() {
         },
         knows,
     };
-    assert!(scene.state.apply(99, &returns(Level::FIRST)).is_err());
+    assert!(scene.state.apply(99, &returns(Level::V0_1)).is_err());
     assert!(scene.state.apply(99, &returns(Level::KNOWN)).is_ok());
 }
 
 #[test]
 fn a_rollout_keeps_the_election_ranking() {
     for (expected, level, has_served, preferred) in [
-        (Level::FIRST, Level::KNOWN, true, Preferred::Priority),
-        (Level::SECOND, Level::KNOWN, true, Preferred::Priority),
-        (Level::SECOND, Level::KNOWN, false, Preferred::Site),
-        (Level::SECOND, Level::THIRD, true, Preferred::Site),
-        (Level::THIRD, Level::KNOWN, true, Preferred::Site),
+        (Level::V0_1, Level::KNOWN, true, Preferred::Priority),
+        (Level::V0_2, Level::KNOWN, true, Preferred::Priority),
+        (Level::V0_2, Level::KNOWN, false, Preferred::Site),
+        (Level::V0_2, Level::V0_3, true, Preferred::Site),
+        (Level::V0_3, Level::KNOWN, true, Preferred::Site),
     ] {
         let mut scene = upgraded();
         scene.state.level = expected;

@@ -112,7 +112,7 @@ fn preparing(in_place: bool) -> Scene {
 
 fn begun(in_place: bool, rows: Option<RowCheck>, rehearsal: bool) -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = Level::FOURTH;
+    scene.state.level = Level::V0_4;
     scene.since.phase = NOW;
     scene.step(UpgradeStep::Begin {
         epoch: Epoch(1),

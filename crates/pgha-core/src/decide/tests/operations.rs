@@ -34,7 +34,7 @@ pub(super) fn start(record: Record, change: Option<Change>) -> Command {
 /// n2 is the primary, and n1 and n3 stream from it. Their reports are always up to date.
 pub(super) fn cluster() -> Scene {
     let mut scene = following();
-    scene.state.level = Level::FIFTH;
+    scene.state.level = Level::V0_5;
     let evidence = |processes| {
         Some(OperationEvidence {
             index: u64::MAX,

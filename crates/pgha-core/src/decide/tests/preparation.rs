@@ -44,7 +44,7 @@ fn a_fast_shutdown_escalates_only_without_progress() {
 #[test]
 fn a_handover_outlasts_its_deadline_while_its_checkpoint_advances() {
     let (mut scene, _) = handing_over();
-    (scene.state.level, scene.local.prepared) = (Level::FIFTH, None);
+    (scene.state.level, scene.local.prepared) = (Level::V0_5, None);
     let checkpoint = begun_jobs(&scene.decide()).remove(0);
     scene.local.begin_job(checkpoint, NOW - LONG);
     (scene.since.handover, scene.raft.leads) = (NOW - LONG, true);

@@ -38,7 +38,7 @@ impl Scene {
                 name: name(1),
                 nonce: Nonce(1),
                 kind: MemberKind::Data,
-                knows: Level::FIRST,
+                knows: Level::V0_1,
             },
             state: ClusterState::default(),
             since: AppliedTimes::default(),

@@ -48,7 +48,7 @@ fn history(system_identifier: SystemIdentifier) -> SourceHistory {
 /// The cluster was demoted and has no primary. The source has answered this member.
 fn demoted(system_identifier: SystemIdentifier) -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = Level::SECOND;
+    scene.state.level = Level::V0_2;
     scene.apply(operation(source(system_identifier)));
     scene.revoke(expired());
     scene.local.source = Some(ObservedSource {
@@ -89,7 +89,7 @@ fn the_primary_stops_and_no_other_takes_its_place() {
     scene.me.name = name(2);
     scene.me.nonce = crate::Nonce(2);
     scene.raft.leads = false;
-    scene.state.level = Level::SECOND;
+    scene.state.level = Level::V0_2;
     scene.apply(operation(source(IDENTIFIER)));
     scene.local.tree = Tree::Primary {
         epoch: scene.state.epoch,

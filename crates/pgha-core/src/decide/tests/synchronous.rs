@@ -29,7 +29,7 @@ fn apply_step(scene: &mut Scene, step: SyncStep) {
 /// n2 is the primary, and its commits wait for one of n1 and n3.
 fn synchronous(mode: SyncMode) -> Scene {
     let mut scene = Scene::new();
-    scene.state.level = Level::SECOND;
+    scene.state.level = Level::V0_2;
     scene.state.settings.sync_mode = mode;
     apply_step(&mut scene, SyncStep::To(set(&[1, 3], 1)));
     apply_step(&mut scene, SyncStep::Done);
@@ -403,7 +403,7 @@ fn cancelled_waits_count_for_the_epoch_whose_gate_was_open() {
 #[test]
 fn replication_is_settled_once_the_replica_is_connected_and_in_the_set() {
     let mut scene = Scene::new();
-    scene.state.level = Level::FIFTH;
+    scene.state.level = Level::V0_5;
     let is_settled = |scene: &Scene, connected: &[u64]| {
         let (mut primary, mut replica) = (serving_primary(), report_of(3));
         replica.state = MemberState::Streaming;
@@ -491,13 +491,13 @@ fn after_second_failure(level: Level, cause: Cause) -> Scene {
 #[test]
 fn a_member_with_the_promotion_point_replaces_a_new_primary() {
     for (level, own, former, is_elected) in [
-        (Level::FIFTH, 0x1000, Some(0x1000), true),
+        (Level::V0_5, 0x1000, Some(0x1000), true),
         // n2 has diverged, so it has confirmed no commit of n3.
-        (Level::FIFTH, 0x1000, Some(0x1500), true),
-        (Level::FIFTH, 0x1000, None, false),
-        (Level::FIFTH, 0xfff, Some(0x1500), false),
-        (Level::FIFTH, 0xfff, Some(0xfff), false),
-        (Level::FOURTH, 0x1000, Some(0x1000), false),
+        (Level::V0_5, 0x1000, Some(0x1500), true),
+        (Level::V0_5, 0x1000, None, false),
+        (Level::V0_5, 0xfff, Some(0x1500), false),
+        (Level::V0_5, 0xfff, Some(0xfff), false),
+        (Level::V0_4, 0x1000, Some(0x1000), false),
     ] {
         let mut scene = after_second_failure(level, Cause::Switchover);
         scene.run_detached_standby(at(1, own, &[]));
@@ -511,7 +511,7 @@ fn a_member_with_the_promotion_point_replaces_a_new_primary() {
 
 #[test]
 fn a_lost_primary_is_no_standby_of_its_successor() {
-    let mut scene = after_second_failure(Level::FIFTH, expired());
+    let mut scene = after_second_failure(Level::V0_5, expired());
     assert_eq!(scene.state.sync_set(), set(&[1], 1));
     scene.run_detached_standby(at(1, 0x1000, &[]));
     assert_eq!(scene.elected(), Some((name(1), StartKind::Promotion)));
@@ -556,7 +556,7 @@ fn a_standby_with_every_confirmed_commit_spares_a_long_crash_recovery() {
         (500, true, Some("local"), &restarted),
     ] {
         let mut scene = synchronous(SyncMode::Sync);
-        scene.state.level = Level::FIFTH;
+        scene.state.level = Level::V0_5;
         scene.state.settings.sync_by_default = true;
         scene.state.journal[0].local_commits = local_commits.map(str::to_owned);
         scene.revoke(Cause::Released { why: String::new() });
@@ -574,9 +574,9 @@ fn a_standby_with_every_confirmed_commit_spares_a_long_crash_recovery() {
 #[test]
 fn new_values_of_sync_site_wait_for_the_rollout() {
     for (value, level) in [
-        ("other", Level::SECOND),
-        ("same", Level::FIFTH),
-        ("auto", Level::FIFTH),
+        ("other", Level::V0_2),
+        ("same", Level::V0_5),
+        ("auto", Level::V0_5),
     ] {
         let mut settings = crate::Settings::default();
         settings.set("sync.site", value).expect("valid");

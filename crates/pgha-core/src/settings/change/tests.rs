@@ -27,8 +27,8 @@ fn members_of_the_first_release_are_not_sent_a_mode_that_they_do_not_know() {
     let settings = Settings::default();
     let changed = settings.changed(&map(&[("sync.mode", "sync")]), &[]);
     let changed = changed.expect("a mode");
-    assert!(settings.change_to(&changed, Level::FIRST).is_err());
-    assert!(settings.change_to(&changed, Level::SECOND).is_ok());
+    assert!(settings.change_to(&changed, Level::V0_1).is_err());
+    assert!(settings.change_to(&changed, Level::V0_2).is_ok());
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn members_of_both_levels_come_to_the_same_settings() {
     let unset = ["postgres.parameters.JIT".to_owned()];
     let before = state();
     let changed = before.settings.changed(&set, &unset).expect("valid");
-    let results = [Level::FIRST, Level::SECOND].map(|level| {
+    let results = [Level::V0_1, Level::V0_2].map(|level| {
         let command = before
             .settings
             .change_to(&changed, level)
@@ -72,7 +72,7 @@ fn a_resolved_change_is_applied_without_validation() {
         postgres_parameters: map(&[("fsync", "off")]),
         ..state().settings
     };
-    let command = state().settings.change_to(&odd, Level::SECOND);
+    let command = state().settings.change_to(&odd, Level::V0_2);
     let mut state = state();
     state.apply(9, &command.expect("made")).expect("applied");
     assert_eq!(state.settings, Settings { version: 5, ..odd });
@@ -84,7 +84,7 @@ fn a_value_that_the_first_release_refuses_waits_for_the_rollout() {
         postgres_parameters: map(&[("recovery_prefetch", "off")]),
         ..Settings::default()
     };
-    let refused = Settings::default().change_to(&odd, Level::FIRST);
+    let refused = Settings::default().change_to(&odd, Level::V0_1);
     let text = refused.expect_err("refused").to_string();
     assert!(text.contains("upgrade every member first"), "{text}");
 }
@@ -94,7 +94,7 @@ fn a_key_that_a_member_does_not_know_waits_for_the_rollout() {
     for (key, value) in [("max_slot_wal", "1GiB"), ("slot_ttl", "2h")] {
         let set = map(&[(key, value)]);
         let changed = Settings::default().changed(&set, &[]).expect("valid");
-        let refused = Settings::default().change_to(&changed, Level::FIRST);
+        let refused = Settings::default().change_to(&changed, Level::V0_1);
         let text = refused.expect_err("refused").to_string();
         assert!(text.contains(&format!("{key} = {value}")), "{text}");
         assert!(text.contains("upgrade every member first"), "{text}");
@@ -112,7 +112,7 @@ fn a_change_of_one_among_many_parameters_stays_small() {
     changed
         .set("postgres.parameters.work_mem", "8MB")
         .expect("valid");
-    for level in [Level::FIRST, Level::SECOND] {
+    for level in [Level::V0_1, Level::V0_2] {
         let command = settings.change_to(&changed, level).expect("accepted");
         let json = serde_json::to_vec(&command).expect("written");
         assert!(json.len() < 1000, "{} bytes", json.len());
@@ -124,13 +124,13 @@ fn hba_lines_wait_for_the_rollout_and_are_sent_as_a_delta() {
     let set = map(&[("postgres.hba.app", "host app app samenet scram-sha-256")]);
     let before = state().settings;
     let changed = before.changed(&set, &[]).expect("valid");
-    let refused = before.change_to(&changed, Level::FIRST);
+    let refused = before.change_to(&changed, Level::V0_1);
     let text = refused.expect_err("too early").to_string();
     assert!(text.contains("upgrade every member first"), "{text}");
     let mut state = state();
     let commands = [
-        (before.change_to(&changed, Level::SECOND), &changed),
-        (changed.change_to(&before, Level::SECOND), &before),
+        (before.change_to(&changed, Level::V0_2), &changed),
+        (changed.change_to(&before, Level::V0_2), &before),
     ];
     for (index, (command, wanted)) in (9..).zip(commands) {
         let mut command = command.expect("accepted");

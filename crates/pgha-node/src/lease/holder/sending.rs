@@ -87,7 +87,7 @@ impl HolderLoop {
                 to_store: store.filter(|id| !id.0.is_empty()).cloned(),
                 // Raft's own messages carry the level; this thread does not read the replicated
                 // state.
-                level: Level::FIRST,
+                level: Level::V0_1,
             })),
             epoch: renewal.epoch.0,
             nonce: renewal.nonce.0,

@@ -115,7 +115,7 @@ pub(super) async fn recover(
     let raft = Arc::clone(&joined.raft);
     // Persist the last primary's flush position, which the next process would not know.
     let last_reported = last_reported_lsn(joined, &view);
-    let by = match state.level >= Level::FIFTH {
+    let by = match state.level >= Level::V0_5 {
         true => sanitize_requester(&request.by),
         false => String::new(),
     };
