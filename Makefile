@@ -149,7 +149,7 @@ bench: ROUNDS ?= 20
 bench:
 	@scripts/install.sh bench
 	$(BUILD_RELEASE)
-	$(BENCH) run --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) $(SYSTEMS:%=--systems %) --results bench/results $(ARGS)
+	$(BENCH) run --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) $(SYSTEMS:%=--systems %) $(ARGS)
 
 bench-sessions: ROUNDS ?= 5
 bench-sessions:
