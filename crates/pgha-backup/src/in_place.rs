@@ -1,6 +1,8 @@
 //! In-place point-in-time recovery (PITR). The data is first restored next to the member's data
 //! directory for inspection, and replaces it once an operator accepts.
 
+pub(crate) mod compat;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,19 +11,15 @@ use std::time::Duration;
 
 use pgha_core::lineage::Lineage;
 use pgha_core::operation::{Obstacle, Outcome, RefusalCode};
-use pgha_core::report::{MemberState, Restored};
-use pgha_core::{ForkId, Lsn, Reason, TimelineId};
+use pgha_core::report::Restored;
+use pgha_core::{ForkId, Lsn, TimelineId};
 use pgha_data::restored::is_installed;
-use pgha_data::{
-    ControlData, is_mount_point, restored_dir, roll_back_restore, swap_in_restored,
-    truncate_wal_at, write_atomically,
-};
+use pgha_data::{ControlData, is_mount_point, restored_dir, truncate_wal_at, write_atomically};
 use pgha_node::context::Node;
 use pgha_node::postgres::LocalPostgres;
 use pgha_node::rundir::kill_stray_process;
 use pgha_pgbackrest::Target;
 use pgha_proto::v1;
-use pgha_runtime::restart;
 use serde::{Deserialize, Serialize};
 
 use crate::create::archive_all;
@@ -32,8 +30,6 @@ use crate::{Backups, BoxedProgressFn, REPOSITORY_TIMEOUT, now};
 
 const FILE: &str = "restored.json";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lets the reply be sent before this process is replaced.
-const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 /// The state of a restore, persisted across sidecar restarts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,7 +43,7 @@ pub(crate) struct RestoreRecord {
     pub(crate) timeline: TimelineId,
     /// Absent before release 0.5.0.
     pub(crate) fork_ids: Option<BTreeMap<TimelineId, ForkId>>,
-    /// Where the member's former data is, once [`place_restore`] has replaced it.
+    /// Where the member's former data is, once [`compat::place_restore`] has replaced it.
     pub(crate) former: Option<PathBuf>,
 }
 
@@ -316,33 +312,6 @@ pub(crate) fn tidy(node: &Node, backups: &Arc<Backups>) {
     }
 }
 
-/// Replaces the data directory with the restored data, for a `pgha-ctl` that runs the steps itself.
-/// It must have stopped this member's PostgreSQL.
-pub(crate) async fn place_restore(
-    node: &Arc<Node>,
-    backups: &Arc<Backups>,
-) -> Result<String, String> {
-    let (name, server) = (&node.config.name, server(node)?);
-    let mut restore_record =
-        load_record(&backups.config.directory).ok_or_else(|| no_restore_error(name.as_str()))?;
-    if restore_record.former.is_some() {
-        return Ok(format!("the restored data is already in place on {name}"));
-    }
-    ensure_stopped(node)?;
-    let _alone = lock(backups).await?;
-    finalize(server, backups, &restore_record).await?;
-    let former = swap_in_restored(&server.layout.data_dir).map_err(|error| error.to_string())?;
-    tracing::warn!(until = restore_record.until, former = %former.display(), "switched to the restored data directory and kept the previous one");
-    let text = format!(
-        "{name} now has the data as of {}; its previous data is kept in {}",
-        restore_record.until,
-        former.display()
-    );
-    restore_record.former = Some(former);
-    restore_record.write(backups)?;
-    Ok(text)
-}
-
 /// Discards the restored data, and puts the former data back if it was replaced.
 pub(crate) async fn cancel_restore(
     node: &Arc<Node>,
@@ -355,8 +324,7 @@ pub(crate) async fn cancel_restore(
     ensure_not_accepted(node)?;
     backups.preview.lock().await.take();
     if let Some(former) = &restore_record.former {
-        ensure_stopped(node)?;
-        roll_back_restore(&server.layout.data_dir, former).map_err(|error| error.to_string())?;
+        compat::put_back(node, former)?;
     }
     clear_record(backups);
     recovery(server, backups).remove().await?;
@@ -366,32 +334,4 @@ pub(crate) async fn cancel_restore(
 
 pub(crate) fn no_restore_error(name: &str) -> String {
     format!("{name} has no restored data: run `pgha-ctl restore --to TIME` first")
-}
-
-fn ensure_stopped(node: &Node) -> Result<(), String> {
-    let name = &node.config.name;
-    let joined = node.joined();
-    let report = joined.and_then(|joined| joined.published.borrow().report.clone());
-    let is_stopped = report.is_some_and(|report| {
-        report.reason == Some(Reason::StoppedByOperator) && report.state == MemberState::Stopped
-    });
-    match is_stopped {
-        true => Ok(()),
-        false => Err(format!(
-            "PostgreSQL on {name} must be stopped: run `pgha-ctl stop {name}` first"
-        )),
-    }
-}
-
-/// Whether restored data has replaced this member's data.
-pub(crate) fn is_placed(backups: &Backups) -> bool {
-    load_record(&backups.config.directory).is_some_and(|record| record.former.is_some())
-}
-
-/// Restarts the sidecar after a swap, because its cached view of the data directory is stale.
-pub(crate) fn restart_sidecar() {
-    tokio::spawn(async {
-        tokio::time::sleep(RESTART_DELAY).await;
-        restart::reexec();
-    });
 }

@@ -188,7 +188,7 @@ async fn run(
             Ok(text)
         }
         (What::Proof, _) => restore_test::run_restore_test(&node, &backups, on_progress).await,
-        (What::Place, _) => in_place::place_restore(&node, &backups).await,
+        (What::Place, _) => in_place::compat::place_restore(&node, &backups).await,
         (What::GiveUp, _) => in_place::cancel_restore(&node, &backups).await,
         (What::Restore | What::Accept | What::Unspecified, _) => {
             Err("this member does not recognize the requested backup operation".to_owned())
@@ -267,7 +267,7 @@ impl Backup for BackupService {
             }
             let is_delegated = request.primary.is_some();
             let swaps_data = request.what() == What::Place
-                || (request.what() == What::GiveUp && in_place::is_placed(&backups));
+                || (request.what() == What::GiveUp && in_place::compat::is_placed(&backups));
             let accepted = format!("{} accepted the request", node.config.name);
             let work = async {
                 match request.what() {
@@ -292,7 +292,7 @@ impl Backup for BackupService {
                 outcome
             };
             if swaps_data && outcome.kind == OutcomeKind::Done {
-                in_place::restart_sidecar();
+                in_place::compat::restart_sidecar();
             }
         });
         Ok(progress_response(receiver))

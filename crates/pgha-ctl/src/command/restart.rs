@@ -1,8 +1,9 @@
 //! `pgha-ctl restart`: restarts PostgreSQL on one member, or on all in a rolling restart that keeps
 //! replicas working.
 
+mod compat;
+
 use pgha_core::Reason;
-use pgha_core::operation::Step;
 use pgha_core::steps::RollingRestart;
 use pgha_proto::v1;
 use pgha_proto::v1::maintain_request::What;
@@ -10,7 +11,6 @@ use pgha_proto::v1::maintain_request::What;
 use super::change::{self, Handover, WAIT_FOR_COMPLETION, print_done, print_dry_run};
 use super::follow::{follow_recorded, submitted_only};
 use super::operate::{MEMBER_TIMEOUT, data_members, maintain};
-use super::wait;
 use crate::cli::operate::RestartArgs;
 use crate::cli::{DryRun, SlotLoss, WaitArgs};
 use crate::confirm::Permission;
@@ -116,7 +116,7 @@ pub(super) async fn rolling(
         };
         run_on_cluster(session, &contact, request, &args.wait).await?;
     } else {
-        run_from_here(session, &plan, args).await?;
+        compat::run_steps(session, &plan, args).await?;
     }
     if !args.dry.dry_run {
         return Ok(Some(format!("{listed} restarted")));
@@ -181,67 +181,6 @@ async fn run_on_cluster(
         )
         .await?;
         session.effects.add(&title);
-    }
-    Ok(())
-}
-
-/// Runs the steps for a cluster that cannot, because it has members from before release 0.5.0.
-async fn run_from_here(session: &Session, plan: &RollingRestart, args: &RestartArgs) -> Result {
-    for name in &plan.replicas {
-        maintain(
-            session,
-            name.as_str(),
-            What::Restart,
-            DryRun { dry_run: true },
-            &WAIT_FOR_COMPLETION,
-        )
-        .await?;
-    }
-    if args.dry.dry_run {
-        return Ok(());
-    }
-    let (steps, limit) = (plan.steps(), session.timeout_or(MEMBER_TIMEOUT));
-    let epoch = session.contact().await?.status.epoch;
-    let last_restart = steps
-        .iter()
-        .rposition(|step| matches!(step, Step::Restart(..)));
-    for (at, step) in steps.iter().enumerate() {
-        let wait = if Some(at) == last_restart {
-            &args.wait
-        } else {
-            &WAIT_FOR_COMPLETION
-        };
-        match step {
-            Step::Restart(name, _) if plan.primary.as_ref() == Some(name) => {
-                change::hand_over(
-                    session,
-                    session.contact().await?,
-                    handover(plan, args),
-                    wait,
-                )
-                .await?;
-                if !plan.in_place && !wait.no_wait {
-                    note(&format!("waiting for {name} to start as a replica"));
-                    wait::for_replica(session, name.as_str(), limit).await?;
-                }
-            }
-            Step::Restart(name, _) => {
-                note(&format!("restarting {name}"));
-                maintain(
-                    session,
-                    name.as_str(),
-                    What::Restart,
-                    DryRun::default(),
-                    wait,
-                )
-                .await?;
-            }
-            Step::AwaitReplay(name) => {
-                wait::for_replay(session, epoch, &[name.to_string()], limit).await?;
-            }
-            // Each restart above waits until its member serves.
-            _ => {}
-        }
     }
     Ok(())
 }

@@ -136,41 +136,6 @@ pub(super) async fn for_primary(session: &Session) -> Result<String> {
     Ok(format_result(&status).trim_end().to_owned())
 }
 
-/// Waits until this member streams from the primary.
-pub(super) async fn for_replica(session: &Session, name: &str, within: Duration) -> Result {
-    let missing = |status: &Status| {
-        let streams = status.member(name).is_some_and(Member::is_following);
-        (!streams).then(|| format!("{name} is not streaming yet"))
-    };
-    until(session, within, missing).await.map(drop)
-}
-
-/// Waits until these members have replayed what the primary wrote as it began an epoch after
-/// `before`.
-pub(super) async fn for_replay(
-    session: &Session,
-    before: Option<u64>,
-    names: &[String],
-    within: Duration,
-) -> Result {
-    let mut begun = None;
-    let missing = |status: &Status| {
-        if begun.is_none() && status.epoch > before {
-            let primary = status.primary.as_ref().and_then(|name| status.member(name));
-            begun = primary.and_then(|primary| primary.received_lsn);
-        }
-        let has_it = |name: &&String| {
-            let member = status
-                .member(name)
-                .filter(|member| member.state == "streaming");
-            member.is_some_and(|member| begun.is_some() && member.replayed_lsn >= begun)
-        };
-        let behind = names.iter().find(|name| !has_it(name))?;
-        Some(format!("{behind} has not caught up with the primary yet"))
-    };
-    until(session, within, missing).await.map(drop)
-}
-
 /// Returns the first condition of the goal that the cluster does not meet.
 fn unmet_condition(status: &Status, args: &WaitForArgs) -> Result<Option<String>> {
     if let Some(unknown) = args
