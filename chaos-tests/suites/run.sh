@@ -5,7 +5,8 @@ set -euo pipefail
 self=$(readlink -f "$0")
 here=$(dirname "$self")
 work=${SUITES_DIR:-/var/tmp/pgha-suites}
-pg=/usr/lib/postgresql/15
+pg=$(printf '%s\n' /usr/lib/postgresql/* | sort -V | tail -1)
+major=${pg##*/}
 tools=$pg/lib/pgxs/src/test
 sources=$work/postgresql/src/test
 psycopg=3.3.4 psycopg_pool=3.3.1 asyncpg=0.32.0
@@ -17,13 +18,13 @@ export LC_ALL=C.UTF-8
 
 fetch() {
     local version
-    version=$(dpkg-query -Wf '${Version}' postgresql-15)
+    version=$(dpkg-query -Wf '${Version}' "postgresql-$major")
     mkdir -p "$work"/{bin,postgresql,psycopg,asyncpg}
     cd "$work"
-    apt-get -qq source --download-only "postgresql-15=$version"
-    apt-get -qq download "postgresql-server-dev-15=$version"
-    dpkg -x "postgresql-server-dev-15_${version}"_*.deb dev
-    tar xf "postgresql-15_${version%%-*}.orig.tar.bz2" -C postgresql --strip-components 1 --wildcards '*/src/test'
+    apt-get -qq source --download-only "postgresql-$major=$version"
+    apt-get -qq download "postgresql-server-dev-$major=$version"
+    dpkg -x "postgresql-server-dev-${major}_${version}"_*.deb dev
+    tar xf "postgresql-${major}_${version%%-*}.orig.tar.bz2" -C postgresql --strip-components 1 --wildcards '*/src/test'
 
     python3 -m venv venv
     venv/bin/pip install --quiet "psycopg[binary]==$psycopg" "psycopg-pool==$psycopg_pool" "asyncpg==$asyncpg" \
@@ -36,7 +37,7 @@ fetch() {
 }
 
 build() {
-    local cc=(cc -O0 -w -D_GNU_SOURCE -I"$work/dev/usr/include/postgresql/15/server" -I/usr/include/postgresql{,/internal})
+    local cc=(cc -O0 -w -D_GNU_SOURCE -I"$work/dev/usr/include/postgresql/$major/server" -I/usr/include/postgresql{,/internal})
     local libs=(-L"$work/dev$pg/lib" -lpgcommon -lpgport -lpq -lm)
     cd "$work/bin"
     cp "$pg"/lib/{autoinc,refint}.so "$tools/isolation/pg_isolation_regress" .

@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use pgha_harness::binaries::Binaries;
-use pgha_harness::netns;
+use pgha_harness::{netns, plain};
 
 const GUIDE: &str = include_str!("../../../docs/adopting.md");
 
@@ -72,7 +72,6 @@ fn wait_until_adopted(host: &str) -> String {
     format!("until_rows {host} 1000 '-h /var/lib/postgresql/pgha/run -p 5433'\n")
 }
 
-/// The major version is that of the guide.
 const SERVER: &str = "#root\npg_createcluster 15 main\npg_ctlcluster 15 main start";
 const TABLE: &str = "psql -c 'CREATE TABLE kept AS SELECT generate_series(1, 1000) AS n'";
 
@@ -105,7 +104,7 @@ fn one_server_is_adopted_extended_and_reverted() -> anyhow::Result<()> {
     script += &on("db1", back);
     script += "until_rows db1 1000 '-p 5432'\n";
     script += &on("db1", roles);
-    run_isolated(&script)
+    run_with_installed_version(&script)
 }
 
 #[test]
@@ -139,7 +138,14 @@ fn a_primary_and_standby_are_adopted() -> anyhow::Result<()> {
     script += &wait_until_adopted("db2");
     script += &on("db1", "pgha-ctl wait");
     script += "test -e /tmp/hosts/db2/lib/15/main/canary\n";
-    run_isolated(&script)
+    run_with_installed_version(&script)
+}
+
+/// The guide's commands name PostgreSQL 15.
+fn run_with_installed_version(script: &str) -> anyhow::Result<()> {
+    let major = plain::major()?;
+    let script = script.replace("/15/", &format!("/{major}/"));
+    run_isolated(&script.replace("cluster 15 ", &format!("cluster {major} ")))
 }
 
 const INSTALL: &str = include_str!("../../../docs/install.md");

@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::common::{Rig, unused_address, wait_until, with_timeout};
 use nix::unistd::{Uid, User};
 use pgha_core::Epoch;
+use pgha_data::Installation;
 use tempfile::TempDir;
 use tokio_postgres::NoTls;
 use tokio_postgres::error::SqlState;
@@ -20,16 +21,10 @@ struct Postgres {
     _directory: TempDir,
 }
 
-/// Finds a binary in `PGHA_PG_BIN_DIR`, Debian's directory, or `PATH`.
+/// Finds a binary in `PGHA_PG_BIN_DIR`, or where pgha would.
 fn binary_path(name: &str) -> PathBuf {
-    if let Some(directory) = std::env::var_os("PGHA_PG_BIN_DIR") {
-        return Path::new(&directory).join(name);
-    }
-    let debian = Path::new("/usr/lib/postgresql/15/bin").join(name);
-    match debian.exists() {
-        true => debian,
-        false => PathBuf::from(name),
-    }
+    let chosen = std::env::var_os("PGHA_PG_BIN_DIR").map(PathBuf::from);
+    Installation::find(chosen.as_deref()).unwrap().binary(name)
 }
 
 /// PostgreSQL refuses to run as root.

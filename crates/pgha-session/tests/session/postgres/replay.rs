@@ -73,7 +73,7 @@ fn a_commit_waits_for_results_that_the_replay_does_not_produce() {
     client.cut_during(&simple("COMMIT"), 0);
     admin.query("DELETE FROM t");
     assert_eq!(client.finish(), "E(40001) Z(I)");
-    assert_eq!(admin.query("TABLE t"), []);
+    assert_eq!(admin.query("TABLE t"), [0_u64; 0]);
 }
 
 #[test]

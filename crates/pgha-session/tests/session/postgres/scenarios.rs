@@ -192,7 +192,7 @@ fn a_write_that_looks_like_a_read_is_not_repeated() {
         client.interrupt(&extended("TABLE once"), 1).unwrap(),
         "E(40001) Z(I)"
     );
-    assert_eq!(admin.query("TABLE t"), []);
+    assert_eq!(admin.query("TABLE t"), [0_u64; 0]);
 }
 
 #[test]

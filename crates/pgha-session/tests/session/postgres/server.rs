@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User, chown};
+use pgha_data::Installation;
 use tempfile::TempDir;
 
 use crate::wire::{self, message};
@@ -67,13 +68,10 @@ pub(super) struct Server {
     directory: TempDir,
 }
 
-/// Runs a binary from `PGHA_PG_BIN_DIR`, Debian's directory or `PATH`, but never as root.
+/// Runs a binary from `PGHA_PG_BIN_DIR`, or the one that pgha would find, but never as root.
 fn command(name: &str, data: &Path) -> Command {
-    let debian = Some(PathBuf::from("/usr/lib/postgresql/15/bin")).filter(|it| it.exists());
-    let binaries = std::env::var_os("PGHA_PG_BIN_DIR")
-        .map(PathBuf::from)
-        .or(debian);
-    let mut command = Command::new(binaries.unwrap_or_default().join(name));
+    let chosen = std::env::var_os("PGHA_PG_BIN_DIR").map(PathBuf::from);
+    let mut command = Command::new(Installation::find(chosen.as_deref()).unwrap().binary(name));
     if Uid::effective().is_root() {
         let user = User::from_name("postgres")
             .unwrap()
