@@ -13,8 +13,8 @@ TARGET = $(or $(CARGO_TARGET_DIR),target)
 BUILT = $(TARGET)/debug
 # The major versions of PostgreSQL that `make test-versions` runs, beside that of `make test`.
 VERSIONS ?= 13 14 16 17 18 19
-# What `make upgrade-test` rolls this checkout out over: the newest release, 0.4.0.
-FROM ?= c071c386
+# What `make upgrade-test` rolls this checkout out over: the newest release, 0.5.0.
+FROM ?= f761c548
 # The processor that the parts of a release are for, amd64 or arm64; empty for this machine's.
 export ARCH ?=
 # The major versions of PostgreSQL that get an image, from 14 to 19.
