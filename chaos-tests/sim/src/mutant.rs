@@ -207,7 +207,7 @@ impl Mutant {
             // its position.
             Self::AdoptedBelieved => only(&[Fault::SidecarDies, Fault::OperatorFailover]),
             Self::KilledAtTheLapse | Self::SilenceCountedOn => {
-                Some(Profile::with_hiccups(&Fault::SHARED_OUTAGES, false))
+                Some(Profile::with_hiccups(&Fault::SHARED_OUTAGES))
             }
             Self::ReadUncompared => only(&[Fault::HandPromotion]),
             Self::OldTakenForNew => Some(Profile::with_lost_replica()),

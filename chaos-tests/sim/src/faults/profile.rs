@@ -11,6 +11,8 @@ use crate::time::{MS, Nanos, SECOND};
 
 /// Makes clocks run up to 40% too fast or too slow.
 const EXCESSIVE_DRIFT_FACTOR: i64 = 400;
+/// Synchronous replication is the default of new clusters.
+const SYNCHRONOUS_PERCENT: u32 = 70;
 
 /// The profile of a run, drawn once.
 #[derive(Clone, Debug)]
@@ -158,7 +160,7 @@ impl Profile {
     /// replay, or a replica that is cut off for long.
     pub fn from_seed(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed ^ 0x000F_1E1D);
-        match rng.random_range(0..300) {
+        let profile = match rng.random_range(0..300) {
             0..10 => Self {
                 long_leases: true,
                 ..Self::calm_except(Fault::HARMLESS_TO_PRIMARY.to_vec())
@@ -166,15 +168,15 @@ impl Profile {
             10..13 => Self::with_endless_recovery(rng),
             13..16 => Self::calm_except(vec![Fault::ReplayHeld, Fault::NodeDies]),
             16..19 => Self::with_lost_replica(),
-            19..25 => Self::with_hiccups(&Fault::SHARED_OUTAGES, rng.random()),
-            25..31 => Self::with_hiccups(&Fault::HICCUPS, rng.random()),
+            19..25 => Self::with_hiccups(&Fault::SHARED_OUTAGES),
+            25..31 => Self::with_hiccups(&Fault::HICCUPS),
             _ => {
                 let drawn = Self::draw(rng);
                 // Not drawn at random, so that the rest of the seed stays the same. These users
                 // allow any loss.
                 let default_max_lag = Settings::default().max_lag_on_failover;
                 let user_workloads =
-                    seed % 4 == 3 && !drawn.synchronous && drawn.max_lag == default_max_lag;
+                    seed % 4 == 3 && drawn.max_lag == default_max_lag;
                 let integrity_problems = seed % 8 == 6;
                 Self {
                     user_workloads,
@@ -188,6 +190,10 @@ impl Profile {
                     ..drawn
                 }
             }
+        };
+        Self {
+            synchronous: rng.random_ratio(SYNCHRONOUS_PERCENT, 100),
+            ..profile
         }
     }
 
@@ -205,11 +211,10 @@ impl Profile {
         }
     }
 
-    pub(crate) fn with_hiccups(kinds: &[Fault], synchronous: bool) -> Self {
+    pub(crate) fn with_hiccups(kinds: &[Fault]) -> Self {
         Self {
             chaos_duration: 60 * SECOND,
             fault_interval_ms: 3000,
-            synchronous,
             ..Self::calm_except(kinds.to_vec())
         }
     }
@@ -245,7 +250,7 @@ impl Profile {
             job_fails_percent: percent(rng, 15),
             start_fails_percent: percent(rng, 10),
             removes_wal: rng.random_range(0..3) == 0,
-            synchronous: rng.random_range(0..5) == 0,
+            synchronous: false,
             // The default is more than a run writes.
             max_lag: match rng.random_range(0..3) {
                 0 => rng.random_range(0..10_000),

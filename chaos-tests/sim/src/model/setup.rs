@@ -60,11 +60,13 @@ impl World {
             .zip(rollout::levels_for_seed(seed, shape.data + shape.witnesses))
         {
             let profile = &world.profile;
-            node.supported_level =
-                match profile.synchronous || profile.user_workloads || profile.upgrades {
-                    true => rollout::NEWEST,
-                    false => knows,
-                };
+            node.supported_level = if profile.user_workloads || profile.upgrades {
+                rollout::NEWEST
+            } else if profile.synchronous {
+                knows.max(Level::V0_2)
+            } else {
+                knows
+            };
         }
         world.begin();
         world.plan = profile::draw(seed, &world.profile);
@@ -200,12 +202,12 @@ impl World {
     }
 
     fn initial_settings(&self) -> Settings {
-        let settings = Settings {
+        let mut settings = Settings {
             max_lag_on_failover: self.profile.max_lag,
             ..Settings::default()
         };
         if self.profile.user_workloads {
-            return users::settings_with_slot(self.seed, settings);
+            settings = users::settings_with_slot(self.seed, settings);
         }
         if !self.profile.synchronous {
             return settings;

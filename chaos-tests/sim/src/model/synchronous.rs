@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use pgha_core::decide::{Sender, Tree};
-use pgha_core::settings::{DeclaredSlot, SyncMode};
+use pgha_core::settings::{DeclaredSlot, SyncMode, SyncSite};
 use pgha_core::sync::{Method, SyncSet, Walsender, released_by};
 use pgha_core::{ClusterState, Lsn, MemberName, Settings};
 
@@ -69,6 +69,15 @@ pub(crate) fn settings_for_seed(
     may_block: bool,
     settings: Settings,
 ) -> Settings {
+    // A third of these clusters keep the defaults.
+    if seed.is_multiple_of(3) {
+        return Settings {
+            sync_mode: SyncMode::Sync,
+            sync_by_default: true,
+            sync_site: SyncSite::Auto,
+            ..settings
+        };
+    }
     let others = data.saturating_sub(1);
     let some = (seed / 2).checked_rem(others.saturating_sub(1) as u64);
     let count = match some {
@@ -79,7 +88,7 @@ pub(crate) fn settings_for_seed(
     let receives = (seed / 32).is_multiple_of(2).then_some(Some(slot));
     let slots = receives.map(|slot| (EXTERNAL_NAME.0.clone(), slot));
     Settings {
-        slots: slots.into_iter().collect(),
+        slots: settings.slots.into_iter().chain(slots).collect(),
         sync_mode: match may_block && (seed / 16).is_multiple_of(2) {
             true => SyncMode::Strict,
             false => SyncMode::Sync,
