@@ -97,7 +97,13 @@ missing() {
     have mkfs.xfs || echo "xfsprogs makes a disk that preallocates space"
     have_faketime || echo "libfaketime sets the wall clock of one process"
     have pgbouncer || echo "pgbouncer the pooler that members run (not started as a service)"
+    have python3 || echo "python3 runs helpers of the tests, and sums up their results"
     [ "$purpose" = test-main ] && return
+    have git || echo "git lists the files to check"
+    python3 -c 'import ensurepip' 2>/dev/null || echo "python3-venv environments for linters and for Patroni's tools"
+    python3 -c 'import pip' 2>/dev/null || echo "python3-pip fetches Patroni"
+    have shellcheck || echo "shellcheck checks the scripts"
+    have node || echo "nodejs checks the search of the manual"
     have haproxy || echo "haproxy what many put before Patroni (not started as a service)"
     have systemd-analyze || echo "systemd systemd-analyze checks the unit file"
     have setcap || echo "libcap2-bin gives members the right to hold a virtual address"
@@ -202,6 +208,8 @@ install_missing() {
     done <<<"$wanted"
     have apt-get || fail "this is neither Debian nor Ubuntu: install the like of them, then run this again"
     become_root_and_install "${packages[@]}"
+    # A new system has package lists only now, and they show which of the optional packages exist.
+    [ "$(missing)" = "$wanted" ] || install_missing
 }
 
 main() {
