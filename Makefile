@@ -11,6 +11,8 @@ ARGS ?=
 BIN ?=
 TARGET = $(or $(CARGO_TARGET_DIR),target)
 BUILT = $(TARGET)/debug
+# With an example among the targets, cargo gives the dependencies the features of a test build, which can then reuse them.
+BUILD = $(CARGO) build --workspace --locked --example pgha-guard-test --bin pgha --bin pgha-ctl
 # The major versions of PostgreSQL that `make test-versions` runs, beside that of `make test`.
 VERSIONS ?= 13 14 16 17 18 19
 # What `make upgrade-test` rolls this checkout out over: the newest release, 0.5.0.
@@ -39,7 +41,7 @@ help:
 	@echo "make push TO=HOST/TEAM  push the images in target/dist to a registry; its two steps are the targets stage and tag"
 	@echo "make verify             check the release in target/dist against its attestation from REPO=OWNER/REPO"
 	@echo "make test-package       install the package from target/dist in a container ON=$(ON), and start a cluster"
-	@echo "make check-workflow     run actionlint on the release workflow"
+	@echo "make check-workflow     run actionlint on the workflows"
 	@echo "make test-quick         run the fast unit tests; needs neither PostgreSQL nor root"
 	@echo "make test               install missing packages, then run unit tests, the simulator and the main cluster tests"
 	@echo "make test-full          run all other tests that CI runs"
@@ -61,7 +63,7 @@ help:
 
 build:
 	@scripts/install.sh build
-	$(CARGO) build --workspace --locked
+	$(BUILD) --bins
 
 comma := ,
 # ONLY selects parts; `package` and `image` are other words for two of them.
@@ -110,7 +112,7 @@ docs:
 
 screenshots:
 	@scripts/install.sh test
-	$(CARGO) build -p pgha -p pgha-ctl --locked
+	$(BUILD)
 	PATH=$(abspath $(BUILT)):$$PATH pgha demo --backups -- scripts/screenshots.py
 
 deny:
@@ -134,12 +136,12 @@ test-full:
 
 demo:
 	@scripts/install.sh demo
-	$(CARGO) build -p pgha -p pgha-ctl --locked --profile demo
-	@$(TARGET)/demo/pgha demo --backups
+	$(BUILD)
+	@$(BUILT)/pgha demo --backups
 
 demo-failover:
 	@scripts/install.sh demo
-	$(CARGO) build --workspace --bins --locked
+	$(BUILD) --bins
 	@$(BUILT)/pgha demo -- sh -c '$(BUILT)/pgha-bench failover && $(BUILT)/pgha-ctl wait && $(BUILT)/pgha-ctl status'
 
 BUILD_RELEASE = $(if $(BIN),,$(CARGO) build --workspace --bins --release --locked)
@@ -167,13 +169,13 @@ soak:
 chaos: ROUNDS ?= 3
 chaos:
 	@scripts/install.sh test
-	$(CARGO) build --workspace --bins --locked
+	$(BUILD) --bins
 	$(BUILT)/pgha-nemesis --seed $(SEED) --rounds $(ROUNDS) $(if $(ONLY),--only $(ONLY)) $(SET:%=--set %)
 
 # The distribution's pgBackRest may be older than PostgreSQL 18.
 campaign:
 	@scripts/install.sh test
-	$(CARGO) build --workspace --bin pgha --bin pgha-ctl --bin pgha-campaign --test campaign --locked
+	$(BUILD) --bin pgha-campaign
 	@postgres=$$(scripts/postgres.sh 18) && tools=$$(scripts/postgres.sh forky) && \
 		$(if $(BIN),PGHA_BIN_DIR=$(abspath $(BIN))) $(BUILT)/pgha-campaign --seed $(SEED) \
 		--newer-postgres "$$postgres" --newer-tools "$${tools%/bin}/tools" \
@@ -181,7 +183,7 @@ campaign:
 
 upgrade-test:
 	@scripts/install.sh demo
-	$(CARGO) build --workspace --bins --locked
+	$(BUILD) --bins
 	@old=$$(CARGO="$(CARGO)" scripts/version.sh "$(FROM)") && \
 		$(BUILT)/pgha-rollout --from "$$old" $(if $(ONLY),--only $(ONLY))
 

@@ -3,20 +3,26 @@
 #
 #   scripts/test.sh quick|main|full [ARGUMENT]...
 #   scripts/test.sh only ARGUMENT...        for example: only failover::
+#   scripts/test.sh sim [ARGUMENT]...       the simulator's seeds and the model check
 #
-# A test that cannot run here prints SKIPPED and passes. If CI is set, that fails the run.
+# A test that cannot run here prints SKIPPED, and is counted in the last line. If CI is set, that fails the run.
 set -euo pipefail
 
 cd "$(dirname "$(readlink -f "$0")")/.."
 cargo=${CARGO:-cargo}
 tier=${1:-}
+shift || true
 threads=$(nproc)
 memory=/tmp/pgha-mem
+reports=target/nextest
+background=
+status=0
 # Tests wait by retrying, and each failed attempt would capture a backtrace. Panics still print one.
 export RUST_LIB_BACKTRACE=0
 # Always the whole workspace: fewer packages would change the dependencies' features and rebuild them.
 workspace=(--workspace --locked)
 unit=(--lib --bins --test manual --test released --test scripts)
+simulate=("$cargo" nextest run --locked --profile sim --cargo-profile sim -p pgha-sim -p pgha-model)
 
 require_nextest() {
     local prefix=$PWD/target/cargo-nextest
@@ -26,7 +32,9 @@ require_nextest() {
     if command -v micromamba >/dev/null; then
         micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge cargo-nextest >/dev/null
     else
-        "$cargo" install --locked --root "$prefix" --version 0.9.100 cargo-nextest
+        # Optimizing it would take longer than the tests.
+        env -u RUSTFLAGS -u RUSTC_WORKSPACE_WRAPPER CARGO_PROFILE_DEV_DEBUG=false "$cargo" install --locked --debug \
+            --no-default-features --features default-no-update --root "$prefix" --version 0.9.100 cargo-nextest
     fi
 }
 
@@ -38,10 +46,12 @@ use_memory() {
         mount --mkdir -t tmpfs -o size=8g,huge=within_size pgha-tests "$memory" 2>/dev/null || return 0
     export PGHA_TEST_DIR=$memory TMPDIR=$memory
     threads=$((threads + 1))
-    trap release_memory EXIT
 }
 
-release_memory() {
+clean_up() {
+    trap - EXIT
+    [ -z "$background" ] || kill -- "-$background" 2>/dev/null || true
+    [ "${TMPDIR:-}" = "$memory" ] || return 0
     if compgen -G "$memory/*/kept" >/dev/null; then
         echo "test: the logs of failed tests are in $memory until \`umount $memory\`" >&2
     elif umount "$memory" 2>/dev/null; then
@@ -49,46 +59,79 @@ release_memory() {
     fi
 }
 
-# Builds the binaries that cluster tests start. `--test` gives them the features of a test build.
+# Builds the binaries that cluster tests start, together with the given test targets.
 prepare_clusters() {
     "$cargo" build "${workspace[@]}" --bins --test members "$@"
     use_memory
 }
 
-# run PROFILE ARGUMENT...
-run() {
-    local report=target/nextest/$1/junit.xml
-    "$cargo" nextest run "${workspace[@]}" --test-threads "$threads" --profile "$@"
-    test -s "$report"
-    if grep -ao 'SKIPPED[^<]*' "$report" >&2 && [ -n "${CI:-}" ]; then
-        echo "test: a skipped test fails in CI; install what it needs" >&2
-        exit 1
-    fi
+# Simulations do not depend on real time, so they get only the CPU time that the clusters leave. Linux shares the CPUs
+# among sessions first (autogroup), so the priority has to be lowered for a session too.
+start_simulation() {
+    setsid nice -n 19 sh -c '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec "$@"' sh \
+        "${simulate[@]}" --no-tests pass "$@" >"$reports/sim.log" 2>&1 &
+    background=$!
 }
 
-shift || true
+finish_simulation() {
+    tail --lines +1 --follow --pid "$background" "$reports/sim.log" >&2
+    wait "$background" || status=1
+    background=
+    keep_report sim
+}
+
+# keep_report PROFILE
+keep_report() {
+    mv "$reports/$1/junit.xml" "$reports/$tier-$1.xml" 2>/dev/null && return
+    echo "test: some tests did not run: see the error above" >&2
+    status=1
+}
+
+# run PROFILE ARGUMENT...
+run() {
+    "$cargo" nextest run "${workspace[@]}" --test-threads "$threads" --profile "$@" || status=1
+    keep_report "$1"
+}
+
 require_nextest
+trap clean_up EXIT
+mkdir -p "$reports"
+rm -f "$reports/$tier"-*.xml "$reports"/*/junit.xml
 case $tier in
 quick)
-    run quick "${unit[@]}" "$@"
+    exec "$cargo" nextest run "${workspace[@]}" --profile quick "${unit[@]}" "$@"
+    ;;
+sim)
+    exec "${simulate[@]}" --test seeds --test sites --test model "$@"
     ;;
 main)
+    start_simulation --test seeds "$@"
     prepare_clusters
-    run main "${unit[@]}" --test seeds --test members "$@"
+    run main "${unit[@]}" --test members "$@"
+    finish_simulation
     ;;
 full)
-    postgres_17=$(scripts/postgres.sh 17)
+    start_simulation --test sites --test model "$@"
     prepare_clusters --examples
     needs_17='test(=subscription::a_subscription_outlives_its_primary)'
-    run main --no-fail-fast --ignore-default-filter -E "not default() - $needs_17" "$@"
-    PGHA_PG_BIN_DIR=$postgres_17 run default --test members -E 'test(/^subscription::/)'
+    run main --ignore-default-filter -E "not default() - binary(/^(seeds|sites|model)$/) - $needs_17" "$@"
+    if postgres_17=$(scripts/postgres.sh 17); then
+        PGHA_PG_BIN_DIR=$postgres_17 run default --test members -E 'test(/^subscription::/)'
+    else
+        run default --test members -E "$needs_17"
+    fi
+    finish_simulation
     ;;
 only)
     prepare_clusters --examples
     run default "$@"
     ;;
 *)
-    echo "test: unknown tier \`$tier\`: expected quick, main, full or only" >&2
+    echo "test: unknown tier \`$tier\`: expected quick, main, full, only or sim" >&2
     exit 2
     ;;
 esac
+clean_up
+shopt -s nullglob
+scripts/test-summary.py "$reports/$tier"-*.xml
+exit "$status"
