@@ -12,8 +12,16 @@ use pgha_harness::startup_failure::StoppedReplica;
 use crate::helpers::{others, path_string};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_is_taken() -> anyhow::Result<()> {
-    let fixture = StoppedReplica::new().await?;
+async fn refused_starts_do_no_harm() -> anyhow::Result<()> {
+    let mut fixture = StoppedReplica::new().await?;
+    a_port_is_taken(&fixture).await?;
+    an_unusable_data_directory_is_refused(&fixture).await?;
+    postgresql_is_missing_or_incomplete(&fixture).await?;
+    another_sidecar_has_the_directory(&mut fixture).await?;
+    fixture.assert_rejoins().await
+}
+
+async fn a_port_is_taken(fixture: &StoppedReplica) -> anyhow::Result<()> {
     let at = fixture.cluster.member(&fixture.name)?.addresses;
     for (key, address) in [
         ("listen", at.raft),
@@ -32,12 +40,10 @@ async fn a_port_is_taken() -> anyhow::Result<()> {
     let away = [("--http-listen", "192.0.2.1:8008")];
     let words = ["http.listen", "192.0.2.1:8008", "address of this host"];
     fixture.assert_refused(1, &away, &words).await?;
-    fixture.assert_rejoins().await
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unusable_data_directory_is_refused() -> anyhow::Result<()> {
-    let fixture = StoppedReplica::new().await?;
+async fn an_unusable_data_directory_is_refused(fixture: &StoppedReplica) -> anyhow::Result<()> {
     let account = &fixture.cluster.account;
     let postgres = fixture.postgres_directory()?;
     let path = path_string(&postgres);
@@ -69,7 +75,7 @@ async fn an_unusable_data_directory_is_refused() -> anyhow::Result<()> {
 
     if !account.switches_user() {
         skip::report("data of another user", "this is not root");
-        return fixture.assert_rejoins().await;
+        return Ok(());
     }
     let own = fixture.directory()?;
     for (key, directory) in [("postgres.data_dir", &postgres), ("data_dir", &own)] {
@@ -79,12 +85,10 @@ async fn an_unusable_data_directory_is_refused() -> anyhow::Result<()> {
         fixture.assert_refused(1, &[], &words).await?;
         account.chown(directory)?;
     }
-    fixture.assert_rejoins().await
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
-    let fixture = StoppedReplica::new().await?;
+async fn postgresql_is_missing_or_incomplete(fixture: &StoppedReplica) -> anyhow::Result<()> {
     let binaries = fixture.cluster.scratch.path().join("programs");
     fixture.cluster.account.create_dir(&binaries, 0o755)?;
     let shown = binaries.display().to_string();
@@ -116,13 +120,11 @@ async fn postgresql_is_missing_or_incomplete() -> anyhow::Result<()> {
     fixture
         .assert_refused(1, &[("--pg-bin-dir", "/nowhere")], &words)
         .await?;
-    fixture.assert_rejoins().await
+    Ok(())
 }
 
 /// A second sidecar must neither start nor mistake the first one's PostgreSQL for a leftover.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
-    let mut fixture = StoppedReplica::new().await?;
+async fn another_sidecar_has_the_directory(fixture: &mut StoppedReplica) -> anyhow::Result<()> {
     let flags = [
         "--listen",
         "--http-listen",
@@ -166,5 +168,5 @@ async fn another_sidecar_has_the_directory() -> anyhow::Result<()> {
         assert!(!Path::new(&own).join("raft").exists());
         fixture.assert_cluster_unaffected().await?;
     }
-    fixture.assert_rejoins().await
+    Ok(())
 }

@@ -41,17 +41,6 @@ async fn wait_unformed(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_start_logs_no_fatal_error() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1).await?;
-    assert_writes_replicate(&cluster).await?;
-    let log = std::fs::read_to_string(cluster.members[0].directory.join("run/postgres.log"))?;
-    assert!(log.contains("ready to accept connections"), "{log}");
-    assert!(!log.contains("FATAL"), "{log}");
-    cluster.finish();
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_in_reverse_order_with_one_late() -> anyhow::Result<()> {
     let options = secret_leaks::with_verbose_logging(ClusterOptions::new(3));
     // A client that came early waits for `initdb`, too, which takes seconds on a busy disk.
@@ -150,6 +139,9 @@ async fn five_members() -> anyhow::Result<()> {
 async fn one_member() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(1).await?;
     assert_writes_replicate(&cluster).await?;
+    let log = std::fs::read_to_string(cluster.members[0].directory.join("run/postgres.log"))?;
+    assert!(log.contains("ready to accept connections"), "{log}");
+    assert!(!log.contains("FATAL"), "{log}");
     let status = cluster.members[0].stop(Duration::from_secs(40)).await?;
     let code = status.code();
     assert_eq!(
