@@ -353,6 +353,7 @@ async fn a_second_backup_waits_and_replicas_archive_after_a_switchover() -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn a_replica_with_a_logical_slot_catches_up_from_the_repository() -> anyhow::Result<()> {
     if skip_if_missing(
         "a_replica_with_a_logical_slot_catches_up_from_the_repository",
@@ -438,6 +439,7 @@ async fn a_stalled_state_file_does_not_stall_the_sidecar() -> anyhow::Result<()>
 
 /// With archiving, the second promotion renames the only segment of the first one's timeline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn a_replica_follows_after_two_promotions_in_one_segment() -> anyhow::Result<()> {
     if skip_if_missing("two promotions", PGBACKREST) {
         return Ok(());

@@ -53,6 +53,7 @@ async fn outages_end_no_session() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn outages_end_no_session_in_strict_mode() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("outages_end_no_session_in_strict_mode") {
         return Ok(());

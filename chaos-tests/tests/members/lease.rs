@@ -284,6 +284,7 @@ async fn postmaster_and_sidecar_are_killed() -> anyhow::Result<()> {
 /// Guard and sidecar are frozen past the guard's deadline. Once thawed, the guard fences before
 /// doing anything else, while the grants still keep other members from serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn the_guard_is_frozen_over_its_deadline() -> anyhow::Result<()> {
     let loaded = LoadedPrimary::begin(cluster(Some(LONG_LEASE)).await?).await?;
     let name = loaded.primary.clone();

@@ -165,6 +165,7 @@ async fn frozen_removed_and_all_at_once() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn cut_off() -> anyhow::Result<()> {
     if netns::skip_if_unavailable("cut_off") {
         return Ok(());

@@ -86,6 +86,7 @@ async fn assert_each_difference_fails(cluster: &Cluster, command: &str) -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn each_kind_of_difference_stops_the_cutover() -> anyhow::Result<()> {
     let Some(cluster) = start_single("each_kind_of_difference_stops_the_cutover", 14, 17).await?
     else {

@@ -225,6 +225,7 @@ fn range(variable: &str, default: Range<u32>) -> anyhow::Result<Range<u32>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn random_changes_end_equal_or_refused() -> anyhow::Result<()> {
     let versions = range("PGHA_UPGRADE_VERSIONS", 14..17)?;
     for seed in range("PGHA_UPGRADE_SEEDS", 0..2)? {

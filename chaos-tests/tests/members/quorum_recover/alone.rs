@@ -149,6 +149,7 @@ async fn a_replica_recovers_alone() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a long variant: make proof"]
 async fn a_primary_recovers_alone() -> anyhow::Result<()> {
     check_sole_survivor(Survivor::Primary, false).await
 }
